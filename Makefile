@@ -56,9 +56,9 @@ demo: servers ## three nodes, a workload, a killed leader
 demo-nested: servers ## nested clusters: a root and two downstream clusters; the root is stopped, a leader killed
 	@CHANCERY_BIN_DIR="$${CHANCERY_BIN_DIR:-$$(scripts/bin-dir debug)}" scripts/demo-nested
 
-test: setup ## every test, small counts
+test: setup ## every test, small counts (ONLY=text: those with it in their name)
 	@scripts/progress $(CARGO) build $(TESTED)
-	@scripts/test $(DEV)
+	@scripts/test $(DEV) $(ONLY)
 
 test-long: setup ## every test, full counts
 	@scripts/progress $(CARGO) build $(TESTED)

@@ -11,11 +11,13 @@ use chancery_base::secrets::service_account_token;
 use chancery_client::attest::x509pop::Holder;
 use chancery_client::proxy::Proxy;
 use chancery_client::state::{Kept, Store};
+use chancery_kubernetes::ApiServer;
 use rustix::fs::{Access, access};
 
 use crate::attest;
 use crate::config::{Config, ConfigError};
 use crate::folders;
+use crate::svid_store::VaultStore;
 use crate::workload::check_path;
 
 /// When a configuration is checked.
@@ -54,8 +56,14 @@ fn problems(config: &Config, occasion: Occasion) -> Vec<String> {
         Occasion::Validate => true,
         Occasion::Start { has_token } => !has_token && !is_attested,
     };
+    let broker_socket = config
+        .broker
+        .as_ref()
+        .and_then(|b| b.socket_path.as_deref());
     let checks = [
-        check_socket(&config.socket_path),
+        check_socket("socket_path", &config.socket_path, folders::make_public),
+        check_group_socket("admin_socket_path", config.admin_socket_path.as_deref()),
+        check_group_socket("broker.socket_path", broker_socket),
         stored.map(drop),
         bundle,
         check_token(config),
@@ -64,16 +72,37 @@ fn problems(config: &Config, occasion: Occasion) -> Vec<String> {
             false => Ok(()),
         },
         check_pod_source(config),
+        check_stores(config),
         check_log_file(config),
         Proxy::of_process().map(drop).map_err(|e| e.to_string()),
     ];
     checks.into_iter().filter_map(Result::err).collect()
 }
 
-fn check_socket(path: &Path) -> Result<(), String> {
+fn check_socket(key: &str, path: &Path, make: fn(&Path) -> io::Result<()>) -> Result<(), String> {
     let folder = path.parent().unwrap_or(path);
-    let checked = check_path(path).and_then(|()| check_folder(folder, folders::make_public));
-    checked.map_err(|error| format!("socket_path: {error}"))
+    let checked = check_path(path).and_then(|()| check_folder(folder, make));
+    checked.map_err(|error| format!("{key}: {error}"))
+}
+
+fn check_group_socket(key: &str, path: Option<&Path>) -> Result<(), String> {
+    path.map_or(Ok(()), |path| {
+        check_socket(key, path, folders::make_for_administrators)
+    })
+}
+
+fn check_stores(config: &Config) -> Result<(), String> {
+    let stores = &config.stores;
+    if let Some(store) = &stores.file {
+        let checked = check_folder(&store.directory, folders::make_public);
+        checked.map_err(|error| format!("svid_store.file.directory: {error}"))?;
+    }
+    if let Some(store) = &stores.k8s_secret {
+        let checked = ApiServer::check(store.kubeconfig.as_deref());
+        checked.map_err(|error| format!("svid_store.k8s_secret: {error}"))?;
+    }
+    let checked = stores.vault_kv.as_ref().map_or(Ok(()), VaultStore::check);
+    checked.map_err(|error| format!("svid_store.vault_kv: {error:#}"))
 }
 
 /// The state of an earlier run.

@@ -14,6 +14,9 @@ pub(crate) struct Entry {
     pub(crate) created_at: i64,
     /// For SVID stores, never for workloads.
     pub(crate) store_svid: bool,
+    /// Whether delegates and brokers may receive its SVIDs: it is known to be neither `admin` nor
+    /// `downstream`.
+    pub(crate) is_delegable: bool,
     /// Whether an SVID is signed before a workload asks for it.
     pub(crate) is_prefetched: bool,
     /// Whether its JWT-SVIDs have a `jti`. Such a token is returned only once.
@@ -21,9 +24,11 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    /// `has_rights`: whether the server has set `admin` and `downstream`.
+    ///
     /// # Errors
     /// A selector is invalid.
-    pub(crate) fn read(entry: types::Entry) -> Result<Self, String> {
+    pub(crate) fn read(entry: types::Entry, has_rights: bool) -> Result<Self, String> {
         let selectors = entry.selectors.iter();
         let selectors = selectors.map(|s| Selector::new(s.r#type.as_str(), s.value.as_str()));
         let selectors = selectors
@@ -37,9 +42,12 @@ impl Entry {
             hint: entry.hint,
             created_at: entry.created_at,
             store_svid: entry.store_svid,
-            is_prefetched: !entry
-                .additional_attributes
-                .is_some_and(|attributes| attributes.disable_x509_svid_prefetch),
+            is_delegable: has_rights && !entry.admin && !entry.downstream,
+            // A configured store requests the SVIDs of its entries.
+            is_prefetched: !entry.store_svid
+                && !entry
+                    .additional_attributes
+                    .is_some_and(|attributes| attributes.disable_x509_svid_prefetch),
             has_jti: entry
                 .additional_attributes
                 .is_some_and(|attributes| attributes.jwt_svid_include_jti),

@@ -12,24 +12,36 @@
 //! | `entry` | registration entries |
 //! | `manager` | follows the registry, renews SVIDs and publishes snapshots |
 //! | `snapshot` | what the manager publishes, and which SVIDs workloads want |
-//! | `workload` | the Workload API and workload attestation |
+//! | `workload` | workload attestation, the Workload API, SDS, and the APIs for delegates and brokers |
+//! | `svid_store` | writes SVIDs to files, Kubernetes Secrets or Vault |
+//! | `admin`, `telemetry`, `running` | the Debug and Logger APIs, metrics and health, and what they show |
+//! | `files`, `generations` | write SVIDs to files |
+//! | `http_client`, `http_pages` | HTTP/1.1 requests, and pages for orchestrators |
 //!
 //! `chancery-client` has the connections to nodes, their messages, and the state on disk.
 //! `chancery-identity` has the rules for SVIDs.
 //!
 //! Data flows in one direction: the manager publishes snapshots, and the Workload API reads them.
 
+mod admin;
 mod attest;
 mod checks;
 pub mod cli;
 mod config;
 mod entry;
+mod files;
+mod generations;
+mod http_client;
+mod http_pages;
 mod lock;
 mod log;
 mod log_fields;
 mod manager;
 pub mod parsers;
+mod running;
 mod snapshot;
+mod svid_store;
+mod telemetry;
 pub mod workload;
 
 use chancery_base::folders;

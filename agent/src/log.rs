@@ -1,15 +1,19 @@
-//! The agent's log: text or JSON, on standard error or in a file. `RUST_LOG` sets the level.
+//! The agent's log: text or JSON, on standard error or in a file. `RUST_LOG` sets the level, and
+//! the Logger API changes it.
 
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use chancery_api::spire::api::types::LogLevel;
 use chancery_base::log_file::LogFile;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::Subscriber;
+use tracing::level_filters::LevelFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
+use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::{EnvFilter, fmt};
+use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
 use crate::log_fields::log_fields;
 
@@ -22,18 +26,84 @@ pub(crate) enum LogFormat {
     Json,
 }
 
+/// Changes the level of the log.
+pub(crate) struct LogLevels {
+    filter: reload::Handle<EnvFilter, Registry>,
+    /// The level at the start, unless `RUST_LOG` is set.
+    default: &'static str,
+    /// `None` while the level is that of the start.
+    changed: Mutex<Option<LogLevel>>,
+}
+
+impl LogLevels {
+    /// The most detailed level in `RUST_LOG`.
+    pub(crate) fn launch(&self) -> LogLevel {
+        match launch_filter(self.default)
+            .max_level_hint()
+            .unwrap_or(LevelFilter::TRACE)
+        {
+            LevelFilter::OFF => LogLevel::Fatal,
+            LevelFilter::ERROR => LogLevel::Error,
+            LevelFilter::WARN => LogLevel::Warn,
+            LevelFilter::INFO => LogLevel::Info,
+            LevelFilter::DEBUG => LogLevel::Debug,
+            _ => LogLevel::Trace,
+        }
+    }
+
+    pub(crate) fn current(&self) -> LogLevel {
+        self.changed().unwrap_or_else(|| self.launch())
+    }
+
+    /// `None` returns to the level of the start. Libraries log no details, which may be secret.
+    pub(crate) fn set(&self, level: Option<LogLevel>) {
+        let levels = level.map(|level| match level {
+            LogLevel::Unspecified | LogLevel::Panic | LogLevel::Fatal => "off",
+            LogLevel::Error => "error",
+            LogLevel::Warn => "warn",
+            LogLevel::Info => "info",
+            LogLevel::Debug => "info,chancery=debug",
+            LogLevel::Trace => "info,chancery=trace",
+        });
+        let filter = levels.map(|levels| EnvFilter::new(format!("{levels},{LIBRARIES}")));
+        let filter = filter.unwrap_or_else(|| launch_filter(self.default));
+        let mut changed = self.changed();
+        let name = level.unwrap_or_else(|| self.launch()).as_str_name();
+        tracing::info!(new_level = name, "changing the log level");
+        if self.filter.reload(filter).is_ok() {
+            *changed = level;
+        }
+    }
+
+    fn changed(&self) -> MutexGuard<'_, Option<LogLevel>> {
+        self.changed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The Kubernetes client logs each failed request; the attestor reports them once.
+const LIBRARIES: &str = "kube=off";
+
+/// `level` applies without `RUST_LOG`.
+fn launch_filter(level: &str) -> EnvFilter {
+    EnvFilter::try_from_default_env().unwrap_or_else(|_| format!("{level},{LIBRARIES}").into())
+}
+
 /// Starts the log of this process. `level` applies without `RUST_LOG`. A file is opened again by its
 /// name after SIGHUP or SIGUSR2, because a program that rotates logs has renamed it.
 ///
 /// # Errors
 /// The file cannot be opened.
-pub(crate) fn start(format: LogFormat, file: Option<&Path>, level: &str) -> io::Result<()> {
+pub(crate) fn start(
+    format: LogFormat,
+    file: Option<&Path>,
+    level: &'static str,
+) -> io::Result<LogLevels> {
     let has_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    match file {
+    let (subscriber, levels) = match file {
         None => {
             let has_colours = has_colours && io::stderr().is_terminal();
             let writer = BoxMakeWriter::new(io::stderr);
-            subscriber(format, has_colours, writer, level).init();
+            subscriber(format, has_colours, writer, level)
         }
         Some(path) => {
             let file = LogFile::open(path).map_err(|error| {
@@ -50,27 +120,36 @@ pub(crate) fn start(format: LogFormat, file: Option<&Path>, level: &str) -> io::
                     }
                 });
             }
-            subscriber(format, false, BoxMakeWriter::new(file), level).init();
+            subscriber(format, false, BoxMakeWriter::new(file), level)
         }
-    }
-    Ok(())
+    };
+    subscriber.init();
+    Ok(levels)
 }
 
 fn subscriber(
     format: LogFormat,
     has_colours: bool,
     writer: BoxMakeWriter,
-    level: &str,
-) -> Box<dyn Subscriber + Send + Sync> {
-    // The Kubernetes client logs each failed request; the attestor reports them once.
-    let filter =
-        EnvFilter::try_from_default_env().unwrap_or_else(|_| format!("{level},kube=off").into());
-    let lines = fmt().with_env_filter(filter).with_writer(writer);
+    default: &'static str,
+) -> (Box<dyn Subscriber + Send + Sync>, LogLevels) {
+    let (layer, filter) = reload::Layer::new(launch_filter(default));
+    let filtered = Registry::default().with(layer);
+    let lines = fmt::layer().with_writer(writer);
     let lines = lines.with_ansi(has_colours && format == LogFormat::Text);
-    match format {
-        LogFormat::Text => Box::new(lines.fmt_fields(log_fields()).finish()),
-        LogFormat::Json => Box::new(lines.json().flatten_event(true).finish()),
-    }
+    let subscriber: Box<dyn Subscriber + Send + Sync> = match format {
+        LogFormat::Text => Box::new(filtered.with(lines.fmt_fields(log_fields()))),
+        LogFormat::Json => Box::new(filtered.with(lines.json().flatten_event(true))),
+    };
+    let changed = Mutex::default();
+    (
+        subscriber,
+        LogLevels {
+            filter,
+            default,
+            changed,
+        },
+    )
 }
 
 /// Opens the log file again. If that fails, the log continues in the old file.
@@ -94,7 +173,7 @@ mod tests {
         let (path, old) = (dir.path().join("log"), dir.path().join("log.1"));
         let file = Arc::new(LogFile::open(&path).expect("opens"));
         let writer = BoxMakeWriter::new(Arc::clone(&file));
-        tracing::subscriber::with_default(subscriber(format, false, writer, "info"), || {
+        tracing::subscriber::with_default(subscriber(format, false, writer, "info").0, || {
             tracing::warn!(node = 7, "first");
             std::fs::rename(&path, &old).expect("renames");
             reopen(&file);

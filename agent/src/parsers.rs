@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::config::{Config, Overrides};
+use crate::workload::sds;
 
 /// Parses a configuration file.
 ///
@@ -28,4 +29,17 @@ pub fn x509pop_challenge(bytes: &[u8]) -> Result<(), String> {
 /// The state is invalid.
 pub fn state(bytes: &[u8]) -> Result<(), String> {
     chancery_client::state::parse(bytes).map(drop)
+}
+
+/// Converts the configuration of spiffe-helper to the words of a command line.
+///
+/// # Errors
+/// The file is invalid.
+pub fn helper_config(text: &str) -> Result<Vec<String>, String> {
+    crate::cli::migrate::helper::convert(text).map(|converted| converted.lines.concat())
+}
+
+/// Reads a request of Envoy that arrives in pieces of this size; `None` if it is invalid.
+pub fn sds_request(message: &[u8], piece: usize) -> Option<sds::request::Request> {
+    sds::request::read_in_pieces(message, piece).ok()
 }

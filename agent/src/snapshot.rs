@@ -44,6 +44,46 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
+    /// The identities that workloads can receive; the others are for SVID stores.
+    pub(crate) fn of_workloads(&self) -> impl Iterator<Item = &Identity> {
+        let identities = self.identities.values();
+        identities.filter(|identity| !identity.entry.store_svid)
+    }
+
+    /// The bundle of the agent's trust domain, then all others.
+    pub(crate) fn bundles(&self) -> impl Iterator<Item = &Bundle> {
+        let all = std::iter::once(&self.bundle).chain(self.federated.values());
+        all.map(AsRef::as_ref)
+    }
+
+    /// The bundles of all trust domains that the identities federate with, sorted by name.
+    pub(crate) fn federated_with<'a>(
+        &'a self,
+        identities: &[&Identity],
+    ) -> impl Iterator<Item = &'a Bundle> + use<'a> {
+        let names = identities.iter().flat_map(|i| &i.entry.federates_with);
+        let names: BTreeSet<_> = names.collect();
+        let bundles = names
+            .into_iter()
+            .filter_map(|name| self.federated.get(name));
+        bundles.map(AsRef::as_ref).collect::<Vec<_>>().into_iter()
+    }
+
+    /// Number of workloads' identities without a valid SVID that no server signs now. Others are
+    /// signed on request.
+    pub(crate) fn missing_svids(&self, now: i64) -> usize {
+        self.of_workloads()
+            .filter(|identity| identity.valid_svid(now).is_none() && self.is_delayed(identity))
+            .count()
+    }
+
+    /// Whether the agent is healthy: not if every SVID is missing or expired and no server can
+    /// sign now. An agent whose entries are refused stays healthy, since a restart would not help.
+    pub(crate) fn is_serving(&self, now: i64) -> bool {
+        let missing = self.missing_svids(now);
+        !self.is_signing_failing || missing == 0 || missing < self.of_workloads().count()
+    }
+
     /// Whether a missing SVID cannot be signed soon, so that workloads should not wait for it.
     pub(crate) fn is_delayed(&self, identity: &Identity) -> bool {
         self.is_signing_failing || identity.is_refused

@@ -20,7 +20,7 @@ mod codec;
 mod packages;
 mod sync;
 
-pub use packages::{chancery, google, grpc, spiffe, spire, workload};
+pub use packages::{chancery, envoy, google, grpc, spiffe, spire, workload};
 
 include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 

@@ -19,7 +19,7 @@ const WIRE_JSON: &str = include_str!(concat!(
 ));
 
 /// Packages that are not SPIRE's, and so not in its table.
-const OUTSIDE: [&str; 3] = ["chancery.", "google.protobuf", "google.rpc"];
+const OUTSIDE: [&str; 4] = ["chancery.", "envoy.", "google.protobuf", "google.rpc"];
 
 /// Descriptions by subject, such as `message M field 3` -> `name=... type=...`.
 type Facts = BTreeMap<String, String>;

@@ -9,6 +9,8 @@
 //! | [`own_files`] | resets permissions of a program's own files |
 //! | [`replace_file()`] | replaces a private file atomically |
 //! | [`duration`], [`cidr`] | durations in Go's notation, and IP ranges |
+//! | [`process_metrics`] | CPU time, memory and open files of this process |
+//! | [`spire_snake_case`] | a method's name in SPIRE's metrics |
 //! | [`errors`] | an error with its causes |
 //! | [`printable`] | text from outside, for terminals and logs |
 //! | [`verify_handshake_signatures`] | what verifiers of TLS certificates have in common |
@@ -25,10 +27,13 @@ pub mod golden;
 pub mod log_file;
 pub mod own_files;
 pub mod printable;
+pub mod process_metrics;
 mod replace_file;
 pub mod secret_file;
 pub mod secrets;
+mod snake_case;
 mod tls_signatures;
 
 pub use printable::printable;
 pub use replace_file::replace_file;
+pub use snake_case::spire_snake_case;

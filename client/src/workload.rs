@@ -241,20 +241,43 @@ impl Client {
     }
 }
 
-/// Follows the X.509-SVIDs of a workload, also across restarts of the agent.
-pub struct Updates {
+/// Follows a stream of the Workload API, also across restarts of the agent.
+pub struct Updates<T = api::X509svidResponse> {
     socket: Socket,
-    stream: Option<Streaming<api::X509svidResponse>>,
+    open: fn(Client) -> Opening<T>,
+    stream: Option<Streaming<T>>,
     pause: Option<Pin<Box<Sleep>>>,
     /// Failures since the last response.
     failures: u32,
 }
 
+type Opening<T> = Pin<Box<dyn Future<Output = Result<Response<Streaming<T>>, Status>> + Send>>;
+
 impl Updates {
-    /// Follows the agent behind a socket. Call [`Self::next`] for each update.
+    /// Follows the X.509-SVIDs of this process. Call [`Self::next`] for each update.
     pub fn new(socket: impl Into<Socket>) -> Self {
+        Self::of(socket.into(), |mut client| {
+            let message = request(api::X509svidRequest {});
+            Box::pin(async move { client.0.fetch_x509svid(message).await })
+        })
+    }
+}
+
+impl Updates<api::JwtBundlesResponse> {
+    /// Follows the trust bundles for JWT-SVIDs.
+    pub fn jwt_bundles(socket: Socket) -> Self {
+        Self::of(socket, |mut client| {
+            let message = request(api::JwtBundlesRequest {});
+            Box::pin(async move { client.0.fetch_jwt_bundles(message).await })
+        })
+    }
+}
+
+impl<T> Updates<T> {
+    fn of(socket: Socket, open: fn(Client) -> Opening<T>) -> Self {
         Self {
-            socket: socket.into(),
+            socket,
+            open,
             stream: None,
             pause: None,
             failures: 0,
@@ -266,7 +289,7 @@ impl Updates {
     /// # Errors
     /// The stream failed. The next call waits and connects again, unless the error [is
     /// final](ClientError::is_final).
-    pub async fn next(&mut self) -> Result<api::X509svidResponse, ClientError> {
+    pub async fn next(&mut self) -> Result<T, ClientError> {
         if let Some(pause) = &mut self.pause {
             pause.await;
             self.pause = None;
@@ -284,12 +307,11 @@ impl Updates {
         answer
     }
 
-    async fn next_response(&mut self) -> Result<api::X509svidResponse, ClientError> {
+    async fn next_response(&mut self) -> Result<T, ClientError> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
-                let mut client = Client::connect(&self.socket).await?;
-                let responses = client.0.fetch_x509svid(request(api::X509svidRequest {}));
+                let responses = (self.open)(Client::connect(&self.socket).await?);
                 self.stream.insert(responses.await?.into_inner())
             }
         };

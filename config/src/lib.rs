@@ -8,10 +8,12 @@
 //! | module | what it does |
 //! | --- | --- |
 //! | `file` | reads keys, and reports all problems at once |
+//! | [`hcl`] | parses the files of SPIRE and spiffe-helper, for migration |
 //! | `kind` | types of values and their limits |
 //! | `manual` | the table of keys in the documentation |
 
 mod file;
+pub mod hcl;
 mod host_port;
 mod kind;
 mod manual;

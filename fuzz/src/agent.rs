@@ -5,9 +5,11 @@ use std::str::from_utf8;
 use std::sync::LazyLock;
 
 use chancery_agent::parsers;
+use chancery_agent::workload::attest::container;
 use chancery_agent::workload::attest::status::Ids;
 use chancery_agent::workload::http2_authority::Frames;
 use chancery_agent::workload::validate::validate;
+use chancery_api::envoy::service::discovery::v3::DiscoveryRequest;
 use chancery_api::workload::ValidateJwtsvidRequest;
 use chancery_identity::bundle::{Bundle, JwtAuthority};
 use chancery_identity::id::TrustDomain;
@@ -18,6 +20,9 @@ pub const TARGETS: &[super::Target] = &[
     ("agent_config", agent_config),
     ("agent_state", agent_state),
     ("x509pop_challenge", x509pop_challenge),
+    ("docker_workload", docker_workload),
+    ("helper_config", helper_config),
+    ("sds_request", sds_request),
     ("http2_authority", http2_authority),
     ("k8s_workload", k8s_workload),
     ("process_status", process_status),
@@ -121,5 +126,45 @@ pub fn k8s_workload(data: &[u8]) {
     if let Ok(pod) = serde_json::from_slice::<chancery_kubernetes::pod::Pod>(data) {
         let selectors = pod.selectors(pod.containers().next(), &pod.metadata.labels);
         assert_eq!(selectors.iter().filter(|s| s.starts_with("ns:")).count(), 1);
+    }
+}
+
+/// The ID of a container is part of the cgroups, and a description has one image.
+pub fn docker_workload(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    if let Ok(Some(found)) = container::find(&text, "") {
+        assert!(found.id.len() == 64 && text.contains(&found.id));
+        assert!(found.uid.is_none() || text.contains("user@"));
+    }
+    if let Ok(description) = serde_json::from_slice::<container::Description>(data) {
+        let selectors = description.selectors();
+        assert!(
+            selectors
+                .iter()
+                .filter(|s| s.starts_with("image_id:"))
+                .count()
+                <= 1
+        );
+    }
+}
+
+/// A configuration of spiffe-helper becomes arguments that a program can have.
+pub fn helper_config(data: &[u8]) {
+    let Ok(text) = from_utf8(data) else { return };
+    if let Ok(words) = parsers::helper_config(text) {
+        assert_eq!(words[..2], ["chancery-agent", "exec"]);
+        assert!(words.iter().all(|word| !word.contains('\0')));
+    }
+}
+
+/// A request of Envoy is read the same in any pieces, and as prost reads it.
+pub fn sds_request(data: &[u8]) {
+    let read = parsers::sds_request(data, 1 << 14);
+    assert_eq!(read, parsers::sds_request(data, 3));
+    if let (Some(read), Ok(decoded)) = (read, DiscoveryRequest::decode(data)) {
+        let names = decoded.resource_names.into_iter();
+        assert_eq!(read.names, names.filter(|name| !name.is_empty()).collect());
+        assert_eq!(read.nonce, decoded.response_nonce);
+        assert_eq!(read.proxy.is_some(), decoded.node.is_some());
     }
 }

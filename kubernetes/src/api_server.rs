@@ -17,7 +17,7 @@ use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind};
 use kube::client::Body;
 use kube::config::Kubeconfig;
 use kube::runtime::watcher;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
@@ -107,7 +107,7 @@ pub fn is_name(name: &str) -> bool {
     name.len() <= 253 && name.starts_with(is_plain) && name.chars().all(is_allowed)
 }
 
-fn checked(name: &str) -> Result<&str, Error> {
+pub(crate) fn checked(name: &str) -> Result<&str, Error> {
     is_name(name)
         .then_some(name)
         .ok_or_else(|| Error::Name(name.chars().take(253).collect()))
@@ -146,6 +146,25 @@ impl ApiServer {
         response::json(self.call(Method::POST, path, Some(object))).await
     }
 
+    /// Replaces an object. Fails if its `resourceVersion` is not the current one.
+    ///
+    /// # Errors
+    /// [`Error`].
+    pub async fn put(&self, path: &str, object: &Value) -> Result<(), Error> {
+        let replaced = self.call(Method::PUT, path, Some(object));
+        response::json::<IgnoredAny>(replaced).await.map(drop)
+    }
+
+    /// Deletes the object with this UID.
+    ///
+    /// # Errors
+    /// [`Error`].
+    pub async fn delete(&self, path: &str, uid: &str) -> Result<(), Error> {
+        let options = serde_json::json!({ "preconditions": { "uid": uid } });
+        let deleted = self.call(Method::DELETE, path, Some(&options));
+        response::json::<IgnoredAny>(deleted).await.map(drop)
+    }
+
     /// Changes an object by a JSON merge patch (RFC 7386).
     ///
     /// # Errors
@@ -153,9 +172,7 @@ impl ApiServer {
     pub async fn patch(&self, path: &str, patch: &Value) -> Result<(), Error> {
         let path = format!("{path}?fieldManager=chancery");
         let patched = self.call(Method::PATCH, &path, Some(patch));
-        response::json::<serde::de::IgnoredAny>(patched)
-            .await
-            .map(drop)
+        response::json::<IgnoredAny>(patched).await.map(drop)
     }
 
     /// Lists all objects in pages, then returns their changes. After an error the stream continues

@@ -5,12 +5,14 @@
 //! | `api_server` | requests and watches, with credentials that reload |
 //! | [`kubelet`] | the pods of one node |
 //! | [`pod`] | the fields of a pod that attestation uses, and its selectors |
+//! | [`object`] | finds an object of any type, and its selectors |
 //! | [`cgroup`] | finds the pod and the container of a process |
 
 mod api_server;
 pub mod cgroup;
 mod error;
 pub mod kubelet;
+pub mod object;
 pub mod pod;
 mod response;
 

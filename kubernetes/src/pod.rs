@@ -31,15 +31,17 @@ pub struct Metadata {
     pub namespace: String,
     pub uid: String,
     pub labels: BTreeMap<String, String>,
-    owner_references: Vec<Owner>,
+    pub(crate) owner_references: Vec<Owner>,
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Owner {
-    kind: String,
-    name: String,
-    uid: String,
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Owner {
+    pub(crate) api_version: String,
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    pub(crate) uid: String,
+    pub(crate) controller: Option<bool>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -132,7 +134,10 @@ impl Pod {
                     .map(|(key, value)| format!("{name}:{key}:{value}")),
             );
         }
-        for Owner { kind, name, uid } in &metadata.owner_references {
+        for Owner {
+            kind, name, uid, ..
+        } in &metadata.owner_references
+        {
             values.insert(format!("pod-owner:{kind}:{name}"));
             values.insert(format!("pod-owner-uid:{kind}:{uid}"));
         }

@@ -5,6 +5,7 @@ pub mod agent;
 pub mod bench;
 pub mod cluster;
 pub mod documents;
+pub mod example;
 pub mod faults;
 pub mod figures;
 pub mod go;

@@ -3,40 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use chancery_client::proxy::Proxy;
-use http::{Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::{Method, StatusCode, header};
 use rustls::RootCertStore;
-use rustls::pki_types::ServerName;
-use tokio::task::JoinSet;
-use url::{Host, Position, Url};
+use url::{Position, Url};
+
+use crate::http_client;
 
 /// Time limit for the whole download, name resolution and redirects included.
 const LIMIT: Duration = Duration::from_secs(10);
 const BYTES_MAX: usize = 4 << 20;
 /// As in SPIRE's agent.
 const REDIRECTS_MAX: usize = 10;
-
-/// The CA certificates that this machine trusts for the web.
-///
-/// # Errors
-/// There are none.
-pub(super) fn web_roots() -> Result<RootCertStore, String> {
-    let found = rustls_native_certs::load_native_certs();
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
-    if roots.is_empty() {
-        let why = found.errors.first().map(|error| format!(": {error}"));
-        let why = why.unwrap_or_default();
-        return Err(format!(
-            "this machine has no CA certificates{why}; install the package ca-certificates"
-        ));
-    }
-    Ok(roots)
-}
 
 const NOT_HTTPS: &str = "must be a URL that begins with https://";
 
@@ -76,13 +55,7 @@ pub(super) async fn get(url: &Url, roots: RootCertStore, proxy: &Proxy) -> Resul
 }
 
 async fn follow(url: &Url, roots: RootCertStore, proxy: &Proxy) -> Result<Vec<u8>, String> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|e| e.to_string())?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    let config = Arc::new(config);
+    let config = http_client::tls_config(roots)?;
     let mut url = url.clone();
     for redirects in 0..=REDIRECTS_MAX {
         let answer = fetch(&url, Arc::clone(&config), proxy).await;
@@ -115,35 +88,9 @@ async fn fetch(
     config: Arc<rustls::ClientConfig>,
     proxy: &Proxy,
 ) -> Result<Answer, String> {
-    let host = match url.host().ok_or("the URL has no host")? {
-        // The brackets of an IPv6 address belong to the URL.
-        Host::Ipv6(ip) => ip.to_string(),
-        host => host.to_string(),
-    };
-    let port = url.port_or_known_default().unwrap_or(443);
-    let name = ServerName::try_from(host.clone()).map_err(|e| e.to_string())?;
-    let stream = proxy.connect(&host, port).await;
-    let stream = stream.map_err(|e| format!("cannot connect: {e}"))?;
-    let connector = tokio_rustls::TlsConnector::from(config);
-    let stream = connector.connect(name, stream).await;
-    let stream = stream.map_err(|e| format!("TLS: {e}"))?;
-    let talk = http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = talk.map_err(|e| e.to_string())?;
-    // Aborted when this function returns.
-    let mut driver = JoinSet::new();
-    driver.spawn(connection);
-    let request = Request::get(&url[Position::BeforePath..Position::AfterQuery])
-        .header(
-            header::HOST,
-            &url[Position::BeforeHost..Position::AfterPort],
-        )
-        .body(Empty::<Bytes>::new())
-        .map_err(|e| e.to_string())?;
-    let answer = sender.send_request(request).await;
-    read(answer.map_err(|e| e.to_string())?).await
-}
-
-async fn read(answer: http::Response<Incoming>) -> Result<Answer, String> {
+    let request = http_client::request(Method::GET, url);
+    let server = (url, Some(config), proxy);
+    let answer = http_client::send_to(server, request, Bytes::new(), BYTES_MAX).await?;
     let status = answer.status();
     let is_redirect = matches!(
         status,
@@ -156,19 +103,17 @@ async fn read(answer: http::Response<Incoming>) -> Result<Answer, String> {
     let location = answer.headers().get(header::LOCATION);
     let location = location.and_then(|location| location.to_str().ok());
     match location {
-        Some(location) if is_redirect => return Ok(Answer::Redirect(location.to_owned())),
-        _ if status == StatusCode::OK => {}
-        _ => return Err(format!("the server returned {status}")),
+        Some(location) if is_redirect => Ok(Answer::Redirect(location.to_owned())),
+        _ if status == StatusCode::OK => Ok(Answer::File(answer.into_body().into())),
+        _ => Err(format!("the server returned {status}")),
     }
-    let body = Limited::new(answer.into_body(), BYTES_MAX).collect().await;
-    let body = body.map_err(|e| format!("the response is incomplete or too large: {e}"))?;
-    Ok(Answer::File(body.to_bytes().to_vec()))
 }
 
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
+    use tokio::task::JoinSet;
 
     use super::*;
 

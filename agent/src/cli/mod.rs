@@ -1,9 +1,10 @@
 //! The `chancery-agent` command line.
 
+mod admin;
 mod api;
 mod exec;
-mod files;
 mod healthcheck;
+pub(crate) mod migrate;
 mod run;
 mod service;
 mod socket;
@@ -42,6 +43,12 @@ enum Command {
     Validate(validate::Validate),
     #[command(flatten)]
     Client(ClientCommand),
+    /// Converts the configuration of another program
+    #[command(
+        subcommand,
+        after_help = "Example:\n  chancery-agent migrate helper helper.conf"
+    )]
+    Migrate(migrate::Migrate),
     /// Prints a script that completes verbs and flags in your shell
     #[command(after_help = "Examples:\n  \
         source <(chancery-agent completion bash)\n  \
@@ -71,10 +78,19 @@ enum ClientCommand {
     /// Calls the Workload API as a workload
     #[command(subcommand, after_help = "Example:\n  chancery-agent api fetch x509")]
     Api(api::Api),
-    /// Runs a command with its SVID in files, and keeps them current
+    /// Writes SVIDs to files and keeps them current, usually for a command that it runs
     Exec(Box<exec::Exec>),
     /// Checks the agent's health
     Healthcheck(healthcheck::Healthcheck),
+    /// Shows or changes the agent's log level
+    #[command(
+        subcommand,
+        after_help = "Example:\n  chancery-agent logger set -level debug"
+    )]
+    Logger(admin::Logger),
+    /// Shows the agent's state
+    #[command(subcommand, after_help = "Example:\n  chancery-agent debug getinfo")]
+    Debug(admin::Debug),
 }
 
 /// Runs a command line. Errors are one line on standard error. `--version` prints `commit`.
@@ -117,6 +133,9 @@ impl Command {
         let result = match self {
             Self::Run(run) => run.run().await,
             Self::Validate(validate) => validate.run(),
+            Self::Migrate(migrate) => migrate.run(),
+            Self::Client(ClientCommand::Logger(logger)) => logger.run().await,
+            Self::Client(ClientCommand::Debug(debug)) => debug.run().await,
             Self::Completion { shell } => print(&chancery_cli::completion(
                 CommandLine::command(),
                 shell,

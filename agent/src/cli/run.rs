@@ -1,20 +1,27 @@
 //! `run`: the agent itself.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::Context as _;
+use chancery_base::environment::Stopwatch;
 use chancery_client::process::no_core_dumps;
 use chancery_client::service_manager::ServiceManager;
 use clap::Args;
+use futures::future::OptionFuture;
+use tokio::task::JoinSet;
 use zeroize::Zeroizing;
 
 use super::service;
 use crate::attest::read_token;
 use crate::checks::{self, Occasion};
 use crate::config::{Config, Overrides};
-use crate::log;
+use crate::log::{self, LogLevels};
 use crate::manager::Manager;
-use crate::workload;
+use crate::running::Running;
+use crate::telemetry::Endpoints;
+use crate::workload::{self, Workloads, broker};
+use crate::{admin, svid_store};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
@@ -50,8 +57,8 @@ impl Run {
         };
         let config = Config::load(&self.config, &overrides)?;
         let file = config.log_file.clone();
-        log::start(config.log_format, file.as_deref(), "info").context("log_file")?;
-        let ended = self.start(config).await;
+        let levels = log::start(config.log_format, file.as_deref(), "info").context("log_file")?;
+        let ended = self.start(config, levels).await;
         // Standard error gets it too, which may be lost.
         if let (Err(error), Some(_)) = (&ended, file) {
             tracing::error!("{error:#}");
@@ -59,7 +66,7 @@ impl Run {
         ended
     }
 
-    async fn start(self, mut config: Config) -> anyhow::Result<()> {
+    async fn start(self, mut config: Config, levels: LogLevels) -> anyhow::Result<()> {
         match (&self.join_token, &self.join_token_file) {
             (Some(_), _) => config.join_token_file = None,
             (None, Some(file)) => config.join_token_file = Some(std::path::absolute(file)?),
@@ -86,34 +93,71 @@ impl Run {
         };
         let has_token = token.is_some();
         checks::check(&self.config, &config, Occasion::Start { has_token })?;
-        serve(config, token).await
+        serve(config, token, levels).await
     }
 }
 
-async fn serve(config: Config, token: Option<Zeroizing<String>>) -> anyhow::Result<()> {
-    let socket_path = config.socket_path.clone();
-    let settings = workload::Settings::of(&config);
+async fn serve(
+    config: Config,
+    token: Option<Zeroizing<String>>,
+    levels: LogLevels,
+) -> anyhow::Result<()> {
+    let started = Stopwatch::start();
     let service = ServiceManager::of_process();
     let ready_timer = tokio::spawn(service::ready_after_timeout(service.clone()));
+    // Before a join token is used, since a port may be taken.
+    let endpoints = Endpoints::start(config.telemetry.clone(), &config.trust_domain).await?;
+    let broker = OptionFuture::from(config.broker.clone().map(broker::Endpoint::bind));
+    let broker = broker.await.transpose()?;
     service.status("Attesting to the cluster");
-    let manager = Manager::start(config, token).await?;
+    let manager = Manager::start(config.clone(), token).await?;
     service.status("Waiting for a server to send the registration entries of this host");
-    let snapshots = manager.subscribe();
-    let servers = manager.servers();
-    let demand = manager.demand();
-    let mut synced = snapshots.clone();
-    let status_line = service::keep_status_line(service.clone(), snapshots.clone());
-    let serving = async move {
+    let (snapshots, demand) = (manager.subscribe(), manager.demand());
+    let settings = workload::Settings::of(&config);
+    let workloads = Workloads::new(
+        snapshots.clone(),
+        demand.clone(),
+        manager.servers(),
+        settings,
+    );
+    let running = Running {
+        agent: manager.status(),
+        snapshots: snapshots.clone(),
+        workloads: Arc::clone(&workloads),
+    };
+    let admin_socket = config.admin_socket_path.as_deref().map(|path| {
+        let listener = workload::listen_for_group(path);
+        let listener =
+            listener.with_context(|| format!("admin_socket_path: {}", path.display()))?;
+        let routes = admin::routes(running.clone(), started, levels);
+        anyhow::Ok(Arc::clone(&workloads).serve_admin(listener, routes))
+    });
+    // It also serves while no server answers.
+    let _admin_socket: JoinSet<()> = admin_socket.transpose()?.into_iter().collect();
+    let serving = async {
         // The socket appears when there is something to serve.
-        if synced.wait_for(Option::is_some).await.is_err() {
+        if snapshots.clone().wait_for(Option::is_some).await.is_err() {
             return Ok(());
         }
-        let listener = workload::listen(&socket_path)
-            .with_context(|| format!("socket {}", socket_path.display()))?;
-        tracing::info!(socket = %socket_path.display(), "serving the Workload API");
+        let socket = config.socket_path.display();
+        let listener = workload::listen(&config.socket_path);
+        let listener = listener.with_context(|| format!("socket {socket}"))?;
+        tracing::info!(%socket, "serving the Workload API");
         ready_timer.abort();
-        let served = workload::serve(listener, snapshots, demand, servers, settings);
-        tokio::join!(served, status_line);
+        endpoints.set_running(running.clone());
+        let broker =
+            broker.map(|broker| broker.serve(Arc::clone(&workloads), running.agent.clone()));
+        tokio::join!(
+            Arc::clone(&workloads).serve(listener),
+            OptionFuture::from(broker),
+            svid_store::run(
+                config.stores.clone(),
+                &config.data_dir,
+                snapshots.clone(),
+                demand
+            ),
+            service::keep_status_line(service.clone(), snapshots.clone()),
+        );
         anyhow::Ok(())
     };
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;

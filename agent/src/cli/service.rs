@@ -28,7 +28,7 @@ pub(super) async fn keep_status_line(manager: ServiceManager, mut snapshots: Sna
         let identities = snapshots
             .borrow_and_update()
             .as_ref()
-            .map_or(0, |snapshot| snapshot.identities.len());
+            .map_or(0, |snapshot| snapshot.of_workloads().count());
         let line =
             format!("Serving the Workload API; identities registered for this host: {identities}");
         if !manager.ready(&line) {

@@ -1,10 +1,14 @@
 //! The configuration file: TOML. Unknown keys are errors, and every value is checked before
 //! anything starts.
 //!
-//! `read` declares the keys. A test compares them with the list in `docs/agent.md`.
+//! `read` and the modules beside it declare the keys. A test compares them with the list in
+//! `docs/agent.md`.
 
+mod attestors;
+mod endpoints;
 mod kubernetes;
 mod read;
+mod stores;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,7 +21,10 @@ use serde::Deserialize;
 use url::Url;
 
 use crate::log::LogFormat;
-use crate::workload::{K8sSettings, Limits, Unix};
+use crate::svid_store::StoreSettings;
+use crate::telemetry::TelemetrySettings;
+use crate::workload::broker::BrokerSettings;
+use crate::workload::{DockerSettings, K8sSettings, Limits, SdsSettings, SystemdSettings, Unix};
 
 /// The configuration of an agent.
 #[derive(Debug, Clone)]
@@ -33,7 +40,6 @@ pub(crate) struct Config {
     /// Socket of the Workload API.
     pub(crate) socket_path: PathBuf,
     /// Socket for administrators of the host.
-    #[cfg_attr(not(test), expect(dead_code, reason = "for the admin socket"))]
     pub(crate) admin_socket_path: Option<PathBuf>,
     /// File with a join token.
     pub(crate) join_token_file: Option<PathBuf>,
@@ -51,6 +57,20 @@ pub(crate) struct Config {
     pub(crate) unix: Unix,
     /// Settings of the `k8s` workload attestor, if it is enabled.
     pub(crate) k8s: Option<K8sSettings>,
+    /// Settings of the `docker` workload attestor, if it is enabled.
+    pub(crate) docker: Option<DockerSettings>,
+    /// Settings of the `systemd` workload attestor, if it is enabled.
+    pub(crate) systemd: Option<SystemdSettings>,
+    /// Settings of SDS, unless it is disabled.
+    pub(crate) sds: Option<SdsSettings>,
+    /// SPIFFE IDs that may use the Delegated Identity API.
+    pub(crate) authorized_delegates: Vec<String>,
+    /// Settings of the Broker API, if it is enabled.
+    pub(crate) broker: Option<BrokerSettings>,
+    /// The SVID stores.
+    pub(crate) stores: StoreSettings,
+    /// Metrics and health checks.
+    pub(crate) telemetry: TelemetrySettings,
     /// Whether workloads without an identity receive the bundles of the agent's trust domain.
     pub(crate) allow_unauthenticated_verifiers: bool,
     /// Claims of other trust domains' tokens that are returned besides `sub`, `exp` and `aud`.

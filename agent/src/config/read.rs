@@ -13,7 +13,8 @@ use chancery_identity::id::TrustDomain;
 use toml::Value;
 use url::Url;
 
-use super::{Bootstrap, Cache, Config, Overrides, Rebootstrap, RebootstrapMode, kubernetes};
+use super::{Bootstrap, Cache, Config, Overrides, Rebootstrap, RebootstrapMode};
+use super::{attestors, endpoints, kubernetes, stores};
 use crate::attest::parse_url;
 use crate::workload::{Limits, Rates, Unix};
 
@@ -33,13 +34,9 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     let socket_path = file.required("socket_path", absolute_path(),
         "Socket of the Workload API.");
     let admin_socket_path = file.optional("admin_socket_path", absolute_path(), "none",
-        "Socket for administrators of the host; not in or below the folder of `socket_path`.");
-    if let (Some(public), Some(admin)) = (&socket_path, &admin_socket_path)
-        && public.parent().is_some_and(|dir| admin.starts_with(dir))
-    {
-        let what = "is in the folder of socket_path, which every workload can access; use another folder";
-        file.report("admin_socket_path", what);
-    }
+        "Socket of the [Delegated Identity API](agent/delegation.md) and of [`logger` and `debug`](agent/monitoring.md#log-level-and-state), with mode 0770; not in or below the folder of `socket_path`.");
+    endpoints::check_private(file, "admin_socket_path", admin_socket_path.as_deref(), socket_path.as_deref());
+    let authorized_delegates = endpoints::delegates(file, trust_domain.as_ref(), admin_socket_path.is_some());
     let join_token_file = file.optional("join_token_file", absolute_path(), "none",
         "File with a join token, as `chancery token generate` prints it or the token alone. The flag `-joinTokenFile` overrides it, and also reads a pipe such as `/dev/stdin`. The agent attests again with [a new token](#new-trust-bundle-or-join-token).");
     let keys: String = file.or("keys", one_of(&["disk", "memory"]), "\"disk\"",
@@ -68,6 +65,12 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
             "Largest program to hash, in bytes; larger ones are not attested. 0: 2 GiB; negative: no hashes."),
     };
     let k8s = kubernetes::workload_attestor(file);
+    let docker = attestors::docker(file);
+    let systemd = attestors::systemd(file);
+    let sds = endpoints::sds(file);
+    let broker = endpoints::broker(file, socket_path.as_deref(), admin_socket_path.as_deref(), k8s.is_some());
+    let stores = stores::stores(file);
+    let telemetry = endpoints::telemetry(file);
     let allow_unauthenticated_verifiers = file.or("allow_unauthenticated_verifiers", boolean(), "false",
         "Whether processes without an identity can fetch the bundles of this trust domain.");
     let allowed_foreign_jwt_claims = file.or("allowed_foreign_jwt_claims", other("list of strings", texts), "[]",
@@ -98,6 +101,13 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         rebootstrap,
         unix,
         k8s,
+        docker,
+        systemd,
+        sds,
+        authorized_delegates,
+        broker,
+        stores,
+        telemetry,
         allow_unauthenticated_verifiers,
         allowed_foreign_jwt_claims,
         limits,
@@ -169,11 +179,15 @@ fn limits(file: &mut ConfigFile) -> Limits {
                 "The same."),
             fetch_jwt_bundles: file.or("limits.calls_per_second.fetch_jwt_bundles", rate(), "0",
                 "The same."),
+            stream_secrets: file.or("limits.calls_per_second.stream_secrets", rate(), "0",
+                "The same."),
+            fetch_secrets: file.or("limits.calls_per_second.fetch_secrets", rate(), "0",
+                "The same."),
         },
     }
 }
 
-fn text(value: Value) -> Result<String, String> {
+pub(super) fn text(value: Value) -> Result<String, String> {
     match value {
         Value::String(text) if text.is_empty() => Err("must not be empty".into()),
         Value::String(text) => Ok(text),

@@ -72,6 +72,70 @@ fn parse_with_several_problems_reports_all() {
 }
 
 #[test]
+fn parse_with_unsafe_or_incomplete_integrations_names_the_key() {
+    let broker =
+        "[broker]\nbind_address = '127.0.0.1:1'\n[[broker.brokers]]\nid = 'spiffe://a/b'\n";
+    let types = |list: &str| format!("{broker}allowed_reference_types = [{list}]\n");
+    let any = types("{type_url = '*'}");
+    assert!(parse(&format!("{GOOD}{any}")).is_ok());
+    let vault = "[svid_store.vault_kv]\ntoken_file = '/t'\naddress = ";
+    for (keys, expected) in [
+        (
+            "authorized_delegates = ['spiffe://example.org/a']".into(),
+            "needs admin_socket_path",
+        ),
+        (
+            "admin_socket_path = '/a/s'\nauthorized_delegates = ['spiffe://other.org/a']".into(),
+            "authorized_delegates: ",
+        ),
+        ("[sds]\ndefault_svid_name = 'ALL'".into(), "must differ"),
+        (
+            "[broker]\nsocket_path = '/s/b'".to_owned(),
+            "broker.socket_path: is in the folder",
+        ),
+        ("[broker]".into(), "broker.brokers: needs at least one"),
+        (types(""), "allowed_reference_types must have"),
+        (
+            types("{type_url = 'WorkloadPIDReference'}"),
+            "allowed_reference_types must have",
+        ),
+        (types("{type_url = '*', tcp = true}"), "unknown field `tcp`"),
+        (
+            format!("{any}[workload_attestor.k8s]"),
+            "broker.access_policy: is required",
+        ),
+        (
+            "[workload_attestor.docker]\ndocker_socket_path = 'tcp://a:1'".into(),
+            "Unix socket",
+        ),
+        (
+            "[workload_attestor.systemd]\nbus_address = 'tcp:host=a,port=1'".into(),
+            "bus_address: ",
+        ),
+        ("[svid_store.file]".into(), "directory: is required"),
+        (
+            format!("{vault}'http://vault:8200'"),
+            "http only for a loopback",
+        ),
+        (
+            format!("{vault}'https://me:secret@vault'"),
+            "must be https://HOST:PORT",
+        ),
+        (
+            format!("{vault}'https://vault'\nprefix = 'a/../b'"),
+            "prefix: must be names",
+        ),
+        (
+            "[health]\nready_path = 'ready'".into(),
+            "health.ready_path: ",
+        ),
+    ] {
+        let problems = problems(&format!("{GOOD}{keys}"));
+        assert!(problems.contains(expected), "{keys}: {problems}");
+    }
+}
+
+#[test]
 fn servers_accepts_a_single_name() {
     let one = GOOD.replace("['127.0.0.1:8081']", "'chancery.example:8081'");
     assert_eq!(parse(&one).expect("is good").servers.len(), 1);
@@ -135,6 +199,7 @@ fn sample_comments_show_the_defaults() {
     assert_eq!(whole.limits, short.limits);
     assert_eq!(whole.cache, short.cache);
     assert_eq!(whole.unix, short.unix);
+    assert_eq!(whole.sds, short.sds);
     assert_eq!(whole.keys, short.keys);
     assert_eq!(whole.rebootstrap, short.rebootstrap);
     assert_eq!(whole.sync_interval, short.sync_interval);

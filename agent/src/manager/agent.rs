@@ -12,7 +12,7 @@ use chancery_api::spire::api::server::agent::v1 as api;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::types::PermissionDeniedDetails;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
-use chancery_base::environment;
+use chancery_base::environment::{self, Stopwatch};
 use chancery_client::attest as protocol;
 use chancery_client::proxy::Proxy;
 use chancery_client::servers::{self, Backoff, Servers};
@@ -26,11 +26,13 @@ use zeroize::Zeroizing;
 
 use super::AgentError;
 use super::renew::RegistryReceiver;
+use super::status::LastSync;
 use crate::attest::{self, AttestError, UnknownServers, Used};
 use crate::config::Config;
 use crate::folders;
 use crate::lock::{self, Lock};
 use crate::snapshot::Snapshots;
+use crate::telemetry::{self, ServerCall};
 use crate::workload::check_unused;
 
 /// Range of the pause after a failed renewal.
@@ -57,6 +59,15 @@ pub(super) fn call_failed(what: &'static str) -> impl Fn(Status) -> ClusterError
     move |status| ClusterError::Call(what, status)
 }
 
+/// The status code of a result, for metrics.
+pub(super) fn code_of<T>(result: &Result<T, ClusterError>) -> Code {
+    match result {
+        Ok(_) => Code::Ok,
+        Err(ClusterError::Call(_, status)) => status.code(),
+        Err(_) => Code::Unknown,
+    }
+}
+
 pub(super) struct Agent {
     config: Config,
     token: Option<Zeroizing<String>>,
@@ -78,6 +89,7 @@ pub(super) struct Agent {
     cluster_generation: AtomicU64,
     /// Whether `state` is newer than the file on disk.
     is_unsaved: AtomicBool,
+    pub(super) last_sync: LastSync,
     _lock: Lock,
 }
 
@@ -129,6 +141,7 @@ impl Agent {
             unknown_servers: Mutex::default(),
             cluster_generation: AtomicU64::new(0),
             is_unsaved: AtomicBool::new(false),
+            last_sync: LastSync::default(),
             _lock: lock,
             token,
             config,
@@ -209,6 +222,10 @@ impl Agent {
         self.is_unsaved.store(saved.is_err(), Ordering::Release);
     }
 
+    pub(super) fn svid(&self) -> credentials::Svid {
+        self.state().svid.clone()
+    }
+
     /// The agent's SVID; `None` if the file on disk has an older one.
     pub(super) fn saved_svid(&self) -> Option<credentials::Svid> {
         let state = self.state();
@@ -265,7 +282,7 @@ impl Agent {
             if self.is_unsaved.load(Ordering::Acquire) {
                 self.save(&self.state());
             }
-            let svid = self.state().svid.clone();
+            let svid = self.svid();
             let has_expired = svid.has_expired(environment::now());
             let mut renew_at = svid.renew_at(spread);
             if let Some(registry) = &*registries.borrow_and_update() {
@@ -278,7 +295,10 @@ impl Agent {
                 let _ = tokio::time::timeout(remaining, registries.changed()).await;
                 continue;
             }
-            match self.renew().await {
+            let began = Stopwatch::start();
+            let renewed = self.renew().await;
+            telemetry::server_call(ServerCall::Renew, code_of(&renewed), began.elapsed());
+            match renewed {
                 Ok(()) => {
                     backoff.reset();
                     // Avoids a busy loop while the server still signs with a tainted authority.

@@ -12,11 +12,12 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::agent::{Agent, ClusterError, call_failed};
+use super::agent::{Agent, ClusterError, call_failed, code_of};
 use super::issuers::Progress;
 use super::poll;
 use super::registry::{Registry, RegistryBuilder};
 use super::{AgentError, MESSAGE_BYTES_MAX};
+use crate::telemetry::{self, ServerCall};
 
 /// Range of the pause after a failure. Short, so that changes arrive soon after an outage.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -64,6 +65,7 @@ impl RegistryFollower {
         loop {
             let began = Instant::now();
             let mut ended = self.watch().await;
+            self.agent.last_sync.stop_watching();
             if let Err(ClusterError::Call(_, status)) = &ended
                 && status.code() == Code::Unimplemented
             {
@@ -99,10 +101,14 @@ impl RegistryFollower {
         }
         let mut identities = self.agent.servers().identities();
         identities.mark_unchanged();
-        let (stream, address) = self
-            .open()
-            .await
-            .map_err(call_failed("watching the registry"))?;
+        let began = Instant::now();
+        let opened = self.open().await;
+        let opened = opened.map_err(call_failed("watching the registry"));
+        // Not a failure: the server is polled instead.
+        if code_of(&opened) != Code::Unimplemented {
+            telemetry::server_call(ServerCall::Sync, code_of(&opened), began.elapsed());
+        }
+        let (stream, address) = opened?;
         self.agent.note_known_server();
         tracing::debug!(%address, "watching the registry");
         let Stream {
@@ -186,6 +192,7 @@ impl RegistryFollower {
         if !more {
             let registry = builder.finish(feed_index, &self.agent.config().trust_domain);
             self.publish(registry.map_err(ClusterError::Response)?)?;
+            self.agent.last_sync.record(true);
             self.resume = SubscribeRequest {
                 feed_index,
                 holds,
@@ -204,7 +211,11 @@ impl RegistryFollower {
 
     async fn poll(&mut self) -> Result<(), ClusterError> {
         let known = self.registry.borrow().clone();
-        let registry = poll::fetch(&self.agent, known.as_deref()).await?;
+        let began = Instant::now();
+        let registry = poll::fetch(&self.agent, known.as_deref()).await;
+        telemetry::server_call(ServerCall::Sync, code_of(&registry), began.elapsed());
+        let registry = registry?;
+        self.agent.last_sync.record(false);
         self.resume.holds.clear();
         Ok(self.publish(registry)?)
     }

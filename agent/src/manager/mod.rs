@@ -15,6 +15,7 @@ mod plan;
 mod poll;
 mod registry;
 mod renew;
+mod status;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use self::agent::Agent;
 use self::follow::RegistryFollower;
 use self::issuers::Progress;
 use self::renew::SvidRenewer;
+pub(crate) use self::status::AgentStatus;
 use crate::attest::AttestError;
 use crate::config::Config;
 use crate::snapshot::{Demand, Snapshot, Snapshots};
@@ -93,6 +95,11 @@ impl Manager {
     /// Where the Workload API registers the entries that workloads want.
     pub(crate) fn demand(&self) -> Demand {
         self.demand.clone()
+    }
+
+    /// The agent's own SVID and its last sync.
+    pub(crate) fn status(&self) -> AgentStatus {
+        AgentStatus(Arc::clone(&self.agent))
     }
 
     /// The servers, called with the agent's identity.

@@ -27,8 +27,8 @@ const ENTRY_MASK: types::EntryMask = types::EntryMask {
     selectors: true,
     x509_svid_ttl: false,
     federates_with: true,
-    admin: false,
-    downstream: false,
+    admin: true,
+    downstream: true,
     expires_at: false,
     dns_names: false,
     revision_number: true,
@@ -63,6 +63,7 @@ pub(super) async fn fetch(
         anew: true,
         more: true,
         entries: changes.entries,
+        has_rights: true,
         ..Update::default()
     };
     if let (Some(ids), Some(known)) = (changes.ids, known) {

@@ -15,7 +15,7 @@ use crate::entry::Entry;
 pub(super) struct Registry {
     /// Position in the change feed; 0 if the registry was polled.
     pub(super) feed_index: u64,
-    /// By id, without those for SVID stores.
+    /// By id.
     pub(super) entries: BTreeMap<String, Arc<Entry>>,
     /// The bundle of the agent's trust domain.
     pub(super) bundle: Arc<Bundle>,
@@ -91,8 +91,7 @@ impl RegistryBuilder {
         for entry in part.entries {
             let id = entry.id.clone();
             self.entries.remove(&id);
-            match Entry::read(entry) {
-                Ok(entry) if entry.store_svid => {}
+            match Entry::read(entry, part.has_rights) {
                 Ok(entry) => {
                     self.entries.insert(id, Arc::new(entry));
                 }

@@ -7,19 +7,20 @@ use std::time::Duration;
 
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
-use chancery_base::environment;
+use chancery_base::environment::{self, Stopwatch};
 use chancery_client::servers::{self, Backoff};
 use chancery_client::{credentials, wire};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::agent::{Agent, ClusterError, call_failed};
+use super::agent::{Agent, ClusterError, call_failed, code_of};
 use super::issuers::{IssuerTracker, Progress};
 use super::plan::{CachedSvid, Plan, plan, trim};
 use super::registry::Registry;
 use super::{AgentError, MESSAGE_BYTES_MAX};
 use crate::entry::Entry;
 use crate::snapshot::{Demand, Identity, Snapshot};
+use crate::telemetry::{self, ServerCall};
 
 /// Largest number of SVIDs in one call; a limit of the servers.
 const BATCH_MAX: usize = 500;
@@ -124,7 +125,10 @@ impl SvidRenewer {
             // signed.
             self.publish(&registry);
             self.report_issuers(&registry, true);
-            match self.sign(&plan.sign).await {
+            let began = Stopwatch::start();
+            let signed = self.sign(&plan.sign).await;
+            telemetry::server_call(ServerCall::Sign, code_of(&signed), began.elapsed());
+            match signed {
                 Ok(()) => {
                     self.is_failing = false;
                     backoff.reset();

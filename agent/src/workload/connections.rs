@@ -1,5 +1,5 @@
-//! Accepts connections to the socket and closes them when they end, are evicted, or their process
-//! is gone.
+//! Accepts connections to a socket and closes them when they end, are evicted, or their process is
+//! gone.
 
 use std::io;
 use std::pin::pin;
@@ -9,10 +9,12 @@ use std::time::Duration;
 use chancery_client::process::raise_open_files;
 use chancery_http2::DrainedBody;
 use http::Request;
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -24,6 +26,7 @@ use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::http2_authority::AnyAuthority;
 use super::limits::Limits;
 use super::request_body::RequestLimiter;
+use crate::telemetry::Call;
 
 /// Pause after a failed `accept`, for example if the system is out of memory.
 const ACCEPT_ERROR_WAIT: Duration = Duration::from_millis(50);
@@ -40,54 +43,32 @@ pub(super) struct Connection {
     pub(super) slot: Arc<ConnectionSlot>,
 }
 
-/// Accepts and serves connections until the future is dropped.
+/// Accepts and serves connections of processes until the future is dropped.
 pub(super) async fn serve(listener: UnixListener, routes: Routes, limits: &Limits) {
-    let slots = ConnectionSlots::new(limits, raise_open_files());
-    let limiter = RequestLimiter::new();
-    let mut http2 = chancery_http2::connection::builder(TokioExecutor::new());
-    http2
-        .max_concurrent_streams(limits.streams_per_connection)
-        .initial_connection_window_size(WINDOW_BYTES);
+    let server = Http2Server::new(routes, limits);
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_ERROR_WAIT).await;
-                continue;
-            }
-        };
-        match acquire(&stream, &slots) {
-            Ok(slot) => {
-                let (http2, limiter) = (http2.clone(), limiter.clone());
-                tokio::spawn(serve_connection(
-                    stream,
-                    slot,
-                    http2,
-                    limiter,
-                    routes.clone(),
-                ));
-            }
-            Err(error) => tracing::warn!(%error, "refused a connection"),
+        let (stream, _) = accept(|| listener.accept()).await;
+        let uid = stream.peer_cred().map(|peer| peer.uid());
+        if let Some(slot) = server.acquire(uid) {
+            tokio::spawn(serve_process(server.clone(), stream, slot));
         }
     }
 }
 
-fn acquire(stream: &UnixStream, slots: &ConnectionSlots) -> io::Result<ConnectionSlot> {
-    let uid = stream.peer_cred()?.uid();
-    let slot = slots.acquire(uid);
-    slot.ok_or_else(|| {
-        io::Error::other(format!("the limit is reached, in total or for user {uid}"))
-    })
+/// Waits for a connection, and logs errors.
+pub(crate) async fn accept<T, F: Future<Output = io::Result<T>>>(accept: impl Fn() -> F) -> T {
+    loop {
+        match accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_ERROR_WAIT).await;
+            }
+        }
+    }
 }
 
-async fn serve_connection(
-    stream: UnixStream,
-    slot: ConnectionSlot,
-    http2: http2::Builder<TokioExecutor>,
-    limiter: RequestLimiter,
-    routes: Routes,
-) {
+async fn serve_process(server: Http2Server, stream: UnixStream, slot: Arc<ConnectionSlot>) {
     let caller = match Caller::of(&stream) {
         Ok(caller) => Some(Arc::new(caller)),
         // Its calls fail with this error's status.
@@ -96,45 +77,106 @@ async fn serve_connection(
             None
         }
     };
-    let slot = Arc::new(slot);
     let connection = Connection {
         caller: caller.clone(),
         slot: Arc::clone(&slot),
     };
-    let closing = CancellationToken::new();
-    let request_closing = closing.clone();
-    let handler = service_fn(move |request: Request<Incoming>| {
-        let routes = routes.clone();
-        let (head, body) = request.into_parts();
-        let body = Body::new(DrainedBody::new(body, request_closing.clone()));
-        let (body, permit) = limiter.limit(head.uri.path(), body);
-        let mut request = Request::from_parts(head, body);
-        request.extensions_mut().insert(connection.clone());
-        async move {
-            let response = routes.oneshot(request).await;
-            drop(permit);
-            response
-        }
-    });
-    let stream = TokioIo::new(AnyAuthority::new(stream));
-    let mut connection = pin!(http2.serve_connection(stream, handler));
+    // Another process may have the connection now. It has to connect again and be attested.
     let invalidated = async {
         match &caller {
             Some(caller) => caller.invalidated().await,
             None => std::future::pending().await,
         }
     };
-    tokio::select! {
-        served = connection.as_mut() => return report(served),
-        // Closed at once: its file descriptors are needed.
-        () = slot.evicted() => return tracing::debug!("evicted a connection"),
-        // Another process may have the connection now. It has to connect again and be attested.
-        () = invalidated => {}
+    server.serve(stream, &slot, connection, invalidated).await;
+}
+
+/// Serves the connections of one listener. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Http2Server {
+    slots: ConnectionSlots,
+    http2: Arc<http2::Builder<TokioExecutor>>,
+    limiter: RequestLimiter,
+    routes: Routes,
+}
+
+impl Http2Server {
+    pub(super) fn new(routes: Routes, limits: &Limits) -> Self {
+        let mut http2 = chancery_http2::connection::builder(TokioExecutor::new());
+        http2
+            .max_concurrent_streams(limits.streams_per_connection)
+            .initial_connection_window_size(WINDOW_BYTES);
+        Self {
+            slots: ConnectionSlots::new(limits, raise_open_files()),
+            http2: Arc::new(http2),
+            limiter: RequestLimiter::new(),
+            routes: routes.prepare(),
+        }
     }
-    connection.as_mut().graceful_shutdown();
-    closing.cancel();
-    if let Ok(served) = tokio::time::timeout(DRAIN, connection).await {
-        report(served);
+
+    /// A slot for a connection of a user. Logs why there is none.
+    pub(super) fn acquire(&self, uid: io::Result<u32>) -> Option<Arc<ConnectionSlot>> {
+        let slot = uid.and_then(|uid| {
+            let full = || format!("the limit is reached, in total or for user {uid}");
+            self.slots
+                .acquire(uid)
+                .ok_or_else(|| io::Error::other(full()))
+        });
+        let slot = slot.inspect_err(|error| tracing::warn!(%error, "refused a connection"));
+        slot.ok().map(Arc::new)
+    }
+
+    /// Serves a connection until it ends, is evicted, or `end` is ready. `peer` becomes an
+    /// extension of each request.
+    pub(super) async fn serve(
+        self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        slot: &ConnectionSlot,
+        peer: impl Clone + Send + Sync + 'static,
+        end: impl Future<Output = ()>,
+    ) {
+        let Self {
+            limiter, routes, ..
+        } = self;
+        let closing = CancellationToken::new();
+        let request_closing = closing.clone();
+        let handler = service_fn(move |request: Request<Incoming>| {
+            let routes = routes.clone();
+            let (head, body) = request.into_parts();
+            let mut call = Call::begin(head.uri.path());
+            let body = Body::new(DrainedBody::new(body, request_closing.clone()));
+            let (body, permit) = limiter.limit(head.uri.path(), body);
+            let mut request = Request::from_parts(head, body);
+            request.extensions_mut().insert(peer.clone());
+            async move {
+                let response = routes.oneshot(request).await;
+                drop(permit);
+                response.map(|response| {
+                    call.responded(response.headers());
+                    response.map(|body| {
+                        Body::new(body.map_frame(move |frame| {
+                            if let Some(trailers) = frame.trailers_ref() {
+                                call.read_status(trailers);
+                            }
+                            frame
+                        }))
+                    })
+                })
+            }
+        });
+        let stream = TokioIo::new(AnyAuthority::new(stream));
+        let mut connection = pin!(self.http2.serve_connection(stream, handler));
+        tokio::select! {
+            served = connection.as_mut() => return report(served),
+            // Closed at once: its file descriptors are needed.
+            () = slot.evicted() => return tracing::debug!("evicted a connection"),
+            () = end => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        closing.cancel();
+        if let Ok(served) = tokio::time::timeout(DRAIN, connection).await {
+            report(served);
+        }
     }
 }
 

@@ -1,11 +1,16 @@
-//! gRPC requests and responses of the Workload API.
+//! gRPC requests and responses of the services that return private keys.
 //!
 //! tonic's generated server would encode each message again for every stream, into memory that is
 //! not wiped. Here a message is encoded once. All streams share its bytes, and private keys in it
 //! are wiped after the last stream has sent them.
 
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
 use bytes::{BufMut as _, Bytes};
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use http::{HeaderMap, HeaderValue, header};
 use http_body_util::StreamBody;
@@ -13,14 +18,82 @@ use hyper::body::Frame;
 use prost::Message;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, Streaming};
+use tonic::server::NamedService;
 use tonic::{Request, Status};
 use tonic_prost::ProstDecoder;
+use tower::Service;
 use zeroize::Zeroizing;
 
 use super::request_body::REQUEST_BYTES_MAX;
 
 /// Most requests are smaller; the buffer grows if needed.
 const REQUEST_BUFFER_BYTES: usize = 1 << 10;
+
+/// The compression flag and the length before each message.
+pub(super) const PREFIX_BYTES: usize = 5;
+
+/// The methods of a service.
+pub(super) trait Methods: Send + Sync + 'static {
+    /// Package and name of the service.
+    const NAME: &'static str;
+
+    /// Calls the method that a request names.
+    fn call(
+        self: Arc<Self>,
+        request: http::Request<Body>,
+    ) -> impl Future<Output = Result<http::Response<Body>, Status>> + Send;
+}
+
+/// A service for tonic's router.
+pub(super) struct Server<T>(Arc<T>);
+
+impl<T: Methods> Server<T> {
+    pub(super) fn new(methods: T) -> Self {
+        Self(Arc::new(methods))
+    }
+}
+
+impl<T> Clone for Server<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T: Methods> NamedService for Server<T> {
+    const NAME: &'static str = T::NAME;
+}
+
+impl<T: Methods> Service<http::Request<Body>> for Server<T> {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let response = Arc::clone(&self.0).call(request);
+        Box::pin(async move { Ok(response.await.unwrap_or_else(Status::into_http)) })
+    }
+}
+
+/// The error for a path that a service does not have.
+pub(super) fn unknown_method(path: &str) -> Status {
+    Status::unimplemented(format!("unknown method {path}"))
+}
+
+/// Checks that a request has the header `name` once, with the value `true`. Browsers and proxies
+/// cannot send it by accident (SPIFFE Workload Endpoint §6.1).
+pub(super) fn check_security_header(headers: &HeaderMap, name: &str) -> Result<(), Status> {
+    let values: Vec<_> = headers.get_all(name).iter().collect();
+    match values.as_slice() {
+        [value] if *value == "true" => Ok(()),
+        _ => Err(Status::invalid_argument(
+            "security header missing from request",
+        )),
+    }
+}
 
 /// A message as it is sent: compression flag, length, protobuf. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,12 +104,23 @@ pub(super) type MessageStream = BoxStream<'static, Result<EncodedMessage, Status
 
 impl EncodedMessage {
     pub(super) fn new(message: &impl Message) -> Self {
+        Self::followed_by(message, 0)
+    }
+
+    /// This message with the additional fields of `own`, in two parts to send in turn. Only the
+    /// first part is copied: protobuf reads concatenated messages as one.
+    pub(super) fn with_fields(&self, own: &impl Message) -> [Self; 2] {
+        let shared = self.0.slice(PREFIX_BYTES..);
+        [Self::followed_by(own, shared.len()), Self(shared)]
+    }
+
+    fn followed_by(message: &impl Message, more_bytes: usize) -> Self {
         let length = message.encoded_len();
         // It may hold private keys.
-        let mut frame = Zeroizing::new(Vec::with_capacity(5 + length));
+        let mut frame = Zeroizing::new(Vec::with_capacity(PREFIX_BYTES + length));
         frame.put_u8(0);
         // The identities of one host never reach 4 GiB.
-        frame.put_u32(u32::try_from(length).expect("a message has less than 4 GiB"));
+        frame.put_u32(u32::try_from(length + more_bytes).expect("a message has less than 4 GiB"));
         message
             .encode(&mut *frame)
             .expect("the capacity is the encoded length");
@@ -45,7 +129,7 @@ impl EncodedMessage {
 
     #[cfg(test)]
     pub(super) fn decode<M: Message + Default>(&self) -> M {
-        M::decode(&self.0[5..]).expect("a message")
+        M::decode(&self.0[PREFIX_BYTES..]).expect("a message")
     }
 
     #[cfg(test)]

@@ -14,8 +14,7 @@ use crate::snapshot::{Snapshot, Snapshots};
 /// Response metadata that describes the problem.
 pub(crate) const HEALTH_PROBLEM: &str = "chancery-agent-problem";
 
-/// Serving after the first sync, unless every SVID is missing or expired and no server can sign
-/// now. An agent whose entries are refused stays healthy: a restart would not help.
+/// Serving after the first sync, while [`Snapshot::is_serving`].
 pub(super) struct HealthService {
     pub(super) snapshots: Snapshots,
 }
@@ -34,15 +33,12 @@ impl Health for HealthService {
             ));
         }
         let snapshot = self.snapshots.borrow().clone();
-        let missing = snapshot.as_deref().map_or(0, missing);
-        let (is_serving, total) = match &snapshot {
-            Some(snapshot) => {
-                let total = snapshot.identities.len();
-                let has_some = missing == 0 || missing < total;
-                (has_some || !snapshot.is_signing_failing, total)
-            }
-            None => (false, 0),
+        let now = environment::now();
+        let state = |snapshot: &Snapshot| {
+            let total = snapshot.of_workloads().count();
+            (snapshot.is_serving(now), snapshot.missing_svids(now), total)
         };
+        let (is_serving, missing, total) = snapshot.as_deref().map_or((false, 0, 0), state);
         let status = match is_serving {
             true => ServingStatus::Serving,
             false => ServingStatus::NotServing,
@@ -73,13 +69,4 @@ impl Health for HealthService {
     ) -> Result<Response<api::HealthListResponse>, Status> {
         Err(Status::unimplemented("method List not implemented"))
     }
-}
-
-/// Number of identities without a valid SVID that no server signs now. Others are signed on request.
-fn missing(snapshot: &Snapshot) -> usize {
-    let now = environment::now();
-    let identities = snapshot.identities.values();
-    identities
-        .filter(|identity| identity.valid_svid(now).is_none() && snapshot.is_delayed(identity))
-        .count()
 }

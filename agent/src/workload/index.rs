@@ -46,7 +46,7 @@ impl LatestIndex {
 impl IdentityIndex {
     fn new(snapshot: Arc<Snapshot>) -> Self {
         let mut by_selector: HashMap<_, Vec<_>> = HashMap::new();
-        for identity in snapshot.identities.values() {
+        for identity in snapshot.of_workloads() {
             // The last selector is rarely one that many workloads share, such as a user or
             // namespace. An entry without selectors matches nobody.
             if let Some(selector) = identity.entry.selectors.last() {
@@ -60,9 +60,8 @@ impl IdentityIndex {
         }
     }
 
-    /// Identities whose selectors are all in `selectors`, ordered by entry id. If several have the
-    /// same hint, only the oldest one.
-    pub(super) fn matching(&self, selectors: &SelectorSet) -> Vec<&Identity> {
+    /// Identities whose selectors are all in `selectors`, ordered by entry id.
+    pub(super) fn all_matching(&self, selectors: &SelectorSet) -> Vec<&Identity> {
         let some = selectors.iter().filter_map(|s| self.by_selector.get(s));
         let mut matching: Vec<_> = some
             .flatten()
@@ -72,6 +71,12 @@ impl IdentityIndex {
             })
             .collect();
         matching.sort_unstable_by(|a, b| a.entry.id.cmp(&b.entry.id));
+        matching
+    }
+
+    /// As [`Self::all_matching`]. If several identities have the same hint, only the oldest one.
+    pub(super) fn matching(&self, selectors: &SelectorSet) -> Vec<&Identity> {
+        let mut matching = self.all_matching(selectors);
         let age = |identity: &Identity| (identity.entry.created_at, identity.entry.id.clone());
         let mut oldest: HashMap<&str, &Identity> = HashMap::new();
         for identity in &matching {

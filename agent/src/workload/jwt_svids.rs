@@ -38,8 +38,8 @@ pub(super) struct JwtSvid {
     pub(super) text: Arc<str>,
     /// `kid` of the signing key.
     key_id: Arc<str>,
-    issued_at: i64,
-    expires_at: i64,
+    pub(super) issued_at: i64,
+    pub(super) expires_at: i64,
 }
 
 impl JwtSvid {
@@ -226,6 +226,11 @@ impl JwtSvids {
             cache: Arc::new(Mutex::new(cache)),
             is_failing,
         }
+    }
+
+    /// Number of cached tokens.
+    pub(super) fn count(&self) -> usize {
+        lock(&self.cache).tokens.len()
     }
 
     /// Tokens of these entries for an audience, in the same order. Tokens that cannot be signed

@@ -13,6 +13,19 @@ pub(crate) struct Limits {
     pub(crate) rates: Rates,
 }
 
+impl Limits {
+    /// For the admin socket and the Broker API. A delegate or broker has few connections, with a
+    /// stream for each of its workloads.
+    pub(super) fn of_delegates() -> Self {
+        Self {
+            connections: 256,
+            connections_per_uid: 192,
+            streams_per_connection: 10_000,
+            rates: Rates::default(),
+        }
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self {
@@ -32,4 +45,6 @@ pub(crate) struct Rates {
     pub(crate) fetch_x509_bundles: u32,
     pub(crate) fetch_jwt_svid: u32,
     pub(crate) fetch_jwt_bundles: u32,
+    pub(crate) stream_secrets: u32,
+    pub(crate) fetch_secrets: u32,
 }

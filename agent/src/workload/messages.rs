@@ -1,19 +1,27 @@
-//! Builds the messages that streams of the Workload API return.
+//! Builds the messages that streams return.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use chancery_api::spire::api::agent::delegatedidentity::v1 as delegated;
+use chancery_api::spire::api::types;
 use chancery_api::workload as api;
 use chancery_base::environment;
 use chancery_client::credentials::Svid;
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::SpiffeId;
+use chancery_identity::selector::SelectorSet;
+use tonic::{Code, Status};
 use zeroize::Zeroize as _;
 
 use super::grpc::EncodedMessage;
+use super::index::IdentityIndex;
+use super::sds::SecretNames;
 use crate::snapshot::{Identity, Snapshot};
 
-/// The method of a stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+/// The method of a stream. Responses of the Broker API have the same fields as those of the
+/// Workload API.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum StreamKind {
     /// FetchX509SVID: X.509-SVIDs with their keys, and the bundles.
     X509Svids,
@@ -21,34 +29,148 @@ pub(super) enum StreamKind {
     X509Bundles,
     /// FetchJWTBundles: keys that verify JWT-SVIDs.
     JwtBundles,
+    /// SDS: the requested SVIDs and bundles.
+    Secrets(Arc<SecretNames>),
+    /// X.509-SVIDs for a delegate; possibly none.
+    DelegatedSvids,
+    /// CA certificates of all trust domains, for a delegate.
+    DelegatedX509Bundles,
+    /// X.509-SVIDs for a broker; possibly none.
+    BrokerSvids,
+    /// CA certificates of all trust domains, for a broker.
+    BrokerX509Bundles,
+    /// JWT keys of all trust domains, for a delegate or a broker.
+    AllJwtBundles,
+}
+
+/// The error that ends a stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Refusal(pub(super) Code, pub(super) String);
+
+impl Refusal {
+    /// SPIRE's error for a workload without an entry.
+    pub(super) fn no_identity() -> Self {
+        Self(Code::PermissionDenied, "no identity issued".into())
+    }
+}
+
+impl From<Refusal> for Status {
+    fn from(Refusal(code, message): Refusal) -> Self {
+        Self::new(code, message)
+    }
 }
 
 impl StreamKind {
-    /// The message for a workload with these identities. Missing and expired SVIDs are left out;
-    /// `None` if no valid one remains.
-    pub(super) fn message(
-        self,
-        snapshot: &Snapshot,
-        identities: &[&Identity],
-    ) -> Option<EncodedMessage> {
+    /// The identities of a workload. SPIRE ignores hints in SDS and for delegates.
+    pub(super) fn identities<'a>(
+        &self,
+        index: &'a IdentityIndex,
+        selectors: &SelectorSet,
+    ) -> Vec<&'a Identity> {
+        let mut identities = match self {
+            Self::Secrets(_) | Self::DelegatedSvids => index.all_matching(selectors),
+            _ => index.matching(selectors),
+        };
+        if matches!(self, Self::DelegatedSvids | Self::BrokerSvids) {
+            identities.retain(|identity| identity.entry.is_delegable);
+        }
+        identities
+    }
+
+    /// Those of the identities whose X.509-SVIDs the message contains.
+    pub(super) fn with_svid<'a>(&self, identities: &[&'a Identity]) -> Vec<&'a Identity> {
         match self {
-            Self::X509Svids => {
-                let mut answer = x509_svids(snapshot, identities);
-                let message = EncodedMessage::new(&answer);
-                for svid in &mut answer.svids {
-                    svid.x509_svid_key.zeroize();
-                }
-                (!answer.svids.is_empty()).then_some(message)
-            }
-            Self::X509Bundles => Some(EncodedMessage::new(&api::X509BundlesResponse {
-                crl: Vec::new(),
-                bundles: bundles(snapshot, identities, x509_bundle),
-            })),
-            Self::JwtBundles => Some(EncodedMessage::new(&api::JwtBundlesResponse {
-                bundles: bundles(snapshot, identities, |bundle| bundle.to_jwks().into_bytes()),
-            })),
+            Self::X509Svids | Self::DelegatedSvids | Self::BrokerSvids => identities.to_vec(),
+            Self::Secrets(names) => names.with_svid(identities),
+            _ => Vec::new(),
         }
     }
+
+    /// The message for a workload with these identities. Missing and expired SVIDs are left out;
+    /// `None` if no valid one remains.
+    ///
+    /// # Errors
+    /// The workload may not receive this stream.
+    pub(super) fn message(
+        &self,
+        snapshot: &Snapshot,
+        identities: &[&Identity],
+        allow_unauthenticated_verifiers: bool,
+    ) -> Result<Option<EncodedMessage>, Refusal> {
+        let needs_identity = match self {
+            Self::X509Svids => true,
+            Self::X509Bundles | Self::JwtBundles => !allow_unauthenticated_verifiers,
+            _ => false,
+        };
+        if needs_identity && identities.is_empty() {
+            return Err(Refusal::no_identity());
+        }
+        let of_workload = || workload_bundles(snapshot, identities);
+        let x509_bundles = |bundles| {
+            let crl = Vec::new();
+            EncodedMessage::new(&api::X509BundlesResponse { crl, bundles })
+        };
+        let jwt_bundles = |bundles| EncodedMessage::new(&api::JwtBundlesResponse { bundles });
+        let message = match self {
+            Self::X509Svids | Self::BrokerSvids => {
+                let mut response = x509_svids(snapshot, identities);
+                if response.svids.is_empty() && !identities.is_empty() {
+                    return Ok(None);
+                }
+                let message = EncodedMessage::new(&response);
+                for svid in &mut response.svids {
+                    svid.x509_svid_key.zeroize();
+                }
+                message
+            }
+            Self::DelegatedSvids => return Ok(delegated_svids(snapshot, identities)),
+            Self::Secrets(names) => return names.message(snapshot, identities),
+            Self::X509Bundles => x509_bundles(by_id(of_workload(), x509_bundle)),
+            Self::BrokerX509Bundles => x509_bundles(by_id(snapshot.bundles(), x509_bundle)),
+            Self::DelegatedX509Bundles => {
+                let ca_certificates = by_id(snapshot.bundles(), x509_bundle);
+                EncodedMessage::new(&delegated::SubscribeToX509BundlesResponse { ca_certificates })
+            }
+            Self::JwtBundles => jwt_bundles(by_id(of_workload(), jwt_bundle)),
+            Self::AllJwtBundles => jwt_bundles(by_id(snapshot.bundles(), jwt_bundle)),
+        };
+        Ok(Some(message))
+    }
+}
+
+fn delegated_svids(snapshot: &Snapshot, identities: &[&Identity]) -> Option<EncodedMessage> {
+    let now = environment::now();
+    let svids = identities.iter().filter_map(|identity| {
+        let svid = identity.valid_svid(now)?;
+        Some(delegated::X509svidWithKey {
+            x509_svid: Some(types::X509svid {
+                cert_chain: svid.chain.clone(),
+                id: id_message(&svid.id),
+                expires_at: svid.expires_at,
+                hint: identity.entry.hint.clone(),
+            }),
+            x509_svid_key: svid.key.to_vec(),
+        })
+    });
+    let federated = snapshot.federated_with(identities);
+    let mut response = delegated::SubscribeToX509sviDsResponse {
+        x509_svids: svids.collect(),
+        federates_with: federated.map(domain_id).collect(),
+    };
+    let message = EncodedMessage::new(&response);
+    for svid in &mut response.x509_svids {
+        svid.x509_svid_key.zeroize();
+    }
+    (!response.x509_svids.is_empty() || identities.is_empty()).then_some(message)
+}
+
+/// A SPIFFE ID as SPIRE's APIs send it.
+pub(crate) fn id_message(id: &str) -> Option<types::Spiffeid> {
+    let id = SpiffeId::parse(id).ok()?;
+    Some(types::Spiffeid {
+        trust_domain: id.trust_domain_name().to_owned(),
+        path: id.path().to_owned(),
+    })
 }
 
 fn x509_svids(snapshot: &Snapshot, identities: &[&Identity]) -> api::X509svidResponse {
@@ -66,9 +188,7 @@ fn x509_svids(snapshot: &Snapshot, identities: &[&Identity]) -> api::X509svidRes
     api::X509svidResponse {
         svids: svids.collect(),
         crl: Vec::new(),
-        federated_bundles: federated_bundles(snapshot, identities)
-            .map(|bundle| (domain_id(bundle), x509_bundle(bundle)))
-            .collect(),
+        federated_bundles: by_id(snapshot.federated_with(identities), x509_bundle),
     }
 }
 
@@ -76,34 +196,27 @@ fn x509_bundle(bundle: &Bundle) -> Vec<u8> {
     bundle.roots().concat()
 }
 
-fn domain_id(bundle: &Bundle) -> String {
-    SpiffeId::of_trust_domain(&bundle.trust_domain)
-        .as_str()
-        .to_owned()
+fn jwt_bundle(bundle: &Bundle) -> Vec<u8> {
+    bundle.to_jwks().into_bytes()
 }
 
-/// The bundles of the agent's trust domain and of the federated ones, by trust domain id.
-fn bundles(
-    snapshot: &Snapshot,
-    identities: &[&Identity],
-    form: impl Fn(&Bundle) -> Vec<u8>,
+/// `spiffe://` and the name of the bundle's trust domain.
+pub(super) fn domain_id(bundle: &Bundle) -> String {
+    format!("spiffe://{}", bundle.trust_domain)
+}
+
+fn by_id<'a>(
+    bundles: impl Iterator<Item = &'a Bundle>,
+    form: fn(&Bundle) -> Vec<u8>,
 ) -> BTreeMap<String, Vec<u8>> {
-    let own = std::iter::once(&*snapshot.bundle);
-    let all = own.chain(federated_bundles(snapshot, identities));
-    all.map(|bundle| (domain_id(bundle), form(bundle)))
-        .collect()
+    let pairs = bundles.map(|bundle| (domain_id(bundle), form(bundle)));
+    pairs.collect()
 }
 
-/// The bundles of all trust domains that the identities federate with.
-pub(super) fn federated_bundles<'a>(
+/// The bundle of the agent's trust domain, then those that the identities federate with.
+pub(super) fn workload_bundles<'a>(
     snapshot: &'a Snapshot,
     identities: &[&Identity],
 ) -> impl Iterator<Item = &'a Bundle> + use<'a> {
-    let names = identities.iter().flat_map(|i| &i.entry.federates_with);
-    let names: BTreeSet<_> = names.collect();
-    let bundles: Vec<_> = names
-        .into_iter()
-        .filter_map(|name| snapshot.federated.get(name))
-        .collect();
-    bundles.into_iter().map(AsRef::as_ref)
+    std::iter::once(&*snapshot.bundle).chain(snapshot.federated_with(identities))
 }

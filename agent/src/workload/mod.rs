@@ -1,4 +1,5 @@
-//! The SPIFFE Workload API: attests callers and returns their SVIDs and bundles.
+//! Serves identities: attests workloads and returns their SVIDs and bundles, to themselves, to Envoy,
+//! or to a delegate or broker.
 //!
 //! | module | what it does |
 //! | --- | --- |
@@ -9,12 +10,18 @@
 //! | `index` | finds the identities that match these selectors |
 //! | `topics`, `messages` | streams updates, encoded once per set of selectors |
 //! | `jwt_svids`, `unverified_jwt`, `validate` | JWT-SVIDs: requests, cache, validation |
-//! | `service`, `health` | the gRPC methods |
+//! | `workloads` | what all services share |
+//! | `service`, `health` | the Workload API and gRPC health |
+//! | `sds` | Envoy's Secret Discovery Service, on the same socket |
+//! | `delegated` | the Delegated Identity API, on the admin socket |
+//! | `broker` | the Broker API, with mutual TLS on endpoints of its own |
 //! | `grpc` | reads requests and writes responses |
 
 pub mod attest;
+pub(crate) mod broker;
 mod connection_slots;
 mod connections;
+mod delegated;
 mod grpc;
 mod health;
 pub mod http2_authority;
@@ -24,6 +31,7 @@ mod limits;
 mod messages;
 mod rate_limiter;
 mod request_body;
+pub mod sds;
 mod service;
 mod socket;
 #[cfg(any(test, feature = "testing"))]
@@ -33,6 +41,7 @@ mod tests;
 mod topics;
 pub mod unverified_jwt;
 pub mod validate;
+mod workloads;
 
 use std::sync::Arc;
 
@@ -43,19 +52,23 @@ use tonic::service::Routes;
 
 use crate::config::Config;
 use crate::snapshot::{Demand, Snapshots};
-use attest::{Attestor, Attestors, K8s};
-pub(crate) use attest::{K8sSettings, PodSource, Unix};
+use attest::{Attestor, Docker, K8s, Systemd};
+pub(crate) use attest::{DockerSettings, K8sSettings, PodSource, SystemdSettings, Unix};
+pub(crate) use connections::accept;
+use delegated::DelegatedIdentity;
+use grpc::Server;
 pub(crate) use health::HEALTH_PROBLEM;
 use health::HealthService;
-use index::LatestIndex;
 use jwt_svids::JwtSvids;
 pub(crate) use limits::{Limits, Rates};
-use rate_limiter::RateLimiter;
-use service::{WorkloadApi, WorkloadApiServer};
-pub(crate) use socket::{check_path, check_unused, listen};
-use topics::Topics;
+pub(crate) use messages::id_message;
+use sds::Sds;
+pub(crate) use sds::SdsSettings;
+use service::WorkloadApi;
+pub(crate) use socket::{check_path, check_unused, listen, listen_for_group};
+pub(crate) use workloads::Workloads;
 
-/// Settings of the Workload API.
+/// Settings of the services.
 #[derive(Clone)]
 pub(crate) struct Settings {
     pub(crate) attestors: Vec<Attestor>,
@@ -67,6 +80,10 @@ pub(crate) struct Settings {
     /// Claims of other trust domains' tokens that ValidateJWTSVID returns besides `sub`, `exp` and
     /// `aud`.
     pub(crate) allowed_foreign_jwt_claims: Vec<String>,
+    /// `None` if SDS is disabled.
+    pub(crate) sds: Option<SdsSettings>,
+    /// SPIFFE IDs that may use the Delegated Identity API.
+    pub(crate) authorized_delegates: Vec<String>,
 }
 
 impl Settings {
@@ -74,8 +91,14 @@ impl Settings {
         let mut attestors = vec![Attestor::Unix(config.unix.clone())];
         let k8s = config.k8s.clone().map(K8s::new);
         attestors.extend(k8s.map(|k8s| Attestor::K8s(Arc::new(k8s))));
+        let docker = config.docker.clone().map(Docker::new);
+        attestors.extend(docker.map(|docker| Attestor::Docker(Arc::new(docker))));
+        let systemd = config.systemd.clone().map(Systemd::new);
+        attestors.extend(systemd.map(|systemd| Attestor::Systemd(Arc::new(systemd))));
         Self {
             attestors,
+            sds: config.sds.clone(),
+            authorized_delegates: config.authorized_delegates.clone(),
             limits: config.limits.clone(),
             jwt_svids_max: config.cache.jwt_svids,
             allow_unauthenticated_verifiers: config.allow_unauthenticated_verifiers,
@@ -84,54 +107,56 @@ impl Settings {
     }
 }
 
-/// Serves workloads until the manager stops publishing snapshots.
-pub(crate) async fn serve(
-    listener: UnixListener,
-    snapshots: Snapshots,
-    demand: Demand,
-    servers: Arc<Servers>,
-    settings: Settings,
-) {
-    let jwt_svids = JwtSvids::new(servers, settings.jwt_svids_max);
-    serve_with(listener, snapshots, demand, jwt_svids, settings).await;
+impl Workloads {
+    /// Serves from `snapshots`, and requests JWT-SVIDs from `servers`.
+    pub(crate) fn new(
+        snapshots: Snapshots,
+        demand: Demand,
+        servers: Arc<Servers>,
+        settings: Settings,
+    ) -> Arc<Self> {
+        let jwt_svids = JwtSvids::new(servers, settings.jwt_svids_max);
+        Self::with_jwt_svids(snapshots, demand, jwt_svids, settings)
+    }
+
+    /// Serves the Workload API and SDS, and updates the streams of all services, until the manager
+    /// stops publishing snapshots.
+    pub(crate) async fn serve(self: Arc<Self>, listener: UnixListener) {
+        let snapshots = self.latest.snapshots();
+        let mut routes = Routes::new(Server::new(WorkloadApi(Arc::clone(&self))))
+            .add_service(HealthServer::new(HealthService { snapshots }));
+        let mut names = vec!["SpiffeWorkloadAPI", "grpc.health.v1.Health"];
+        if let Some(settings) = self.settings.sds.clone() {
+            routes = routes.add_service(Server::new(Sds::new(Arc::clone(&self), settings)));
+            names.push(sds::SERVICE);
+        }
+        let routes = with_reflection(routes, &names);
+        tokio::select! {
+            () = connections::serve(listener, routes, &self.settings.limits) => {}
+            () = self.topics.run() => {}
+        }
+    }
+
+    /// Serves the admin socket: the Delegated Identity API, and the services in `routes`.
+    pub(crate) async fn serve_admin(self: Arc<Self>, listener: UnixListener, routes: Routes) {
+        let routes = routes.add_service(Server::new(DelegatedIdentity(self)));
+        connections::serve(listener, routes, &Limits::of_delegates()).await;
+    }
 }
 
-async fn serve_with(
-    listener: UnixListener,
-    snapshots: Snapshots,
-    demand: Demand,
-    jwt_svids: JwtSvids,
-    settings: Settings,
-) {
-    let allow_unauthenticated = settings.allow_unauthenticated_verifiers;
-    let latest = LatestIndex::of(snapshots.clone());
-    let topics = Arc::new(Topics::new(latest.clone(), demand, allow_unauthenticated));
-    let limits = settings.limits.clone();
-    let health = HealthServer::new(HealthService { snapshots });
-    let workloads = WorkloadApiServer(Arc::new(WorkloadApi {
-        latest,
-        topics: Arc::clone(&topics),
-        jwt_svids,
-        attestors: Attestors::new(settings.attestors.clone()),
-        rate_limiter: RateLimiter::new(),
-        settings,
-    }));
+/// Adds gRPC server reflection for the services with these names.
+fn with_reflection(routes: Routes, names: &[&str]) -> Routes {
     let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(chancery_api::FILE_DESCRIPTOR_SET)
-            .with_service_name("SpiffeWorkloadAPI")
-            .with_service_name("grpc.health.v1.Health")
+        let builder = tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(chancery_api::FILE_DESCRIPTOR_SET);
+        let names = names.iter();
+        names.fold(builder, |builder, name| builder.with_service_name(*name))
     };
-    let routes = Routes::new(workloads).add_service(health);
-    let routes = match (reflection().build_v1(), reflection().build_v1alpha()) {
+    match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => routes.add_service(v1).add_service(v1alpha),
         (Err(error), _) | (_, Err(error)) => {
             tracing::error!(%error, "gRPC server reflection is not available");
             routes
         }
-    };
-    tokio::select! {
-        () = connections::serve(listener, routes.prepare(), &limits) => {}
-        () = topics.run() => {}
     }
 }

@@ -36,6 +36,7 @@ impl RateLimiter {
         if rate == 0 || self.is_within_rate(method, rate, selectors, self.since.elapsed()) {
             return Ok(());
         }
+        crate::telemetry::rate_limited(method);
         Err(Status::unavailable(format!(
             "rate limit exceeded for {method}"
         )))

@@ -12,6 +12,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::service::{FETCH_JWT_SVID, VALIDATE_JWT_SVID};
+use super::{broker, delegated, sds};
 
 /// Largest request in bytes: a token and its audience.
 pub(super) const REQUEST_BYTES_MAX: usize = 128 << 10;
@@ -46,9 +47,17 @@ impl RequestLimiter {
     /// long as the request is in memory.
     pub(super) fn limit(&self, method: &str, body: Body) -> (Body, LargeRequestPermit) {
         let permit = LargeRequestPermit::default();
+        if matches!(method, sds::STREAM_SECRETS | sds::FETCH_SECRETS) {
+            // Envoy's requests are large. SDS reads them field by field, within its own limits.
+            return (body, permit);
+        }
         let is_stream = method.starts_with(REFLECTION);
         let bytes_max = match method {
-            FETCH_JWT_SVID | VALIDATE_JWT_SVID => REQUEST_BYTES_MAX,
+            FETCH_JWT_SVID
+            | VALIDATE_JWT_SVID
+            | delegated::FETCH_JWT_SVIDS
+            | delegated::SUBSCRIBE_TO_X509_SVIDS
+            | broker::FETCH_JWT_SVID => REQUEST_BYTES_MAX,
             _ => SMALL_BYTES_MAX,
         };
         let (permits, taken) = (Arc::clone(&self.permits), Arc::clone(&permit));

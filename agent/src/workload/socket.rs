@@ -1,4 +1,4 @@
-//! The socket of the Workload API.
+//! The Unix sockets of the agent.
 
 use std::fs::Permissions;
 use std::io;
@@ -34,7 +34,7 @@ pub(crate) fn check_path(path: &Path) -> io::Result<()> {
         // A wrong path must not delete a user's file.
         Ok(there) if !there.file_type().is_socket() => Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
-            "the path exists and is not a socket; change socket_path",
+            "the path exists and is not a socket; use another path",
         )),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -77,8 +77,17 @@ fn make_folder(dir: &Path) -> io::Result<()> {
 /// The folder or the socket cannot be created, other users could replace it, or another agent
 /// listens there.
 pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
+    bind(path, make_folder, 0o777)
+}
+
+/// As [`listen`], but only the agent's user and the socket's group may connect.
+pub(crate) fn listen_for_group(path: &Path) -> io::Result<UnixListener> {
+    bind(path, folders::make_for_administrators, 0o770)
+}
+
+fn bind(path: &Path, make: fn(&Path) -> io::Result<()>, mode: u32) -> io::Result<UnixListener> {
     let dir = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-    make_folder(dir)?;
+    make(dir)?;
     check_unused(path)?;
     check_path(path)?;
     // The socket gets its mode in a private folder before it gets its final name. The folder's name
@@ -90,7 +99,7 @@ pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
         .tempdir_in(dir)?;
     let new = private.path().join("s");
     let listener = UnixListener::bind(&new)?;
-    std::fs::set_permissions(&new, Permissions::from_mode(0o777))?;
+    std::fs::set_permissions(&new, Permissions::from_mode(mode))?;
     std::fs::rename(&new, path)?;
     Ok(listener)
 }

@@ -23,7 +23,7 @@ use crate::entry::Entry;
 use crate::snapshot::{Demand, Identity, Snapshot};
 use crate::workload::attest::{Attestor, Unix};
 use crate::workload::jwt_svids::{JwtSvid, JwtSvids};
-use crate::workload::{Limits, Settings, listen, serve_with};
+use crate::workload::{Limits, SdsSettings, Settings, Workloads, listen};
 
 impl Default for Settings {
     fn default() -> Self {
@@ -33,6 +33,13 @@ impl Default for Settings {
             jwt_svids_max: 1_000,
             allow_unauthenticated_verifiers: false,
             allowed_foreign_jwt_claims: Vec::new(),
+            sds: Some(SdsSettings {
+                default_svid_name: "default".into(),
+                default_bundle_name: "ROOTCA".into(),
+                default_all_bundles_name: "ALL".into(),
+                disable_spiffe_cert_validation: false,
+            }),
+            authorized_delegates: Vec::new(),
         }
     }
 }
@@ -82,11 +89,11 @@ impl Server {
             }),
             1_000,
         );
-        let serving = serve_with(listener, published.subscribe(), demand, tokens, settings);
+        let workloads = Workloads::with_jwt_svids(published.subscribe(), demand, tokens, settings);
         Self {
             dir,
             published,
-            serving: tokio::spawn(serving),
+            serving: tokio::spawn(workloads.serve(listener)),
         }
     }
 
@@ -169,6 +176,7 @@ impl Host {
             hint: hint.into(),
             created_at: self.created_at,
             store_svid: false,
+            is_delegable: true,
             has_jti: false,
             is_prefetched: true,
         });
@@ -178,6 +186,24 @@ impl Host {
             is_refused: false,
         };
         self.snapshot.identities.insert(id.into(), identity);
+        self
+    }
+
+    /// Adds an entry for an SVID store, with an SVID.
+    pub fn stored(self, id: &str, selectors: &[&str]) -> Self {
+        let mut host = self.entry(id, selectors, "");
+        let identity = host.snapshot.identities.get_mut(id).expect("an entry");
+        Arc::make_mut(&mut identity.entry).store_svid = true;
+        host
+    }
+
+    /// Lets an entry federate with a new trust domain, which has no authorities.
+    pub fn federated(mut self, id: &str, trust_domain: &str) -> Self {
+        let bundle = Bundle::new(TrustDomain::parse(trust_domain).expect("a name"));
+        let name = trust_domain.to_owned();
+        self.snapshot.federated.insert(name.clone(), bundle.into());
+        let identity = self.snapshot.identities.get_mut(id).expect("an entry");
+        Arc::make_mut(&mut identity.entry).federates_with.push(name);
         self
     }
 

@@ -14,15 +14,15 @@ use tonic::Status;
 
 use super::grpc::EncodedMessage;
 use super::index::{IdentityIndex, LatestIndex};
-use super::messages::StreamKind;
-use crate::snapshot::{Demand, DemandGuard};
+use super::messages::{Refusal, StreamKind};
+use crate::snapshot::{Demand, DemandGuard, Identity};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum TopicState {
     /// No SVID is signed yet.
     Pending,
-    /// No entry matches.
-    NoIdentity,
+    /// For example because no entry matches.
+    Refused(Refusal),
     Message {
         message: EncodedMessage,
         /// No SVID is missing, except those that cannot be signed soon. The first message of a
@@ -74,40 +74,51 @@ struct TopicDemand {
 
 impl Topic {
     fn update(&self, index: &IdentityIndex, demand: &Demand) {
-        let identities = index.matching(&self.selectors);
-        let mut is_complete = true;
-        if self.kind == StreamKind::X509Svids {
-            let ids: BTreeSet<_> = identities.iter().map(|i| i.entry.id.clone()).collect();
-            let now = environment::now();
-            let valid = identities.iter().map(|identity| identity.valid_svid(now));
-            let first_end = valid.clone().flatten().map(|svid| svid.expires_at).min();
-            is_complete = identities
-                .iter()
-                .zip(valid)
-                .all(|(identity, valid)| valid.is_some() || index.snapshot.is_delayed(identity));
-            let mut topic_demand = self.topic_demand();
-            topic_demand.complete_until = match is_complete {
-                true => first_end.unwrap_or(i64::MAX),
-                false => i64::MIN,
-            };
-            if *topic_demand.guard.ids() != ids {
-                topic_demand.guard = demand.hold(ids);
-            }
-        }
-        let next = if identities.is_empty() && !self.allows_unauthenticated {
-            TopicState::NoIdentity
-        } else {
-            let message = self.kind.message(&index.snapshot, &identities);
-            message.map_or(TopicState::Pending, |message| TopicState::Message {
+        let identities = self.kind.identities(index, &self.selectors);
+        let is_complete = self.request_svids(&self.kind.with_svid(&identities), index, demand);
+        let message = self
+            .kind
+            .message(&index.snapshot, &identities, self.allows_unauthenticated);
+        let next = match message {
+            Ok(Some(message)) => TopicState::Message {
                 message,
                 is_complete,
-            })
+            },
+            Ok(None) => TopicState::Pending,
+            Err(refusal) => TopicState::Refused(refusal),
         };
         self.state.send_if_modified(|state| {
             let must_notify = next.must_notify(state);
             *state = next;
             must_notify
         });
+    }
+
+    /// Keeps the SVIDs of these identities current. Returns whether all are there that can be
+    /// signed soon.
+    fn request_svids(
+        &self,
+        identities: &[&Identity],
+        index: &IdentityIndex,
+        demand: &Demand,
+    ) -> bool {
+        let ids: BTreeSet<_> = identities.iter().map(|i| i.entry.id.clone()).collect();
+        let now = environment::now();
+        let valid = identities.iter().map(|identity| identity.valid_svid(now));
+        let first_end = valid.clone().flatten().map(|svid| svid.expires_at).min();
+        let is_complete = identities
+            .iter()
+            .zip(valid)
+            .all(|(identity, valid)| valid.is_some() || index.snapshot.is_delayed(identity));
+        let mut topic_demand = self.topic_demand();
+        topic_demand.complete_until = match is_complete {
+            true => first_end.unwrap_or(i64::MAX),
+            false => i64::MIN,
+        };
+        if *topic_demand.guard.ids() != ids {
+            topic_demand.guard = demand.hold(ids);
+        }
+        is_complete
     }
 
     fn topic_demand(&self) -> MutexGuard<'_, TopicDemand> {
@@ -167,7 +178,7 @@ impl Topics {
     /// Subscribes to the messages for these selectors.
     ///
     /// # Errors
-    /// No entry matches.
+    /// The workload may not receive them, for example because no entry matches.
     pub(super) fn subscribe(
         &self,
         kind: StreamKind,
@@ -185,8 +196,8 @@ impl Topics {
             topic.update(&index, &self.demand);
         }
         let mut states = topic.state.subscribe();
-        if *states.borrow() == TopicState::NoIdentity {
-            return Err(no_identity());
+        if let TopicState::Refused(refusal) = &*states.borrow() {
+            return Err(refusal.clone().into());
         }
         if known.is_none() {
             all.retain(|_, topic| topic.strong_count() > 0);
@@ -205,8 +216,7 @@ impl Topics {
         Arc::new(Topic {
             kind,
             selectors,
-            allows_unauthenticated: self.allow_unauthenticated_verifiers
-                && kind != StreamKind::X509Svids,
+            allows_unauthenticated: self.allow_unauthenticated_verifiers,
             state: watch::Sender::new(TopicState::Pending),
             topic_demand: Mutex::new(TopicDemand {
                 guard: self.demand.hold(BTreeSet::new()),
@@ -214,11 +224,6 @@ impl Topics {
             }),
         })
     }
-}
-
-/// SPIRE's error for a workload without an entry.
-pub(super) fn no_identity() -> Status {
-    Status::permission_denied("no identity issued")
 }
 
 /// A subscriber of a topic.
@@ -240,7 +245,7 @@ impl Subscription {
                 return Err(Status::unavailable("the agent is stopping"));
             }
             match &*self.states.borrow_and_update() {
-                TopicState::NoIdentity => return Err(no_identity()),
+                TopicState::Refused(refusal) => return Err(refusal.clone().into()),
                 TopicState::Message {
                     message,
                     is_complete,

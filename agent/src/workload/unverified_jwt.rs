@@ -15,6 +15,8 @@ pub struct UnverifiedJwt {
     pub trust_domain: Option<TrustDomain>,
     /// The `aud` claim.
     pub audience: Vec<String>,
+    /// The `exp` claim.
+    pub expires_at: Option<i64>,
 }
 
 impl UnverifiedJwt {
@@ -41,6 +43,7 @@ impl UnverifiedJwt {
             key_id: header.get("kid").and_then(Value::as_str).map(str::to_owned),
             trust_domain: subject.map(|subject| subject.trust_domain()),
             audience: audience.map(str::to_owned).collect(),
+            expires_at: claims.get("exp").and_then(Value::as_i64),
         }
     }
 }

@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 
 pub use read::{DOCUMENT_BYTES_MAX, KEYS_MAX, ReadError};
 
-use crate::certificate::Certificate;
+use crate::certificate::{Certificate, GeneralName};
 use crate::der::{DerError, Reader, tag};
 use crate::id::TrustDomain;
 use crate::key::{KeyError, PublicKey};
@@ -276,6 +276,19 @@ pub fn subject(der: &[u8]) -> String {
     let certificate = Certificate::parse_any(der).ok();
     let name = certificate.and_then(|certificate| Name::parse(certificate.tbs.subject).ok());
     name.map(|name| name.to_string()).unwrap_or_default()
+}
+
+/// The first URI name of a certificate, for display. In CA certificates it names the trust domain.
+pub fn uri(der: &[u8]) -> Option<String> {
+    let names = Certificate::parse_any(der)
+        .ok()?
+        .tbs
+        .extensions
+        .subject_alt_name?;
+    names.value.into_iter().find_map(|name| match name {
+        GeneralName::Uri(uri) => Some(uri.to_owned()),
+        _ => None,
+    })
 }
 
 fn public_key_of(der: &[u8]) -> Result<PublicKey, AuthorityError> {

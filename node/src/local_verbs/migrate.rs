@@ -7,7 +7,8 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use chancery_server_cli::{Host, MigrateConfig, ServerFlags};
 
-use crate::migrate::{self, hcl};
+use crate::migrate;
+use chancery_config::hcl;
 
 /// Writes our configuration from SPIRE's. Remarks go to standard error, as `FILE:LINE: key: text`;
 /// they do not make the verb fail.

@@ -6,14 +6,12 @@
 //!
 //! | module | what it does |
 //! | --- | --- |
-//! | `hcl` | parses HCL and JSON |
 //! | `expand` | replaces environment variables |
 //! | `spire` | translates SPIRE's keys |
 //! | `draft` | writes Chancery's configuration |
 
 mod draft;
 mod expand;
-pub mod hcl;
 mod spire;
 
 pub use expand::{Expanded, expand};

@@ -7,37 +7,11 @@ use std::fmt::Write as _;
 
 use super::names;
 
-/// Clock ticks per second in `/proc`; Linux has no other value on the platforms that it supports.
-const TICKS_PER_SECOND: f64 = 100.0;
-
-/// Appends the metrics to a page. A value that the system does not show is left out.
+/// Appends the metrics to a page.
 pub(super) fn write(page: &mut String) {
-    let read = |file: &str| std::fs::read_to_string(file).unwrap_or_default();
-    let stat = read("/proc/self/stat");
-    let status = read("/proc/self/status");
-    let open = std::fs::read_dir("/proc/self/fd").map(Iterator::count).ok();
-    let started = (|| {
-        let since_boot = stat_field(&stat, 22)? / TICKS_PER_SECOND;
-        Some(value_after(&read("/proc/stat"), "btime")? + since_boot)
-    })();
-    let cpu = (|| Some((stat_field(&stat, 14)? + stat_field(&stat, 15)?) / TICKS_PER_SECOND))();
-    let kib = |name| value_after(&status, name).map(|kib| kib * 1024.0);
-    for (name, value) in [
-        (names::PROCESS_CPU_SECONDS, cpu),
-        (
-            names::PROCESS_OPEN_FDS,
-            open.map(|open| super::approximate(open as u64)),
-        ),
-        (
-            names::PROCESS_MAX_FDS,
-            value_after(&read("/proc/self/limits"), "Max open files"),
-        ),
-        (names::PROCESS_RESIDENT_BYTES, kib("VmRSS:")),
-        (names::PROCESS_VIRTUAL_BYTES, kib("VmSize:")),
-        (names::PROCESS_START_SECONDS, started),
-    ] {
+    for (name, value) in chancery_base::process_metrics::read() {
         let metric = names::DECLARED.iter().find(|metric| metric.name == name);
-        if let (Some(metric), Some(value)) = (metric, value) {
+        if let Some(metric) = metric {
             let (kind, help) = (metric.kind.as_str(), metric.help);
             let _ = write!(
                 page,
@@ -47,43 +21,13 @@ pub(super) fn write(page: &mut String) {
     }
 }
 
-/// A field of `/proc/PID/stat`, counted from 1 as in proc(5). The second one is the program's name,
-/// which can contain spaces and brackets.
-fn stat_field(stat: &str, number: usize) -> Option<f64> {
-    let (_, from_third) = stat.rsplit_once(')')?;
-    let field = from_third.split_whitespace().nth(number.checked_sub(3)?)?;
-    field.parse().ok()
-}
-
-/// The first number in the line that begins with `name`.
-fn value_after(text: &str, name: &str) -> Option<f64> {
-    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
-    rest.split_whitespace().next()?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn value(page: &str, name: &str) -> f64 {
-        value_after(page, &format!("{name} ")).unwrap_or_else(|| panic!("no {name} in {page}"))
-    }
-
-    #[test]
-    fn stat_field_skips_a_name_with_spaces_and_brackets() {
-        let stat = "42 (a) b (c) S 1 2 3 4 5 6 7 8 9 10 314 15";
-        assert_eq!(stat_field(stat, 14), Some(314.0));
-        assert_eq!(stat_field(stat, 40), None);
-        assert_eq!(stat_field("", 14), None);
-    }
-
-    #[test]
-    fn value_after_text_without_number_is_none() {
-        let limits =
-            "Max open files            1024       524288     files\nMax cpu time  unlimited\n";
-        assert_eq!(value_after(limits, "Max open files"), Some(1024.0));
-        assert_eq!(value_after(limits, "Max cpu time"), None);
-        assert_eq!(value_after(limits, "Max"), None);
+        let value = page.lines().find_map(|line| line.strip_prefix(name));
+        value.expect(name).trim().parse().expect("a number")
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use chancery_base::spire_snake_case as snake;
 use metrics::{Counter, Histogram, counter, gauge, histogram};
 
 /// Prefix of all names: SPIRE's default.
@@ -177,23 +178,6 @@ fn method_key(path: &str) -> Option<String> {
     };
     let words: Vec<String> = service.split('.').chain([method]).map(snake).collect();
     Some(words.join("_"))
-}
-
-/// Converts to snake case as SPIRE does: an underscore goes before an upper-case letter that is
-/// neither first nor last and has a lower-case neighbour. `BatchNewX509SVID` becomes
-/// `batch_new_x509svid`.
-fn snake(word: &str) -> String {
-    let bytes = word.as_bytes();
-    let lower = |at: usize| bytes.get(at).is_some_and(u8::is_ascii_lowercase);
-    let mut text = String::with_capacity(word.len() + 4);
-    for (at, letter) in word.char_indices() {
-        let inside = at > 0 && at + 1 < bytes.len();
-        if letter.is_ascii_uppercase() && inside && (lower(at - 1) || lower(at + 1)) {
-            text.push('_');
-        }
-        text.push(letter.to_ascii_lowercase());
-    }
-    text
 }
 
 fn host() -> &'static str {

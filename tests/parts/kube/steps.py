@@ -13,6 +13,7 @@ from pathlib import Path
 from attestation import bad_tokens, selectors
 from cluster import CHART, DIR, SERVERS, Api, Json, add_volumes, agent, agent_folder, apply, chancery, documented, entries, failure, get, helm
 from cluster import kubectl, logged, pod_token, process, run, until, until_serving
+from delegation import broker, secret_store
 
 WEB = "spiffe://example.org/ns/default/sa/default"
 # Connects to itself by mutual TLS twice a second, which fails without a valid SVID.
@@ -233,7 +234,7 @@ def hsm() -> None:
 
 
 STEPS = [chart, install, first_pod, custom_resources, leader_deleted, rollout, volume_lost, wrong_pod, scaling]
-STEPS += [bad_tokens, selectors, api_server_down, pod_deleted, all_stopped, hsm, thousand_pods]
+STEPS += [bad_tokens, selectors, secret_store, broker, api_server_down, pod_deleted, all_stopped, hsm, thousand_pods]
 
 
 def main() -> None:

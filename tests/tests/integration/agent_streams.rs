@@ -1,13 +1,24 @@
-//! Thousands of Workload API streams on one agent: memory use, and time until each receives an
+//! Thousands of Workload API or SDS streams on one agent: memory use, and time until each receives an
 //! update.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use chancery_api::envoy::service::discovery::v3::DiscoveryRequest;
+use chancery_api::envoy::service::secret::v3::secret_discovery_service_client::SecretDiscoveryServiceClient;
 use chancery_api::workload::X509svidRequest;
+use chancery_api::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
 use chancery_tests::cluster::{Cluster, Options, count, eventually};
 use chancery_tests::host::Host;
-use chancery_tests::workload::{client, listener, request};
+use chancery_tests::tls::connect_admin;
+use chancery_tests::workload::{listener, request};
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+use prost_types::value::Kind;
+use prost_types::{Struct, Value};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use tonic::transport::Channel;
 
 const LIMIT: Duration = Duration::from_secs(120);
 /// Memory limit for 5,000 streams, in bytes.
@@ -22,9 +33,53 @@ fn memory(pid: rustix::process::Pid) -> anyhow::Result<u64> {
     Ok(kib.context("no VmRSS")?.parse::<u64>()? << 10)
 }
 
+/// The number of SVIDs in each message of a stream.
+type Updates = BoxStream<'static, Result<usize, Status>>;
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn workload_api_thousands_of_streams_use_bounded_memory_and_update_promptly()
 -> anyhow::Result<()> {
+    measure(async |channel| {
+        let mut client = SpiffeWorkloadApiClient::new(channel);
+        let answers = client.fetch_x509svid(request(X509svidRequest {})).await?;
+        Ok(answers
+            .into_inner()
+            .map_ok(|answer| answer.svids.len())
+            .boxed())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sds_thousands_of_streams_use_bounded_memory_and_update_promptly() -> anyhow::Result<()> {
+    measure(async |channel| {
+        // As large as Envoy's requests, which list its extensions.
+        let padding = Some(Kind::StringValue("x".repeat(40 << 10)));
+        let fields = [("padding".to_owned(), Value { kind: padding })].into();
+        let mut request = DiscoveryRequest::default();
+        request.node.get_or_insert_default().metadata = Some(Struct { fields });
+        let (requests, outgoing) = tokio::sync::mpsc::channel(2);
+        requests.send(request).await?;
+        let mut client = SecretDiscoveryServiceClient::new(channel);
+        let responses = client.stream_secrets(ReceiverStream::new(outgoing)).await?;
+        let counts = responses.into_inner().map_ok(move |response| {
+            let _ = requests.try_send(DiscoveryRequest {
+                version_info: response.version_info,
+                response_nonce: response.nonce,
+                ..DiscoveryRequest::default()
+            });
+            // One is the bundle.
+            response.resources.len() - 1
+        });
+        Ok(counts.boxed())
+    })
+    .await
+}
+
+/// `subscribe` opens a stream on a new connection.
+async fn measure(
+    subscribe: impl AsyncFn(Channel) -> anyhow::Result<Updates>,
+) -> anyhow::Result<()> {
     let streams = count(500, 5_000);
     let cluster = Cluster::start(&Options {
         nodes: 1,
@@ -41,12 +96,10 @@ async fn workload_api_thousands_of_streams_use_bounded_memory_and_update_promptl
     host.serves().await?;
     let agent = listener(&host.socket()).await?;
     let open = || async {
-        let stream = std::os::unix::net::UnixStream::connect(host.socket())?;
-        let mut client = client(stream).await?;
-        let answers = client.fetch_x509svid(request(X509svidRequest {})).await;
-        let mut answers = answers?.into_inner();
-        answers.message().await?.context("an answer")?;
-        anyhow::Ok(Some((client, answers)))
+        let channel = connect_admin(&host.socket()).await?;
+        let mut answers = subscribe(channel.clone()).await?;
+        let svids = answers.try_next().await?.context("an answer")?;
+        anyhow::Ok((svids == 1).then_some((channel, answers)))
     };
     let mut open_streams = vec![eventually("an identity", LIMIT, open).await?];
     let before = memory(agent)?;
@@ -57,8 +110,8 @@ async fn workload_api_thousands_of_streams_use_bounded_memory_and_update_promptl
 
     let waiting = open_streams.into_iter().map(|(client, mut answers)| {
         tokio::spawn(async move {
-            let received = answers.message().await?.context("an update")?;
-            ensure!(received.svids.len() == 2, "{} SVIDs", received.svids.len());
+            let received = answers.try_next().await?.context("an update")?;
+            ensure!(received == 2, "{received} SVIDs");
             let at = Instant::now();
             // The connection stays open until every stream has its update.
             anyhow::Ok((at, client, answers))

@@ -23,6 +23,7 @@ mod faults;
 mod federation;
 mod federation_endpoint;
 mod fuzz_smoke;
+mod integrations;
 mod interop;
 mod issuance;
 mod key_creation;

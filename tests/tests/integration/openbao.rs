@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_tests::cluster::{Cluster, Options, bin_dir, eventually, root, text};
+use chancery_tests::example::wheel_program;
 use chancery_tests::host::Host;
 use chancery_tests::library;
 use chancery_tests::pages::Pages;
@@ -39,10 +40,8 @@ struct OpenBao<'a> {
 
 impl<'a> OpenBao<'a> {
     fn new(folder: &'a Path, address: String, issuer_ca: &'a Path) -> anyhow::Result<Self> {
-        let found = Command::new(root().join("scripts/openbao")).output()?;
-        ensure!(found.status.success(), "{}", text(&found));
-        let bao = String::from_utf8(found.stdout)?;
-        let bao = Path::new(bao.trim()).parent().context("its folder")?;
+        let bao = wheel_program("bao")?;
+        let bao = bao.parent().context("its folder")?;
         let (own, search) = (bin_dir()?, std::env::var("PATH")?);
         Ok(Self {
             folder,

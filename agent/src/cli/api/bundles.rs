@@ -10,8 +10,8 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::{Common, json_line, text};
-use crate::cli::files::{self, certificates_pem};
 use crate::cli::print;
+use crate::files::{self, certificates_pem};
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  chancery-agent api fetch bundles -write /tmp/bundles")]

@@ -92,7 +92,7 @@ struct Common {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Output {
+pub(super) enum Output {
     /// For people
     Pretty,
     /// For programs: the messages of the Workload API
@@ -132,7 +132,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// One line, with the keys in alphabetical order.
-fn json_line(mut value: Value) -> String {
+pub(super) fn json_line(mut value: Value) -> String {
     value.sort_all_objects();
     format!("{value}\n")
 }

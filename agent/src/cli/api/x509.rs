@@ -11,8 +11,8 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::{Common, json_line, text};
-use crate::cli::files::{self, certificates_pem, key_pem};
 use crate::cli::print;
+use crate::files::{self, certificates_pem, key_pem};
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \

@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
@@ -11,16 +10,18 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use tokio::time::Sleep;
 
-use super::log;
 use super::signals::{self, OnRenewal};
+use super::{Variables, log};
 
 /// Time for the command to stop before a restart; then it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why the command ended.
 pub(super) enum Exit {
-    /// By itself, or by a signal from outside.
-    Final(ExitCode),
+    /// By itself, or by a signal from another process.
+    Own(ExitCode),
+    /// After this process was asked to stop.
+    Stopped(ExitCode),
     /// For a restart with renewed files.
     Restart,
 }
@@ -43,15 +44,15 @@ pub(super) struct Child {
 }
 
 impl Child {
-    pub(super) fn start(
-        command: &[OsString],
-        variables: [(&'static str, PathBuf); 3],
-    ) -> io::Result<Self> {
+    pub(super) fn start(command: &[OsString], variables: &Variables) -> io::Result<Self> {
         let (program, arguments) = command
             .split_first()
             .ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
         let mut command = tokio::process::Command::new(program);
-        command.args(arguments).envs(variables).kill_on_drop(true);
+        command
+            .args(arguments)
+            .envs(variables.clone())
+            .kill_on_drop(true);
         Ok(Self {
             process: command.spawn()?,
             state: State::Run,
@@ -62,7 +63,11 @@ impl Child {
     /// Waits until the command ends. Cancel safe.
     pub(super) async fn exited(&mut self) -> io::Result<Exit> {
         let State::Restart(grace) = &mut self.state else {
-            return Ok(Exit::Final(exit_code(self.process.wait().await?)));
+            let code = exit_code(self.process.wait().await?);
+            return Ok(match self.state {
+                State::End => Exit::Stopped(code),
+                _ => Exit::Own(code),
+            });
         };
         tokio::select! {
             ended = self.process.wait() => ended?,
@@ -76,13 +81,12 @@ impl Child {
 
     /// Forwards a signal that this process received.
     pub(super) fn forward(&mut self, signal: Signal) {
-        if matches!(signal, Signal::INT | Signal::QUIT) && is_in_foreground() {
-            return;
-        }
         if matches!(signal, Signal::INT | Signal::QUIT | Signal::TERM) {
             self.state = State::End;
         }
-        self.send(signal);
+        if !(matches!(signal, Signal::INT | Signal::QUIT) && is_in_foreground()) {
+            self.send(signal);
+        }
     }
 
     /// Notifies the command that its files were renewed.
@@ -95,12 +99,14 @@ impl Child {
             }
             // It is stopping. If it starts again, it reads the new files.
             OnRenewal::Restart => {}
-            OnRenewal::Send(signal) => match self.handles(signal) {
-                Ok(true) => self.send(signal),
-                // Most signals would end a command without a handler.
-                Ok(false) => self.warn(signal, "the command does not handle it"),
-                Err(error) => self.warn(signal, &error.to_string()),
-            },
+            OnRenewal::Send(signal) => {
+                match self.pid().map_or(Ok(false), |pid| handles(pid, signal)) {
+                    Ok(true) => self.send(signal),
+                    // Most signals would end a command without a handler.
+                    Ok(false) => self.warn(signal, "the command does not handle it"),
+                    Err(error) => self.warn(signal, &error.to_string()),
+                }
+            }
         }
     }
 
@@ -124,19 +130,18 @@ impl Child {
             let _ = kill_process(pid, signal);
         }
     }
+}
 
-    /// # Errors
-    /// It is unknown, for example because `/proc` is not mounted.
-    fn handles(&self, signal: Signal) -> io::Result<bool> {
-        let Some(pid) = self.pid() else {
-            return Ok(false);
-        };
-        let path = format!("/proc/{}/status", pid.as_raw_nonzero());
-        let status = std::fs::read(&path);
-        let status = status.map_err(|e| io::Error::new(e.kind(), format!("{path}: {e}")))?;
-        // The kernel may truncate the program's name inside a character.
-        Ok(catches(&String::from_utf8_lossy(&status), signal))
-    }
+/// Whether a process has a handler for a signal.
+///
+/// # Errors
+/// It is unknown, for example because `/proc` is not mounted.
+pub(super) fn handles(pid: Pid, signal: Signal) -> io::Result<bool> {
+    let path = format!("/proc/{}/status", pid.as_raw_nonzero());
+    let status = std::fs::read(&path);
+    let status = status.map_err(|e| io::Error::new(e.kind(), format!("{path}: {e}")))?;
+    // The kernel may truncate the program's name inside a character.
+    Ok(catches(&String::from_utf8_lossy(&status), signal))
 }
 
 /// Whether a `/proc/PID/status` file lists a handler for a signal.

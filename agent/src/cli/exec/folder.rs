@@ -1,60 +1,85 @@
-//! The folder with the SVID files of a command.
-//!
-//! Certificate, key and bundle are in a folder `generation.N`, and `current` is a link to the
-//! newest one. A generation is complete before `current` points to it, and the previous one is kept
-//! until the next renewal. So a program that opened `current` reads files that belong together.
+//! The folder with the files: a private one with [generations](crate::generations), or one that
+//! other programs use too.
 
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use chancery_client::workload::Svid;
 use rustix::fs::{FlockOperation, flock};
-use zeroize::Zeroizing;
 
-use crate::cli::files::{certificates_pem, create, key_pem};
+use crate::files::{self, File};
+use crate::generations::{self, CURRENT, clear};
 
-const CURRENT: &str = "current";
-const GENERATION: &str = "generation.";
-const CERTIFICATE: &str = "svid.pem";
-const KEY: &str = "svid.key";
-const BUNDLE: &str = "bundle.pem";
-
-/// PEM content of the files.
-#[derive(Clone, PartialEq, Eq)]
-pub(super) struct SvidFiles {
-    certificates: Zeroizing<String>,
-    key: Zeroizing<String>,
-    bundle: Zeroizing<String>,
+pub(super) enum SvidFolder {
+    Private(PrivateFolder),
+    /// Each file is replaced by itself, and only if it has changed.
+    Shared {
+        path: PathBuf,
+        written: Vec<File>,
+    },
 }
 
-impl SvidFiles {
-    pub(super) fn of(svid: &Svid) -> Self {
-        Self {
-            certificates: certificates_pem(&svid.chain),
-            key: key_pem(&svid.key),
-            bundle: certificates_pem(&svid.roots),
+impl SvidFolder {
+    /// See [`PrivateFolder::open`].
+    pub(super) fn private(dir: Option<&Path>) -> anyhow::Result<Self> {
+        PrivateFolder::open(dir).map(Self::Private)
+    }
+
+    /// Creates `dir` if it is missing.
+    pub(super) fn shared(dir: &Path) -> anyhow::Result<Self> {
+        let created = std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o755)
+            .create(dir);
+        created.with_context(|| format!("cannot create {}", dir.display()))?;
+        Ok(Self::Shared {
+            path: std::path::absolute(dir)?,
+            written: Vec::new(),
+        })
+    }
+
+    /// Where programs find the files. It never changes.
+    pub(super) fn path_of_files(&self) -> PathBuf {
+        match self {
+            Self::Private(folder) => folder.path.join(CURRENT),
+            Self::Shared { path, .. } => path.clone(),
+        }
+    }
+
+    /// Replaces the files.
+    ///
+    /// # Errors
+    /// They cannot be written. The old files stay.
+    pub(super) fn replace(&mut self, files: Vec<File>) -> anyhow::Result<()> {
+        match self {
+            Self::Private(folder) => folder.replace(&files),
+            Self::Shared { path, written } => {
+                let is_current =
+                    |file: &File| written.contains(file) && path.join(&file.name).exists();
+                files::replace_all(path, files.iter().filter(|file| !is_current(file)))?;
+                *written = files;
+                Ok(())
+            }
         }
     }
 }
 
 /// A private folder. Its files are removed when this value is dropped.
-pub(super) struct SvidFolder {
+pub(super) struct PrivateFolder {
     path: PathBuf,
-    generation: u64,
     /// The folder was created here, and is removed too.
     is_new: bool,
     /// Locks the folder against other processes.
     _lock: std::fs::File,
 }
 
-impl SvidFolder {
+impl PrivateFolder {
     /// Opens `dir` and creates it if it is missing. Without `dir`, creates a temporary folder.
     ///
     /// # Errors
     /// Other users have access, another process uses the folder, or `current` is not a link.
-    pub(super) fn open(dir: Option<&Path>) -> anyhow::Result<Self> {
+    fn open(dir: Option<&Path>) -> anyhow::Result<Self> {
         let (path, is_new) = match dir {
             Some(dir) => {
                 let made = std::fs::DirBuilder::new().mode(0o700).create(dir);
@@ -88,7 +113,7 @@ impl SvidFolder {
         let mode = found.mode() & 0o7777;
         ensure!(
             mode & 0o077 == 0,
-            "{shown}: permissions {mode:04o} are too open; run `chmod 0700 {shown}`"
+            "{shown}: permissions {mode:04o} are too open; run `chmod 0700 {shown}`, or use -write for a shared folder"
         );
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .with_context(|| format!("{shown} is used by another process"))?;
@@ -101,48 +126,17 @@ impl SvidFolder {
         clear(&path).with_context(|| format!("cannot clear {shown}"))?;
         Ok(Self {
             path,
-            generation: 0,
             is_new,
             _lock: lock,
         })
     }
 
-    /// Environment variables with the paths of the files. The paths never change.
-    pub(super) fn variables(&self) -> [(&'static str, PathBuf); 3] {
-        let current = self.path.join(CURRENT);
-        [
-            ("SVID_CERT", current.join(CERTIFICATE)),
-            ("SVID_KEY", current.join(KEY)),
-            ("SVID_BUNDLE", current.join(BUNDLE)),
-        ]
-    }
-
-    /// Replaces the files.
-    ///
-    /// # Errors
-    /// They cannot be written. The old files stay.
-    pub(super) fn replace(&mut self, files: &SvidFiles) -> anyhow::Result<()> {
-        self.generation += 1;
-        let name = |generation| format!("{GENERATION}{generation}");
-        let new = self.path.join(name(self.generation));
-        let switched = write(&new, files).and_then(|()| {
-            let link = self.path.join(format!("{GENERATION}link"));
-            symlink(name(self.generation), &link)?;
-            std::fs::rename(&link, self.path.join(CURRENT))
-        });
-        if let Err(error) = switched {
-            let _ = std::fs::remove_dir_all(&new);
-            return Err(error).with_context(|| format!("cannot write {}", new.display()));
-        }
-        if let Some(old) = self.generation.checked_sub(2) {
-            // If this fails, `drop` removes the rest.
-            let _ = std::fs::remove_dir_all(self.path.join(name(old)));
-        }
-        Ok(())
+    fn replace(&self, files: &[File]) -> anyhow::Result<()> {
+        generations::replace(&self.path, 0o700, files)
     }
 }
 
-impl Drop for SvidFolder {
+impl Drop for PrivateFolder {
     fn drop(&mut self) {
         let mut cleared = clear(&self.path);
         if self.is_new {
@@ -157,58 +151,35 @@ impl Drop for SvidFolder {
     }
 }
 
-fn write(new: &Path, files: &SvidFiles) -> io::Result<()> {
-    std::fs::DirBuilder::new().mode(0o700).create(new)?;
-    create(&new.join(CERTIFICATE), 0o600, files.certificates.as_bytes())?;
-    create(&new.join(KEY), 0o600, files.key.as_bytes())?;
-    create(&new.join(BUNDLE), 0o600, files.bundle.as_bytes())
-}
-
-/// Removes the files of [`SvidFolder`] and nothing else.
-fn clear(path: &Path) -> io::Result<()> {
-    for entry in std::fs::read_dir(path)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let is_generation = name.to_str().is_some_and(|n| n.starts_with(GENERATION));
-        if is_generation && entry.file_type()?.is_dir() {
-            std::fs::remove_dir_all(entry.path())?;
-        } else if is_generation || name == CURRENT {
-            std::fs::remove_file(entry.path())?;
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn files(what: &str) -> SvidFiles {
-        let of = |part: &str| Zeroizing::new(format!("{what} {part}"));
-        SvidFiles {
-            certificates: of("certificate"),
-            key: of("key"),
-            bundle: of("bundle"),
-        }
+    const CERTIFICATE: &str = "certificate";
+    const KEY: &str = "key";
+
+    fn files(what: &str) -> [File; 2] {
+        [CERTIFICATE, KEY].map(|name| File {
+            name: name.into(),
+            mode: 0o600,
+            owner: files::Owner::default(),
+            content: format!("{what} {name}").into_bytes().into(),
+        })
     }
 
     #[test]
     fn replace_keeps_the_previous_files_readable() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("svid");
-        let mut folder = SvidFolder::open(Some(&path)).expect("opens");
+        let folder = PrivateFolder::open(Some(&path)).expect("opens");
         folder.replace(&files("old")).expect("writes");
         let opened = path.join(CURRENT).canonicalize().expect("leads somewhere");
         folder.replace(&files("new")).expect("writes");
         let read = |path: PathBuf| std::fs::read_to_string(path).expect("reads");
         assert_eq!(read(opened.join(CERTIFICATE)), "old certificate");
         assert_eq!(read(opened.join(KEY)), "old key");
-        for ((_, path), wanted) in
-            folder
-                .variables()
-                .into_iter()
-                .zip(["certificate", "key", "bundle"])
-        {
+        for wanted in [CERTIFICATE, KEY] {
+            let path = path.join(CURRENT).join(wanted);
             let mode = std::fs::metadata(&path).expect("is there").mode();
             assert_eq!(mode & 0o777, 0o600);
             assert_eq!(read(path), format!("new {wanted}"));
@@ -223,11 +194,11 @@ mod tests {
     fn open_of_a_folder_that_others_use_or_can_read_fails() {
         let dir = tempfile::tempdir().expect("a directory");
         let refused = |path: &Path| {
-            let opened = SvidFolder::open(Some(path)).err();
+            let opened = PrivateFolder::open(Some(path)).err();
             format!("{:#}", opened.expect("is refused"))
         };
         let path = dir.path().join("svid");
-        let held = SvidFolder::open(Some(&path)).expect("opens");
+        let held = PrivateFolder::open(Some(&path)).expect("opens");
         assert!(refused(&path).contains("is used by another process"));
         drop(held);
 
@@ -239,7 +210,7 @@ mod tests {
         std::fs::write(path.join(CURRENT), "mine").expect("writes");
         assert!(refused(&path).contains("current already exists"));
         std::fs::rename(path.join(CURRENT), path.join("other")).expect("renames");
-        let mut folder = SvidFolder::open(Some(&path)).expect("opens");
+        let folder = PrivateFolder::open(Some(&path)).expect("opens");
         folder.replace(&files("a")).expect("writes");
         drop(folder);
         let left: Vec<_> = std::fs::read_dir(&path).expect("reads").collect();
@@ -250,12 +221,12 @@ mod tests {
     fn open_after_a_killed_process_removes_its_files() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("svid");
-        let mut folder = SvidFolder::open(Some(&path)).expect("opens");
+        let folder = PrivateFolder::open(Some(&path)).expect("opens");
         folder.replace(&files("left")).expect("writes");
         // A killed process runs no destructor, and its lock is released.
         flock(&folder._lock, FlockOperation::Unlock).expect("unlocks");
         std::mem::forget(folder);
-        let again = SvidFolder::open(Some(&path)).expect("opens");
+        let again = PrivateFolder::open(Some(&path)).expect("opens");
         assert_eq!(std::fs::read_dir(&path).expect("reads").count(), 0);
         drop(again);
     }

@@ -1,14 +1,27 @@
-//! `exec`: runs a command that reads its SVID from files.
+//! `exec`: keeps SVIDs in files, usually for a command that it runs.
 //!
-//! Promises: the command starts when its identity is available. Key and certificate are replaced
-//! together, before the command is notified. When the command ends, the files are removed and
-//! `exec` returns its exit code. The command keeps running while the agent is unavailable.
+//! Promises: the command starts when all files are there. Files are replaced before the command is
+//! notified. When the command ends, the files in a private folder are removed and `exec` returns its
+//! exit code. The command keeps running while the agent is unavailable.
+//!
+//! | module | what it does |
+//! | --- | --- |
+//! | `formats`, `pkcs12` | the files and their content |
+//! | `sources` | follows the Workload API and builds the files |
+//! | `folder` | writes them |
+//! | `child`, `signals`, `init` | runs the command |
+//! | `reload` | notifies other programs |
+//! | `health` | the health endpoint |
 
 mod child;
 mod folder;
+mod formats;
+mod health;
 mod init;
+mod pkcs12;
 mod reload;
 mod signals;
+mod sources;
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -17,34 +30,48 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use chancery_api::workload::X509svidResponse;
-use chancery_client::workload::{ClientError, Socket, Svid, Updates};
+use chancery_base::printable;
+use chancery_client::workload::ClientError;
 use clap::Args;
+use futures::future::OptionFuture;
+use rustix::process::Signal;
 
 use super::api::duration;
 use crate::cli::socket;
 use child::{Child, Exit};
-use folder::{SvidFiles, SvidFolder};
-use reload::Reload;
+use folder::SvidFolder;
+use formats::Formats;
+use health::{Health, HealthFlags};
+use reload::{Action, Reload};
 use signals::{OnRenewal, Signals};
+use sources::{Choice, Sources};
 
 /// Pause before files are written again, for example after the disk was full.
 const WRITE_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
+/// Environment variables with the paths of the files.
+type Variables = Vec<(&'static str, PathBuf)>;
+
 #[derive(Args)]
 #[command(
-    after_help = "The command finds its files by SVID_CERT, SVID_KEY and SVID_BUNDLE.\n\n\
+    after_help = "The command finds its files by SVID_CERT, SVID_KEY and SVID_BUNDLE, and those that flags add by \
+    SVID_COMBINED, SVID_PKCS12, SVID_JWT, SVID_JWKS and SVID_JWT_BUNDLE.\n\n\
     Examples:\n  \
     chancery-agent exec -dir /run/db-svid -- postgres -D /var/lib/db\n  \
-    chancery-agent exec -dir /run/db-svid -reload 'mariadb -e \"FLUSH SSL\"' -- mariadbd"
+    chancery-agent exec -dir /run/db-svid -reload 'mariadb -e \"FLUSH SSL\"' -- mariadbd\n  \
+    chancery-agent exec -write /run/nginx-svid -pidFile /run/nginx.pid\n  \
+    chancery-agent exec -write . -once -noX509 -jwtFile token=vault"
 )]
 pub(super) struct Exec {
     /// Socket of the Workload API (default: SPIFFE_ENDPOINT_SOCKET)
     #[arg(long = "socketPath", value_name = "PATH")]
     socket_path: Option<PathBuf>,
-    /// Folder for the files, which are below "current" (default: a new temporary folder)
+    /// Private folder for the files, which are below "current" (default: a new temporary folder)
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// Writes the files directly into this folder, which others may use, and leaves them there
+    #[arg(long, value_name = "DIR", conflicts_with = "dir")]
+    write: Option<PathBuf>,
     /// SPIFFE ID of the identity to use (default: the first identity)
     #[arg(long = "spiffeID", value_name = "ID")]
     spiffe_id: Option<String>,
@@ -56,24 +83,37 @@ pub(super) struct Exec {
     #[arg(long, value_parser = duration)]
     timeout: Option<Duration>,
     /// Signal sent to the command after a renewal, if the command handles it: HUP, USR1, USR2,
-    /// WINCH, INT, TERM or none
+    /// WINCH, INT, QUIT, TERM or none
     #[arg(long, default_value = "HUP")]
     signal: OnRenewal,
     /// Stops the command with SIGTERM after a renewal and starts it again
-    #[arg(long, conflicts_with = "signal")]
+    #[arg(long, conflicts_with = "signal", requires = "command")]
     restart: bool,
     /// Shell command to run after a renewal, instead of sending a signal; repeated until it
     /// succeeds
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["signal", "restart"])]
     reload: Option<String>,
-    /// The command and its arguments, after --
-    #[arg(last = true, required = true)]
+    /// Also sends the signal to the process whose ID is in this file
+    #[arg(long = "pidFile", value_name = "FILE", conflicts_with_all = ["restart", "reload"])]
+    pid_file: Option<PathBuf>,
+    /// Continues when the command ends, and starts it again after the next renewal
+    #[arg(long = "keepRunning", requires = "command")]
+    keep_running: bool,
+    /// Writes the files and exits
+    #[arg(long, conflicts_with_all = ["command", "reload", "pid_file", "health_address"])]
+    once: bool,
+    /// The command and its arguments, after --; optional with -write
+    #[arg(last = true, required_unless_present = "write")]
     command: Vec<OsString>,
+    #[command(flatten)]
+    formats: Formats,
+    #[command(flatten)]
+    health: HealthFlags,
 }
 
 impl Exec {
     /// Runs until the command ends. Returns its exit code, or 128 plus the number of the signal
-    /// that ended it.
+    /// that ended it. Without a command, runs until it is stopped.
     ///
     /// # Errors
     /// No identity is available, or its files cannot be written, before the command starts.
@@ -82,55 +122,142 @@ impl Exec {
             return init::run().await;
         }
         let mut signals = Signals::listen()?;
-        let mut folder = SvidFolder::open(self.dir.as_deref())?;
-        let socket = socket::find(self.socket_path)?;
-        let mut identity = Identity::new(socket, self.spiffe_id, self.hint);
+        let formats = self.formats.clone().prepare(self.write.is_none())?;
+        let mut folder = match &self.write {
+            Some(dir) => SvidFolder::shared(dir)?,
+            None => SvidFolder::private(self.dir.as_deref())?,
+        };
+        let socket = socket::find(self.socket_path.clone())?;
+        let health = Health::start(&self.health).await?;
+        let variables = formats.variables(&folder.path_of_files());
+        let choice = Choice {
+            spiffe_id: self.spiffe_id.clone(),
+            hint: self.hint.clone(),
+        };
+        let mut sources = Sources::new(&socket, &choice, formats);
         tokio::select! {
-            first = within(self.timeout, identity.next_files()) => folder.replace(first?)?,
+            first = within(self.timeout, sources.changed()) => first?,
             signal = signals.next() => return Ok(signals::exit_code(signal.as_raw())),
         }
-        let start = |folder: &SvidFolder| Child::start(&self.command, folder.variables());
-        let mut child = match start(&folder) {
+        folder.replace(sources.files())?;
+        health.written(sources.expires_at());
+        if self.once {
+            return Ok(ExitCode::SUCCESS);
+        }
+        let renewals = Renewals {
+            sources,
+            folder,
+            health,
+            is_renewing: true,
+            is_unwritten: false,
+        };
+        self.supervise(renewals, signals, variables).await
+    }
+
+    /// Runs the command, and notifies it and other programs of renewals.
+    async fn supervise(
+        self,
+        mut renewals: Renewals,
+        mut signals: Signals,
+        variables: Variables,
+    ) -> anyhow::Result<ExitCode> {
+        let start = || {
+            let command = (!self.command.is_empty()).then_some(&self.command);
+            command.map(|c| Child::start(c, &variables)).transpose()
+        };
+        let mut child = match start() {
             Ok(child) => child,
             Err(error) => return Ok(child::not_started(&self.command, &error)),
         };
-        let reload = self.reload.clone();
-        let reload = reload.map(|command| Reload::new(command, folder.variables()));
-        let on_renewal = match self.restart {
-            true => OnRenewal::Restart,
-            false => self.signal,
-        };
-        let mut is_renewing = true;
-        let mut pending_files = None;
+        let (reload, on_renewal) = self.notifications(&variables);
+        if let Some(reload) = reload.as_ref().filter(|_| child.is_none()) {
+            // The other program may run with older files.
+            reload.notify_renewal();
+        }
         loop {
             tokio::select! {
-                ended = child.exited() => match ended? {
-                    Exit::Final(code) => return Ok(code),
-                    Exit::Restart => child = start(&folder).context("cannot start it again")?,
-                },
-                signal = signals.next() => child.forward(signal),
-                renewed = identity.next_files(), if is_renewing => match renewed {
-                    Ok(files) => pending_files = Some(files.clone()),
-                    Err(error) => {
-                        is_renewing = false;
-                        log(&format!("the files are no longer renewed: {error}"));
-                    }
-                },
-                () = tokio::time::sleep(WRITE_RETRY_PAUSE), if pending_files.is_some() => {}
-            }
-            if let Some(files) = &pending_files {
-                match folder.replace(files) {
-                    Ok(()) => {
-                        pending_files = None;
-                        match &reload {
-                            Some(reload) => reload.notify_renewal(),
-                            None => child.notify_renewal(on_renewal),
+                Some(ended) = OptionFuture::from(child.as_mut().map(Child::exited)) => match ended? {
+                    Exit::Restart => child = start().context("cannot start it again")?,
+                    Exit::Own(code) if self.keep_running => {
+                        if code != ExitCode::SUCCESS {
+                            log("the command failed; starting it again after the next renewal");
                         }
+                        child = None;
                     }
-                    Err(error) => log(&format!("cannot renew the files: {error:#}")),
+                    Exit::Own(code) | Exit::Stopped(code) => return Ok(code),
+                },
+                signal = signals.next() => match &mut child {
+                    Some(child) => child.forward(signal),
+                    None if matches!(signal, Signal::INT | Signal::QUIT | Signal::TERM) => {
+                        return Ok(ExitCode::SUCCESS);
+                    }
+                    None => {}
+                },
+                () = renewals.next() => {
+                    match &mut child {
+                        Some(child) => child.notify_renewal(on_renewal),
+                        None => child = start().context("cannot start it again")?,
+                    }
+                    reload.iter().for_each(Reload::notify_renewal);
                 }
             }
         }
+    }
+
+    /// What happens after a renewal: for other programs, and for the command.
+    fn notifications(&self, variables: &Variables) -> (Option<Reload>, OnRenewal) {
+        let (action, on_renewal) = match (self.reload.clone(), self.pid_file.clone(), self.signal) {
+            (Some(command), ..) => (
+                Some(Action::Run(command, variables.clone())),
+                OnRenewal::Nothing,
+            ),
+            (_, Some(file), OnRenewal::Send(signal)) => {
+                (Some(Action::Send(signal, file)), self.signal)
+            }
+            _ if self.restart => (None, OnRenewal::Restart),
+            _ => (None, self.signal),
+        };
+        (action.map(Reload::new), on_renewal)
+    }
+}
+
+/// Writes the files whenever they change.
+struct Renewals {
+    sources: Sources,
+    folder: SvidFolder,
+    health: Health,
+    is_renewing: bool,
+    /// The last write failed.
+    is_unwritten: bool,
+}
+
+impl Renewals {
+    /// Waits until new files are written. Cancel safe.
+    async fn next(&mut self) {
+        loop {
+            tokio::select! {
+                changed = self.sources.changed(), if self.is_renewing => {
+                    if let Err(error) = changed {
+                        self.is_renewing = false;
+                        self.fail(format!("the files are no longer renewed: {error}"));
+                        continue;
+                    }
+                }
+                () = tokio::time::sleep(WRITE_RETRY_PAUSE), if self.is_unwritten => {}
+                else => std::future::pending().await,
+            }
+            let written = self.folder.replace(self.sources.files());
+            self.is_unwritten = written.is_err();
+            match written {
+                Ok(()) => return self.health.written(self.sources.expires_at()),
+                Err(error) => self.fail(format!("cannot renew the files: {error:#}")),
+            }
+        }
+    }
+
+    fn fail(&self, why: String) {
+        log(&why);
+        self.health.failed(why);
     }
 }
 
@@ -152,101 +279,5 @@ async fn within<T>(
 /// Logs to standard error, which the command uses too.
 fn log(text: &str) {
     // The command continues even if nobody reads the log.
-    let _ = writeln!(std::io::stderr(), "chancery-agent: {text}");
-}
-
-/// The identity of the command.
-struct Identity {
-    updates: Updates,
-    spiffe_id: Option<String>,
-    hint: Option<String>,
-    last: Option<SvidFiles>,
-    /// The last error, so that it is logged once.
-    missing: Option<String>,
-}
-
-impl Identity {
-    fn new(socket: Socket, spiffe_id: Option<String>, hint: Option<String>) -> Self {
-        Self {
-            updates: Updates::new(socket),
-            spiffe_id,
-            hint,
-            last: None,
-            missing: None,
-        }
-    }
-
-    /// Waits for files that differ from the last ones.
-    ///
-    /// # Errors
-    /// The agent will never return an identity.
-    async fn next_files(&mut self) -> Result<&SvidFiles, ClientError> {
-        loop {
-            let answer = self.updates.next().await;
-            match answer.and_then(|answer| self.find(&answer)) {
-                Ok(found) => {
-                    self.missing = None;
-                    if self.last.as_ref() != Some(&found) {
-                        return Ok(self.last.insert(found));
-                    }
-                }
-                Err(error) if error.is_final() => return Err(error),
-                Err(error) => {
-                    let why = format!("{:#}", anyhow::Error::from(error));
-                    if self.missing.as_ref() != Some(&why) {
-                        let meanwhile = match self.last {
-                            Some(_) => "keeping the current files",
-                            None => "waiting for an identity",
-                        };
-                        log(&format!("{meanwhile}: {why}"));
-                        self.missing = Some(why);
-                    }
-                }
-            }
-        }
-    }
-
-    fn find(&self, answer: &X509svidResponse) -> Result<SvidFiles, ClientError> {
-        let is = |wanted: &Option<String>, found| wanted.as_ref().is_none_or(|w| w == found);
-        let mut svids = answer.svids.iter();
-        let svid =
-            svids.find(|svid| is(&self.spiffe_id, &svid.spiffe_id) && is(&self.hint, &svid.hint));
-        let svid = svid.ok_or(ClientError::NotAmongThem(answer.svids.len()))?;
-        Ok(SvidFiles::of(&Svid::read(svid)?))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use chancery_api::workload::X509svid;
-
-    use super::*;
-
-    #[test]
-    fn find_returns_only_the_requested_identity() {
-        let svid = |id: &str, hint: &str| X509svid {
-            spiffe_id: format!("spiffe://example.org/{id}"),
-            hint: hint.into(),
-            ..X509svid::default()
-        };
-        let answer = X509svidResponse {
-            svids: vec![svid("a", ""), svid("b", "db")],
-            ..X509svidResponse::default()
-        };
-        let found = |id: Option<&str>, hint: Option<&str>| {
-            let id = id.map(|id| format!("spiffe://example.org/{id}"));
-            let identity = Identity::new(Socket::Unix("/s".into()), id, hint.map(str::to_owned));
-            match identity.find(&answer) {
-                // The SVIDs are empty, so the error names the selected one.
-                Err(ClientError::Unreadable { id, .. }) => id.chars().last(),
-                Err(ClientError::NotAmongThem(2)) => None,
-                _ => panic!("neither found nor missed"),
-            }
-        };
-        assert_eq!(found(None, None), Some('a'));
-        assert_eq!(found(Some("b"), None), Some('b'));
-        assert_eq!(found(None, Some("db")), Some('b'));
-        assert_eq!(found(Some("a"), Some("db")), None);
-        assert_eq!(found(Some("c"), None), None);
-    }
+    let _ = writeln!(std::io::stderr(), "chancery-agent: {}", printable(text));
 }

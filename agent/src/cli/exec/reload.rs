@@ -1,18 +1,20 @@
-//! `-reload`: a command that makes the program read its files again, for programs without a signal
-//! for that.
+//! Makes a program read its files again, by a shell command (`-reload`) or by a signal to a process
+//! that is not a child (`-pidFile`).
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::log;
+use super::child::handles;
+use super::{Variables, log};
 
 /// Time limit for the command.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -20,47 +22,61 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Runs a shell command after each renewal, until this value is dropped.
+/// How the program is notified.
+pub(super) enum Action {
+    /// A shell command, with variables that name the files.
+    Run(String, Variables),
+    /// A signal to the process whose ID is in a file.
+    Send(Signal, PathBuf),
+}
+
+/// Notifies a program after each renewal, until this value is dropped.
 pub(super) struct Reload {
     renewed: Arc<Notify>,
     _task: JoinSet<()>,
 }
 
 impl Reload {
-    /// `variables` name the SVID files.
-    pub(super) fn new(command: String, variables: [(&'static str, PathBuf); 3]) -> Self {
+    pub(super) fn new(action: Action) -> Self {
         let renewed = Arc::new(Notify::new());
         let mut task = JoinSet::new();
-        task.spawn(run_after_renewals(command, variables, Arc::clone(&renewed)));
+        task.spawn(run_after_renewals(action, Arc::clone(&renewed)));
         Self {
             renewed,
             _task: task,
         }
     }
 
-    /// Runs the command. If it is running, it runs once more afterwards.
+    /// Runs the action. If it is running, it runs once more afterwards.
     pub(super) fn notify_renewal(&self) {
         self.renewed.notify_one();
     }
 }
 
-async fn run_after_renewals(
-    command: String,
-    variables: [(&'static str, PathBuf); 3],
-    renewed: Arc<Notify>,
-) {
+impl Action {
+    async fn run(&self) -> anyhow::Result<()> {
+        match self {
+            Self::Run(command, variables) => run(command, variables).await.context("-reload"),
+            Self::Send(signal, file) => {
+                send(*signal, file).with_context(|| format!("-pidFile {}", file.display()))
+            }
+        }
+    }
+}
+
+async fn run_after_renewals(action: Action, renewed: Arc<Notify>) {
     loop {
         renewed.notified().await;
         let mut pause = RETRY_PAUSE;
-        while let Err(error) = run(&command, &variables).await {
-            log(&format!("-reload: {error:#}; trying again in {pause:?}"));
+        while let Err(error) = action.run().await {
+            log(&format!("{error:#}; trying again in {pause:?}"));
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(RETRY_PAUSE_MAX);
         }
     }
 }
 
-async fn run(command: &str, variables: &[(&'static str, PathBuf); 3]) -> anyhow::Result<()> {
+async fn run(command: &str, variables: &Variables) -> anyhow::Result<()> {
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).envs(variables.clone());
     // Standard output belongs to the program.
@@ -70,4 +86,22 @@ async fn run(command: &str, variables: &[(&'static str, PathBuf); 3]) -> anyhow:
     let status = ended.with_context(|| format!("no end within {TIMEOUT:?}"))??;
     ensure!(status.success(), "{status}");
     Ok(())
+}
+
+fn send(signal: Signal, pid_file: &Path) -> anyhow::Result<()> {
+    let text = chancery_config::read_text(pid_file).map_err(anyhow::Error::msg)?;
+    // PostgreSQL's file has more lines. Other than positive numbers would name process groups.
+    let pid = text
+        .split_whitespace()
+        .next()
+        .and_then(|pid| pid.parse().ok());
+    let pid = pid.filter(|pid| *pid > 0).and_then(Pid::from_raw);
+    let pid = pid.context("does not begin with a process ID")?;
+    // Most signals would end a process without a handler.
+    let number = signal.as_raw();
+    ensure!(
+        handles(pid, signal)?,
+        "the process does not handle signal {number}"
+    );
+    Ok(kill_process(pid, signal)?)
 }

@@ -73,11 +73,12 @@ impl FromStr for OnRenewal {
             "none" => return Ok(Self::Nothing),
             "HUP" => Signal::HUP,
             "INT" => Signal::INT,
+            "QUIT" => Signal::QUIT,
             "TERM" => Signal::TERM,
             "USR1" => Signal::USR1,
             "USR2" => Signal::USR2,
             "WINCH" => Signal::WINCH,
-            _ => return Err("must be HUP, INT, TERM, USR1, USR2, WINCH or none"),
+            _ => return Err("must be HUP, INT, QUIT, TERM, USR1, USR2, WINCH or none"),
         };
         Ok(Self::Send(signal))
     }

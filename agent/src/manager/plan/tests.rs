@@ -17,6 +17,7 @@ fn entry(id: &str, revision: i64) -> Arc<Entry> {
         hint: String::new(),
         created_at: 1,
         store_svid: false,
+        is_delegable: true,
         has_jti: false,
         is_prefetched: !id.starts_with("late"),
     })

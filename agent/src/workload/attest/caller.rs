@@ -55,6 +55,46 @@ impl Caller {
         Ok(caller)
     }
 
+    /// The process that has this number now.
+    ///
+    /// # Errors
+    /// There is none, or the agent cannot read its user.
+    pub(super) fn with_pid(pid: i32) -> Result<Self, AttestError> {
+        let pid = Pid::from_raw(pid.max(0)).ok_or(AttestError::Ended)?;
+        let process = match pidfd_open(pid, PidfdFlags::empty()) {
+            Err(rustix::io::Errno::SRCH) => return Err(AttestError::Ended),
+            process => process.map_err(io::Error::from)?,
+        };
+        let mut caller = Self {
+            pid,
+            uid: 0,
+            gid: 0,
+            process,
+            invalidation: Notify::new(),
+        };
+        let ids = caller.current_ids()?;
+        (caller.uid, caller.gid) = (ids.uid, ids.gid);
+        Ok(caller)
+    }
+
+    /// Reads a file in the process's folder in `/proc`.
+    ///
+    /// # Errors
+    /// The process has ended, or the agent may not read the file.
+    pub(super) fn read_proc(&self, name: &str) -> Result<String, AttestError> {
+        let path = format!("/proc/{}/{name}", self.pid());
+        let bytes = std::fs::read(&path);
+        // If it ended, the file belongs to another process.
+        self.check_alive()?;
+        let bytes = bytes.map_err(|error| ProcError::new(&path, error))?;
+        // The kernel may truncate the program's name inside a character.
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    fn current_ids(&self) -> Result<Ids, AttestError> {
+        Ids::parse(&self.read_proc("status")?).ok_or(AttestError::Status(self.pid()))
+    }
+
     pub(super) fn pid(&self) -> i32 {
         self.pid.as_raw_nonzero().get()
     }
@@ -71,14 +111,7 @@ impl Caller {
     /// again. One that gains them, for example by a set-user-ID file, gives nothing to processes
     /// that share the connection.
     pub(super) fn ids(&self) -> Result<Ids, AttestError> {
-        // The kernel may truncate the program's name inside a character.
-        let path = format!("/proc/{}/status", self.pid());
-        let status = std::fs::read(&path);
-        // If it ended, the file belongs to another process.
-        self.check_alive()?;
-        let status = status.map_err(|error| ProcError::new(&path, error))?;
-        let ids =
-            Ids::parse(&String::from_utf8_lossy(&status)).ok_or(AttestError::Status(self.pid()))?;
+        let ids = self.current_ids()?;
         if (ids.uid, ids.gid) != (self.uid, self.gid) {
             self.invalidation.notify_one();
             return Err(AttestError::Changed);

@@ -13,7 +13,6 @@ use chancery_kubernetes::pod::{AnyObject, List, Pod};
 use chancery_kubernetes::{ApiServer, Error, Resource};
 
 use super::cached::Cached;
-use super::proc::ProcError;
 use super::{AttestError, Caller};
 
 /// Shortest time between two requests for the labels of a namespace.
@@ -86,11 +85,7 @@ impl K8s {
 
     /// No selectors for a process outside pods.
     pub(super) async fn attest(&self, caller: &Caller) -> Result<Vec<Selector>, AttestError> {
-        let path = format!("/proc/{}/cgroup", caller.pid());
-        let cgroups = std::fs::read(&path);
-        caller.check_alive()?;
-        let cgroups = cgroups.map_err(|error| ProcError::new(&path, error))?;
-        let container = cgroup::container(&String::from_utf8_lossy(&cgroups));
+        let container = cgroup::container(&caller.read_proc("cgroup")?);
         let Some(container) = container.map_err(K8sError::from)? else {
             return Ok(Vec::new());
         };
@@ -121,8 +116,7 @@ impl K8s {
             Some(_) if !needs_status => true,
             _ => pod.container(&container.id).is_some(),
         };
-        let request = list_pods(self.settings.source.clone(), self.api.clone());
-        let pods = self.pods.get(request, |pods| pods.iter().any(is_its_pod));
+        let pods = self.pods(|pods| pods.iter().any(is_its_pod));
         let pods = pods.await.map_err(K8sError::Pods)?;
         let pod = pods.iter().find(|pod| is_its_pod(pod));
         let pod = pod.ok_or_else(|| K8sError::NotFound(container.id.clone()))?;
@@ -134,7 +128,25 @@ impl K8s {
         ))
     }
 
-    async fn namespace_labels(&self, name: &str) -> Result<Arc<Labels>, Error> {
+    /// The API server of this cluster.
+    pub(in crate::workload) fn api(&self) -> &ApiServer {
+        &self.api
+    }
+
+    /// The pods of this node. While requests fail, the last list if it `is_enough`.
+    pub(in crate::workload) async fn pods(
+        &self,
+        is_enough: impl Fn(&Vec<Pod>) -> bool,
+    ) -> Result<Arc<Vec<Pod>>, Error> {
+        let request = list_pods(self.settings.source.clone(), self.api.clone());
+        self.pods.get(request, is_enough).await
+    }
+
+    /// Empty unless `enable_namespace_labels` is set.
+    pub(in crate::workload) async fn namespace_labels(
+        &self,
+        name: &str,
+    ) -> Result<Arc<Labels>, Error> {
         if !self.settings.has_namespace_labels {
             return Ok(Arc::default());
         }

@@ -5,19 +5,26 @@
 
 mod cached;
 mod caller;
+pub mod container;
+mod docker;
 mod k8s;
 mod proc;
 pub mod status;
+mod systemd;
 mod unix;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use chancery_base::environment::Stopwatch;
 use chancery_identity::selector::{Selector, SelectorSet};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
+use crate::telemetry;
 pub(super) use caller::Caller;
+pub(crate) use docker::{Docker, DockerSettings};
 pub(crate) use k8s::{K8s, K8sSettings, PodSource};
+pub(crate) use systemd::{Systemd, SystemdSettings};
 pub(crate) use unix::Unix;
 
 /// Threads for blocking work of attestors; further work waits.
@@ -48,6 +55,10 @@ pub(crate) enum AttestError {
     ProgramSize { size: u64, limit: u64 },
     #[error(transparent)]
     K8s(#[from] k8s::K8sError),
+    #[error(transparent)]
+    Docker(#[from] docker::DockerError),
+    #[error(transparent)]
+    Systemd(#[from] systemd::SystemdError),
 }
 
 /// A workload attestor.
@@ -57,6 +68,10 @@ pub(crate) enum Attestor {
     Unix(Unix),
     /// Pod and container.
     K8s(Arc<K8s>),
+    /// Labels, environment and image of a Docker or Podman container.
+    Docker(Arc<Docker>),
+    /// The systemd unit.
+    Systemd(Arc<Systemd>),
 }
 
 impl Attestor {
@@ -64,6 +79,8 @@ impl Attestor {
         match self {
             Self::Unix(_) => "unix",
             Self::K8s(_) => "k8s",
+            Self::Docker(_) => "docker",
+            Self::Systemd(_) => "systemd",
         }
     }
 
@@ -75,6 +92,8 @@ impl Attestor {
         match self {
             Self::Unix(unix) => unix.attest(caller, threads).await,
             Self::K8s(k8s) => Box::pin(k8s.attest(caller)).await,
+            Self::Docker(docker) => Box::pin(docker.attest(caller)).await,
+            Self::Systemd(systemd) => Box::pin(systemd.attest(caller)).await,
         }
     }
 }
@@ -128,16 +147,48 @@ impl Attestors {
         }
     }
 
+    /// The `k8s` attestor, if it is configured.
+    pub(super) fn k8s(&self) -> Option<&K8s> {
+        self.all.iter().find_map(|attestor| match attestor {
+            Attestor::K8s(k8s) => Some(&**k8s),
+            _ => None,
+        })
+    }
+
+    /// Attests the process that a delegate or broker names.
+    ///
+    /// # Errors
+    /// As [`Self::attest`]; [`AttestError::Ended`] also if there is no such process.
+    pub(super) async fn attest_pid(
+        &self,
+        pid: i32,
+    ) -> Result<(Arc<Caller>, SelectorSet), AttestError> {
+        let process = Arc::new(Caller::with_pid(pid)?);
+        let selectors = self.attest(&process).await?;
+        Ok((process, selectors))
+    }
+
     /// The selectors from all attestors. If only some fail, their errors are logged.
     ///
     /// # Errors
     /// All attestors fail, or the process is no longer the one that connected.
     pub(super) async fn attest(&self, caller: &Arc<Caller>) -> Result<SelectorSet, AttestError> {
+        let began = Stopwatch::start();
+        let selectors = self.collect(caller).await;
+        let count = selectors.as_ref().ok().map(SelectorSet::len);
+        telemetry::attestation(count, began.elapsed());
+        selectors
+    }
+
+    async fn collect(&self, caller: &Arc<Caller>) -> Result<SelectorSet, AttestError> {
         let mut selectors = Vec::new();
         let mut failed = None;
         let mut has_succeeded = self.all.is_empty();
         for attestor in &self.all {
-            match attestor.attest(caller, &self.threads).await {
+            let began = Stopwatch::start();
+            let found = attestor.attest(caller, &self.threads).await;
+            telemetry::attestor(attestor.name(), found.is_ok(), began.elapsed());
+            match found {
                 Ok(found) => {
                     has_succeeded = true;
                     selectors.extend(found);
@@ -156,12 +207,21 @@ impl Attestors {
             _ => {
                 tracing::debug!(
                     pid = caller.pid(),
-                    selectors = ?selectors.iter().map(ToString::to_string).collect::<Vec<_>>(),
+                    selectors = ?selectors.iter().map(without_secrets).collect::<Vec<_>>(),
                     "PID attested to have selectors"
                 );
                 Ok(selectors.into())
             }
         }
+    }
+}
+
+/// A selector for the log. Environment variables often contain passwords.
+fn without_secrets(selector: &Selector) -> String {
+    let text = selector.to_string();
+    match text.split_once('=') {
+        Some((name, _)) if name.starts_with("docker:env:") => format!("{name}=(hidden)"),
+        _ => text,
     }
 }
 

@@ -17,8 +17,8 @@ use std::fmt;
 use toml::Value;
 
 use super::draft::{Draft, SetError};
-use super::hcl::{self, HclError};
 use crate::config::{Config, Problem};
+use chancery_config::hcl::{self, HclError};
 use section::{Found, Section};
 pub use validate::{Invalid, validate};
 

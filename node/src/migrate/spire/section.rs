@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::migrate::hcl::{Item, Kind, Value};
+use chancery_config::hcl::{Item, Kind, Value};
 
 /// A section, merged from all blocks of its name.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use chancery_base::duration::parse_duration;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 
 use super::section::{Found, Section};
-use crate::migrate::hcl;
+use chancery_config::hcl;
 
 /// Why SPIRE's server would refuse a file.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -24,8 +24,8 @@ const MASK: types::EntryMask = types::EntryMask {
     selectors: true,
     x509_svid_ttl: false,
     federates_with: true,
-    admin: false,
-    downstream: false,
+    admin: true,
+    downstream: true,
     expires_at: false,
     dns_names: false,
     revision_number: true,
@@ -94,6 +94,8 @@ impl AgentState {
             context.update(&(bytes.len() as u64).to_be_bytes());
             context.update(bytes);
         };
+        // An agent that comes from a node without `has_rights` must receive its entries again.
+        field(b"entries with rights");
         for entry in &self.entries {
             field(entry.id.as_bytes());
             field(&entry.revision_number.to_be_bytes());
@@ -175,6 +177,7 @@ impl AgentState {
             part.feed_index = self.feed_index;
             part.anew = before.is_none();
             part.more = at < last;
+            part.has_rights = true;
         }
         parts
     }

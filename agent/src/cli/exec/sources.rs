@@ -1,0 +1,279 @@
+//! Follows the Workload API, also across restarts of the agent, and builds the files.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chancery_api::workload as api;
+use chancery_base::environment;
+use chancery_client::workload::{Client, ClientError, Socket, Svid, Updates};
+use chancery_identity::bundle::split_certificates;
+use futures::StreamExt as _;
+use futures::future::OptionFuture;
+use futures::stream::{self, BoxStream, SelectAll};
+
+use super::formats::{Formats, JwtFile, X509Content};
+use super::log;
+use crate::files::File;
+use crate::workload::unverified_jwt::UnverifiedJwt;
+
+/// Time limit for a JWT-SVID; the agent tries its servers for 20 s.
+const FETCH_LIMIT: Duration = Duration::from_secs(30);
+/// Pause after a request for a JWT-SVID failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// Selects one of a workload's identities.
+#[derive(Clone)]
+pub(super) struct Choice {
+    pub(super) spiffe_id: Option<String>,
+    pub(super) hint: Option<String>,
+}
+
+impl Choice {
+    /// The first SVID that matches; `names` returns its SPIFFE ID and hint.
+    fn find<'a, T>(
+        &self,
+        svids: &'a [T],
+        names: fn(&T) -> [&str; 2],
+    ) -> Result<&'a T, ClientError> {
+        let is = |wanted: &Option<String>, found| wanted.as_ref().is_none_or(|w| w == found);
+        let found = svids.iter().find(|svid| {
+            let [id, hint] = names(svid);
+            is(&self.spiffe_id, id) && is(&self.hint, hint)
+        });
+        found.ok_or(ClientError::NotAmongThem(svids.len()))
+    }
+}
+
+/// The files from one call of the Workload API.
+#[derive(Clone, PartialEq, Eq)]
+struct Part {
+    files: Vec<File>,
+    /// Unix second at which they expire.
+    expires_at: i64,
+}
+
+type Source = BoxStream<'static, Result<Part, ClientError>>;
+
+/// All calls that the files need.
+pub(super) struct Sources {
+    updates: SelectAll<BoxStream<'static, (usize, Result<Part, ClientError>)>>,
+    parts: Vec<Option<Part>>,
+    /// The last error of each part, so that it is logged once.
+    errors: Vec<Option<String>>,
+}
+
+impl Sources {
+    pub(super) fn new(socket: &Socket, choice: &Choice, formats: Formats) -> Self {
+        let context = Context {
+            socket: socket.clone(),
+            choice: choice.clone(),
+            formats,
+        };
+        let context = Arc::new(context);
+        let formats = &context.formats;
+        let mut sources = Vec::new();
+        sources.extend(formats.has_x509().then(|| x509(Arc::clone(&context))));
+        sources.extend(
+            formats
+                .has_jwt_bundles()
+                .then(|| jwt_bundles(Arc::clone(&context))),
+        );
+        let files = formats.jwt_files().iter();
+        sources.extend(files.map(|file| jwt(Arc::clone(&context), file.clone())));
+        let numbered = |(at, source): (usize, Source)| source.map(move |part| (at, part)).boxed();
+        Self {
+            parts: vec![None; sources.len()],
+            errors: vec![None; sources.len()],
+            updates: sources.into_iter().enumerate().map(numbered).collect(),
+        }
+    }
+
+    /// Waits until all files are there and some differ from the last ones. Cancel safe.
+    ///
+    /// # Errors
+    /// The agent will never return them.
+    pub(super) async fn changed(&mut self) -> Result<(), ClientError> {
+        loop {
+            let (at, update) = self.updates.next().await.ok_or(ClientError::Ended)?;
+            match update {
+                Ok(part) => {
+                    self.errors[at] = None;
+                    let previous = self.parts[at].replace(part);
+                    if previous != self.parts[at] && !self.parts.contains(&None) {
+                        return Ok(());
+                    }
+                }
+                Err(error) if error.is_final() => return Err(error),
+                Err(error) => {
+                    let why = format!("{:#}", anyhow::Error::from(error));
+                    if !self.errors.iter().flatten().any(|logged| *logged == why) {
+                        let meanwhile = match self.parts.contains(&None) {
+                            false => "keeping the current files",
+                            true => "waiting for an identity",
+                        };
+                        log(&format!("{meanwhile}: {why}"));
+                    }
+                    self.errors[at] = Some(why);
+                }
+            }
+        }
+    }
+
+    pub(super) fn files(&self) -> Vec<File> {
+        let parts = self.parts.iter().flatten();
+        parts.flat_map(|part| part.files.clone()).collect()
+    }
+
+    /// Unix second at which the first file expires.
+    pub(super) fn expires_at(&self) -> i64 {
+        let parts = self.parts.iter().flatten();
+        parts.map(|part| part.expires_at).min().unwrap_or(i64::MAX)
+    }
+}
+
+struct Context {
+    socket: Socket,
+    choice: Choice,
+    formats: Formats,
+}
+
+impl Context {
+    fn svid(&self, response: &api::X509svidResponse) -> Result<Svid, ClientError> {
+        Svid::read(
+            self.choice
+                .find(&response.svids, |svid| [&svid.spiffe_id, &svid.hint])?,
+        )
+    }
+
+    /// `last` is used again if its content is the same: each PKCS#12 file has other salts.
+    fn x509(
+        &self,
+        response: &api::X509svidResponse,
+        last: &mut Option<(X509Content, Part)>,
+    ) -> Result<Part, ClientError> {
+        let svid = self.svid(response)?;
+        let expires_at = svid.expires_at;
+        let federated = response.federated_bundles.values();
+        let federated = federated.flat_map(|roots| split_certificates(roots).unwrap_or_default());
+        let content = self.formats.x509_content(svid, federated.collect());
+        last.take_if(|(last, _)| *last != content);
+        let (_, part) = last.get_or_insert_with(|| {
+            let files = self.formats.x509_files(&content);
+            (content, Part { files, expires_at })
+        });
+        Ok(part.clone())
+    }
+
+    async fn jwt_bundles(&self, response: api::JwtBundlesResponse) -> Result<Part, ClientError> {
+        let mut own = response.bundles.keys().next().cloned().unwrap_or_default();
+        if response.bundles.len() > 1 && self.formats.has_jwks() {
+            // Only an SVID shows which trust domain is the workload's.
+            let svids = Client::connect(&self.socket).await?.x509_svids().await?;
+            own = Vec::from_iter(self.svid(&svids)?.id.split('/').take(3)).join("/");
+        }
+        Ok(Part {
+            files: self.formats.jwt_bundle_files(&response.bundles, &own),
+            expires_at: i64::MAX,
+        })
+    }
+
+    async fn jwt(&self, file: &JwtFile) -> Result<Part, ClientError> {
+        let request = api::JwtsvidRequest {
+            audience: file.audience.clone(),
+            spiffe_id: self.choice.spiffe_id.clone().unwrap_or_default(),
+        };
+        let response = async {
+            Client::connect(&self.socket)
+                .await?
+                .jwt_svids(request)
+                .await
+        };
+        let response = tokio::time::timeout(FETCH_LIMIT, response).await;
+        let response =
+            response.map_err(|_| tonic::Status::deadline_exceeded("no JWT-SVID in time"))??;
+        let token = &self
+            .choice
+            .find(&response.svids, |svid| [&svid.spiffe_id, &svid.hint])?
+            .svid;
+        Ok(Part {
+            files: vec![self.formats.token_file(file, token)],
+            expires_at: UnverifiedJwt::read(token).expires_at.unwrap_or(0),
+        })
+    }
+}
+
+fn x509(context: Arc<Context>) -> Source {
+    let state = (Updates::new(context.socket.clone()), None, context);
+    let parts = stream::unfold(state, async |(mut updates, mut last, context)| {
+        let response = updates.next().await;
+        let part = response.and_then(|response| context.x509(&response, &mut last));
+        Some((part, (updates, last, context)))
+    });
+    parts.boxed()
+}
+
+fn jwt_bundles(context: Arc<Context>) -> Source {
+    let state = (Updates::jwt_bundles(context.socket.clone()), context);
+    let parts = stream::unfold(state, async |(mut updates, context)| {
+        let part = match updates.next().await {
+            Ok(response) => context.jwt_bundles(response).await,
+            Err(error) => Err(error),
+        };
+        if part.is_err() && context.formats.has_jwks() {
+            // The stream may still be open; a new one sends the bundles again.
+            tokio::time::sleep(RETRY_PAUSE).await;
+            updates = Updates::jwt_bundles(context.socket.clone());
+        }
+        Some((part, (updates, context)))
+    });
+    parts.boxed()
+}
+
+/// Fetches the token after half of its remaining lifetime, and whenever the JWT bundles arrive: at
+/// first, when a key is removed, and after a restart of the agent.
+fn jwt(context: Arc<Context>, file: JwtFile) -> Source {
+    let state = (
+        Updates::jwt_bundles(context.socket.clone()),
+        None,
+        context,
+        file,
+    );
+    let parts = stream::unfold(state, async |(mut bundles, pause, context, file)| {
+        let is_due = tokio::select! {
+            Some(()) = OptionFuture::from(pause.map(tokio::time::sleep)) => Ok(()),
+            bundles = bundles.next() => bundles.map(drop),
+        };
+        let part = match is_due {
+            Ok(()) => context.jwt(&file).await,
+            Err(error) => Err(error),
+        };
+        let pause = part.as_ref().map_or(RETRY_PAUSE, |part| {
+            let remaining = part.expires_at.saturating_sub(environment::now()).max(0);
+            Duration::from_secs(remaining.unsigned_abs() / 2 + 1)
+        });
+        Some((part, (bundles, Some(pause), context, file)))
+    });
+    parts.boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn find_returns_only_the_requested_identity() {
+        let svids = [["a", ""], ["b", "db"]];
+        let found = |id: Option<&str>, hint: Option<&str>| {
+            let choice = Choice {
+                spiffe_id: id.map(str::to_owned),
+                hint: hint.map(str::to_owned),
+            };
+            choice.find(&svids, |svid| *svid).ok().map(|svid| svid[0])
+        };
+        assert_eq!(found(None, None), Some("a"));
+        assert_eq!(found(Some("b"), None), Some("b"));
+        assert_eq!(found(None, Some("db")), Some("b"));
+        assert_eq!(found(Some("a"), Some("db")), None);
+        assert_eq!(found(Some("c"), None), None);
+    }
+}

@@ -1,0 +1,169 @@
+//! Writes certificates, keys and tokens to files.
+
+use std::fs::Permissions;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{PermissionsExt as _, fchown};
+use std::path::Path;
+use std::str::FromStr;
+
+use anyhow::Context as _;
+use chancery_identity::bundle::{pem, pem_certificate};
+use nix::unistd::{Group, User};
+use tempfile::TempPath;
+use zeroize::Zeroizing;
+
+/// Concatenated PEM certificates.
+pub(crate) fn certificates_pem(ders: &[Vec<u8>]) -> Zeroizing<String> {
+    Zeroizing::new(ders.iter().map(|der| pem_certificate(der)).collect())
+}
+
+/// A PKCS#8 key as PEM.
+pub(crate) fn key_pem(der: &[u8]) -> Zeroizing<String> {
+    Zeroizing::new(pem("PRIVATE KEY", der))
+}
+
+/// A file to write. It is not synced to disk: after a crash the SVID is fetched again.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct File {
+    pub(crate) name: String,
+    pub(crate) mode: u32,
+    pub(crate) owner: Owner,
+    pub(crate) content: Zeroizing<Vec<u8>>,
+}
+
+impl File {
+    /// Writes it into `dir` under a temporary name. The file is never open to other users than its
+    /// final ones.
+    fn prepare(&self, dir: &Path) -> io::Result<TempPath> {
+        let mut new = tempfile::Builder::new().prefix(".new-").tempfile_in(dir)?;
+        new.write_all(&self.content)?;
+        new.as_file()
+            .set_permissions(Permissions::from_mode(0o600 & self.mode))?;
+        let Owner { uid, gid } = self.owner;
+        if uid.or(gid).is_some() {
+            fchown(new.as_file(), uid, gid).map_err(|error| {
+                let why = format!("cannot set the owner: {error}; only root can give files away");
+                io::Error::new(error.kind(), why)
+            })?;
+        }
+        new.as_file()
+            .set_permissions(Permissions::from_mode(self.mode))?;
+        Ok(new.into_temp_path())
+    }
+}
+
+/// Replaces each file in `dir` atomically, after all have been written.
+///
+/// # Errors
+/// One cannot be written. The old files stay.
+pub(crate) fn replace_all<'a>(
+    dir: &Path,
+    files: impl IntoIterator<Item = &'a File>,
+) -> anyhow::Result<()> {
+    let mut prepared = Vec::new();
+    let failed = |path: &Path| format!("cannot write {}", path.display());
+    for file in files {
+        let path = dir.join(&file.name);
+        prepared.push((file.prepare(dir).with_context(|| failed(&path))?, path));
+    }
+    for (new, path) in prepared {
+        let renamed = new.persist(&path).map_err(|failure| failure.error);
+        renamed.with_context(|| failed(&path))?;
+    }
+    Ok(())
+}
+
+/// Replaces a file atomically.
+///
+/// # Errors
+/// It cannot be written. The old file stays.
+pub(crate) fn replace(path: &Path, mode: u32, bytes: &[u8]) -> anyhow::Result<()> {
+    let file = File {
+        name: path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned(),
+        mode,
+        owner: Owner::default(),
+        content: bytes.to_vec().into(),
+    };
+    replace_all(path.parent().unwrap_or(path), [&file])
+}
+
+/// User and group of a file; `None` keeps those of this process.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Owner {
+    uid: Option<u32>,
+    gid: Option<u32>,
+}
+
+impl FromStr for Owner {
+    type Err = String;
+
+    /// `USER`, `USER:GROUP` or `:GROUP`, by names or numbers, as for chown(1).
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (user, group) = text.split_once(':').unwrap_or((text, ""));
+        let id = |what: &str, name: &str, find: fn(&str) -> Option<u32>| {
+            let found = || name.parse().ok().or_else(|| find(name));
+            let found = || found().ok_or_else(|| format!("this host has no {what} {name:?}"));
+            (!name.is_empty()).then(found).transpose()
+        };
+        Ok(Self {
+            uid: id("user", user, |name| {
+                Some(User::from_name(name).ok()??.uid.as_raw())
+            })?,
+            gid: id("group", group, |name| {
+                Some(Group::from_name(name).ok()??.gid.as_raw())
+            })?,
+        })
+    }
+}
+
+/// Parses permissions in octal notation.
+pub(crate) fn parse_mode(text: &str) -> Result<u32, &'static str> {
+    let mode = u32::from_str_radix(text, 8).ok();
+    let mode = mode.filter(|mode| *mode <= 0o777);
+    mode.ok_or("must be octal permissions, such as 0640")
+}
+
+/// Checks the name of a file in a folder.
+pub(crate) fn parse_name(name: &str) -> Result<String, &'static str> {
+    let is_plain = !name.contains(|c: char| c == '/' || c.is_control());
+    match is_plain && name.len() <= 255 && !matches!(name, "" | "." | "..") {
+        true => Ok(name.to_owned()),
+        false => Err("must be the name of a file, without a folder"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn owner_accepts_names_and_numbers() {
+        let parse = |text: &str| text.parse().map(|Owner { uid, gid }| (uid, gid));
+        assert_eq!(parse("root"), Ok((Some(0), None)));
+        assert_eq!(parse("7:root"), Ok((Some(7), Some(0))));
+        assert_eq!(parse(":8"), Ok((None, Some(8))));
+        assert_eq!(
+            parse("a b"),
+            Err("this host has no user \"a b\"".to_owned())
+        );
+    }
+
+    #[test]
+    fn replace_of_an_open_file_sets_its_mode() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("svid.0.key");
+        std::fs::write(&path, "old and longer").expect("writes");
+        replace(&path, 0o600, b"new").expect("replaces");
+        assert_eq!(std::fs::read(&path).expect("reads"), b"new");
+        let mode = std::fs::metadata(&path)
+            .expect("is there")
+            .permissions()
+            .mode();
+        assert_eq!(mode & 0o777, 0o600);
+        assert_eq!(std::fs::read_dir(dir.path()).expect("reads").count(), 1);
+    }
+}

@@ -1,0 +1,103 @@
+//! Serves a few pages over plain HTTP, for orchestrators and Prometheus.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use crate::workload::accept;
+
+/// Open connections. A further one is closed at once.
+const CONNECTIONS_MAX: usize = 16;
+/// Time limit for a connection, which has one request.
+const CONNECTION_LIMIT: Duration = Duration::from_secs(5);
+/// The smallest limit for a request's head that hyper accepts.
+const HEAD_BYTES_MAX: usize = 8 << 10;
+
+/// A response.
+pub(crate) struct Page(StatusCode, &'static str, String);
+
+impl Page {
+    /// In Prometheus's text format.
+    pub(crate) fn metrics(text: String) -> Self {
+        Self(
+            StatusCode::OK,
+            "text/plain; version=0.0.4; charset=utf-8",
+            text,
+        )
+    }
+
+    /// In the form of SPIRE's health checks: status 200 or 500, and an object for the subsystem
+    /// that is empty while it is healthy.
+    pub(crate) fn health(subsystem: &str, problem: Option<&str>) -> Self {
+        let (status, details) = match problem {
+            None => (StatusCode::OK, json!({})),
+            Some(error) => (StatusCode::INTERNAL_SERVER_ERROR, json!({ "error": error })),
+        };
+        Self(
+            status,
+            "application/json",
+            json!({ subsystem: details }).to_string(),
+        )
+    }
+
+    fn refusal(status: StatusCode) -> Self {
+        Self(status, "text/plain", format!("{status}\n"))
+    }
+}
+
+/// Checks the path of a page.
+pub(crate) fn parse_path(path: &str) -> Result<String, &'static str> {
+    let is_plain = path
+        .bytes()
+        .all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
+    match path.starts_with('/') && is_plain {
+        true => Ok(path.to_owned()),
+        false => Err("must be the path of a URL, such as /ready"),
+    }
+}
+
+/// Serves the page that `page` returns for a path, until the future is dropped.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    page: impl Fn(&str) -> Option<Page> + Send + Sync + 'static,
+) {
+    let page = Arc::new(page);
+    let mut connections = JoinSet::new();
+    loop {
+        let (stream, _) = accept(|| listener.accept()).await;
+        while connections.try_join_next().is_some() {}
+        if connections.len() >= CONNECTIONS_MAX {
+            continue;
+        }
+        let page = Arc::clone(&page);
+        let respond = service_fn(move |request: Request<Incoming>| {
+            let Page(status, content_type, body) = match *request.method() {
+                Method::GET | Method::HEAD => page(request.uri().path())
+                    .unwrap_or_else(|| Page::refusal(StatusCode::NOT_FOUND)),
+                _ => Page::refusal(StatusCode::METHOD_NOT_ALLOWED),
+            };
+            let mut response = Response::new(Full::new(Bytes::from(body)));
+            *response.status_mut() = status;
+            let content_type = HeaderValue::from_static(content_type);
+            response.headers_mut().insert(CONTENT_TYPE, content_type);
+            std::future::ready(Ok::<_, Infallible>(response))
+        });
+        let connection = http1::Builder::new()
+            .max_buf_size(HEAD_BYTES_MAX)
+            .keep_alive(false)
+            .serve_connection(TokioIo::new(stream), respond);
+        connections.spawn(tokio::time::timeout(CONNECTION_LIMIT, connection));
+    }
+}

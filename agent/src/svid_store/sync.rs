@@ -1,0 +1,329 @@
+//! Keeps a store equal to the snapshots: writes new and renewed SVIDs, and deletes those whose entry
+//! is gone. Failures are retried with the latest SVID.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use chancery_base::environment;
+use chancery_client::servers::Backoff;
+use futures::{StreamExt as _, stream};
+
+use super::written::Written;
+use super::{Parameters, Secret, Store};
+use crate::snapshot::{Demand, Identity, Snapshot, Snapshots};
+use crate::telemetry;
+
+/// Concurrent requests to a store.
+const REQUESTS_MAX: usize = 8;
+/// Range of the pause after a failure.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Runs until the manager stops publishing snapshots; returns at once without a store.
+pub(super) async fn run<S: Store>(
+    store: Option<S>,
+    data_dir: &Path,
+    mut snapshots: Snapshots,
+    demand: &Demand,
+) {
+    let Some(store) = store else { return };
+    let mut syncer = Syncer::new(store, data_dir);
+    let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
+    let mut _wanted = demand.hold(BTreeSet::new());
+    loop {
+        let snapshot = snapshots.borrow_and_update().clone();
+        let mut failures = 0;
+        if let Some(snapshot) = snapshot {
+            let plan = Plan::of(&syncer.store, &snapshot);
+            _wanted = demand.hold(plan.entry_ids.clone());
+            failures = syncer.apply(&plan).await;
+            telemetry::store_problems(S::NAME, failures + plan.invalid.len());
+        }
+        if failures == 0 {
+            backoff.reset();
+        }
+        let retry = async { tokio::time::sleep(backoff.next(environment::fraction())).await };
+        tokio::select! {
+            changed = snapshots.changed() => if changed.is_err() { return },
+            () = retry, if failures > 0 => {}
+        }
+    }
+}
+
+/// Logs each entry once whose store is not among `configured`.
+pub(super) async fn warn_of_missing_stores(configured: &[Option<&str>], mut snapshots: Snapshots) {
+    let mut logged = BTreeSet::new();
+    snapshots.mark_changed();
+    while snapshots.changed().await.is_ok() {
+        let snapshot = snapshots.borrow_and_update().clone();
+        let identities = snapshot.iter().flat_map(|s| s.identities.values());
+        let stores = identities.filter_map(|i| Some((&i.entry.id, store_of(i)?)));
+        let missing = stores.filter(|(_, store)| !configured.contains(&Some(store)));
+        let missing: BTreeSet<_> = missing.map(|(id, s)| (id.clone(), s.to_owned())).collect();
+        for (entry, store) in missing.difference(&logged) {
+            tracing::warn!(
+                entry,
+                store,
+                "the SVID store of an entry is not configured; add it to [svid_store]"
+            );
+        }
+        logged = missing;
+    }
+}
+
+fn store_of(identity: &Identity) -> Option<&str> {
+    let selector = identity.entry.selectors.first()?;
+    identity.entry.store_svid.then(|| selector.kind())
+}
+
+/// What a store should contain.
+#[derive(Default)]
+struct Plan {
+    /// By target. `None` while there is no valid SVID: the stored one stays.
+    secrets: BTreeMap<String, Option<Secret>>,
+    entry_ids: BTreeSet<String>,
+    /// Entries that cannot be stored, with the reason.
+    invalid: BTreeSet<(String, String)>,
+}
+
+impl Plan {
+    fn of<S: Store>(store: &S, snapshot: &Snapshot) -> Self {
+        let identities = snapshot.identities.values();
+        let mut identities: Vec<_> = identities
+            .filter(|i| store_of(i) == Some(S::NAME))
+            .collect();
+        // Of several entries with one target, the oldest keeps it.
+        identities.sort_by_key(|identity| identity.entry.created_at);
+        let mut plan = Self::default();
+        for identity in identities {
+            if let Err(why) = plan.add(store, snapshot, identity) {
+                plan.invalid.insert((identity.entry.id.clone(), why));
+            }
+        }
+        plan
+    }
+
+    fn add<S: Store>(
+        &mut self,
+        store: &S,
+        snapshot: &Snapshot,
+        identity: &Identity,
+    ) -> Result<(), String> {
+        let parameters = Parameters::of(&identity.entry, S::KEYS)?;
+        let target = store.target(&parameters)?;
+        if self.secrets.contains_key(&target) {
+            return Err(format!(
+                "an older entry is stored as {target}; use another name"
+            ));
+        }
+        let names = identity.entry.federates_with.iter();
+        let federated = names.filter_map(|name| snapshot.federated.get(name).cloned());
+        let svid = identity
+            .valid_svid(environment::now())
+            .and(identity.svid.clone());
+        let secret = svid.map(|svid| Secret {
+            parameters,
+            svid,
+            bundle: snapshot.bundle.clone(),
+            federated: federated.collect(),
+        });
+        self.secrets.insert(target, secret);
+        self.entry_ids.insert(identity.entry.id.clone());
+        Ok(())
+    }
+}
+
+struct Syncer<S> {
+    store: S,
+    written: Written,
+    /// What this process has stored, by target.
+    stored: BTreeMap<String, Secret>,
+    /// The invalid entries that were logged.
+    invalid: BTreeSet<(String, String)>,
+}
+
+impl<S: Store> Syncer<S> {
+    fn new(store: S, data_dir: &Path) -> Self {
+        Self {
+            store,
+            written: Written::load(data_dir, S::NAME),
+            stored: BTreeMap::new(),
+            invalid: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the number of failures.
+    async fn apply(&mut self, plan: &Plan) -> usize {
+        for (entry, error) in plan.invalid.difference(&self.invalid) {
+            tracing::error!(
+                store = S::NAME,
+                entry,
+                error,
+                "the SVID of an entry cannot be stored"
+            );
+        }
+        self.invalid.clone_from(&plan.invalid);
+        self.stored
+            .retain(|target, _| plan.secrets.contains_key(target));
+        let mut targets = self.written.targets().clone();
+        targets.extend(plan.secrets.keys().cloned());
+        // Recorded first, so that a crash leaves no unknown secret. Renewals continue regardless.
+        let mut failures = usize::from(!self.record(targets.clone()));
+        let mut changes = Vec::new();
+        for target in &targets {
+            match plan.secrets.get(target) {
+                None => changes.push((target.clone(), None)),
+                Some(Some(secret)) if self.stored.get(target) != Some(secret) => {
+                    let is_recorded = self.written.targets().contains(target);
+                    changes.extend(is_recorded.then(|| (target.clone(), Some(secret.clone()))));
+                }
+                Some(_) => {}
+            }
+        }
+        let store = &self.store;
+        let changes = changes
+            .into_iter()
+            .map(|(target, secret)| change(store, target, secret));
+        let results: Vec<_> = stream::iter(changes)
+            .buffer_unordered(REQUESTS_MAX)
+            .collect()
+            .await;
+        for result in results {
+            match result {
+                Some((target, Some(secret))) => drop(self.stored.insert(target, secret)),
+                Some((target, None)) => drop(targets.remove(&target)),
+                None => failures += 1,
+            }
+        }
+        failures + usize::from(!self.record(targets))
+    }
+
+    fn record(&mut self, targets: BTreeSet<String>) -> bool {
+        let recorded = self.written.set(targets);
+        if let Err(error) = &recorded {
+            let error = format!("{error:#}");
+            tracing::error!(
+                store = S::NAME,
+                error,
+                "cannot record the stored SVIDs; retrying"
+            );
+        }
+        recorded.is_ok()
+    }
+}
+
+/// Writes a secret, or deletes the target without one. Returns both if that succeeds.
+async fn change<S: Store>(
+    store: &S,
+    target: String,
+    secret: Option<Secret>,
+) -> Option<(String, Option<Secret>)> {
+    let (operation, result) = match &secret {
+        Some(secret) => ("put", store.put(&target, secret).await),
+        None => ("delete", store.delete(&target).await),
+    };
+    telemetry::store_operation(S::NAME, operation, result.is_ok());
+    let (store, name) = (S::NAME, &target);
+    match &result {
+        Ok(()) => tracing::info!(store, operation, name, "updated an SVID store"),
+        Err(error) => {
+            let error = format!("{error:#}");
+            tracing::error!(
+                store,
+                operation,
+                name,
+                error,
+                "cannot update an SVID store; retrying"
+            );
+        }
+    }
+    result.ok().map(|()| (target, secret))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::svid_store::FileStore;
+    use crate::workload::testing::Host;
+
+    struct Setup(tempfile::TempDir);
+
+    impl Setup {
+        fn syncer(&self) -> Syncer<FileStore> {
+            let directory = self.0.path().join("store");
+            Syncer::new(FileStore { directory }, self.0.path())
+        }
+
+        /// The generation of each stored SVID.
+        fn stored(&self) -> Vec<String> {
+            let folders = std::fs::read_dir(self.0.path().join("store")).unwrap();
+            let current = folders.flatten().filter_map(|folder| {
+                let generation = std::fs::read_link(folder.path().join("current")).ok()?;
+                Some(format!(
+                    "{}/{}",
+                    folder.file_name().display(),
+                    generation.display()
+                ))
+            });
+            Vec::from_iter(BTreeSet::from_iter(current))
+        }
+    }
+
+    async fn apply(syncer: &mut Syncer<FileStore>, host: &Host) -> usize {
+        syncer
+            .apply(&Plan::of(&syncer.store, &host.snapshot()))
+            .await
+    }
+
+    #[tokio::test]
+    async fn apply_writes_only_changes_and_deletes_after_a_restart() {
+        let setup = Setup(tempfile::tempdir().unwrap());
+        let only_a = Host::default().stored("a", &["file:name:a"]);
+        let host = only_a.clone().stored("b", &["file:name:b"]);
+        let mut syncer = setup.syncer();
+        assert_eq!(apply(&mut syncer, &host).await, 0);
+        apply(&mut syncer, &host.signed("b")).await;
+        assert_eq!(setup.stored(), ["a/generation.1", "b/generation.2"]);
+        // The SVID of "a" is not signed yet; the stored one stays.
+        apply(&mut setup.syncer(), &only_a.expired("a")).await;
+        assert_eq!(setup.stored(), ["a/generation.1"]);
+    }
+
+    #[tokio::test]
+    async fn apply_after_a_failure_writes_again() {
+        let setup = Setup(tempfile::tempdir().unwrap());
+        let host = Host::default().stored("a", &["file:name:a"]);
+        let mut syncer = setup.syncer();
+        std::fs::write(setup.0.path().join("store"), "not a folder").unwrap();
+        assert_eq!(apply(&mut syncer, &host).await, 1);
+        std::fs::remove_file(setup.0.path().join("store")).unwrap();
+        assert_eq!(apply(&mut syncer, &host).await, 0);
+        assert_eq!(setup.stored(), ["a/generation.1"]);
+    }
+
+    #[test]
+    fn plan_with_invalid_selectors_skips_only_those_entries() {
+        let setup = Setup(tempfile::tempdir().unwrap());
+        let host = Host::default()
+            .stored("old", &["file:name:web"])
+            .entry("workload", &["file:name:other"], "")
+            .created_at(2)
+            .stored("a", &["file:name:web"])
+            .stored("b", &["file:name:../etc"])
+            .stored("c", &["file:nmae:x"])
+            .stored("d", &["file:name:d", "file:mode:4755"]);
+        let plan = Plan::of(&setup.syncer().store, &host.snapshot());
+        assert_eq!(Vec::from_iter(plan.entry_ids), ["old"]);
+        let expected = [
+            "an older entry",
+            "name: must",
+            "keys name, mode",
+            "mode: must",
+        ];
+        assert_eq!(plan.invalid.len(), expected.len());
+        for ((_, why), expected) in plan.invalid.iter().zip(expected) {
+            assert!(why.contains(expected), "{why}");
+        }
+    }
+}

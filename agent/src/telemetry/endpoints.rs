@@ -1,0 +1,191 @@
+//! Serves metrics and health checks over HTTP, from the start of the agent on.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use chancery_base::environment::{self, Stopwatch};
+use chancery_identity::id::TrustDomain;
+use metrics::{describe_counter, describe_gauge, describe_histogram, gauge};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use super::names::{self, Kind};
+use super::{IS_ENABLED, spire};
+use crate::http_pages::{self, Page};
+use crate::running::Running;
+
+/// Upper bounds of histogram buckets in seconds.
+const BUCKETS_SECONDS: [f64; 10] = [0.0005, 0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 30.0];
+/// Quantiles of SPIRE's summaries.
+const QUANTILES: [f64; 3] = [0.5, 0.9, 0.99];
+/// Interval in which histograms are summed up, so that they stay small without scrapes.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// `[metrics]` and `[health]`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TelemetrySettings {
+    pub(crate) metrics_address: Option<SocketAddr>,
+    pub(crate) has_spire_names: bool,
+    pub(crate) health_address: Option<SocketAddr>,
+    pub(crate) live_path: String,
+    pub(crate) ready_path: String,
+}
+
+/// Serves until this value is dropped.
+pub(crate) struct Endpoints {
+    pages: Arc<Pages>,
+    _tasks: JoinSet<()>,
+}
+
+struct Pages {
+    settings: TelemetrySettings,
+    metrics: Option<PrometheusHandle>,
+    started: Stopwatch,
+    /// Set when the agent serves workloads.
+    running: OnceLock<Running>,
+}
+
+impl Endpoints {
+    /// # Errors
+    /// The agent cannot listen.
+    pub(crate) async fn start(
+        settings: TelemetrySettings,
+        trust_domain: &TrustDomain,
+    ) -> anyhow::Result<Self> {
+        let mut tasks = JoinSet::new();
+        let metrics = settings
+            .metrics_address
+            .map(|_| install(&settings, trust_domain));
+        let metrics = metrics.transpose()?;
+        if let Some(metrics) = metrics.clone() {
+            tasks.spawn(async move {
+                loop {
+                    tokio::time::sleep(UPKEEP_INTERVAL).await;
+                    metrics.run_upkeep();
+                }
+            });
+        }
+        let addresses = [settings.metrics_address, settings.health_address];
+        let pages = Arc::new(Pages {
+            settings,
+            metrics,
+            started: Stopwatch::start(),
+            running: OnceLock::new(),
+        });
+        for address in BTreeSet::from_iter(addresses.into_iter().flatten()) {
+            let key = if addresses[0] == Some(address) {
+                "metrics"
+            } else {
+                "health"
+            };
+            let listener = TcpListener::bind(address).await;
+            let listener =
+                listener.with_context(|| format!("{key}.address: cannot listen on {address}"))?;
+            let pages = Arc::clone(&pages);
+            tasks.spawn(http_pages::serve(listener, move |path| {
+                pages.get(address, path)
+            }));
+        }
+        Ok(Self {
+            pages,
+            _tasks: tasks,
+        })
+    }
+
+    /// Reports that the agent serves workloads.
+    pub(crate) fn set_running(&self, running: Running) {
+        self.pages.running.get_or_init(|| running);
+    }
+}
+
+fn install(settings: &TelemetrySettings, domain: &TrustDomain) -> anyhow::Result<PrometheusHandle> {
+    let metrics = PrometheusBuilder::new()
+        .set_quantiles(&QUANTILES)?
+        .set_buckets_for_metric(Matcher::Prefix("chancery_".into()), &BUCKETS_SECONDS)?
+        .install_recorder()?;
+    IS_ENABLED.store(true, Ordering::Relaxed);
+    if settings.has_spire_names {
+        spire::enable();
+    }
+    for &(name, kind, _, help) in names::DECLARED {
+        match kind {
+            Kind::Counter => describe_counter!(name, help),
+            Kind::Gauge => describe_gauge!(name, help),
+            Kind::Histogram => describe_histogram!(name, help),
+        }
+    }
+    let version = env!("CARGO_PKG_VERSION");
+    gauge!(names::BUILD_INFO, "version" => version).set(1);
+    spire::set(
+        "started",
+        &[("version", version), ("trust_domain_id", domain.as_str())],
+        1.0,
+    );
+    Ok(metrics)
+}
+
+impl Pages {
+    fn get(&self, address: SocketAddr, path: &str) -> Option<Page> {
+        let settings = &self.settings;
+        let has_health = settings.health_address == Some(address);
+        if path == "/metrics" && settings.metrics_address == Some(address) {
+            self.metrics.as_ref().map(|metrics| self.metrics(metrics))
+        } else if has_health && path == settings.ready_path {
+            Some(Page::health("agent", self.problem()))
+        } else {
+            // A restart repairs nothing while the process responds, and loses all cached SVIDs.
+            (has_health && path == settings.live_path).then(|| Page::health("agent", None))
+        }
+    }
+
+    fn problem(&self) -> Option<&'static str> {
+        match self.running.get().and_then(Running::snapshot) {
+            None => Some("the agent has not attested and received its entries yet"),
+            Some(snapshot) if snapshot.is_serving(environment::now()) => None,
+            Some(_) => Some("no identity has a valid SVID, and no server signs one"),
+        }
+    }
+
+    fn metrics(&self, metrics: &PrometheusHandle) -> Page {
+        spire::set(
+            "uptime_in_ms",
+            &[],
+            self.started.elapsed().as_millis() as f64,
+        );
+        spire::set("bootstrapped", &[], f64::from(self.running.get().is_some()));
+        if let Some(running) = self.running.get() {
+            record_state(running);
+        }
+        let mut page = metrics.render();
+        for (name, value) in chancery_base::process_metrics::read() {
+            let kind = if name.ends_with("_total") {
+                "counter"
+            } else {
+                "gauge"
+            };
+            let _ = write!(page, "# TYPE {name} {kind}\n{name} {value}\n\n");
+        }
+        Page::metrics(page)
+    }
+}
+
+fn record_state(running: &Running) {
+    let counts = running.counts();
+    gauge!(names::LAST_SYNC).set(running.agent.last_sync() as f64);
+    gauge!(names::OWN_EXPIRY).set(running.agent.svid().expires_at as f64);
+    gauge!(names::ENTRIES).set(counts.entries as f64);
+    gauge!(names::MISSING).set(counts.missing_svids as f64);
+    gauge!(names::SVIDS, "type" => "x509").set(counts.x509_svids as f64);
+    gauge!(names::SVIDS, "type" => "jwt").set(counts.jwt_svids as f64);
+    gauge!(names::SVIDS, "type" => "store").set(counts.stored_svids as f64);
+    let x509 = [("svid_type", "x509")];
+    spire::set("lru_cache_record_map_size", &x509, counts.entries as f64);
+    spire::set("lru_cache_svid_map_size", &x509, counts.x509_svids as f64);
+    spire::set("jwt_svid_cache_size", &[], counts.jwt_svids as f64);
+}

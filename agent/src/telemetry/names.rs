@@ -1,0 +1,57 @@
+//! The agent's own metrics. A test compares them with the table in `docs/agent/monitoring.md`.
+
+/// Type of a metric.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Kind {
+    Counter,
+    Gauge,
+    Histogram,
+}
+
+macro_rules! declare {
+    ($($constant:ident: $kind:ident $name:literal $labels:literal $help:literal;)*) => {
+        $(pub(super) const $constant: &str = concat!("chancery_agent_", $name);)*
+        /// Name, type, labels and meaning.
+        pub(super) const DECLARED: &[(&str, Kind, &str, &str)] =
+            &[$(($constant, Kind::$kind, $labels, $help)),*];
+    };
+}
+
+declare! {
+    BUILD_INFO: Gauge "build_info" "version" "Always 1.";
+    RPC: Counter "rpc_total" "method code" "Finished calls to the agent. A stream that its client ends is OK.";
+    RPC_SECONDS: Histogram "rpc_seconds" "method" "Time until a response or stream begins.";
+    RPC_OPEN: Gauge "rpc_open" "api" "Open calls and streams.";
+    RATE_LIMITED: Counter "rate_limited_total" "method" "Calls that a rate limit refused.";
+    SDS_REJECTIONS: Counter "sds_rejections_total" "" "Responses that Envoy rejected (NACK).";
+    ATTESTATIONS: Counter "workload_attestations_total" "attestor result" "Calls of each workload attestor.";
+    ATTESTATION_SECONDS: Histogram "workload_attestation_seconds" "attestor" "Their time.";
+    SERVER_CALLS: Counter "server_calls_total" "call code" "Calls to the cluster: sync of entries, sign X.509-SVIDs, renew the agent's SVID.";
+    LAST_SYNC: Gauge "last_sync_timestamp_seconds" "" "Time until which the entries are known to be current.";
+    OWN_EXPIRY: Gauge "svid_expiry_timestamp_seconds" "" "Expiry of the agent's own SVID.";
+    ENTRIES: Gauge "entries" "" "Registration entries of this agent.";
+    SVIDS: Gauge "cached_svids" "type" "Cached SVIDs: x509, jwt, or store for those of SVID stores.";
+    MISSING: Gauge "missing_svids" "" "Identities of workloads without a valid SVID that no server signs now.";
+    STORE_OPERATIONS: Counter "svid_store_operations_total" "store operation result" "Writes to and deletions from SVID stores.";
+    STORE_PROBLEMS: Gauge "svid_store_problems" "store" "Secrets that are not current because a request failed or their entry is invalid.";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn declared_metrics_are_in_the_manual() {
+        let mut table =
+            "| metric | type | labels | meaning |\n| --- | --- | --- | --- |\n".to_owned();
+        for (name, kind, labels, help) in DECLARED {
+            let labels: Vec<_> = labels
+                .split_whitespace()
+                .map(|l| format!("`{l}`"))
+                .collect();
+            let (kind, labels) = (format!("{kind:?}").to_lowercase(), labels.join(", "));
+            table.push_str(&format!("| `{name}` | {kind} | {labels} | {help} |\n"));
+        }
+        chancery_base::golden::check_table("docs/agent/monitoring.md", &table);
+    }
+}

@@ -1,0 +1,209 @@
+//! Listens for brokers and authenticates them by mutual TLS. The agent presents its own SVID.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use chancery_base::environment;
+use chancery_identity::x509_svid::{Purpose, read_svid, verify_chain};
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, UnixTime};
+use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DistinguishedName};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, UnixListener};
+use tokio_rustls::TlsAcceptor;
+use tonic::service::Routes;
+
+use super::{Broker, BrokerApi, BrokerSettings, Peer};
+use crate::manager::AgentStatus;
+use crate::snapshot::Snapshot;
+use crate::workload::connection_slots::ConnectionSlot;
+use crate::workload::connections::{Http2Server, accept};
+use crate::workload::grpc::{Methods as _, Server};
+use crate::workload::{Limits, Workloads, listen_for_group, with_reflection};
+
+const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+
+/// The listeners of the Broker API.
+pub(crate) struct Endpoint {
+    unix: Option<UnixListener>,
+    tcp: Option<TcpListener>,
+    settings: BrokerSettings,
+}
+
+impl Endpoint {
+    /// # Errors
+    /// The agent cannot listen.
+    pub(crate) async fn bind(settings: BrokerSettings) -> anyhow::Result<Self> {
+        let (mut unix, mut tcp) = (None, None);
+        if let Some(path) = &settings.socket_path {
+            let key = || format!("broker.socket_path: {}", path.display());
+            unix = Some(listen_for_group(path).with_context(key)?);
+            tracing::info!(socket = %path.display(), "serving the Broker API");
+        }
+        if let Some(address) = settings.bind_address {
+            let key = || format!("broker.bind_address: cannot listen on {address}");
+            tcp = Some(TcpListener::bind(address).await.with_context(key)?);
+            tracing::info!(%address, "serving the Broker API");
+        }
+        Ok(Self {
+            unix,
+            tcp,
+            settings,
+        })
+    }
+
+    /// Serves brokers until the future is dropped.
+    pub(crate) async fn serve(self, workloads: Arc<Workloads>, agent: AgentStatus) {
+        let routes = Routes::new(Server::new(BrokerApi {
+            workloads: Arc::clone(&workloads),
+            reviews_access: self.settings.reviews_access,
+        }));
+        let connections = |routes, is_tcp| Connections {
+            server: Http2Server::new(routes, &Limits::of_delegates()),
+            is_tcp,
+            brokers: self.settings.brokers.as_slice().into(),
+            workloads: Arc::clone(&workloads),
+            agent: agent.clone(),
+        };
+        let unix = async {
+            let Some(listener) = &self.unix else { return };
+            let routes = with_reflection(routes.clone(), &[BrokerApi::NAME]);
+            let connections = connections(routes, false);
+            loop {
+                let (stream, _) = accept(|| listener.accept()).await;
+                let uid = stream.peer_cred().map(|peer| peer.uid());
+                connections.start(stream, uid);
+            }
+        };
+        let tcp = async {
+            let Some(listener) = &self.tcp else { return };
+            let connections = connections(routes.clone(), true);
+            loop {
+                let (stream, _) = accept(|| listener.accept()).await;
+                // All remote clients count as one user.
+                let uid = stream.set_nodelay(true).map(|()| 0);
+                connections.start(stream, uid);
+            }
+        };
+        tokio::join!(unix, tcp);
+    }
+}
+
+/// Serves the connections of one listener.
+#[derive(Clone)]
+struct Connections {
+    server: Http2Server,
+    is_tcp: bool,
+    brokers: Arc<[Arc<Broker>]>,
+    workloads: Arc<Workloads>,
+    agent: AgentStatus,
+}
+
+impl Connections {
+    fn start<S>(&self, stream: S, uid: io::Result<u32>)
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let Some(slot) = self.server.acquire(uid) else {
+            return;
+        };
+        let this = self.clone();
+        tokio::spawn(async move {
+            if let Err(error) = this.serve(stream, slot).await {
+                tracing::debug!(
+                    error = format!("{error:#}"),
+                    "a broker's TLS handshake failed"
+                );
+            }
+        });
+    }
+
+    async fn serve<S>(self, stream: S, slot: Arc<ConnectionSlot>) -> anyhow::Result<()>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let handshake = tokio::time::timeout(HANDSHAKE_LIMIT, self.acceptor()?.accept(stream));
+        let stream = tokio::select! {
+            stream = handshake => stream??,
+            () = slot.evicted() => return Ok(()),
+        };
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let svid = read_svid(chain.first().context("no certificate")?)?;
+        let broker = self.brokers.iter().find(|b| b.id == svid.id.as_str());
+        let peer = Peer {
+            broker: Arc::clone(broker.context("not a broker")?),
+            is_tcp: self.is_tcp,
+            slot: Arc::clone(&slot),
+        };
+        // Clients without a certificate evict only each other.
+        let _guard = slot.open_stream();
+        // A broker that loses its entry must not keep its access.
+        let seconds = u64::try_from(svid.not_after - environment::now()).unwrap_or(0);
+        let expiry = tokio::time::sleep(Duration::from_secs(seconds + 1));
+        self.server.serve(stream, &slot, peer, expiry).await;
+        Ok(())
+    }
+
+    /// With the current SVID and bundles.
+    fn acceptor(&self) -> anyhow::Result<TlsAcceptor> {
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let verifier = IsBroker {
+            brokers: Arc::clone(&self.brokers),
+            snapshot: Arc::clone(&self.workloads.index()?.snapshot),
+            algorithms: provider.signature_verification_algorithms,
+        };
+        let svid = self.agent.svid();
+        let key = PrivatePkcs8KeyDer::from(svid.key.to_vec());
+        let chain = svid.chain.into_iter().map(CertificateDer::from).collect();
+        let mut config = rustls::ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(Arc::new(verifier))
+            .with_single_cert(chain, key.into())?;
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        // Every connection is verified.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(Arc::new(config).into())
+    }
+}
+
+/// Accepts the SVIDs of configured brokers, each under the bundle of its own trust domain.
+#[derive(Debug)]
+struct IsBroker {
+    brokers: Arc<[Arc<Broker>]>,
+    snapshot: Arc<Snapshot>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ClientCertVerifier for IsBroker {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let domain = read_svid(leaf).map_err(|_| CertificateError::BadEncoding)?;
+        let domain = domain.id.trust_domain();
+        let bundle = self.snapshot.bundles().find(|b| b.trust_domain == domain);
+        let roots = bundle.ok_or(CertificateError::UnknownIssuer)?.roots();
+        let chain = [std::slice::from_ref(leaf), intermediates].concat();
+        let svid = verify_chain(&chain, &domain, &roots, Purpose::Client, environment::now());
+        let id = svid.map_err(|_| CertificateError::UnknownIssuer)?.id;
+        if !self.brokers.iter().any(|broker| broker.id == id.as_str()) {
+            let spiffe_id = id.as_str();
+            tracing::warn!(spiffe_id, "refused a client that is not in broker.brokers");
+            return Err(CertificateError::ApplicationVerificationFailure.into());
+        }
+        Ok(ClientCertVerified::assertion())
+    }
+
+    chancery_base::verify_handshake_signatures!();
+}

@@ -1,0 +1,186 @@
+//! What all services need to serve a workload: attestation, its identities, streams and JWT-SVIDs.
+
+use std::sync::Arc;
+
+use chancery_identity::id::SpiffeId;
+use chancery_identity::jwt_svid::AUDIENCES_MAX;
+use chancery_identity::selector::SelectorSet;
+use futures::{StreamExt as _, stream};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::Settings;
+use super::attest::{Attestors, Caller};
+use super::connection_slots::ConnectionSlot;
+use super::connections::Connection;
+use super::grpc;
+use super::index::{IdentityIndex, LatestIndex};
+use super::jwt_svids::{JwtSvid, JwtSvids};
+use super::messages::{Refusal, StreamKind};
+use super::rate_limiter::RateLimiter;
+use super::topics::Topics;
+use crate::entry::Entry;
+use crate::snapshot::{Demand, Identity, Snapshots};
+
+/// Largest audience of a JWT-SVID, all values together. The servers have the same limit.
+const AUDIENCE_BYTES_MAX: usize = 16 << 10;
+
+/// Shared by the Workload API, SDS, the Delegated Identity API and the Broker API.
+pub(crate) struct Workloads {
+    pub(super) latest: LatestIndex,
+    pub(super) topics: Topics,
+    pub(super) attestors: Attestors,
+    pub(super) rate_limiter: RateLimiter,
+    pub(super) settings: Settings,
+    jwt_svids: JwtSvids,
+}
+
+/// An attested caller.
+pub(super) struct Workload {
+    pub(super) caller: Arc<Caller>,
+    pub(super) slot: Arc<ConnectionSlot>,
+    pub(super) selectors: SelectorSet,
+}
+
+impl Workload {
+    /// Checks that an attested process still runs. Otherwise another process may have its
+    /// connection now.
+    pub(super) fn check(caller: &Caller) -> Result<(), Status> {
+        caller.check_alive().map_err(|_| attestation_failed())
+    }
+}
+
+/// SPIRE's error for a caller without selectors.
+pub(super) fn attestation_failed() -> Status {
+    Status::unavailable("workload attestation failed")
+}
+
+/// A valid request for JWT-SVIDs.
+pub(super) struct JwtRequest {
+    audience: Vec<String>,
+    /// Empty for all identities.
+    spiffe_id: String,
+}
+
+impl JwtRequest {
+    pub(super) fn new(mut audience: Vec<String>, spiffe_id: String) -> Result<Self, Status> {
+        // The servers ignore empty values too.
+        audience.retain(|audience| !audience.is_empty());
+        if audience.is_empty() {
+            return Err(Status::invalid_argument("audience must be specified"));
+        }
+        if audience.len() > AUDIENCES_MAX
+            || audience.iter().map(String::len).sum::<usize>() > AUDIENCE_BYTES_MAX
+        {
+            return Err(Status::invalid_argument(format!(
+                "the audience has more than {AUDIENCES_MAX} values or {AUDIENCE_BYTES_MAX} bytes"
+            )));
+        }
+        if !spiffe_id.is_empty() {
+            SpiffeId::parse(&spiffe_id).map_err(|error| {
+                Status::invalid_argument(format!("invalid requested SPIFFE ID: {error}"))
+            })?;
+        }
+        Ok(Self {
+            audience,
+            spiffe_id,
+        })
+    }
+}
+
+impl Workloads {
+    pub(super) fn with_jwt_svids(
+        snapshots: Snapshots,
+        demand: Demand,
+        jwt_svids: JwtSvids,
+        settings: Settings,
+    ) -> Arc<Self> {
+        let latest = LatestIndex::of(snapshots);
+        let allow_unauthenticated = settings.allow_unauthenticated_verifiers;
+        Arc::new(Self {
+            topics: Topics::new(latest.clone(), demand, allow_unauthenticated),
+            latest,
+            attestors: Attestors::new(settings.attestors.clone()),
+            rate_limiter: RateLimiter::new(),
+            settings,
+            jwt_svids,
+        })
+    }
+
+    /// Number of cached JWT-SVIDs.
+    pub(crate) fn cached_jwt_svids(&self) -> usize {
+        self.jwt_svids.count()
+    }
+
+    /// Attests the process that sent a request over a Unix socket.
+    pub(super) async fn attest_caller(
+        &self,
+        request: &http::Extensions,
+    ) -> Result<Workload, Status> {
+        let connection = request.get::<Connection>().cloned();
+        let Connection { caller, slot } = connection.ok_or_else(attestation_failed)?;
+        let caller = caller.ok_or_else(attestation_failed)?;
+        match self.attestors.attest(&caller).await {
+            Ok(selectors) => Ok(Workload {
+                caller,
+                slot,
+                selectors,
+            }),
+            Err(error) => {
+                tracing::warn!(%error, "workload attestation failed");
+                Err(attestation_failed())
+            }
+        }
+    }
+
+    pub(super) fn index(&self) -> Result<Arc<IdentityIndex>, Status> {
+        let latest = self.latest.get();
+        latest.ok_or_else(|| Status::unavailable("the agent has not synced yet"))
+    }
+
+    /// Streams the current message for these selectors and each later one. `check` runs before each
+    /// message; its error ends the stream.
+    pub(super) fn stream(
+        &self,
+        kind: StreamKind,
+        selectors: SelectorSet,
+        slot: &Arc<ConnectionSlot>,
+        check: impl Fn() -> Result<(), Status> + Send + 'static,
+    ) -> Result<http::Response<Body>, Status> {
+        let subscription = self.topics.subscribe(kind, selectors)?;
+        // A connection with a stream is never evicted.
+        let state = (subscription, check, slot.open_stream());
+        let messages = stream::unfold(state, |(mut subscription, check, guard)| async move {
+            let message = subscription.next().await;
+            let message = check().and(message);
+            Some((message, (subscription, check, guard)))
+        });
+        Ok(grpc::streaming_response(messages.boxed()))
+    }
+
+    /// JWT-SVIDs for the requested ones of these identities.
+    pub(super) async fn jwt_svids(
+        &self,
+        index: &IdentityIndex,
+        identities: Vec<&Identity>,
+        request: JwtRequest,
+    ) -> Result<Vec<(Arc<Entry>, JwtSvid)>, Status> {
+        let JwtRequest {
+            audience,
+            spiffe_id,
+        } = request;
+        let entries = identities.into_iter().map(|i| Arc::clone(&i.entry));
+        let entries: Vec<_> = entries
+            .filter(|entry| spiffe_id.is_empty() || entry.spiffe_id == spiffe_id)
+            .collect();
+        if entries.is_empty() {
+            return Err(Refusal::no_identity().into());
+        }
+        let tokens = self
+            .jwt_svids
+            .get_all(entries, audience, &index.snapshot.bundle);
+        tokens.await.map_err(|status| {
+            Status::unavailable(format!("could not fetch JWT-SVID: {}", status.message()))
+        })
+    }
+}

@@ -1,0 +1,10 @@
+//! The agent with real programs, by the blocks of the pages in `docs/agent/`.
+
+mod containers;
+mod delegation;
+mod envoy;
+mod files;
+mod monitoring;
+mod servers;
+mod stores;
+mod systemd;
