@@ -22,11 +22,12 @@ pub(super) fn enable() {
 }
 
 fn metric(key: &str, labels: &[(&'static str, &str)]) -> Option<(String, Vec<Label>)> {
-    let labels = labels
-        .iter()
-        .copied()
-        .chain([("host", HOST.get()?.as_str())]);
-    let labels = labels.map(|(name, value)| Label::new(name, value.to_owned()));
+    let host = Label::new("host", HOST.get()?.as_str());
+    // SPIRE replaces all other characters in values.
+    let is_other = |c: char| !c.is_ascii_alphanumeric();
+    let labels = labels.iter();
+    let labels = labels.map(|(name, value)| Label::new(*name, value.replace(is_other, "_")));
+    let labels = labels.chain([host]);
     Some((format!("spire_agent_{key}"), labels.collect()))
 }
 
@@ -59,8 +60,7 @@ pub(super) fn timed(key: &str, label: Option<(&'static str, &str)>, code: Code, 
 
 /// SPIRE counts each call as a connection.
 pub(super) fn call_opened(api: &str) {
-    // Its counter for SDS has the name of the gauge, which Prometheus does not allow.
-    if api != "sds_api" && has_connections(api) {
+    if has_connections(api) {
         count(&format!("{api}_connection"), &[]);
     }
     add_connections(api, 1.0);

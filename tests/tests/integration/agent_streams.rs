@@ -54,7 +54,7 @@ async fn workload_api_thousands_of_streams_use_bounded_memory_and_update_promptl
 async fn sds_thousands_of_streams_use_bounded_memory_and_update_promptly() -> anyhow::Result<()> {
     measure(async |channel| {
         // As large as Envoy's requests, which list its extensions.
-        let padding = Some(Kind::StringValue("x".repeat(40 << 10)));
+        let padding = Some(Kind::StringValue("x".repeat(60 << 10)));
         let fields = [("padding".to_owned(), Value { kind: padding })].into();
         let mut request = DiscoveryRequest::default();
         request.node.get_or_insert_default().metadata = Some(Struct { fields });

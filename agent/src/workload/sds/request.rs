@@ -1,6 +1,6 @@
 //! Reads the `DiscoveryRequest`s of a call.
 //!
-//! Envoy lists all its extensions in each request, some 40 KiB, and every user of the host can start
+//! Envoy lists all its extensions in each request, some 60 KiB, and every user of the host can start
 //! many calls. So requests are not buffered: the reader keeps the few fields that the agent needs,
 //! and skips the others as they arrive.
 
