@@ -7,6 +7,7 @@ const COMMIT: Option<&str> =
     chancery_cli::commit(option_env!("CHANCERY_COMMIT"), env!("CARGO_MANIFEST_DIR"));
 
 fn main() -> ExitCode {
+    chancery_plugin::process::become_plugin_if_requested();
     // Fails only if a provider is already installed; nothing ran before.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     chancery_agent::cli::main(std::env::args_os(), COMMIT)

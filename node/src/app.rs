@@ -24,6 +24,7 @@ mod node;
 mod own_files;
 mod parts;
 mod peer_port;
+mod plugins;
 mod ports;
 mod running;
 mod settings;
@@ -66,6 +67,7 @@ use self::log_file::{log_file, reopen_log};
 use self::node::{Node, check_high_water, load_or_create_record};
 use self::own_files::close_to_others;
 use self::parts::Parts;
+use self::plugins::ServerPlugins;
 use self::ports::Ports;
 use self::running::{Removed, Running};
 use self::settings::formation_plan;
@@ -172,6 +174,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     close_to_others(&config)?;
     let ports = Ports::bind(&config).await?;
 
+    let plugins = ServerPlugins::start(&config);
     let (stop_api, stop_peers) = (CancellationToken::new(), CancellationToken::new());
     let limits = Limits::of_admins().beside(&host.descriptors);
     let admin_port = AdminPort::open(ports.admin, limits, stop_api.clone());
@@ -200,7 +203,9 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     storage.check_address(&node).await?;
     let cluster = Cluster::start(&config, &host, &node, storage).await?;
     let issuance = Issuance::new(&config, &node, &cluster, &keys)?;
-    let parts = Parts::new(config, process, host, node, keys, cluster, issuance);
+    let parts = Parts::new(
+        config, process, host, node, keys, cluster, issuance, &plugins,
+    );
     let mut tasks = JoinSet::new();
     tasks.spawn(reopen_log(
         signals.reopen_log,
@@ -219,6 +224,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     spawn_authority_tasks(&parts, upstream.as_ref(), &mut tasks);
     spawn_maintenance_tasks(&parts, &mut tasks);
     spawn_kubernetes_tasks(&parts, &mut tasks);
+    plugins.serve(&parts, &mut tasks);
 
     // Agents and administrators: last, because their calls need all of the above.
     serve_status(&parts, ports.status, &stop_api, &mut tasks);
@@ -248,6 +254,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     }
     report_stop(&parts, reason.as_ref());
     stop(&parts.cluster, &mut running).await;
+    plugins.stop().await;
     reason.map_or(Ok(()), Err)
 }
 

@@ -21,6 +21,7 @@ pub mod http_status;
 pub mod local_verbs;
 pub mod migrate;
 pub mod pacing;
+mod plugins;
 pub mod ratelimit;
 pub mod service;
 

@@ -9,6 +9,7 @@ const COMMIT: Option<&str> =
     chancery_cli::commit(option_env!("CHANCERY_COMMIT"), env!("CARGO_MANIFEST_DIR"));
 
 fn main() {
+    chancery_plugin::process::become_plugin_if_requested();
     // This fails only if a provider is installed already, and no code ran before.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let code = chancery_server_cli::main(

@@ -17,6 +17,7 @@ pub mod nested;
 pub mod notify;
 pub mod pages;
 pub mod planted;
+pub mod plugins;
 pub mod ratios;
 pub mod secrets;
 pub mod servers;

@@ -10,8 +10,11 @@
 
 mod lexer;
 mod parser;
+mod write;
 
 use std::fmt;
+
+pub use write::write;
 
 /// Largest text, in bytes.
 pub const BYTES_MAX: usize = 1 << 20;

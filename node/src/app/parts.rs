@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use chancery_plugin::Plugins;
 use chancery_web::bundle::BundleSource;
 use chancery_web::federation::{Federation, MemberLink};
 
@@ -23,6 +24,7 @@ pub(super) struct Parts {
     pub(super) keys: KeyBackend,
     pub(super) cluster: Cluster,
     pub(super) issuance: Issuance,
+    pub(super) plugins: Plugins,
     /// Bundles of other trust domains.
     pub(super) federation: Federation,
     pub(super) agent_port: AgentPort,
@@ -32,6 +34,7 @@ pub(super) struct Parts {
 }
 
 impl Parts {
+    #[expect(clippy::too_many_arguments, reason = "one for each step of the start")]
     pub(super) fn new(
         config: Config,
         process: Process,
@@ -40,6 +43,7 @@ impl Parts {
         keys: KeyBackend,
         cluster: Cluster,
         issuance: Issuance,
+        plugins: &Plugins,
     ) -> Self {
         let agent_port = AgentPort::default();
         let issuer = issuance.issuer.clone();
@@ -64,6 +68,7 @@ impl Parts {
                 issuance.ledger.clone(),
                 agent_port.clone(),
             ),
+            plugins: plugins.clone(),
             agent_port,
             watches: Watches::start(cluster.state.clone()),
             config,

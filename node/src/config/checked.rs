@@ -59,6 +59,8 @@ pub struct Config {
     pub node_attestors: NodeAttestors,
     /// Everything that uses the API servers of Kubernetes clusters.
     pub kubernetes: super::Kubernetes,
+    /// `[[plugins]]`: the enabled ones.
+    pub plugins: Vec<chancery_plugin::PluginConfig>,
     /// Upstream CA that signs this cluster's authorities; `None`: each is a root.
     pub upstream: Option<chancery_issuance::upstream::Settings>,
     /// Address that serves `/metrics`.

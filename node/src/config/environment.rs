@@ -37,6 +37,9 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
         let secret = check_secret(&secrets::cluster_secret(path));
         report("cluster.secret_file", start, secret);
     }
+    for plugin in &config.plugins {
+        report("plugins", start, plugin.check_files());
+    }
     // Members do not need the list.
     if is_empty_dir(&config.data_dir)
         && let Some(why) = config.unlisted()

@@ -61,6 +61,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     let admin_ids = admin_ids.iter().filter_map(|id: &String| {
         file.check("admin_ids", SpiffeId::parse(id).map_err(|e| format!("\"{id}\": {e}")))
     }).collect();
+    let plugins = chancery_plugin::read_config(file, chancery_plugin::Program::Server);
     let api_address = file.or("api.address", bind(), "\"0.0.0.0:8081\"",
         "Address of the agent port. The port is open only while the node has a server SVID.");
     let api = api(file, api_address);
@@ -143,6 +144,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
         log_file,
         log_source_location,
         admin_ids,
+        plugins,
         api: api?,
         peer: Peer { address: peer_address, advertise: peer_advertise? },
         ratelimit,

@@ -66,6 +66,13 @@ pub fn quorum_round_trip(elapsed: Duration) {
     histogram!(names::QUORUM_ROUND_TRIP_SECONDS).record(elapsed);
 }
 
+/// Records that the trust bundle was sent to a plugin.
+pub fn plugin_publication(name: &str, is_ok: bool) {
+    let result = if is_ok { "ok" } else { "error" };
+    counter!(names::PLUGIN_PUBLICATIONS, "name" => name.to_owned(), "result" => result)
+        .increment(1);
+}
+
 /// Records a synced write.
 pub fn fsync(elapsed: Duration) {
     histogram!(names::FSYNC_SECONDS).record(elapsed);

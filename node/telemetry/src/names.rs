@@ -92,6 +92,12 @@ pub const REGISTRAR_ERRORS: &str = "chancery_registrar_resource_errors";
 /// Failed lists and watches of the registrar.
 pub const REGISTRAR_WATCH_ERRORS: &str = "chancery_registrar_watch_errors_total";
 
+/// Whether a plugin runs; set by `chancery-plugin`.
+pub const PLUGIN_UP: &str = "chancery_plugin_up";
+/// Failures of a plugin; counted by `chancery-plugin`.
+pub const PLUGIN_RESTARTS: &str = "chancery_plugin_restarts_total";
+/// Trust bundles sent to plugins.
+pub const PLUGIN_PUBLICATIONS: &str = "chancery_plugin_publications_total";
 /// CPU time of the process.
 pub const PROCESS_CPU_SECONDS: &str = "process_cpu_seconds_total";
 /// Its open file descriptors.
@@ -435,6 +441,22 @@ pub const DECLARED: &[Metric] = &[
         Unit::Count,
         &["backend"],
         "1 while the key backend can be used",
+    ),
+    gauge(
+        PLUGIN_UP,
+        Unit::Count,
+        &["type", "name"],
+        "1 while an external plugin runs",
+    ),
+    counter(
+        PLUGIN_RESTARTS,
+        &["type", "name"],
+        "Restarts of a plugin that crashed, hung, responded invalidly or did not start",
+    ),
+    counter(
+        PLUGIN_PUBLICATIONS,
+        &["name", "result"],
+        "Trust bundles that the leader sent to Notifier and BundlePublisher plugins",
     ),
     counter(
         PROCESS_CPU_SECONDS,

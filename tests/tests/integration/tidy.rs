@@ -93,6 +93,16 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-web",
             ],
         ),
+        (
+            "chancery-plugin",
+            &[
+                "chancery-api",
+                "chancery-base",
+                "chancery-client",
+                "chancery-config",
+                "chancery-identity",
+            ],
+        ),
         ("chancery-config", &["chancery-base", "chancery-identity"]),
         // `testing` is a feature of the crate itself.
         ("chancery-hsm", &["chancery-base", "chancery-hsm"]),
@@ -182,6 +192,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-node",
             &[
+                "chancery-plugin",
                 "chancery-kubernetes",
                 "chancery-registrar",
                 "chancery-api",
@@ -205,6 +216,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-agent",
             &[
+                "chancery-plugin",
                 "chancery-kubernetes",
                 "chancery-api",
                 "chancery-base",
@@ -229,6 +241,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-tests",
             &[
+                "chancery-plugin",
                 "chancery-kubernetes",
                 "chancery-registrar",
                 // Runs the agent's process.

@@ -457,9 +457,7 @@ impl Issuer {
     }
 
     /// Generates a key and signs this server's own SVID. Returns the SVID and the key (PKCS#8 DER).
-    pub(super) async fn sign_server_svid(
-        &self,
-    ) -> Result<(X509Svid, Zeroizing<Vec<u8>>), IssueFailed> {
+    pub async fn sign_server_svid(&self) -> Result<(X509Svid, Zeroizing<Vec<u8>>), IssueFailed> {
         let bad = |e: &dyn std::fmt::Display| IssueFailed::Invalid(format!("server key: {e}"));
         let pair =
             rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|e| bad(&e))?;

@@ -3,6 +3,7 @@
 //! A key is converted, or a remark says why not and what to do. A value that the schema rejects is
 //! written as a comment, with a remark.
 
+mod external;
 mod federation;
 mod listeners;
 mod plugins;
@@ -91,6 +92,8 @@ const SECTIONS: [(&str, Carry); 4] = [
 struct Work {
     draft: Draft,
     remarks: Vec<Remark>,
+    /// The external plugins so far.
+    plugins: Vec<Value>,
 }
 
 impl Work {

@@ -13,9 +13,9 @@ const TYPES: &[(&str, &str)] = &[
     ("NodeAttestor", "not carried over: this way of attesting nodes is not there yet; its agents need join tokens, x509pop or k8s_psat"),
     ("UpstreamAuthority", "not carried over: this upstream authority is not there; disk, pkcs11 and parent are (docs/nested.md), and \
                            without one the cluster's own authority is the root"),
-    ("CredentialComposer", "not carried over: documents cannot be changed by plugins"),
-    ("Notifier", "not carried over: there are no notifiers; use kubernetes.bundle_config_maps, or chancery bundle show"),
-    ("BundlePublisher", "not carried over: bundles are published only to ConfigMaps; use kubernetes.bundle_config_maps, or chancery bundle show"),
+    ("CredentialComposer", "not carried over: it is not built in; run it as an external plugin (docs/plugins.md)"),
+    ("Notifier", "not carried over: it is not built in; use kubernetes.bundle_config_maps, or run it as an external plugin (docs/plugins.md)"),
+    ("BundlePublisher", "not carried over: it is not built in; use kubernetes.bundle_config_maps, or run it as an external plugin (docs/plugins.md)"),
 ];
 
 /// Remark for plugin_data in a separate file.
@@ -46,9 +46,11 @@ fn one(work: &mut Work, kind: &str, name: &str, mut plugin: Section<'_>) {
     let enabled = plugin.take("enabled");
     let enabled = work.read(enabled.as_ref(), Found::boolean).unwrap_or(true);
     let command = plugin.take("plugin_cmd");
-    let external = work
-        .read(command.as_ref(), Found::text)
-        .is_some_and(|command| !command.is_empty());
+    let command = work.read(command.as_ref(), Found::text).unwrap_or_default();
+    let external = !command.is_empty();
+    if external && enabled && super::external::TYPES.contains(&kind) {
+        return super::external::carry(work, kind, name, &command, plugin);
+    }
     plugin.take("plugin_args");
     plugin.take("plugin_checksum");
     let data_file = plugin.take("plugin_data_file");
@@ -95,7 +97,6 @@ fn one(work: &mut Work, kind: &str, name: &str, mut plugin: Section<'_>) {
                 _ => work.remark(line, &path, "not carried over: it has no plugin_data"),
             };
         }
-        _ if external => "not carried over: plugins of one's own cannot be loaded",
         _ => known.map_or(
             "unknown type of plugin; SPIRE's server has none of that name",
             |(_, why)| why,

@@ -136,6 +136,11 @@ impl<'a> Section<'a> {
         order
     }
 
+    /// The remaining keys with their values, as HCL.
+    pub(super) fn to_hcl(&self) -> String {
+        chancery_config::hcl::write(self.items.iter().copied())
+    }
+
     /// The remaining keys.
     pub(super) fn rest(&self) -> impl Iterator<Item = Found<'a>> + '_ {
         self.items.iter().map(|item| Found {

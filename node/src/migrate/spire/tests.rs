@@ -203,10 +203,6 @@ fn translate_large_file_converts_or_reports_every_key() {
             "56 plugins.KeyManager.disk: keys stay in files: those of t",
         ),
         (
-            "plugins.NodeAttestor.own",
-            "58 plugins.NodeAttestor.own: not carried over: plugins of one",
-        ),
-        (
             "plugins.NodeAttestor.sshpop",
             "59 plugins.NodeAttestor.sshpop: not carried over: it is sw",
         ),

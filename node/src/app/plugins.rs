@@ -1,0 +1,57 @@
+//! Starts the external plugins, and the leader's tasks that call them.
+
+use std::ops::Deref;
+
+use chancery_plugin::{Host, Kind, Plugins, Program};
+use tokio::task::JoinSet;
+
+use super::parts::Parts;
+use crate::config::Config;
+use crate::plugins::{HostServices, Server, publish_bundles};
+
+/// The plugins of a server, with their host services.
+pub(super) struct ServerPlugins {
+    plugins: Plugins,
+    services: HostServices,
+}
+
+impl Deref for ServerPlugins {
+    type Target = Plugins;
+
+    fn deref(&self) -> &Plugins {
+        &self.plugins
+    }
+}
+
+impl ServerPlugins {
+    /// Early, because a plugin may have the CA keys. Host services fail until [`Self::serve`].
+    pub(super) fn start(config: &Config) -> Self {
+        let services = HostServices::default();
+        let host = Host {
+            program: Program::Server,
+            trust_domain: config.trust_domain.clone(),
+            services: services.routes(),
+            service_names: HostServices::NAMES.into(),
+        };
+        Self {
+            plugins: Plugins::start(&config.plugins, &host),
+            services,
+        }
+    }
+
+    /// Serves the host services, and sends the trust bundle to plugins while this node leads.
+    pub(super) fn serve(&self, parts: &Parts, tasks: &mut JoinSet<()>) {
+        let server = Server {
+            state: parts.cluster.state.clone(),
+            issuer: parts.issuance.issuer.clone(),
+        };
+        self.services.set(server.clone());
+        for kind in [Kind::Notifier, Kind::BundlePublisher] {
+            for plugin in parts.plugins.of(kind) {
+                let server = server.clone();
+                let task = move || publish_bundles(kind, plugin.clone(), server.clone());
+                tasks.spawn(parts.cluster.consensus.clone().while_leader(task));
+            }
+        }
+    }
+}
