@@ -8,6 +8,7 @@
 //! [`used`] detects new trust bundles and join tokens, and [`unknown_servers`] decides what to do
 //! when no server has a certificate of a trusted CA.
 
+mod configured;
 mod https;
 mod source;
 mod unknown_servers;
@@ -18,8 +19,7 @@ use std::time::Duration;
 
 use chancery_base::environment;
 use chancery_base::secret_file::{SecretFile, SecretFileError};
-use chancery_base::secrets::service_account_token;
-use chancery_client::attest::x509pop::{Holder, PopError};
+use chancery_client::attest::x509pop::PopError;
 use chancery_client::attest::{self as protocol, Proof};
 use chancery_client::servers::{Backoff, Servers};
 use chancery_client::state::{Kept, State, Store};
@@ -95,19 +95,6 @@ impl AttestError {
     }
 }
 
-/// Attests by the join token if there is one, else by the configured node attestor.
-fn proof<'a>(config: &Config, token: Option<&'a str>) -> Result<Proof<'a>, AttestError> {
-    match (token, &config.x509pop, &config.k8s_psat) {
-        (Some(token), ..) => Ok(Proof::JoinToken(token)),
-        (None, Some(files), _) => Ok(Proof::X509Pop(Holder::load(files)?)),
-        (None, None, Some(psat)) => Ok(Proof::K8sPsat {
-            cluster: psat.cluster.clone(),
-            token: service_account_token(&psat.token_path).map_err(AttestError::K8sPsat)?,
-        }),
-        (None, None, None) => Err(AttestError::NoProof),
-    }
-}
-
 /// What attestation needs.
 #[derive(Clone, Copy)]
 pub(crate) struct AttestContext<'a> {
@@ -148,7 +135,7 @@ pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, 
     let token = context.token.filter(|token| used.is_new_token(token, file));
     // With a new bundle this may be another cluster, which would reject the SVID. A node attestor
     // can attest at any time.
-    let has_attestor = config.x509pop.is_some() || config.k8s_psat.is_some();
+    let has_attestor = configured::has_attestor(config);
     let can_attest_again = is_new_bundle && state.reattestable && has_attestor;
     if token.is_none() && !can_attest_again {
         return Ok(state);
@@ -262,7 +249,10 @@ pub(crate) async fn attest(
     used: &Used,
     roots: Option<&[Vec<u8>]>,
 ) -> Result<State, AttestError> {
-    let proof = proof(config, token)?;
+    let proof = match token {
+        Some(token) => Proof::JoinToken(token),
+        None => Proof::Attestor(configured::attestor(config).await?),
+    };
     let trust = match roots {
         None => source::first_trust(config).await?,
         Some(roots) => Some(Trust {

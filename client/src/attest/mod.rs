@@ -1,9 +1,11 @@
 //! Node attestation: the messages by which a host proves its identity to a node and becomes an
 //! agent.
 //!
-//! [`x509pop`] attests by the key of a certificate. The caller decides when to attest, which roots
-//! to trust first, and what to store.
+//! Every method except join tokens is a [`NodeAttestor`]. The caller decides when to attest, which
+//! roots to trust first, and what to store.
 
+mod attestor;
+pub mod k8s_psat;
 pub mod x509pop;
 
 use std::time::Duration;
@@ -29,7 +31,7 @@ use crate::credentials::{self, Svid};
 use crate::servers::{CALL, Servers};
 use crate::tls::is_stranger;
 use crate::wire;
-use x509pop::Holder;
+pub use attestor::{AttestorError, NoChallenges, NodeAttestor, Session};
 
 /// Largest bundle in bytes.
 const BUNDLE_BYTES_MAX: usize = 64 << 20;
@@ -68,43 +70,30 @@ impl AttestError {
 pub enum Proof<'a> {
     /// A token that works once.
     JoinToken(&'a str),
-    /// The key of a certificate.
-    X509Pop(Holder),
-    /// A projected service account token of Kubernetes.
-    K8sPsat {
-        /// Name of the Kubernetes cluster in the servers' configuration.
-        cluster: String,
-        /// The token.
-        token: zeroize::Zeroizing<String>,
-    },
+    /// Any other method.
+    Attestor(Box<dyn NodeAttestor>),
 }
 
 impl Proof<'_> {
-    fn first(&self) -> types::AttestationData {
-        let (kind, payload) = match self {
-            Self::JoinToken(token) => ("join_token", token.as_bytes().to_vec()),
-            Self::X509Pop(holder) => ("x509pop", holder.payload()),
-            Self::K8sPsat { cluster, token } => {
-                let payload = serde_json::json!({"cluster": cluster, "token": **token});
-                ("k8s_psat", payload.to_string().into_bytes())
-            }
+    async fn begin(&self) -> Result<(types::AttestationData, Box<dyn Session + '_>), Status> {
+        let (payload, session): (_, Box<dyn Session>) = match self {
+            Self::JoinToken(token) => (token.as_bytes().to_vec(), Box::new(NoChallenges)),
+            Self::Attestor(attestor) => attestor.begin().await.map_err(|e| self.failed(&e))?,
         };
-        types::AttestationData {
-            r#type: kind.into(),
-            payload,
+        let r#type = self.name().to_owned();
+        Ok((types::AttestationData { r#type, payload }, session))
+    }
+
+    fn name(&self) -> &str {
+        match self {
+            Self::JoinToken(_) => "join_token",
+            Self::Attestor(attestor) => attestor.name(),
         }
     }
 
-    fn answer(&self, challenge: &[u8]) -> Result<Vec<u8>, Status> {
-        match self {
-            Self::JoinToken(_) | Self::K8sPsat { .. } => Err(Status::invalid_argument(
-                "the server requires more than a token",
-            )),
-            Self::X509Pop(holder) => {
-                let answer = holder.answer(challenge);
-                answer.map_err(|error| Status::invalid_argument(error.to_string()))
-            }
-        }
+    /// The code says that the node is not at fault, and that another attempt may succeed.
+    fn failed(&self, error: &AttestorError) -> Status {
+        Status::invalid_argument(format!("nodeattestor({}): {error}", self.name()))
     }
 }
 
@@ -132,8 +121,8 @@ pub async fn attest(
     let requested = credentials::generate()?;
     let ask = |channel| converse(channel, proof, requested.csr.clone(), CALL);
     let answer = match proof {
-        Proof::JoinToken(_) => servers.call_once(ask).await,
-        Proof::X509Pop(_) | Proof::K8sPsat { .. } => servers.call(ask).await,
+        Proof::Attestor(attestor) if !attestor.may_work_once() => servers.call(ask).await,
+        _ => servers.call_once(ask).await,
     };
     let answer = answer.map_err(AttestError::Call)?;
     let svid = answer
@@ -161,6 +150,7 @@ pub async fn converse(
     csr: Vec<u8>,
     waits: Duration,
 ) -> Result<Answer, Status> {
+    let (data, mut session) = proof.begin().await?;
     let (steps, outgoing) = mpsc::channel(1);
     let send_step = async |step| {
         let request = api::AttestAgentRequest { step: Some(step) };
@@ -168,7 +158,7 @@ pub async fn converse(
         sent.map_err(|_| Status::unavailable("the server ended the attestation early"))
     };
     send_step(Step::Params(Params {
-        data: Some(proof.first()),
+        data: Some(data),
         params: Some(api::AgentX509svidParams { csr }),
     }))
     .await?;
@@ -180,7 +170,9 @@ pub async fn converse(
         match responses.message().await?.and_then(|message| message.step) {
             Some(ResponseStep::Result(result)) => return Ok(result),
             Some(ResponseStep::Challenge(challenge)) => {
-                send_step(Step::ChallengeResponse(proof.answer(&challenge)?)).await?;
+                let answer = session.answer(&challenge).await;
+                let answer = answer.map_err(|error| proof.failed(&error))?;
+                send_step(Step::ChallengeResponse(answer)).await?;
             }
             None => return Err(Status::internal("the attestation ended without a result")),
         }

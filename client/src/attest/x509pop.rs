@@ -6,6 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
+use async_trait::async_trait;
 use aws_lc_rs::digest::{Digest, SHA256, SHA384, digest};
 use aws_lc_rs::rsa::KeyPair as RsaKeyPair;
 use aws_lc_rs::signature::{
@@ -22,6 +23,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use chancery_base::environment;
+
+use super::{AttestorError, NodeAttestor, Session};
 
 /// Length of the server's and the client's nonce.
 const NONCE_BYTES: usize = 32;
@@ -180,6 +183,28 @@ impl Holder {
             }
         };
         Ok(answer.to_string().into_bytes())
+    }
+}
+
+#[async_trait]
+impl NodeAttestor for Holder {
+    fn name(&self) -> &str {
+        "x509pop"
+    }
+
+    fn may_work_once(&self) -> bool {
+        false
+    }
+
+    async fn begin(&self) -> Result<(Vec<u8>, Box<dyn Session + '_>), AttestorError> {
+        Ok((self.payload(), Box::new(self)))
+    }
+}
+
+#[async_trait]
+impl Session for &Holder {
+    async fn answer(&mut self, challenge: &[u8]) -> Result<Vec<u8>, AttestorError> {
+        Holder::answer(self, challenge).map_err(|error| AttestorError(error.to_string()))
     }
 }
 

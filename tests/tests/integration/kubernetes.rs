@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::types::{Entry, Selector};
+use chancery_client::attest::k8s_psat::K8sPsat;
 use chancery_client::attest::{Proof, converse};
 use chancery_tests::cluster::{Cluster, Node, Options, each_page, eventually, root, text};
 use chancery_tests::host::{Host, Setup};
@@ -52,10 +53,10 @@ async fn attest_by_k8s_psat_returns_spires_ids_selectors_and_errors() -> anyhow:
     let node = &cluster.nodes()[0];
     let channel = chancery_tests::tls::connect(&node.api, &cluster.trust()?, None, None).await?;
     let attest = async |cluster: &str, token: &str, expected: &str| {
-        let proof = Proof::K8sPsat {
+        let proof = Proof::Attestor(Box::new(K8sPsat {
             cluster: cluster.into(),
             token: token.to_owned().into(),
-        };
+        }));
         let csr = chancery_client::credentials::generate()?.csr;
         let outcome = match converse(channel.clone(), &proof, csr, LIMIT).await {
             Ok(result) => result.svid.and_then(|svid| svid.id).context("no ID")?.path,

@@ -246,7 +246,7 @@ impl Direct {
                     certificate: certificate.clone(),
                     intermediates: intermediates.clone(),
                 };
-                attest::Proof::X509Pop(Holder::load(&files).map_err(unusable)?)
+                attest::Proof::Attestor(Box::new(Holder::load(&files).map_err(unusable)?))
             }
         };
         let attested = attest::attest(&servers, &proof, &self.keeper.trust_domain).await;
