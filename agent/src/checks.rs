@@ -76,7 +76,10 @@ fn problems(config: &Config, occasion: Occasion) -> Vec<String> {
         check_log_file(config),
         Proxy::of_process().map(drop).map_err(|e| e.to_string()),
     ];
-    checks.into_iter().filter_map(Result::err).collect()
+    let plugins = config.plugins.iter().map(|plugin| plugin.check_files());
+    let plugins = plugins.map(|checked| checked.map_err(|why| format!("plugins: {why}")));
+    let checks = checks.into_iter().chain(plugins);
+    checks.filter_map(Result::err).collect()
 }
 
 fn check_socket(key: &str, path: &Path, make: fn(&Path) -> io::Result<()>) -> Result<(), String> {

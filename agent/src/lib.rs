@@ -38,6 +38,7 @@ mod log;
 mod log_fields;
 mod manager;
 pub mod parsers;
+mod plugins;
 mod running;
 mod snapshot;
 mod svid_store;

@@ -5,7 +5,7 @@ use zeroize::Zeroizing;
 
 /// A new key and its CSR: P-256 without names, as SPIRE's agent sends it.
 pub struct KeyAndCsr {
-    /// PKCS#8 DER.
+    /// PKCS#8 DER; empty if a key manager has the key.
     pub key: Zeroizing<Vec<u8>>,
     /// PKCS#10 DER.
     pub csr: Vec<u8>,
@@ -17,13 +17,20 @@ pub struct KeyAndCsr {
 /// The system has no random numbers.
 pub fn generate() -> Result<KeyAndCsr, rcgen::Error> {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-    let mut params = rcgen::CertificateParams::new(Vec::new())?;
-    params.distinguished_name = rcgen::DistinguishedName::new();
-    let csr = params.serialize_request(&key)?;
     Ok(KeyAndCsr {
         key: Zeroizing::new(key.serialize_der()),
-        csr: csr.der().to_vec(),
+        csr: csr(&key)?,
     })
+}
+
+/// A CSR without names, as PKCS#10 DER.
+///
+/// # Errors
+/// The key does not sign.
+pub fn csr(key: &impl rcgen::SigningKey) -> Result<Vec<u8>, rcgen::Error> {
+    let mut params = rcgen::CertificateParams::new(Vec::new())?;
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    Ok(params.serialize_request(key)?.der().to_vec())
 }
 
 /// An X.509-SVID with its key.
@@ -33,7 +40,7 @@ pub struct Svid {
     pub id: String,
     /// Leaf first, DER.
     pub chain: Vec<Vec<u8>>,
-    /// PKCS#8 DER.
+    /// PKCS#8 DER; empty for an agent's own SVID if a key manager has the key.
     pub key: Zeroizing<Vec<u8>>,
     /// Unix second at which it arrived. The certificate's own start is earlier.
     pub issued_at: i64,

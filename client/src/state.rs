@@ -87,6 +87,9 @@ struct File {
     reattestable: bool,
     #[serde(default)]
     members: Vec<String>,
+    /// A key manager has the key of `chain`, and `key` is empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    key_manager: bool,
 }
 
 impl Drop for File {
@@ -164,6 +167,7 @@ impl Store {
             roots: state.roots.iter().map(text).collect(),
             reattestable: state.reattestable,
             members: state.members.clone(),
+            key_manager: key.is_empty() && !chain.is_empty(),
         };
         let json = Zeroizing::new(serde_json::to_vec_pretty(&file).map_err(|e| self.failed(e))?);
         self.replace(&json).map_err(|e| self.failed(e))
@@ -201,7 +205,8 @@ pub fn parse(bytes: &[u8]) -> Result<Kept, String> {
     let file: File = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
     let der = |text: &String| STANDARD.decode(text).map_err(|e| e.to_string());
     let roots: Vec<_> = file.roots.iter().map(der).collect::<Result<_, _>>()?;
-    if roots.is_empty() || file.chain.is_empty() != file.key.is_empty() {
+    let has_key = !file.key.is_empty() || file.key_manager;
+    if roots.is_empty() || file.chain.is_empty() == has_key {
         return Err("has no certificate".into());
     }
     if file.chain.is_empty() {

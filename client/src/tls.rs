@@ -10,6 +10,7 @@ use rustls::CertificateError;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 /// A trust domain and its trusted roots.
 #[derive(Clone, Debug)]
@@ -62,6 +63,24 @@ pub struct ClientIdentity {
     pub key: Vec<u8>,
 }
 
+/// A certificate chain with a key that signs handshakes.
+pub trait Credential {
+    /// The form that rustls takes.
+    ///
+    /// # Errors
+    /// The key is invalid, or not that of the certificate.
+    fn certified_key(&self) -> Result<Arc<CertifiedKey>, rustls::Error>;
+}
+
+impl Credential for ClientIdentity {
+    fn certified_key(&self) -> Result<Arc<CertifiedKey>, rustls::Error> {
+        let chain = self.chain.iter().cloned().map(CertificateDer::from);
+        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key.clone()));
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        CertifiedKey::from_der(chain.collect(), key, &provider).map(Arc::new)
+    }
+}
+
 /// The TLS configuration for connections to nodes. Without `trust`, any server is accepted; only
 /// for a first connection that an administrator has allowed to be insecure.
 ///
@@ -70,6 +89,13 @@ pub struct ClientIdentity {
 pub fn client_config(
     trust: Option<Trust>,
     identity: Option<&ClientIdentity>,
+) -> Result<rustls::ClientConfig, rustls::Error> {
+    config_with_key(trust, identity.map(Credential::certified_key).transpose()?)
+}
+
+pub(crate) fn config_with_key(
+    trust: Option<Trust>,
+    key: Option<Arc<CertifiedKey>>,
 ) -> Result<rustls::ClientConfig, rustls::Error> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let verifier = ServerIsSpire {
@@ -80,14 +106,9 @@ pub fn client_config(
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = match identity {
+    let mut config = match key {
         None => config.with_no_client_auth(),
-        Some(identity) => {
-            let chain = identity.chain.iter();
-            let chain = chain.map(|der| CertificateDer::from(der.clone())).collect();
-            let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(identity.key.clone()));
-            config.with_client_auth_cert(chain, key)?
-        }
+        Some(key) => config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)

@@ -21,6 +21,7 @@ pub const TARGETS: &[super::Target] = &[
     ("agent_state", agent_state),
     ("x509pop_challenge", x509pop_challenge),
     ("docker_workload", docker_workload),
+    ("plugin_output", plugin_output),
     ("helper_config", helper_config),
     ("sds_request", sds_request),
     ("http2_authority", http2_authority),
@@ -167,4 +168,14 @@ pub fn sds_request(data: &[u8]) {
         assert_eq!(read.nonce, decoded.response_nonce);
         assert_eq!(read.proxy.is_some(), decoded.node.is_some());
     }
+}
+
+/// A line that an external plugin prints. A handshake names an absolute path from the line.
+pub fn plugin_output(data: &[u8]) {
+    let line = String::from_utf8_lossy(data);
+    if let Ok(socket) = chancery_plugin::output::parse_handshake(&line) {
+        assert!(socket.is_absolute() && line.contains(&*socket.to_string_lossy()));
+    }
+    let parsed = chancery_plugin::output::LogLine::parse(&line);
+    assert!(parsed.message.len() <= line.len() && !parsed.fields.contains('\n'));
 }

@@ -16,6 +16,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::{Members, SelfStatus};
 use chancery_issuance::authority::Issuer;
 use chancery_issuance::ledger::Ledger;
+use chancery_plugin::Plugins;
 use chancery_raft_store::command::FEATURE_LEVEL;
 use chancery_transport::TlsState;
 
@@ -47,6 +48,7 @@ pub struct Health {
     members: Members,
     ledger: Ledger,
     agent_port: AgentPort,
+    plugins: Plugins,
 }
 
 impl Health {
@@ -58,6 +60,7 @@ impl Health {
         members: Members,
         ledger: Ledger,
         agent_port: AgentPort,
+        plugins: Plugins,
     ) -> Self {
         Self {
             state,
@@ -66,6 +69,7 @@ impl Health {
             members,
             ledger,
             agent_port,
+            plugins,
         }
     }
 
@@ -182,6 +186,8 @@ impl SelfStatus for Health {
     fn node_status(&self) -> wire::NodeStatusResponse {
         let consensus = self.state.consensus();
         let (applied_index, state_digest) = consensus.registry().digest();
+        let mut shortfalls = Vec::from_iter(self.issuer.shortfall());
+        shortfalls.extend(self.plugins.problems());
         wire::NodeStatusResponse {
             applied_index,
             state_digest,
@@ -192,7 +198,7 @@ impl SelfStatus for Health {
                 .age()
                 .map(|a| u64::try_from(a.as_millis()).unwrap_or(u64::MAX)),
             not_ready: self.obstacles().join("; "),
-            shortfall: self.issuer.shortfall().unwrap_or_default(),
+            shortfall: shortfalls.join("; "),
             key_backend: self.issuer.key_backend().as_str().into(),
             no_room: consensus.disk().short().unwrap_or_default(),
             feature_level: FEATURE_LEVEL,

@@ -3,7 +3,7 @@
 //! | module | what it does |
 //! | --- | --- |
 //! | `config`, `kind` | the section `[[plugins]]`, and the types of plugins |
-//! | `plugin` | the handle through which a plugin is called |
+//! | `plugin`, `conversation` | the handle through which a plugin is called, and streams with challenges |
 //! | `supervisor` | restarts a plugin that crashes, hangs or responds invalidly |
 //! | `instance` | one run of a plugin: go-plugin's protocol, `Init` and `Configure` |
 //! | [`process`], [`output`] | starts the program, and reads its handshake and its log |
@@ -13,6 +13,7 @@
 //! What a type of plugin does is in the crate that uses it.
 
 mod config;
+mod conversation;
 mod host_metrics;
 mod instance;
 mod kind;
@@ -23,6 +24,7 @@ pub mod sdk;
 mod supervisor;
 
 pub use config::{PluginConfig, read_config};
+pub use conversation::Conversation;
 pub use instance::Host;
 pub use kind::{Kind, Program};
 pub use plugin::{Plugin, Plugins};

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -35,7 +36,13 @@ impl Plugins {
                 stop: plugins.stop.clone(),
             };
             plugins.supervisors.spawn(supervisor.run());
-            plugins.all.push(Plugin { config, state });
+            plugins.all.push(Plugin {
+                // Plugins are started once, and their names label metrics.
+                name: config.name.clone().leak(),
+                config,
+                state,
+                responses: Arc::default(),
+            });
         }
         plugins
     }
@@ -45,6 +52,11 @@ impl Plugins {
         let all = self.all.iter();
         all.filter(move |plugin| plugin.config.kind == kind)
             .cloned()
+    }
+
+    /// Whether a plugin has this type and name. It replaces the built-in one.
+    pub fn has(&self, kind: Kind, name: &str) -> bool {
+        self.of(kind).any(|plugin| plugin.name == name)
     }
 
     /// One sentence for each plugin that does not run.
@@ -63,8 +75,11 @@ impl Plugins {
 /// A plugin, across its restarts. Cheap to clone.
 #[derive(Clone)]
 pub struct Plugin {
+    name: &'static str,
     config: Arc<PluginConfig>,
     state: watch::Receiver<State>,
+    /// Number of finished calls.
+    responses: Arc<AtomicU64>,
 }
 
 impl fmt::Debug for Plugin {
@@ -75,8 +90,8 @@ impl fmt::Debug for Plugin {
 
 impl Plugin {
     /// Its name in the configuration.
-    pub fn name(&self) -> &str {
-        &self.config.name
+    pub fn name(&self) -> &'static str {
+        self.name
     }
 
     /// Why it does not run, if it has failed.
@@ -87,7 +102,8 @@ impl Plugin {
         }
     }
 
-    /// Calls the plugin. A call that exceeds the plugin's `timeout` restarts it.
+    /// Calls the plugin. A call that exceeds the plugin's `timeout` restarts it, unless other calls
+    /// finished meanwhile: one slow caller must not interrupt the others.
     ///
     /// # Errors
     /// The plugin's error with SPIRE's prefix, such as `keymanager(NAME): `. `Unavailable` if the
@@ -98,12 +114,18 @@ impl Plugin {
     {
         let run = self.run().await?;
         let limit = self.config.timeout;
+        let responses = self.responses.load(Ordering::Relaxed);
         match timeout(limit, call(run.channel)).await {
-            Ok(result) => result.map_err(|status| self.wrap(&status)),
+            Ok(result) => {
+                self.responses.fetch_add(1, Ordering::Relaxed);
+                result.map_err(|status| self.wrap(&status))
+            }
             Err(_) => {
                 let why = format!("it did not respond within {limit:?}");
-                // One reason is enough.
-                let _ = run.faults.try_send(why.clone());
+                if self.responses.load(Ordering::Relaxed) == responses {
+                    // One reason is enough.
+                    let _ = run.faults.try_send(why.clone());
+                }
                 Err(self.error(Code::Unavailable, &why))
             }
         }

@@ -34,6 +34,7 @@ pub(crate) use unknown_servers::{Action as UnknownServersAction, UnknownServers}
 pub(crate) use used::Used;
 
 use crate::config::Config;
+use crate::plugins::AgentPlugins;
 
 /// Range of the pause between attempts.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -58,6 +59,8 @@ pub(crate) fn read_token(path: &Path) -> Result<Zeroizing<String>, SecretFileErr
 /// Why the host cannot attest.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AttestError {
+    #[error("{0}")]
+    Key(String),
     #[error(
         "no credential for attestation: set join_token_file, -joinTokenFile, [node_attestor.x509pop] or [node_attestor.k8s_psat]"
     )]
@@ -103,6 +106,7 @@ pub(crate) struct AttestContext<'a> {
     pub(crate) token: Option<&'a str>,
     pub(crate) store: &'a Store,
     pub(crate) used: &'a Used,
+    pub(crate) plugins: &'a AgentPlugins,
 }
 
 /// Loads the agent of an earlier run, or attests and saves the result. Tries for a minute, unless
@@ -116,7 +120,8 @@ pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, 
         Kept::Agent(state) => {
             let roots = state.roots.clone();
             let is_valid = !state.svid.has_expired(environment::now());
-            (is_valid.then_some(state), roots)
+            let is_usable = is_valid && has_key(context.plugins, &state).await?;
+            (is_usable.then_some(state), roots)
         }
         Kept::Roots(roots) => (None, roots),
         Kept::Nothing => return attest_within(context, START_TIMEOUT, Refusal::Retry, None).await,
@@ -135,7 +140,8 @@ pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, 
     let token = context.token.filter(|token| used.is_new_token(token, file));
     // With a new bundle this may be another cluster, which would reject the SVID. A node attestor
     // can attest at any time.
-    let has_attestor = configured::has_attestor(config);
+    let has_attestor =
+        configured::has_attestor(config) || context.plugins.node_attestor().is_some();
     let can_attest_again = is_new_bundle && state.reattestable && has_attestor;
     if token.is_none() && !can_attest_again {
         return Ok(state);
@@ -153,6 +159,24 @@ pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, 
         tracing::warn!(%error, "attestation failed; continuing with the stored SVID");
         state
     }))
+}
+
+/// Whether the key of the stored SVID exists. Waits for a key manager that does not respond, so that
+/// its key is not replaced.
+async fn has_key(plugins: &AgentPlugins, state: &State) -> Result<bool, AttestError> {
+    let began = Instant::now();
+    loop {
+        match plugins.has_key_of(&state.svid).await {
+            Ok(true) => return Ok(true),
+            Ok(false) => {
+                tracing::warn!("no key manager has the key of the stored SVID; attesting again");
+                return Ok(false);
+            }
+            Err(error) if began.elapsed() >= START_TIMEOUT => return Err(AttestError::Key(error)),
+            Err(error) => tracing::warn!(error, "cannot read the agent's key; retrying"),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
 }
 
 /// Trusts only the configured bundle and attests again. Tries for a day; the stored state stays
@@ -180,17 +204,16 @@ async fn attest_within(
     mut roots: Option<Vec<Vec<u8>>>,
 ) -> Result<State, AttestError> {
     let AttestContext {
-        servers,
         config,
-        token,
         store,
         used,
+        ..
     } = context;
     let began = Instant::now();
     let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
     let mut unknown_servers = UnknownServers::default();
     loop {
-        let error = match attest(servers, config, token, used, roots.as_deref()).await {
+        let error = match attest(context, roots.as_deref()).await {
             Ok(state) => {
                 store.save(&state)?;
                 return Ok(state);
@@ -243,15 +266,20 @@ fn is_refused(error: &protocol::AttestError) -> bool {
 /// # Errors
 /// The attestation failed.
 pub(crate) async fn attest(
-    servers: &Servers,
-    config: &Config,
-    token: Option<&str>,
-    used: &Used,
+    context: AttestContext<'_>,
     roots: Option<&[Vec<u8>]>,
 ) -> Result<State, AttestError> {
-    let proof = match token {
-        Some(token) => Proof::JoinToken(token),
-        None => Proof::Attestor(configured::attestor(config).await?),
+    let AttestContext {
+        servers,
+        config,
+        used,
+        plugins,
+        ..
+    } = context;
+    let proof = match (context.token, plugins.node_attestor()) {
+        (Some(token), _) => Proof::JoinToken(token),
+        (None, Some(plugin)) => Proof::Attestor(plugin),
+        (None, None) => Proof::Attestor(configured::attestor(config).await?),
     };
     let trust = match roots {
         None => source::first_trust(config).await?,
@@ -261,7 +289,8 @@ pub(crate) async fn attest(
         }),
     };
     let servers = servers.as_nobody(trust.clone())?;
-    let attested = protocol::attest(&servers, &proof, &config.trust_domain).await;
+    let key = plugins.generate_key().await.map_err(AttestError::Key)?;
+    let attested = protocol::attest(&servers, &proof, key, &config.trust_domain).await;
     if let Proof::JoinToken(token) = proof
         && attested.as_ref().map_or_else(is_refused, |_| true)
     {

@@ -18,6 +18,7 @@ use crate::checks::{self, Occasion};
 use crate::config::{Config, Overrides};
 use crate::log::{self, LogLevels};
 use crate::manager::Manager;
+use crate::plugins::AgentPlugins;
 use crate::running::Running;
 use crate::telemetry::Endpoints;
 use crate::workload::{self, Workloads, broker};
@@ -109,11 +110,19 @@ async fn serve(
     let endpoints = Endpoints::start(config.telemetry.clone(), &config.trust_domain).await?;
     let broker = OptionFuture::from(config.broker.clone().map(broker::Endpoint::bind));
     let broker = broker.await.transpose()?;
+    // After the metrics recorder exists.
+    let plugins = AgentPlugins::start(&config);
     service.status("Attesting to the cluster");
-    let manager = Manager::start(config.clone(), token).await?;
+    let manager = match Manager::start(config.clone(), token, plugins.clone()).await {
+        Ok(manager) => manager,
+        Err(error) => {
+            plugins.all.stop().await;
+            return Err(error.into());
+        }
+    };
     service.status("Waiting for a server to send the registration entries of this host");
     let (snapshots, demand) = (manager.subscribe(), manager.demand());
-    let settings = workload::Settings::of(&config);
+    let settings = workload::Settings::of(&config, &plugins.all);
     let workloads = Workloads::new(
         snapshots.clone(),
         demand.clone(),
@@ -152,6 +161,7 @@ async fn serve(
             OptionFuture::from(broker),
             svid_store::run(
                 config.stores.clone(),
+                &plugins.all,
                 &config.data_dir,
                 snapshots.clone(),
                 demand
@@ -168,5 +178,6 @@ async fn serve(
         _ = tokio::signal::ctrl_c() => Ok(()),
     };
     service.stopping("Stopping");
+    plugins.all.stop().await;
     ended
 }

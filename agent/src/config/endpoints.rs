@@ -79,7 +79,7 @@ const BROKER_KEYS: &[Key] = &[
 ];
 
 #[rustfmt::skip]
-pub(super) fn broker(file: &mut ConfigFile, public: Option<&Path>, admin: Option<&Path>, has_k8s: bool) -> Option<BrokerSettings> {
+pub(super) fn broker(file: &mut ConfigFile, public: Option<&Path>, admin: Option<&Path>, has_k8s: bool, has_plugins: bool) -> Option<BrokerSettings> {
     let socket_path = file.optional("broker.socket_path", absolute_path(), "none",
         "Socket of the [Broker API](agent/delegation.md#broker-api), with mode 0770; not in or below the folder of `socket_path`.");
     let bind_address = file.optional("broker.bind_address", bind(), "none",
@@ -105,7 +105,7 @@ pub(super) fn broker(file: &mut ConfigFile, public: Option<&Path>, admin: Option
     let mut ids = BTreeSet::new();
     for broker in &brokers {
         let checked = match ids.insert(&broker.id) {
-            true => check_broker(broker),
+            true => check_broker(broker, has_plugins),
             false => Err("is listed twice".into()),
         };
         file.check("broker.brokers", checked.map_err(|why| format!("{:?}: {why}", broker.id)));
@@ -118,19 +118,17 @@ pub(super) fn broker(file: &mut ConfigFile, public: Option<&Path>, admin: Option
     })
 }
 
-fn check_broker(broker: &Broker) -> Result<(), String> {
+/// Workload attestor plugins may know further types of references.
+fn check_broker(broker: &Broker, has_plugins: bool) -> Result<(), String> {
     SpiffeId::parse(&broker.id).map_err(|error| error.to_string())?;
     let urls = broker.allowed_reference_types.iter();
     let urls: Vec<_> = urls.map(|allowed| allowed.type_url.as_str()).collect();
+    let is_known = |url: &&str| {
+        [PID_REFERENCE, OBJECT_REFERENCE].contains(url) || has_plugins && url.contains('/')
+    };
     match urls.as_slice() {
         ["*"] => Ok(()),
-        [_, ..]
-            if urls
-                .iter()
-                .all(|url| [PID_REFERENCE, OBJECT_REFERENCE].contains(url)) =>
-        {
-            Ok(())
-        }
+        [_, ..] if urls.iter().all(is_known) => Ok(()),
         _ => Err(format!(
             "allowed_reference_types must have the type_url {PID_REFERENCE}, {OBJECT_REFERENCE} or both, or only \"*\""
         )),

@@ -17,6 +17,7 @@ use chancery_client::attest::x509pop;
 use chancery_client::state::Keys;
 use chancery_config::{ConfigFile, Problem, read_text};
 use chancery_identity::id::TrustDomain;
+use chancery_plugin::PluginConfig;
 use serde::Deserialize;
 use url::Url;
 
@@ -69,6 +70,8 @@ pub(crate) struct Config {
     pub(crate) broker: Option<BrokerSettings>,
     /// The SVID stores.
     pub(crate) stores: StoreSettings,
+    /// The enabled external plugins.
+    pub(crate) plugins: Vec<PluginConfig>,
     /// Metrics and health checks.
     pub(crate) telemetry: TelemetrySettings,
     /// Whether workloads without an identity receive the bundles of the agent's trust domain.

@@ -10,6 +10,7 @@ use chancery_config::{
     ConfigFile, DAY, HOUR, SECOND, absolute_path, boolean, duration, integer, one_of, other,
 };
 use chancery_identity::id::TrustDomain;
+use chancery_plugin::{Kind, Program};
 use toml::Value;
 use url::Url;
 
@@ -67,8 +68,10 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     let k8s = kubernetes::workload_attestor(file);
     let docker = attestors::docker(file);
     let systemd = attestors::systemd(file);
+    let plugins = chancery_plugin::read_config(file, Program::Agent);
+    let has_plugin = |kind| plugins.iter().any(|plugin| plugin.kind == kind);
     let sds = endpoints::sds(file);
-    let broker = endpoints::broker(file, socket_path.as_deref(), admin_socket_path.as_deref(), k8s.is_some());
+    let broker = endpoints::broker(file, socket_path.as_deref(), admin_socket_path.as_deref(), k8s.is_some(), has_plugin(Kind::WorkloadAttestor));
     let stores = stores::stores(file);
     let telemetry = endpoints::telemetry(file);
     let allow_unauthenticated_verifiers = file.or("allow_unauthenticated_verifiers", boolean(), "false",
@@ -107,6 +110,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         authorized_delegates,
         broker,
         stores,
+        plugins,
         telemetry,
         allow_unauthenticated_verifiers,
         allowed_foreign_jwt_claims,

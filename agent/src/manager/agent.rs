@@ -17,9 +17,10 @@ use chancery_client::attest as protocol;
 use chancery_client::proxy::Proxy;
 use chancery_client::servers::{self, Backoff, Servers};
 use chancery_client::state::{State, Store};
-use chancery_client::tls::{ClientIdentity, Trust, is_stranger};
+use chancery_client::tls::{Credential as _, Trust, is_stranger};
 use chancery_client::{credentials, wire};
 use prost::Message as _;
+use rustls::sign::CertifiedKey;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
@@ -31,6 +32,7 @@ use crate::attest::{self, AttestError, UnknownServers, Used};
 use crate::config::Config;
 use crate::folders;
 use crate::lock::{self, Lock};
+use crate::plugins::{AgentPlugins, OwnCredential};
 use crate::snapshot::Snapshots;
 use crate::telemetry::{self, ServerCall};
 use crate::workload::check_unused;
@@ -72,6 +74,7 @@ pub(super) struct Agent {
     config: Config,
     token: Option<Zeroizing<String>>,
     store: Store,
+    plugins: AgentPlugins,
     servers: Arc<Servers>,
     state: Mutex<State>,
     /// The trust bundle and join token that were used last.
@@ -98,6 +101,7 @@ impl Agent {
     pub(super) async fn start(
         config: Config,
         token: Option<Zeroizing<String>>,
+        plugins: AgentPlugins,
         snapshots: Snapshots,
     ) -> Result<Self, AgentError> {
         let dir = &config.data_dir;
@@ -126,11 +130,13 @@ impl Agent {
             token: token.as_ref().map(|token| token.as_str()),
             store: &store,
             used: &used,
+            plugins: &plugins,
         });
         let state = state.await?;
         servers.set_members(state.members.clone());
         let agent = Self {
             store,
+            plugins,
             servers: Arc::new(servers),
             state: Mutex::new(state),
             used,
@@ -196,16 +202,30 @@ impl Agent {
         configured.unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn tls_identity(&self, state: &State) -> (Trust, ClientIdentity) {
+    fn tls_identity(&self, state: &State) -> (Trust, OwnCredential) {
         let trust = Trust {
             trust_domain: self.config.trust_domain.clone(),
             roots: self.configured().as_ref().unwrap_or(&state.roots).clone(),
         };
-        let identity = ClientIdentity {
-            chain: state.svid.chain.clone(),
-            key: state.svid.key.to_vec(),
-        };
-        (trust, identity)
+        (trust, self.plugins.credential(&state.svid))
+    }
+
+    /// The agent's SVID, for TLS.
+    pub(super) fn certified_key(&self) -> Result<Arc<CertifiedKey>, rustls::Error> {
+        // With the lock, so that a replaced key does not count as the current one.
+        let state = self.state();
+        self.plugins.credential(&state.svid).certified_key()
+    }
+
+    fn attest_context<'a>(&'a self, token: Option<&'a str>) -> attest::AttestContext<'a> {
+        attest::AttestContext {
+            servers: &self.servers,
+            config: &self.config,
+            token,
+            store: &self.store,
+            used: &self.used,
+            plugins: &self.plugins,
+        }
     }
 
     fn become_known(&self, state: &State) -> Result<(), AgentError> {
@@ -329,7 +349,8 @@ impl Agent {
             let token = new_token.as_ref().map(|token| token.as_str());
             self.attest_again(&state, token).await?
         } else {
-            let requested = credentials::generate().map_err(AgentError::from)?;
+            let requested = self.plugins.generate_key().await;
+            let requested = requested.map_err(ClusterError::Response)?;
             let params = api::AgentX509svidParams {
                 csr: requested.csr.clone(),
             };
@@ -373,7 +394,7 @@ impl Agent {
     ) -> Result<State, ClusterError> {
         let (trust, _) = self.tls_identity(state);
         let roots = Some(trust.roots.as_slice());
-        let attested = attest::attest(&self.servers, &self.config, token, &self.used, roots).await;
+        let attested = attest::attest(self.attest_context(token), roots).await;
         attested.map_err(|error| match error {
             AttestError::Failed(protocol::AttestError::Call(status)) => {
                 ClusterError::Call("attesting again", status)

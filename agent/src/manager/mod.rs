@@ -32,6 +32,7 @@ use self::renew::SvidRenewer;
 pub(crate) use self::status::AgentStatus;
 use crate::attest::AttestError;
 use crate::config::Config;
+use crate::plugins::AgentPlugins;
 use crate::snapshot::{Demand, Snapshot, Snapshots};
 
 /// Largest response: a bundle, or the entries of a large host.
@@ -77,9 +78,10 @@ impl Manager {
     pub(crate) async fn start(
         config: Config,
         token: Option<Zeroizing<String>>,
+        plugins: AgentPlugins,
     ) -> Result<Self, AgentError> {
         let published = watch::Sender::new(None);
-        let agent = Agent::start(config, token, published.subscribe()).await?;
+        let agent = Agent::start(config, token, plugins, published.subscribe()).await?;
         Ok(Self {
             agent: Arc::new(agent),
             published,

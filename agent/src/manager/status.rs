@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use chancery_base::environment;
 use chancery_client::credentials::Svid;
+use rustls::sign::CertifiedKey;
 
 use super::agent::Agent;
 
@@ -16,6 +17,11 @@ impl AgentStatus {
     /// The agent's own SVID.
     pub(crate) fn svid(&self) -> Svid {
         self.0.svid()
+    }
+
+    /// The same for TLS.
+    pub(crate) fn certified_key(&self) -> Result<Arc<CertifiedKey>, rustls::Error> {
+        self.0.certified_key()
     }
 
     /// Unix second until which the registry is known to be current; 0 before the first sync.

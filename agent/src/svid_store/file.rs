@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow};
 
-use super::{Parameters, Secret, Store, is_plain_name};
+use super::{Entry, Parameters, Secret, Store, is_plain_name};
 use crate::files::{File, certificates_pem, key_pem, parse_mode};
 use crate::{folders, generations};
 
@@ -21,10 +21,15 @@ pub(crate) struct FileStore {
 }
 
 impl Store for FileStore {
-    const NAME: &'static str = "file";
-    const KEYS: &'static [&'static str] = &["name", "mode", "owner"];
+    fn name(&self) -> &'static str {
+        "file"
+    }
 
-    fn target(&self, parameters: &Parameters) -> Result<String, String> {
+    fn parameters(&self, entry: &Entry) -> Result<Parameters, String> {
+        Parameters::of(entry, &["name", "mode", "owner"])
+    }
+
+    fn target(&self, _: &Entry, parameters: &Parameters) -> Result<String, String> {
         key_mode(parameters)?;
         let name = parameters.required("name")?;
         match is_plain_name(name) {

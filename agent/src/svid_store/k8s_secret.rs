@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use chancery_kubernetes::{ApiServer, Error, Resource, is_name};
 use serde_json::{Map, Value, json};
 
-use super::{Parameters, Secret, Store};
+use super::{Entry, Parameters, Secret, Store};
 use crate::files::{certificates_pem, key_pem};
 
 const SECRETS: Resource = Resource::v1("", "secrets");
@@ -42,10 +42,15 @@ fn is_managed(object: &Value) -> bool {
 }
 
 impl Store for K8sSecretStore {
-    const NAME: &'static str = "k8s_secret";
-    const KEYS: &'static [&'static str] = &["namespace", "name"];
+    fn name(&self) -> &'static str {
+        "k8s_secret"
+    }
 
-    fn target(&self, parameters: &Parameters) -> Result<String, String> {
+    fn parameters(&self, entry: &Entry) -> Result<Parameters, String> {
+        Parameters::of(entry, &["namespace", "name"])
+    }
+
+    fn target(&self, _: &Entry, parameters: &Parameters) -> Result<String, String> {
         let names = [
             parameters.required("namespace")?,
             parameters.required("name")?,

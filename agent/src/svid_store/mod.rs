@@ -8,8 +8,10 @@
 //! | --- | --- |
 //! | `sync` | keeps one store equal to the snapshots |
 //! | `written` | remembers what was written, so that it is deleted even after a restart |
-//! | `file`, `k8s_secret`, `vault_kv` | the stores |
+//! | `file`, `k8s_secret`, `vault_kv` | the built-in stores |
+//! | `external` | an `SVIDStore` plugin |
 
+mod external;
 mod file;
 mod k8s_secret;
 mod sync;
@@ -22,9 +24,12 @@ use std::sync::Arc;
 
 use chancery_client::credentials::Svid;
 use chancery_identity::bundle::Bundle;
+use chancery_plugin::{Kind, Plugins};
+use futures::future::join_all;
 
 use crate::entry::Entry;
 use crate::snapshot::{Demand, Snapshots};
+use external::External;
 pub(crate) use file::FileStore;
 pub(crate) use k8s_secret::K8sSecretSettings;
 use k8s_secret::K8sSecretStore;
@@ -41,33 +46,44 @@ pub(crate) struct StoreSettings {
 /// Keeps all configured stores current until the manager stops publishing snapshots.
 pub(crate) async fn run(
     settings: StoreSettings,
+    plugins: &Plugins,
     data_dir: &Path,
     snapshots: Snapshots,
     demand: Demand,
 ) {
-    let names = [
-        settings.file.as_ref().map(|_| FileStore::NAME),
-        settings.k8s_secret.as_ref().map(|_| K8sSecretStore::NAME),
-        settings.vault_kv.as_ref().map(|_| VaultStore::NAME),
+    fn unless_replaced<S: Store>(store: Option<S>, plugins: &Plugins) -> Option<S> {
+        store.filter(|store| !plugins.has(Kind::SvidStore, store.name()))
+    }
+    let file = unless_replaced(settings.file, plugins);
+    let k8s_secret = unless_replaced(settings.k8s_secret.map(K8sSecretStore::new), plugins);
+    let vault_kv = unless_replaced(settings.vault_kv, plugins);
+    let mut names = vec![
+        file.as_ref().map(Store::name),
+        k8s_secret.as_ref().map(Store::name),
+        vault_kv.as_ref().map(Store::name),
     ];
-    let k8s_secret = settings.k8s_secret.map(K8sSecretStore::new);
+    let external = || plugins.of(Kind::SvidStore);
+    names.extend(external().map(|plugin| Some(plugin.name())));
+    let external = external().map(|plugin| Some(External(plugin)));
     tokio::join!(
-        sync::run(settings.file, data_dir, snapshots.clone(), &demand),
+        sync::run(file, data_dir, snapshots.clone(), &demand),
         sync::run(k8s_secret, data_dir, snapshots.clone(), &demand),
-        sync::run(settings.vault_kv, data_dir, snapshots.clone(), &demand),
-        sync::warn_of_missing_stores(&names, snapshots),
+        sync::run(vault_kv, data_dir, snapshots.clone(), &demand),
+        join_all(external.map(|store| sync::run(store, data_dir, snapshots.clone(), &demand))),
+        sync::warn_of_missing_stores(&names, snapshots.clone()),
     );
 }
 
 /// A place for SVIDs.
 trait Store {
     /// Its section in the configuration, and the type of its entries' selectors.
-    const NAME: &'static str;
-    /// The keys that selectors may have.
-    const KEYS: &'static [&'static str];
+    fn name(&self) -> &'static str;
 
-    /// Where an entry's SVID goes: a name that is unique in this store.
-    fn target(&self, parameters: &Parameters) -> Result<String, String>;
+    /// The selectors of an entry that this store reads.
+    fn parameters(&self, entry: &Entry) -> Result<Parameters, String>;
+
+    /// Where an entry's SVID goes: one line that is unique in this store.
+    fn target(&self, entry: &Entry, parameters: &Parameters) -> Result<String, String>;
 
     /// Creates or replaces a secret.
     async fn put(&self, target: &str, secret: &Secret) -> anyhow::Result<()>;
@@ -77,7 +93,7 @@ trait Store {
 }
 
 /// The selectors of an entry by their keys.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Parameters(BTreeMap<String, String>);
 
 impl Parameters {

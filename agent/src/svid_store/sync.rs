@@ -10,7 +10,7 @@ use chancery_client::servers::Backoff;
 use futures::{StreamExt as _, stream};
 
 use super::written::Written;
-use super::{Parameters, Secret, Store};
+use super::{Secret, Store};
 use crate::snapshot::{Demand, Identity, Snapshot, Snapshots};
 use crate::telemetry;
 
@@ -38,7 +38,7 @@ pub(super) async fn run<S: Store>(
             let plan = Plan::of(&syncer.store, &snapshot);
             _wanted = demand.hold(plan.entry_ids.clone());
             failures = syncer.apply(&plan).await;
-            telemetry::store_problems(S::NAME, failures + plan.invalid.len());
+            telemetry::store_problems(syncer.store.name(), failures + plan.invalid.len());
         }
         if failures == 0 {
             backoff.reset();
@@ -91,7 +91,7 @@ impl Plan {
     fn of<S: Store>(store: &S, snapshot: &Snapshot) -> Self {
         let identities = snapshot.identities.values();
         let mut identities: Vec<_> = identities
-            .filter(|i| store_of(i) == Some(S::NAME))
+            .filter(|i| store_of(i) == Some(store.name()))
             .collect();
         // Of several entries with one target, the oldest keeps it.
         identities.sort_by_key(|identity| identity.entry.created_at);
@@ -110,8 +110,8 @@ impl Plan {
         snapshot: &Snapshot,
         identity: &Identity,
     ) -> Result<(), String> {
-        let parameters = Parameters::of(&identity.entry, S::KEYS)?;
-        let target = store.target(&parameters)?;
+        let parameters = store.parameters(&identity.entry)?;
+        let target = store.target(&identity.entry, &parameters)?;
         if self.secrets.contains_key(&target) {
             return Err(format!(
                 "an older entry is stored as {target}; use another name"
@@ -134,6 +134,9 @@ impl Plan {
     }
 }
 
+/// A target with its new secret; `None` deletes it.
+type Change = (String, Option<Secret>);
+
 struct Syncer<S> {
     store: S,
     written: Written,
@@ -141,13 +144,15 @@ struct Syncer<S> {
     stored: BTreeMap<String, Secret>,
     /// The invalid entries that were logged.
     invalid: BTreeSet<(String, String)>,
+    has_failed_deletion: bool,
 }
 
 impl<S: Store> Syncer<S> {
     fn new(store: S, data_dir: &Path) -> Self {
         Self {
+            written: Written::load(data_dir, store.name()),
             store,
-            written: Written::load(data_dir, S::NAME),
+            has_failed_deletion: false,
             stored: BTreeMap::new(),
             invalid: BTreeSet::new(),
         }
@@ -157,7 +162,7 @@ impl<S: Store> Syncer<S> {
     async fn apply(&mut self, plan: &Plan) -> usize {
         for (entry, error) in plan.invalid.difference(&self.invalid) {
             tracing::error!(
-                store = S::NAME,
+                store = self.store.name(),
                 entry,
                 error,
                 "the SVID of an entry cannot be stored"
@@ -170,33 +175,39 @@ impl<S: Store> Syncer<S> {
         targets.extend(plan.secrets.keys().cloned());
         // Recorded first, so that a crash leaves no unknown secret. Renewals continue regardless.
         let mut failures = usize::from(!self.record(targets.clone()));
-        let mut changes = Vec::new();
-        for target in &targets {
-            match plan.secrets.get(target) {
-                None => changes.push((target.clone(), None)),
-                Some(Some(secret)) if self.stored.get(target) != Some(secret) => {
-                    let is_recorded = self.written.targets().contains(target);
-                    changes.extend(is_recorded.then(|| (target.clone(), Some(secret.clone()))));
-                }
-                Some(_) => {}
-            }
+        // Deletions come first: for a plugin, an old and a new target may be the same secret.
+        let gone = targets.iter().filter(|t| !plan.secrets.contains_key(*t));
+        let gone: Vec<_> = gone.map(|target| (target.clone(), None)).collect();
+        let (deleted, failed) = self.change_all(gone).await;
+        if self.has_failed_deletion && !deleted.is_empty() {
+            self.stored.clear();
         }
-        let store = &self.store;
-        let changes = changes
-            .into_iter()
-            .map(|(target, secret)| change(store, target, secret));
-        let results: Vec<_> = stream::iter(changes)
-            .buffer_unordered(REQUESTS_MAX)
-            .collect()
-            .await;
-        for result in results {
-            match result {
-                Some((target, Some(secret))) => drop(self.stored.insert(target, secret)),
-                Some((target, None)) => drop(targets.remove(&target)),
-                None => failures += 1,
-            }
+        self.has_failed_deletion = failed > 0;
+        failures += failed;
+        for (target, _) in deleted {
+            targets.remove(&target);
         }
-        failures + usize::from(!self.record(targets))
+        let due = plan.secrets.iter().filter(|(target, secret)| {
+            let is_new = secret.is_some() && self.stored.get(*target) != secret.as_ref();
+            is_new && self.written.targets().contains(*target)
+        });
+        let due = due.map(|(target, secret)| (target.clone(), secret.clone()));
+        let (put, failed) = self.change_all(due.collect()).await;
+        let put = put.into_iter();
+        self.stored
+            .extend(put.filter_map(|(target, secret)| Some((target, secret?))));
+        failures + failed + usize::from(!self.record(targets))
+    }
+
+    /// Returns the changes that succeeded, and the number of the others.
+    async fn change_all(&self, changes: Vec<Change>) -> (Vec<Change>, usize) {
+        let count = changes.len();
+        let results = stream::iter(changes)
+            .map(|(target, secret)| change(&self.store, target, secret))
+            .buffer_unordered(REQUESTS_MAX);
+        let done: Vec<_> = results.filter_map(std::future::ready).collect().await;
+        let failed = count - done.len();
+        (done, failed)
     }
 
     fn record(&mut self, targets: BTreeSet<String>) -> bool {
@@ -204,7 +215,7 @@ impl<S: Store> Syncer<S> {
         if let Err(error) = &recorded {
             let error = format!("{error:#}");
             tracing::error!(
-                store = S::NAME,
+                store = self.store.name(),
                 error,
                 "cannot record the stored SVIDs; retrying"
             );
@@ -214,17 +225,13 @@ impl<S: Store> Syncer<S> {
 }
 
 /// Writes a secret, or deletes the target without one. Returns both if that succeeds.
-async fn change<S: Store>(
-    store: &S,
-    target: String,
-    secret: Option<Secret>,
-) -> Option<(String, Option<Secret>)> {
+async fn change<S: Store>(store: &S, target: String, secret: Option<Secret>) -> Option<Change> {
     let (operation, result) = match &secret {
         Some(secret) => ("put", store.put(&target, secret).await),
         None => ("delete", store.delete(&target).await),
     };
-    telemetry::store_operation(S::NAME, operation, result.is_ok());
-    let (store, name) = (S::NAME, &target);
+    telemetry::store_operation(store.name(), operation, result.is_ok());
+    let (store, name) = (store.name(), &target);
     match &result {
         Ok(()) => tracing::info!(store, operation, name, "updated an SVID store"),
         Err(error) => {

@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 use url::Url;
 use zeroize::Zeroizing;
 
-use super::{Parameters, Secret, Store, is_plain_name};
+use super::{Entry, Parameters, Secret, Store, is_plain_name};
 use crate::files::{certificates_pem, key_pem};
 use crate::http_client;
 
@@ -40,10 +40,15 @@ pub(crate) struct VaultStore {
 }
 
 impl Store for VaultStore {
-    const NAME: &'static str = "vault_kv";
-    const KEYS: &'static [&'static str] = &["path"];
+    fn name(&self) -> &'static str {
+        "vault_kv"
+    }
 
-    fn target(&self, parameters: &Parameters) -> Result<String, String> {
+    fn parameters(&self, entry: &Entry) -> Result<Parameters, String> {
+        Parameters::of(entry, &["path"])
+    }
+
+    fn target(&self, _: &Entry, parameters: &Parameters) -> Result<String, String> {
         Self::parse_path(parameters.required("path")?).map_err(|why| format!("path: {why}"))
     }
 

@@ -34,6 +34,8 @@ declare! {
     MISSING: Gauge "missing_svids" "" "Identities of workloads without a valid SVID that no server signs now.";
     STORE_OPERATIONS: Counter "svid_store_operations_total" "store operation result" "Writes to and deletions from SVID stores.";
     STORE_PROBLEMS: Gauge "svid_store_problems" "store" "Secrets that are not current because a request failed or their entry is invalid.";
+    PLUGIN_UP: Gauge "plugin_up" "type name" "Whether an external plugin runs.";
+    PLUGIN_RESTARTS: Counter "plugin_restarts_total" "type name" "Failures after which an external plugin was restarted.";
 }
 
 #[cfg(test)]

@@ -47,11 +47,13 @@ use std::sync::Arc;
 
 use chancery_api::grpc::health::v1::health_server::HealthServer;
 use chancery_client::servers::Servers;
+use chancery_plugin::{Kind, Plugins};
 use tokio::net::UnixListener;
 use tonic::service::Routes;
 
 use crate::config::Config;
 use crate::snapshot::{Demand, Snapshots};
+use attest::External;
 use attest::{Attestor, Docker, K8s, Systemd};
 pub(crate) use attest::{DockerSettings, K8sSettings, PodSource, SystemdSettings, Unix};
 pub(crate) use connections::accept;
@@ -87,7 +89,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    pub(crate) fn of(config: &Config) -> Self {
+    pub(crate) fn of(config: &Config, plugins: &Plugins) -> Self {
         let mut attestors = vec![Attestor::Unix(config.unix.clone())];
         let k8s = config.k8s.clone().map(K8s::new);
         attestors.extend(k8s.map(|k8s| Attestor::K8s(Arc::new(k8s))));
@@ -95,6 +97,9 @@ impl Settings {
         attestors.extend(docker.map(|docker| Attestor::Docker(Arc::new(docker))));
         let systemd = config.systemd.clone().map(Systemd::new);
         attestors.extend(systemd.map(|systemd| Attestor::Systemd(Arc::new(systemd))));
+        attestors.retain(|built_in| !plugins.has(Kind::WorkloadAttestor, built_in.name()));
+        let external = plugins.of(Kind::WorkloadAttestor).map(External);
+        attestors.extend(external.map(Attestor::External));
         Self {
             attestors,
             sds: config.sds.clone(),

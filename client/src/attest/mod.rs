@@ -27,7 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::credentials::{self, Svid};
+use crate::credentials::{KeyAndCsr, Svid};
 use crate::servers::{CALL, Servers};
 use crate::tls::is_stranger;
 use crate::wire;
@@ -108,7 +108,7 @@ pub struct Attested {
     pub reattestable: bool,
 }
 
-/// Attests once, with a new key. `servers` must be called without a client certificate, because
+/// Attests once, for the key of `requested`. `servers` must be called without a client certificate, because
 /// nodes reject expired ones.
 ///
 /// # Errors
@@ -116,9 +116,9 @@ pub struct Attested {
 pub async fn attest(
     servers: &Servers,
     proof: &Proof<'_>,
+    requested: KeyAndCsr,
     trust_domain: &TrustDomain,
 ) -> Result<Attested, AttestError> {
-    let requested = credentials::generate()?;
     let ask = |channel| converse(channel, proof, requested.csr.clone(), CALL);
     let answer = match proof {
         Proof::Attestor(attestor) if !attestor.may_work_once() => servers.call(ask).await,

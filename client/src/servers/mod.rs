@@ -30,7 +30,7 @@ pub(crate) use call::CALL;
 pub use call::{is_from_server, request};
 
 use crate::proxy::Proxy;
-use crate::tls::{ClientIdentity, Trust, client_config};
+use crate::tls::{Credential, Trust, client_config, config_with_key};
 use balancer::{Balancer, CallTicket, Outcome};
 use call::{Call, RefusalPolicy};
 use dial::Connections;
@@ -112,9 +112,9 @@ impl Servers {
     pub fn become_known(
         &self,
         trust: Trust,
-        identity: &ClientIdentity,
+        identity: &impl Credential,
     ) -> Result<(), rustls::Error> {
-        let config = client_config(Some(trust), Some(identity))?;
+        let config = config_with_key(Some(trust), Some(identity.certified_key()?))?;
         *lock(&self.connections) = self.shared.connections(config);
         self.identities.send_modify(|count| *count += 1);
         Ok(())
@@ -124,8 +124,8 @@ impl Servers {
     ///
     /// # Errors
     /// The identity is invalid.
-    pub fn trust(&self, trust: Trust, identity: &ClientIdentity) -> Result<(), rustls::Error> {
-        let config = client_config(Some(trust), Some(identity))?;
+    pub fn trust(&self, trust: Trust, identity: &impl Credential) -> Result<(), rustls::Error> {
+        let config = config_with_key(Some(trust), Some(identity.certified_key()?))?;
         lock(&self.connections).set_config(config);
         Ok(())
     }

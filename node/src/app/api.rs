@@ -18,6 +18,7 @@ use tower::Layer as _;
 use super::admin_port::AdminPort;
 use super::attestors::attestors;
 use super::parts::Parts;
+use super::plugins::with_plugin_attestors;
 use super::settings::pacing;
 use crate::authz::layer::GateLayer;
 use crate::health::HealthService;
@@ -52,6 +53,7 @@ impl Api {
             cluster.members.clone(),
             issuance.ca_keys.clone(),
         );
+        let built_in = attestors(config, x509pop_roots, &issuance.issuer, &cluster.state);
         let context = service::Context::new(
             cluster.state.clone(),
             issuance.issuer.clone(),
@@ -62,12 +64,7 @@ impl Api {
             pacing(config),
             parts.watches.clone(),
         )
-        .with_attestors(attestors(
-            config,
-            x509pop_roots,
-            &issuance.issuer,
-            &cluster.state,
-        ))
+        .with_attestors(with_plugin_attestors(parts, built_in))
         .with_upstream(upstream)
         .with_federation(parts.federation.clone());
         let gate = LocalGate::new(&context, config.admin_ids.clone());

@@ -67,6 +67,7 @@ impl Parts {
                 cluster.members.clone(),
                 issuance.ledger.clone(),
                 agent_port.clone(),
+                plugins.clone(),
             ),
             plugins: plugins.clone(),
             agent_port,

@@ -1,13 +1,15 @@
 //! Starts the external plugins, and the leader's tasks that call them.
 
 use std::ops::Deref;
+use std::sync::Arc;
 
+use chancery_attest::Attestors;
 use chancery_plugin::{Host, Kind, Plugins, Program};
 use tokio::task::JoinSet;
 
 use super::parts::Parts;
 use crate::config::Config;
-use crate::plugins::{HostServices, Server, publish_bundles};
+use crate::plugins::{HostServices, PluginAttestor, Server, publish_bundles};
 
 /// The plugins of a server, with their host services.
 pub(super) struct ServerPlugins {
@@ -54,4 +56,16 @@ impl ServerPlugins {
             }
         }
     }
+}
+
+/// Adds the `NodeAttestor` plugins to the built-in attestors.
+pub(super) fn with_plugin_attestors(parts: &Parts, mut attestors: Attestors) -> Attestors {
+    for plugin in parts.plugins.of(Kind::NodeAttestor) {
+        let trust_domain = parts.config.trust_domain.clone();
+        attestors.add(Arc::new(PluginAttestor {
+            plugin,
+            trust_domain,
+        }));
+    }
+    attestors
 }

@@ -3,9 +3,11 @@
 //! | module | what it does |
 //! | --- | --- |
 //! | `host_services` | `AgentStore` and `IdentityProvider` |
+//! | `node_attestor` | attests agents by a `NodeAttestor` plugin |
 //! | `publish` | sends the trust bundle to `Notifier` and `BundlePublisher` plugins |
 
 mod host_services;
+mod node_attestor;
 mod publish;
 
 use chancery_cluster::state_handle::StateHandle;
@@ -14,6 +16,7 @@ use chancery_issuance::authority::Issuer;
 use chancery_plugin::sdk::types;
 
 pub(crate) use host_services::HostServices;
+pub(crate) use node_attestor::PluginAttestor;
 pub(crate) use publish::publish_bundles;
 
 /// The parts of a running server that plugins use.

@@ -316,6 +316,7 @@ mod tests {
             children_attached(1);
             registrar_errors("a", 1);
             registrar_watch_failed("a");
+            plugin_publication("a", true);
             published_jwt_keys(1);
         });
         let text = page(&recorder.handle());

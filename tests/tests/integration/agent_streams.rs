@@ -77,6 +77,7 @@ async fn sds_thousands_of_streams_use_bounded_memory_and_update_promptly() -> an
 }
 
 /// `subscribe` opens a stream on a new connection.
+#[expect(clippy::print_stdout, reason = "the figures of docs/capacity.md")]
 async fn measure(
     subscribe: impl AsyncFn(Channel) -> anyhow::Result<Updates>,
 ) -> anyhow::Result<()> {

@@ -41,6 +41,7 @@ mod openbao;
 mod pacing;
 mod planted;
 mod platform;
+mod plugin_host;
 mod postgres;
 mod runbooks;
 mod samples;

@@ -96,14 +96,7 @@ impl Agent {
         let token = token.map(|token| token.as_str());
         // The known members belong to the old cluster; the configuration names the new one.
         self.servers.set_members(Vec::new());
-        let attested = attest::rebootstrap(attest::AttestContext {
-            servers: &self.servers,
-            config: &self.config,
-            token,
-            store: &self.store,
-            used: &self.used,
-        });
-        let attested = attested.await?;
+        let attested = attest::rebootstrap(self.attest_context(token)).await?;
         self.note_known_server();
         self.state().members.clear();
         self.cluster_generation.fetch_add(1, Ordering::AcqRel);

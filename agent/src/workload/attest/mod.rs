@@ -7,6 +7,7 @@ mod cached;
 mod caller;
 pub mod container;
 mod docker;
+mod external;
 mod k8s;
 mod proc;
 pub mod status;
@@ -23,6 +24,7 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use crate::telemetry;
 pub(super) use caller::Caller;
 pub(crate) use docker::{Docker, DockerSettings};
+pub(crate) use external::External;
 pub(crate) use k8s::{K8s, K8sSettings, PodSource};
 pub(crate) use systemd::{Systemd, SystemdSettings};
 pub(crate) use unix::Unix;
@@ -59,6 +61,8 @@ pub(crate) enum AttestError {
     Docker(#[from] docker::DockerError),
     #[error(transparent)]
     Systemd(#[from] systemd::SystemdError),
+    #[error("{}", .0.message())]
+    External(#[from] tonic::Status),
 }
 
 /// A workload attestor.
@@ -72,15 +76,18 @@ pub(crate) enum Attestor {
     Docker(Arc<Docker>),
     /// The systemd unit.
     Systemd(Arc<Systemd>),
+    /// An external plugin.
+    External(External),
 }
 
 impl Attestor {
-    fn name(&self) -> &'static str {
+    pub(super) fn name(&self) -> &'static str {
         match self {
             Self::Unix(_) => "unix",
             Self::K8s(_) => "k8s",
             Self::Docker(_) => "docker",
             Self::Systemd(_) => "systemd",
+            Self::External(external) => external.0.name(),
         }
     }
 
@@ -94,6 +101,7 @@ impl Attestor {
             Self::K8s(k8s) => Box::pin(k8s.attest(caller)).await,
             Self::Docker(docker) => Box::pin(docker.attest(caller)).await,
             Self::Systemd(systemd) => Box::pin(systemd.attest(caller)).await,
+            Self::External(external) => Ok(Box::pin(external.attest(caller.pid())).await?),
         }
     }
 }
@@ -151,6 +159,14 @@ impl Attestors {
     pub(super) fn k8s(&self) -> Option<&K8s> {
         self.all.iter().find_map(|attestor| match attestor {
             Attestor::K8s(k8s) => Some(&**k8s),
+            _ => None,
+        })
+    }
+
+    /// The external plugins.
+    pub(super) fn external(&self) -> impl Iterator<Item = &External> {
+        self.all.iter().filter_map(|attestor| match attestor {
+            Attestor::External(external) => Some(external),
             _ => None,
         })
     }

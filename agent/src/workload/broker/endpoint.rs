@@ -8,9 +8,10 @@ use anyhow::Context as _;
 use chancery_base::environment;
 use chancery_identity::x509_svid::{Purpose, read_svid, verify_chain};
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, DistinguishedName};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
@@ -156,13 +157,11 @@ impl Connections {
             snapshot: Arc::clone(&self.workloads.index()?.snapshot),
             algorithms: provider.signature_verification_algorithms,
         };
-        let svid = self.agent.svid();
-        let key = PrivatePkcs8KeyDer::from(svid.key.to_vec());
-        let chain = svid.chain.into_iter().map(CertificateDer::from).collect();
+        let key = SingleCertAndKey::from(self.agent.certified_key()?);
         let mut config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(Arc::new(verifier))
-            .with_single_cert(chain, key.into())?;
+            .with_cert_resolver(Arc::new(key));
         config.alpn_protocols = vec![b"h2".to_vec()];
         // Every connection is verified.
         config.session_storage = Arc::new(NoServerSessionStorage {});

@@ -12,7 +12,7 @@ use chancery_kubernetes::{ApiServer, Error};
 use prost::Message as _;
 use prost_types::Any;
 use serde::de::DeserializeOwned;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{Peer, PodScope};
 use crate::workload::attest::{AttestError, Attestors, Caller, K8s};
@@ -80,10 +80,29 @@ pub(super) async fn resolve(
                 process: None,
             })
         }
-        _ => Err(Status::unimplemented(
-            "no workload attestor handled reference",
-        )),
+        _ => by_plugins(attestors, peer, Any { type_url, value }).await,
     }
+}
+
+/// The selectors from all plugins that know the type of a reference.
+async fn by_plugins(
+    attestors: &Attestors,
+    peer: &Peer,
+    reference: Any,
+) -> Result<Resolved, Status> {
+    let mut found: Option<Vec<Selector>> = None;
+    for plugin in attestors.external() {
+        let broker = Some(peer.broker.id.as_str());
+        match plugin.attest_reference(reference.clone(), broker).await {
+            Err(status) if status.code() == Code::Unimplemented => {}
+            selectors => found.get_or_insert_default().extend(selectors?),
+        }
+    }
+    let unhandled = || Status::unimplemented("no workload attestor handled reference");
+    Ok(Resolved {
+        selectors: found.ok_or_else(unhandled)?.into(),
+        process: None,
+    })
 }
 
 fn authorize_type(peer: &Peer, type_url: &str) -> Result<(), Status> {

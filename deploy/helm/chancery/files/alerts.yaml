@@ -86,6 +86,13 @@ groups:
         annotations:
           summary: Servers refuse calls because too many SVIDs wait.
           runbook_url: docs/pacing.md#metrics-to-watch
+      - alert: ChanceryPluginFails
+        expr: chancery_plugin_up == 0 or increase(chancery_plugin_restarts_total[10m]) > 2
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The plugin {{ $labels.name }} does not run, or is restarted again and again.
+          runbook_url: docs/plugins.md#failures
       - alert: ChanceryRegistrarCannotWatch
         expr: rate(chancery_registrar_watch_errors_total[3m]) > 0
         for: 5m

@@ -249,7 +249,8 @@ impl Direct {
                 attest::Proof::Attestor(Box::new(Holder::load(&files).map_err(unusable)?))
             }
         };
-        let attested = attest::attest(&servers, &proof, &self.keeper.trust_domain).await;
+        let key = credentials::generate().map_err(unusable)?;
+        let attested = attest::attest(&servers, &proof, key, &self.keeper.trust_domain).await;
         let attested = attested.map_err(|error| {
             if error.is_stranger() {
                 // The roots were replaced while this node was offline: use the configured bundle.
