@@ -58,7 +58,14 @@ impl Draft {
         let mut text = String::new();
         comments(&mut text, head);
         let mut current = "";
+        let mut last = String::new();
         for key in KEYS.iter() {
+            // As `[[plugins]]` at the end, so that the user can append more of them.
+            if let ("plugins", Some(tables)) = (key.path, self.values.get(key.path)) {
+                let tables = toml::Table::from_iter([(key.path.to_owned(), tables.clone())]);
+                last = format!("\n{tables}");
+                continue;
+            }
             let line = match (self.values.get(key.path), self.left_open.get(key.path)) {
                 (Some(value), _) => format!("{} = {value}\n", name(key.path)),
                 (None, Some(example)) => {
@@ -76,6 +83,7 @@ impl Draft {
             }
             text.push_str(&line);
         }
+        text.push_str(&last);
         if !tail.is_empty() {
             text.push('\n');
             comments(&mut text, tail);
@@ -128,6 +136,17 @@ mod tests {
         let table: toml::Table = written.parse().unwrap();
         let name = &table["issuance"]["ca_subject"]["common_name"];
         assert_eq!(name.as_str(), Some("A \"B\" \\ C"));
+    }
+
+    #[test]
+    fn write_puts_plugins_last_as_tables() {
+        let plugin = "[[plugins]]\nname = \"a\"\nplugin_cmd = \"/a\"\ntype = \"Notifier\"\n";
+        let mut draft = Draft::default();
+        let plugins = plugin.parse::<toml::Table>().unwrap()["plugins"].clone();
+        draft.set("plugins", plugins).unwrap();
+        draft.set("issuance.agent_ttl", text("5s")).unwrap();
+        let expected = format!("\n[issuance]\nagent_ttl = \"5s\"\n\n{plugin}");
+        assert_eq!(draft.write(&[], &[]), expected);
     }
 
     #[test]

@@ -320,9 +320,9 @@ mod tests {
             published_jwt_keys(1);
         });
         let text = page(&recorder.handle());
-        // The transport and the signer record these themselves.
+        // The transport, the plugins and the signer record these themselves.
         let elsewhere = |name: &str| {
-            [CONNECTIONS, CONNECTIONS_REFUSED].contains(&name)
+            [CONNECTIONS, CONNECTIONS_REFUSED, PLUGIN_UP, PLUGIN_RESTARTS].contains(&name)
                 || name.starts_with("chancery_signer_")
         };
         let declared: BTreeMap<_, BTreeSet<_>> = DECLARED

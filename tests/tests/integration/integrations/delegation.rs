@@ -11,6 +11,7 @@ use chancery_api::spire::api::types::Selector;
 use chancery_client::tls::{ClientIdentity, client_config};
 use chancery_client::workload::{Client, Svid};
 use chancery_tests::example::{Background, Example, LIMIT};
+use chancery_tests::plugins::TestPlugin;
 use chancery_tests::tls::connect_admin;
 use chancery_tests::workload::NOBODY;
 use hyper_util::rt::TokioIo;
@@ -363,5 +364,33 @@ async fn broker_connection_ends_when_its_svid_expires() -> anyhow::Result<()> {
     let mut stream = stream.await?.into_inner();
     next(&mut stream).await??;
     ensure!(next(&mut stream).await?.is_err());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broker_api_passes_other_references_to_plugins() -> anyhow::Result<()> {
+    let mut example = Example::start("delegation", "").await?;
+    example.run_block("# On a node")?;
+    create(&example, "named", "-selector things:name:printer")?;
+    let plugin = TestPlugin::new("agent/WorkloadAttestor", "things")?;
+    let config = std::fs::read_to_string(example.host.config())?;
+    let config = config.replace(OBJECT, "example.org/Name") + plugin.table();
+    std::fs::write(example.host.config(), config)?;
+    example.host.kill()?;
+    example.host.run_agent(&[])?;
+    example.host.serves().await?;
+
+    let reference = Some(prost_types::Any {
+        type_url: "example.org/Name".into(),
+        value: b"printer".into(),
+    });
+    let request = with_header(broker::SubscribeToX509svidRequest {
+        reference: Some(WorkloadReference { reference }),
+    });
+    let mut client = connect(&example, "/proxy", false).await?;
+    let svids = next(client.subscribe_to_x509svid(request).await?.get_mut())
+        .await??
+        .svids;
+    ensure!(svids.len() == 1 && svids[0].spiffe_id == "spiffe://example.org/named");
     Ok(())
 }
