@@ -9,6 +9,8 @@ pub type Target = (&'static str, fn(&[u8]));
 
 #[cfg(feature = "agent")]
 pub mod agent;
+#[cfg(feature = "node")]
+pub mod authorities;
 pub mod hsm;
 pub mod identity;
 #[cfg(feature = "node")]

@@ -151,6 +151,18 @@ pub enum SignerError {
         /// What is invalid.
         problem: String,
     },
+    /// A KeyManager plugin is not running, returned an error, or gave an invalid answer.
+    #[error("{message}")]
+    Plugin {
+        /// The error, with the plugin's name.
+        message: String,
+    },
+    /// The interface of KeyManager plugins has no such operation.
+    #[error("a KeyManager plugin cannot {operation} keys; new keys replace unused ones")]
+    PluginLacks {
+        /// `list` or `delete`.
+        operation: &'static str,
+    },
     /// aws-lc-rs returned an error.
     #[error("{operation} failed in the crypto library")]
     Crypto {
@@ -342,6 +354,7 @@ impl SignerError {
             Self::Busy { .. }
             | Self::Stalled { .. }
             | Self::Deadline { .. }
+            | Self::Plugin { .. }
             | Self::ModuleStuck { .. } => Retry::Retry,
             Self::Call { ckr, .. } => match ckr.loss() {
                 Loss::Session | Loss::Device => Retry::Reopen,
@@ -367,6 +380,7 @@ impl SignerError {
             | Self::SignatureWidth { .. }
             | Self::Closed
             | Self::Answer { .. }
+            | Self::PluginLacks { .. }
             | Self::Crypto { .. }
             | Self::ModuleMissing { .. }
             | Self::ModuleUnusable { .. }
@@ -416,6 +430,7 @@ impl SignerError {
                 Loss::None => "call_failed",
             },
             Self::Answer { .. } => "answer",
+            Self::Plugin { .. } | Self::PluginLacks { .. } => "plugin",
             Self::Crypto { .. } => "crypto",
             Self::ModuleMissing { .. }
             | Self::ModuleUnusable { .. }

@@ -2,6 +2,7 @@
 //!
 //! The rest of the system signs through one small trait, [`Signer`], whatever is behind it: a
 //! PKCS#11 token ([`pkcs11`]), files ([`disk`]) or this process's memory ([`memory`]).
+//! `chancery-issuance` adds KeyManager plugins.
 //!
 //! Guarantees: a private key never leaves its backend; a refused PIN is not tried again; a token's
 //! signature is verified before it is returned; every wait has a deadline, and every queue a limit.

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use crate::error::SignerError;
-use crate::public_key::VerifyingKey;
+use crate::public_key::{PublicKeyInfo, VerifyingKey};
 use crate::signer::{KeyType, SignatureAlgorithm};
 
 /// A signature: fixed-width `r || s` for ECDSA, the octet string of RFC 8017 §8.2.1 for RSA.
@@ -38,6 +38,22 @@ impl Signature {
             bytes,
             verified_with: None,
         })
+    }
+
+    /// Reads a signature in the form of X.509 and verifies it. `None` unless `der` is the one
+    /// encoding of a signature of `message` by `key`.
+    #[must_use]
+    pub fn from_der_verified(key: &PublicKeyInfo, message: &[u8], der: &[u8]) -> Option<Self> {
+        let algorithm = key.key_type.algorithm();
+        let bytes = match algorithm {
+            SignatureAlgorithm::RsaPkcs1Sha256 => der.to_vec(),
+            _ => ecdsa_from_der(der, key.key_type.signature_bytes() / 2)?,
+        };
+        let signature = Self::from_raw(algorithm, bytes).ok()?;
+        let key = VerifyingKey::from_spki(&key.spki_der).ok()?;
+        let is_valid =
+            signature.to_der() == der && key.verifies(&algorithm.digest(message), &signature.bytes);
+        is_valid.then(|| signature.verified_with_key(&key))
     }
 
     /// Records that `key` has verified the signature over the requested message.
@@ -110,6 +126,22 @@ pub fn verify(
         })
 }
 
+/// `r || s`, each of `width` bytes. The caller must check that `der` is canonical.
+fn ecdsa_from_der(der: &[u8], width: usize) -> Option<Vec<u8>> {
+    let mut rest = der.get(2..)?;
+    let mut raw = vec![0; 2 * width];
+    for half in raw.chunks_exact_mut(width) {
+        let [_, length, after @ ..] = rest else {
+            return None;
+        };
+        let (integer, after) = after.split_at_checked(usize::from(*length))?;
+        let integer = integer.strip_prefix(&[0]).unwrap_or(integer);
+        half[width.checked_sub(integer.len())?..].copy_from_slice(integer);
+        rest = after;
+    }
+    Some(raw)
+}
+
 /// Appends a non-negative DER INTEGER (X.690 §8.3): without superfluous leading zeros, but with one
 /// if the top bit is set.
 fn push_integer(der: &mut Vec<u8>, big_endian: &[u8]) {
@@ -138,6 +170,32 @@ mod tests {
 
     use super::*;
     use crate::{KeyRef, KeySpec, MemorySigner, Signer};
+
+    #[tokio::test]
+    async fn from_der_verified_accepts_only_the_exact_signature() {
+        let signer = MemorySigner::new();
+        for (id, key_type) in (0..).zip([KeyType::EcP256, KeyType::EcP384, KeyType::Rsa2048]) {
+            let key = KeyRef {
+                id: [id; 16].into(),
+                label: "k".into(),
+            };
+            let spec = KeySpec { key, key_type };
+            let public = signer.generate(&spec).await.expect("a key");
+            let signed = signer.sign(&spec.key, key_type.algorithm(), b"text").await;
+            let der = signed.expect("a signature").to_der();
+            let read = |message, der: &[u8]| Signature::from_der_verified(&public, message, der);
+            let signature = read(b"text", &der).expect("valid");
+            assert_eq!(signature.verified_with(), Some(&public.spki_der[..]));
+            assert!(read(b"else", &der).is_none());
+            assert!(read(b"text", &[&der[..], &[0]].concat()).is_none());
+            for at in 0..der.len() {
+                let mut changed = der.clone();
+                changed[at] ^= 0x41;
+                assert!(read(b"text", &changed).is_none(), "byte {at}");
+                assert!(read(b"text", &der[..at]).is_none(), "{at} bytes");
+            }
+        }
+    }
 
     fn ecdsa(bytes: Vec<u8>) -> Signature {
         Signature::from_raw(SignatureAlgorithm::EcdsaP256Sha256, bytes).expect("64 bytes")

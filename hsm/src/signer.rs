@@ -91,6 +91,10 @@ pub enum BackendKind {
     Disk,
     /// Keys on a PKCS#11 token.
     Pkcs11,
+    /// Keys of a KeyManager plugin, for this node alone.
+    Plugin,
+    /// Keys of a KeyManager plugin that every node can use.
+    SharedPlugin,
 }
 
 impl BackendKind {
@@ -101,7 +105,21 @@ impl BackendKind {
             Self::Memory => "memory",
             Self::Disk => "disk",
             Self::Pkcs11 => "pkcs11",
+            Self::Plugin => "plugin",
+            Self::SharedPlugin => "shared-plugin",
         }
+    }
+
+    /// Whether several nodes can use the same key.
+    #[must_use]
+    pub const fn can_share(self) -> bool {
+        matches!(self, Self::Pkcs11 | Self::SharedPlugin)
+    }
+
+    /// Whether a KeyManager plugin has the keys.
+    #[must_use]
+    pub const fn is_plugin(self) -> bool {
+        matches!(self, Self::Plugin | Self::SharedPlugin)
     }
 }
 
@@ -267,7 +285,9 @@ impl SignatureAlgorithm {
         }
     }
 
-    pub(crate) fn digest(self, message: &[u8]) -> digest::Digest {
+    /// Hashes a message with the algorithm's hash function.
+    #[must_use]
+    pub fn digest(self, message: &[u8]) -> digest::Digest {
         match self {
             Self::EcdsaP256Sha256 | Self::RsaPkcs1Sha256 => {
                 digest::digest(&digest::SHA256, message)
@@ -277,7 +297,10 @@ impl SignatureAlgorithm {
     }
 
     /// Checks that a key of this type signs with this algorithm.
-    pub(crate) fn require_for(self, key_type: KeyType) -> Result<(), SignerError> {
+    ///
+    /// # Errors
+    /// [`SignerError::AlgorithmMismatch`].
+    pub fn require_for(self, key_type: KeyType) -> Result<(), SignerError> {
         if key_type.algorithm() == self {
             Ok(())
         } else {

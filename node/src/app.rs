@@ -185,7 +185,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     make_room(&config)?;
     let record = load_or_create_record(&config)?;
     check_high_water(&config.data_dir, &record)?;
-    let keys = KeyBackend::open(&config).await?;
+    let keys = KeyBackend::open(&config, &plugins).await?;
     let mut node = Node::new(record, plan, &host)?;
     let join = node.join_cluster(&config, &host, ports.peers, &admin_port, &mut signals.stop);
     let Some(peer_port) = join.await? else {
@@ -202,7 +202,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     let storage = OpenStorage::open(&config, &host, &mut node)?;
     storage.check_address(&node).await?;
     let cluster = Cluster::start(&config, &host, &node, storage).await?;
-    let issuance = Issuance::new(&config, &node, &cluster, &keys)?;
+    let issuance = Issuance::new(&config, &node, &cluster, &keys, &plugins)?;
     let parts = Parts::new(
         config, process, host, node, keys, cluster, issuance, &plugins,
     );

@@ -7,6 +7,7 @@
 //! SPIRE's.
 
 mod algorithm;
+mod composed;
 mod judge;
 mod validate;
 
@@ -15,6 +16,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 
 pub use algorithm::JwtAlgorithm;
+pub use composed::{check_composed_input, composed_signing_input};
 pub use judge::{Expected, JwtViolation, check_signing_input, judge};
 pub use validate::{LEEWAY_SECONDS, TOKEN_BYTES_MAX, ValidateError, Validated, validate};
 

@@ -11,6 +11,7 @@
 
 mod ca;
 mod chain;
+mod composed;
 mod profile;
 mod rules;
 mod serial;
@@ -22,6 +23,7 @@ pub use chain::{
     CERTIFICATE_BYTES_MAX, CHAIN_CERTIFICATES_MAX, Purpose, VerifyError, issuer_id, read_svid,
     verify_chain,
 };
+pub use composed::{Additions, ExtraExtension, Oid, request_with_additions, with_additions};
 pub use profile::{Expected, Facts, Profile};
 pub use serial::{Serial, SerialError};
 pub use violation::ProfileViolation;
@@ -38,8 +40,20 @@ use rules::RuleInput;
 /// # Errors
 /// The first violation.
 pub fn check_tbs(tbs_der: &[u8], expected: &Expected<'_>) -> Result<Facts, ProfileViolation> {
+    check_composed_tbs(tbs_der, expected, None)
+}
+
+/// Like [`check_tbs`], with the additions of a CredentialComposer plugin, if there are any.
+///
+/// # Errors
+/// The first violation.
+pub fn check_composed_tbs(
+    tbs_der: &[u8],
+    expected: &Expected<'_>,
+    additions: Option<&Additions>,
+) -> Result<Facts, ProfileViolation> {
     let tbs = Tbs::parse(tbs_der).map_err(ProfileViolation::Malformed)?;
-    judge(&tbs, None, expected)
+    judge(&tbs, None, expected, additions)
 }
 
 /// Checks a complete certificate by the same rules, and that its outer algorithm is the signed one.
@@ -48,11 +62,24 @@ pub fn check_tbs(tbs_der: &[u8], expected: &Expected<'_>) -> Result<Facts, Profi
 /// # Errors
 /// The first violation.
 pub fn check_certificate(der: &[u8], expected: &Expected<'_>) -> Result<Facts, ProfileViolation> {
+    check_composed_certificate(der, expected, None)
+}
+
+/// Like [`check_certificate`], with the additions of a CredentialComposer plugin, if there are any.
+///
+/// # Errors
+/// The first violation.
+pub fn check_composed_certificate(
+    der: &[u8],
+    expected: &Expected<'_>,
+    additions: Option<&Additions>,
+) -> Result<Facts, ProfileViolation> {
     let certificate = Certificate::parse(der).map_err(ProfileViolation::Malformed)?;
     judge(
         &certificate.tbs,
         Some(certificate.signature_algorithm),
         expected,
+        additions,
     )
 }
 
@@ -60,11 +87,13 @@ fn judge(
     tbs: &Tbs<'_>,
     outer_algorithm: Option<&[u8]>,
     expected: &Expected<'_>,
+    additions: Option<&Additions>,
 ) -> Result<Facts, ProfileViolation> {
     let judged = RuleInput {
         tbs,
         outer_algorithm,
         expected,
+        additions,
     };
     for rule in rules::RULES {
         (rule.check)(&judged)?;

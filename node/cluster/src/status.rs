@@ -24,8 +24,8 @@ use super::time::SIGNS_WITHIN_MS;
 pub(super) const SEEN_WITHIN: Duration = Duration::from_secs(2);
 /// In strict mode the barrier of a request counts for this long; see `StateHandle`.
 const STRICT_LIMIT: Duration = Duration::from_secs(1);
-/// Value of `key_backend` of a member whose keys are in a token.
-const TOKEN: &str = "pkcs11";
+/// Values of `key_backend` of members that can share keys: in a token, or through a plugin.
+pub const SHARED_BACKENDS: [&str; 2] = ["pkcs11", "shared-plugin"];
 /// Interval of status requests while all members answer.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 /// The same interval while a member does not answer, and the time limit of a request.
@@ -301,7 +301,7 @@ impl Members {
         let others = seen.iter().map(|(id, s)| (*id, &*s.status.key_backend));
         others
             .chain([(self.consensus.me(), own)])
-            .filter(|(_, backend)| !matches!(*backend, "" | TOKEN))
+            .filter(|(_, backend)| !backend.is_empty() && !SHARED_BACKENDS.contains(backend))
             .map(|(id, _)| id)
             .collect()
     }
@@ -312,7 +312,10 @@ impl Members {
         others
             .filter(|id| {
                 let seen = self.seen_lately(*id);
-                seen.is_some_and(|s| s.status.key_backend == TOKEN && s.status.not_ready.is_empty())
+                seen.is_some_and(|s| {
+                    SHARED_BACKENDS.contains(&&*s.status.key_backend)
+                        && s.status.not_ready.is_empty()
+                })
             })
             .collect()
     }

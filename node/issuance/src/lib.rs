@@ -5,10 +5,14 @@
 //! | [`issue`] | builds, checks and signs certificates and tokens |
 //! | [`authority`] | creates, rotates and uses the authorities; the server's own SVID |
 //! | [`upstream`] | asks the upstream CA for certificates of authorities |
+//! | [`composer`] | lets CredentialComposer plugins change certificates and tokens |
+//! | [`key_manager`] | signs with the keys of a KeyManager plugin |
 //! | [`ledger`] | knows which agents may still hold SVIDs of an authority |
 
 pub mod authority;
+pub mod composer;
 pub mod issue;
+pub mod key_manager;
 pub mod ledger;
 pub mod upstream;
 

@@ -39,6 +39,7 @@ pub(super) fn spawn_authority_tasks(
         state.clone(),
         members.clone(),
         issuance.ca_keys.clone(),
+        issuance.composers.clone(),
         new_authorities(&parts.config),
         upstream.cloned(),
     );

@@ -1,4 +1,4 @@
-//! Where the CA keys are: in memory, in files or in a PKCS#11 token.
+//! Where the CA keys are: in memory, in files, in a PKCS#11 token or in a plugin.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,6 +10,8 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_hsm::pkcs11::{ClaimRefused, LoginCoordinator, LoginEnd};
 use chancery_hsm::{DiskSigner, MemorySigner, Metered, ReconnectingSigner, Signer};
 use chancery_issuance::authority::Logins;
+use chancery_issuance::key_manager::PluginSigner;
+use chancery_plugin::{Kind, Plugins};
 
 use super::cluster::Cluster;
 use super::node::Node;
@@ -25,7 +27,7 @@ pub(super) struct KeyBackend {
 
 impl KeyBackend {
     /// Opens keys in memory or on disk. A token is opened by [`Self::log_in`].
-    pub(super) async fn open(config: &Config) -> anyhow::Result<Self> {
+    pub(super) async fn open(config: &Config, plugins: &Plugins) -> anyhow::Result<Self> {
         let (signer, token): (Arc<dyn Signer>, _) = match &config.keys {
             Keys::Memory => {
                 tracing::info!(
@@ -51,6 +53,11 @@ impl KeyBackend {
                     .map_err(|problem| anyhow::anyhow!(problem.to_string()))?;
                 let token = Arc::new(ReconnectingSigner::new(config).context("[keys.pkcs11]")?);
                 (Arc::new(Metered::new(Arc::clone(&token))), Some(token))
+            }
+            Keys::Plugin { shared, .. } => {
+                let plugin = plugins.of(Kind::KeyManager).next();
+                let signer = PluginSigner::new(plugin.context("no KeyManager plugin")?, *shared);
+                (Arc::new(Metered::new(signer)), None)
             }
         };
         Ok(Self { signer, token })

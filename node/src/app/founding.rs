@@ -13,7 +13,7 @@ use chancery_raft_store::model::{AuthorityScope, IssuanceMode, Member};
 use tokio::task::JoinSet;
 
 use super::parts::Parts;
-use crate::config::{Config, Issuance, Keys};
+use crate::config::{Config, Issuance};
 
 /// Pause between attempts while the founder elects itself.
 const FOUND_PAUSE: Duration = Duration::from_millis(50);
@@ -50,11 +50,11 @@ pub(super) async fn found_cluster(
     Ok(())
 }
 
-/// The configured scope. By default nodes share authorities if their keys are in a token.
+/// The configured scope. By default nodes share authorities if they can share keys.
 fn authority_scope(config: &Config) -> AuthorityScope {
-    let default = match config.keys {
-        Keys::Pkcs11(_) => AuthorityScope::Shared,
-        Keys::Disk(_) | Keys::Memory => AuthorityScope::PerNode,
+    let default = match config.keys.can_share() {
+        true => AuthorityScope::Shared,
+        false => AuthorityScope::PerNode,
     };
     config.issuance.authority_scope.unwrap_or(default)
 }

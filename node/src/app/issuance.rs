@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use chancery_issuance::authority::{CaKeys, Intermediates, Issuer, ServerSvid};
+use chancery_issuance::composer::Composers;
 use chancery_issuance::ledger::Ledger;
+use chancery_plugin::{Kind, Plugins};
 use chancery_transport::TlsState;
 use chancery_web::acme::AcmeStore;
 
@@ -18,6 +20,7 @@ use crate::config::Config;
 pub(super) struct Issuance {
     pub(super) ca_keys: CaKeys,
     pub(super) issuer: Issuer,
+    pub(super) composers: Composers,
     /// Holders of SVIDs, by authority.
     pub(super) ledger: Ledger,
     /// This server's own SVID.
@@ -35,6 +38,7 @@ impl Issuance {
         node: &Node,
         cluster: &Cluster,
         keys: &KeyBackend,
+        plugins: &Plugins,
     ) -> anyhow::Result<Self> {
         let trust_domain = &config.trust_domain;
         let intermediates = Intermediates::new(
@@ -44,9 +48,11 @@ impl Issuance {
         );
         let ca_keys = CaKeys::new(Arc::clone(&keys.signer), intermediates);
         let server_svid = ServerSvid::default();
+        let composers: Composers = plugins.of(Kind::CredentialComposer).collect();
         let issuer = Issuer::new(
             cluster.state.clone(),
             ca_keys.clone(),
+            composers.clone(),
             lifetimes(config),
             trust_domain.clone(),
             server_svid.clone(),
@@ -58,6 +64,7 @@ impl Issuance {
             acme: acme_store(config)?,
             ca_keys,
             issuer,
+            composers,
             ledger,
             server_svid,
             tls: TlsState::new(trust_domain.clone(), config.admin_ids.iter().cloned()),

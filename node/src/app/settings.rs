@@ -126,6 +126,7 @@ pub(super) fn pacing(config: &Config) -> Pacing {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     let sessions = match &config.keys {
         Keys::Pkcs11(token) => usize::try_from(token.sessions).unwrap_or(usize::MAX),
+        Keys::Plugin { concurrency, .. } => usize::try_from(*concurrency).unwrap_or(usize::MAX),
         Keys::Memory | Keys::Disk(_) => 0,
     };
     let waiting_max = usize::try_from(config.pacing.waiting_max).unwrap_or(usize::MAX);

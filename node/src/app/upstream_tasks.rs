@@ -6,7 +6,10 @@ use anyhow::Context as _;
 use chancery_cluster::formation::VERSION;
 use chancery_issuance::authority::UpstreamTasks;
 use chancery_issuance::upstream::parent::{LocalCluster, Parent};
+use chancery_issuance::upstream::plugin::PluginUpstream;
+use chancery_issuance::upstream::vault::Vault;
 use chancery_issuance::upstream::{ExistingCa, Settings, Upstream};
+use chancery_plugin::Kind;
 
 use super::parts::Parts;
 
@@ -44,6 +47,14 @@ pub(super) fn upstream_tasks(parts: &Parts) -> anyhow::Result<Option<UpstreamTas
                 Arc::new(recall),
             );
             Arc::new(parent.context("[upstream.parent]")?)
+        }
+        Settings::Vault(settings) => {
+            Arc::new(Vault::new(settings, trust_domain, clock).context("[upstream.vault]")?)
+        }
+        Settings::Plugin => {
+            let plugin = parts.plugins.of(Kind::UpstreamAuthority).next();
+            let plugin = plugin.context("no UpstreamAuthority plugin")?;
+            Arc::new(PluginUpstream::new(plugin, trust_domain))
         }
         Settings::Disk(settings) => Arc::new(ExistingCa::on_disk(settings, trust_domain, clock)),
         Settings::Pkcs11(settings) => {

@@ -47,7 +47,7 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
         report("cluster.peers", Prevents::FirstStart, Err(why));
     }
     match &config.keys {
-        Keys::Memory => {}
+        Keys::Memory | Keys::Plugin { .. } => {}
         Keys::Disk(disk) => {
             let directory = check_key_dir(&disk.directory);
             report("keys.disk.directory", start, directory);

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chancery_config::{ConfigFile, MINUTE, duration, integer, one_of, path, text};
+use chancery_config::{ConfigFile, MINUTE, boolean, duration, integer, one_of, path, text};
+use chancery_plugin::{Kind, PluginConfig};
 
 use super::Switch;
 
@@ -16,6 +17,20 @@ pub enum Keys {
     Disk(DiskKeys),
     /// In an HSM, which they never leave.
     Pkcs11(Pkcs11),
+    /// In the KeyManager plugin.
+    Plugin {
+        /// The plugins of all nodes have the same keys.
+        shared: bool,
+        /// Signatures that are requested in parallel.
+        concurrency: u32,
+    },
+}
+
+impl Keys {
+    /// Whether nodes can use the same keys.
+    pub fn can_share(&self) -> bool {
+        matches!(self, Self::Pkcs11(_) | Self::Plugin { shared: true, .. })
+    }
 }
 
 /// Keys in files.
@@ -89,16 +104,22 @@ impl TokenName {
 
 /// Reads `[keys]`.
 #[rustfmt::skip]
-pub(super) fn read(file: &mut ConfigFile, data_dir: Option<&Path>) -> Option<Keys> {
-    let backend = file.or("keys.backend", one_of(&["memory", "disk", "pkcs11"]), "\"memory\"",
-        "Where the private keys of authorities are: `memory`, in this process, lost when it stops; `disk`, [in files on this machine](keys.md#keys-on-disk); `pkcs11`, in an [HSM](keys.md#hsm), which they never leave.");
+pub(super) fn read(file: &mut ConfigFile, data_dir: Option<&Path>, plugins: &[PluginConfig]) -> Option<Keys> {
+    let backend = file.or("keys.backend", one_of(&["memory", "disk", "pkcs11", "plugin"]), "\"memory\"",
+        "Where the private keys of authorities are: `memory`, in this process, lost when it stops; `disk`, [in files on this machine](keys.md#keys-on-disk); `pkcs11`, in an [HSM](keys.md#hsm), which they never leave; `plugin`, in a [KeyManager plugin](plugins/keys-and-authorities.md#keymanager).");
     let backend = Switch::new("keys.backend", backend);
     let disk = disk(file, &backend, data_dir);
     let token = token(file, &backend);
+    let shared = file.or("keys.plugin.shared", boolean(), "false",
+        "Declares that the KeyManager plugins of all nodes have the [same keys](plugins/keys-and-authorities.md#shared-keys), so that nodes can share authorities.");
+    let concurrency = file.or("keys.plugin.concurrency", integer(1, 64), "8",
+        "Number of SVIDs that the plugin signs in parallel.");
     backend.refuse_unused(file);
+    backend.selects_plugin(file, plugins, Kind::KeyManager);
     match &*backend.choice {
         "disk" => disk.map(Keys::Disk),
         "pkcs11" => token.map(Keys::Pkcs11),
+        "plugin" => Some(Keys::Plugin { shared, concurrency }),
         _ => Some(Keys::Memory),
     }
 }

@@ -27,12 +27,14 @@ mod read;
 pub mod schema;
 mod upstream;
 mod upstream_ca;
+mod vault;
 mod web;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use chancery_config::{ConfigFile, read_text};
+use chancery_plugin::{Kind, PluginConfig};
 
 pub use chancery_config::{HostPort, Problem};
 pub use checked::{
@@ -87,6 +89,21 @@ impl Switch {
         let (switch, choice) = (self.path, &self.choice);
         let why = format!("is required{or}, because {switch} is \"{choice}\"");
         file.needed(path, value, &why)
+    }
+
+    /// Whether the choice is `plugin`. Reports it unless a plugin of this type is enabled exactly then.
+    fn selects_plugin(&self, file: &mut ConfigFile, plugins: &[PluginConfig], kind: Kind) -> bool {
+        let is_chosen = self.choice == "plugin";
+        let is_enabled = plugins.iter().any(|plugin| plugin.kind == kind);
+        if is_chosen && !is_enabled && !file.has_problem("plugins") {
+            let why = format!("is \"plugin\", but no {kind} is enabled; add one to [[plugins]]");
+            file.report(self.path, why);
+        }
+        if is_enabled && !is_chosen && !file.has_problem(self.path) {
+            let why = format!("must be \"plugin\", because [[plugins]] has an enabled {kind}");
+            file.report(self.path, why);
+        }
+        is_chosen
     }
 
     /// Reports keys of the other sections: the user probably expects them to apply.

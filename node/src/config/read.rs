@@ -106,10 +106,10 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
         prune_tofu: file.or("agents.prune_tofu", boolean(), "false",
             "Also evicts agents that cannot attest again by themselves, such as those with a join token. SPIRE: `prune_tofu_nodes`."),
     };
-    let keys = keys::read(file, data_dir.as_deref());
+    let keys = keys::read(file, data_dir.as_deref(), &plugins);
     let node_attestors = node_attestors::read(file);
     let kubernetes = kubernetes::read(file, trust_domain.as_ref(), peer_advertise.as_ref(), &cluster);
-    let upstream = upstream::read(file, keys.as_ref());
+    let upstream = upstream::read(file, keys.as_ref(), &plugins);
     let issuance = issuance(file, keys.as_ref(), upstream.as_ref());
     let metrics = file.optional("metrics.address", bind(), "no listener",
         "Address that serves `/metrics` over HTTP. May be the same as `health.address`.");
@@ -253,7 +253,7 @@ fn issuance(
         "Lifetime of a JWT-SVID if its entry sets none.");
     let server_svid_ttl = file.or("issuance.server_svid_ttl", duration(5 * SECOND, 30 * DAY), "\"24h\"",
         "Lifetime of this node's server SVID, which is renewed after half of it.");
-    let ca_ttl = file.optional("issuance.ca_ttl", duration(30 * SECOND, 3_653 * DAY), "`\"24h\"` with keys in memory or on disk; `\"8760h\"` with keys in an HSM, or `\"168h\"` if a parent cluster signs them",
+    let ca_ttl = file.optional("issuance.ca_ttl", duration(30 * SECOND, 3_653 * DAY), "`\"24h\"` with keys in memory, on disk or in a plugin; `\"8760h\"` with keys in an HSM, or `\"168h\"` if a parent cluster signs them",
         "Lifetime of a new authority. No SVID outlives its authority.");
     let stale_issuance_limit = file.optional("issuance.stale_issuance_limit", duration(Duration::ZERO, 30 * DAY), "`\"10m\"`, or `issuance.agent_ttl` if that is shorter",
         "Time since a quorum last confirmed this node's state after which the node stops issuing. At most `issuance.agent_ttl`. `\"0s\"` is strict: every SVID needs a confirmation made after its request arrived.");
@@ -284,7 +284,7 @@ fn issuance(
             ));
         }
         let ca_ttl = ca_ttl.unwrap_or(match (keys, upstream) {
-            (Some(Keys::Memory | Keys::Disk(_)) | None, _) => CA_TTL_LOCAL_DEFAULT,
+            (Some(Keys::Memory | Keys::Disk(_) | Keys::Plugin { .. }) | None, _) => CA_TTL_LOCAL_DEFAULT,
             (Some(Keys::Pkcs11(_)), Some(Upstream::Parent(_))) => CA_TTL_PARENT_DEFAULT,
             (Some(Keys::Pkcs11(_)), _) => CA_TTL_HSM_DEFAULT,
         });
@@ -297,7 +297,7 @@ fn issuance(
                 format_duration(ca_ttl)
             ));
         }
-        let in_token = matches!(keys, Some(Keys::Pkcs11(_)));
+        let in_token = keys.is_some_and(Keys::can_share);
         if authority_scope == Some(AuthorityScope::Shared) && keys.is_some() && !in_token {
             file.report("issuance.authority_scope",
                 "is \"shared\", but nodes can share keys only in an HSM: set keys.backend = \"pkcs11\", or use \"per-node\"");

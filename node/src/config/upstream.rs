@@ -5,26 +5,32 @@ use std::path::{Path, PathBuf};
 use chancery_base::secret_file::SecretFile;
 use chancery_base::secrets;
 use chancery_config::{ConfigFile, addresses, one_of, path, text};
+use chancery_issuance::upstream::vault::VaultAuth;
 use chancery_issuance::upstream::{
     DiskSettings, ParentIdentity, ParentSettings, Pkcs11Settings, Proof, Settings,
 };
+use chancery_plugin::{Kind, PluginConfig};
 use chancery_transport::roots_file::{read_chain, read_roots};
 
 use super::{Keys, Problem, Switch};
 
 /// Reads the section. `keys` is `None` if that section has problems.
 #[rustfmt::skip]
-pub(super) fn read(file: &mut ConfigFile, keys: Option<&Keys>) -> Option<Settings> {
-    let authority = file.or("upstream.authority", one_of(&["self", "disk", "pkcs11", "parent"]), "\"self\"",
-        "Upstream CA that signs this cluster's authorities ([nested clusters](nested.md)). `self`: none, each authority is a root. `disk`, `pkcs11`: an existing CA, with its key in a file or in the token of `keys.pkcs11`. `parent`: a parent cluster, Chancery or SPIRE. Must be the same on every node.");
+pub(super) fn read(file: &mut ConfigFile, keys: Option<&Keys>, plugins: &[PluginConfig]) -> Option<Settings> {
+    let authority = file.or("upstream.authority", one_of(&["self", "disk", "pkcs11", "parent", "vault", "plugin"]), "\"self\"",
+        "Upstream CA that signs this cluster's authorities ([nested clusters](nested.md)). `self`: none, each authority is a root. `disk`, `pkcs11`: an existing CA, with its key in a file or in the token of `keys.pkcs11`. `parent`: a parent cluster, Chancery or SPIRE. `vault`: Vault or OpenBao. `plugin`: an [UpstreamAuthority plugin](plugins/keys-and-authorities.md#upstreamauthority). Must be the same on every node.");
     let authority = Switch::new("upstream.authority", authority);
     let disk = disk(file, &authority);
     let token = token(file, &authority, keys);
     let parent = parent(file, &authority);
+    let vault = super::vault::read(file, &authority);
     authority.refuse_unused(file);
+    let plugin = authority.selects_plugin(file, plugins, Kind::UpstreamAuthority);
     disk.map(Settings::Disk)
         .or(token.map(Settings::Pkcs11))
         .or(parent.map(Settings::Parent))
+        .or(vault.map(Settings::Vault))
+        .or(plugin.then_some(Settings::Plugin))
 }
 
 #[rustfmt::skip]
@@ -176,6 +182,11 @@ pub(super) fn check_files(settings: &Settings) -> Vec<Problem> {
             files.certificates("pkcs11.cert_file_path", Some(&token.certificate));
             files.roots("pkcs11.bundle_file_path", token.bundle.as_deref());
         }
+        Settings::Vault(vault) => {
+            files.roots("vault.ca_cert_path", vault.ca_certificates.as_deref());
+            files.vault_auth(&vault.auth);
+        }
+        Settings::Plugin => {}
         Settings::Parent(parent) => match &parent.identity {
             // The agent creates the socket, perhaps later.
             ParentIdentity::Agent(_) => {}
@@ -214,6 +225,29 @@ pub(super) fn check_files(settings: &Settings) -> Vec<Problem> {
 struct Files(Vec<Problem>);
 
 impl Files {
+    fn vault_auth(&mut self, auth: &VaultAuth) {
+        match auth {
+            VaultAuth::Token(file) => {
+                self.secret("vault.token_auth.token_file", secrets::join_token(file));
+            }
+            VaultAuth::AppRole { secret_id, .. } => {
+                let key = "vault.approle_auth.approle_secret_id_file";
+                self.secret(key, secrets::join_token(secret_id));
+            }
+            VaultAuth::Certificate {
+                certificate, key, ..
+            } => {
+                self.certificates("vault.cert_auth.client_cert_path", Some(certificate));
+                self.secret("vault.cert_auth.client_key_path", secrets::private_key(key));
+            }
+            VaultAuth::Kubernetes { token, .. } => {
+                if let Err(error) = secrets::service_account_token(token) {
+                    self.report("vault.k8s_auth.token_path", error.to_string());
+                }
+            }
+        }
+    }
+
     fn certificates(&mut self, key: &str, path: Option<&Path>) {
         if let Some(path) = path
             && let Err(error) = read_chain(path)

@@ -41,6 +41,8 @@ pub(super) fn check(settings: &Settings, trust_domain: &TrustDomain) -> Option<P
             let ca = in_closed_token(token.clone(), trust_domain)?;
             (ca, "pkcs11.cert_file_path", others)
         }
+        // A trial would leave a CA certificate in their records.
+        Settings::Vault(_) | Settings::Plugin => return None,
         Settings::Parent(parent) => return check_proof(&parent.identity),
     };
     let error = sign_for_nobody(&ca, trust_domain).err()?;

@@ -84,6 +84,7 @@ fn configured(config: &Path) -> anyhow::Result<(Pkcs11Config, KeyType)> {
         }
         Keys::Memory => Err(no_token("memory")),
         Keys::Disk(_) => Err(no_token("disk")),
+        Keys::Plugin { .. } => Err(no_token("plugin")),
     }
 }
 

@@ -111,7 +111,8 @@ impl ClusterService {
         let report = self.context.members.report(&*self.this);
         let members = report.members.iter();
         let others: Vec<_> = members
-            .filter(|m| m.role != "learner" && !matches!(&*m.key_backend, "" | "pkcs11"))
+            .filter(|m| m.role != "learner" && !m.key_backend.is_empty())
+            .filter(|m| !chancery_cluster::status::SHARED_BACKENDS.contains(&&*m.key_backend))
             .map(|m| {
                 format!(
                     "node {} has them in its {}",
@@ -530,6 +531,7 @@ fn upstream_advice(upstream: &api::Upstream, now: i64) -> Option<String> {
 fn key_location(backend: &str) -> &str {
     match backend {
         "disk" => "data directory",
+        "plugin" => "KeyManager plugin, without keys.plugin.shared",
         other => other,
     }
 }

@@ -15,6 +15,9 @@ type Target = (&'static str, fn(&[u8]));
 #[path = "../../../fuzz/src/agent.rs"]
 mod agent;
 #[allow(unreachable_pub)]
+#[path = "../../../fuzz/src/authorities.rs"]
+mod authorities;
+#[allow(unreachable_pub)]
 #[path = "../../../fuzz/src/hsm.rs"]
 mod hsm;
 #[allow(unreachable_pub)]
@@ -35,6 +38,7 @@ const BYTES_MAX: usize = 8 << 10;
 fn targets() -> impl Iterator<Item = &'static Target> {
     [
         agent::TARGETS,
+        authorities::TARGETS,
         hsm::TARGETS,
         identity::TARGETS,
         raft_store::TARGETS,

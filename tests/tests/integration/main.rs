@@ -13,6 +13,7 @@ mod authorities;
 mod backup;
 mod bad_input;
 mod bundles;
+mod ca_plugins;
 mod children;
 mod cluster;
 mod custody;

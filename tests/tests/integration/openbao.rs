@@ -1,6 +1,8 @@
 //! Programs that do not know SPIFFE accept its identities: OpenBao, by each block of
 //! `docs/oidc/vault.md`, and a Python program with an OIDC library.
 
+mod upstream;
+
 use std::io::{BufRead as _, BufReader, Lines, Write as _};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};

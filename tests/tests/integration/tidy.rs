@@ -160,6 +160,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-cluster",
                 "chancery-hsm",
                 "chancery-identity",
+                "chancery-plugin",
                 "chancery-raft-store",
                 "chancery-telemetry",
                 "chancery-transport",

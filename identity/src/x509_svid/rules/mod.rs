@@ -8,7 +8,7 @@ mod envelope;
 mod names;
 mod usage;
 
-use super::{Expected, ProfileViolation};
+use super::{Additions, Expected, ProfileViolation};
 use crate::certificate::Tbs;
 
 /// The input of a rule.
@@ -17,6 +17,15 @@ pub(super) struct RuleInput<'a> {
     /// `None` if the certificate is not signed yet.
     pub(super) outer_algorithm: Option<&'a [u8]>,
     pub(super) expected: &'a Expected<'a>,
+    /// What a CredentialComposer plugin added.
+    pub(super) additions: Option<&'a Additions>,
+}
+
+impl RuleInput<'_> {
+    /// Whether a plugin wrote this extension.
+    fn is_composed(&self, id: &[u8]) -> bool {
+        self.additions.is_some_and(|additions| additions.has(id))
+    }
 }
 
 type RuleResult = Result<(), ProfileViolation>;

@@ -2,7 +2,7 @@
 
 use super::super::{Profile, ProfileViolation};
 use super::{RuleInput, RuleResult};
-use crate::certificate::GeneralName;
+use crate::certificate::{GeneralName, oid};
 use crate::dns;
 use crate::id::SpiffeId;
 
@@ -49,28 +49,27 @@ pub(super) fn uri_is_expected(input: &RuleInput<'_>) -> RuleResult {
     }
 }
 
-/// There are no mail addresses, IP addresses or other names.
+/// There are no mail addresses, IP addresses or other names, unless a plugin wrote the names.
 pub(super) fn no_other_names(input: &RuleInput<'_>) -> RuleResult {
     let other = |name: &GeneralName<'_>| matches!(name, GeneralName::Other { .. });
-    if san(input).iter().any(other) {
+    if san(input).iter().any(other) && !input.is_composed(oid::SUBJECT_ALT_NAME) {
         return Err(ProfileViolation::OtherName);
     }
     Ok(())
 }
 
-/// The DNS names are those of the profile, in the same order and number.
+/// The DNS names are those of the profile or the plugin, in the same order and number.
 pub(super) fn dns_names_are_expected(input: &RuleInput<'_>) -> RuleResult {
     let found = san(input).iter().filter_map(|name| match name {
         GeneralName::Dns(dns) => Some(*dns),
         _ => None,
     });
-    let expected = input
-        .expected
-        .profile
-        .dns_names()
-        .iter()
-        .map(String::as_str);
-    if !found.eq(expected) {
+    let expected = match input.additions {
+        Some(additions) => &additions.dns_names,
+        None => input.expected.profile.dns_names(),
+    };
+    let expected = expected.iter().map(String::as_str);
+    if !found.eq(expected) && !input.is_composed(oid::SUBJECT_ALT_NAME) {
         return Err(ProfileViolation::DnsNames);
     }
     Ok(())

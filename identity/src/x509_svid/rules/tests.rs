@@ -27,6 +27,7 @@ fn violations(sample: &Sample) -> Vec<(&'static str, ProfileViolation)> {
         tbs: &certificate.tbs,
         outer_algorithm: Some(certificate.signature_algorithm),
         expected: &expected,
+        additions: None,
     };
     RULES
         .iter()

@@ -1,8 +1,8 @@
 //! Rules about the extensions for the usage of a key and for key identifiers.
 
-use super::super::ProfileViolation;
+use super::super::{Profile, ProfileViolation};
 use super::{RuleInput, RuleResult};
-use crate::certificate::{Known, oid};
+use crate::certificate::{Extension, Known, oid};
 
 fn require_critical<T>(known: Option<&Known<T>>, critical: bool, name: &'static str) -> RuleResult {
     match known {
@@ -12,9 +12,18 @@ fn require_critical<T>(known: Option<&Known<T>>, critical: bool, name: &'static 
 }
 
 /// There are only the six extensions that the profiles use: no name constraints, no policies, and
-/// nothing copied from a request.
+/// nothing copied from a request. A plugin may add others. Agents refuse critical extensions that
+/// they do not know, so only a workload's SVID may have those.
 pub(super) fn no_other_extensions(input: &RuleInput<'_>) -> RuleResult {
-    if input.tbs.extensions.others.is_empty() {
+    let profile = input.expected.profile;
+    let may_be_critical = |id: &[u8]| {
+        matches!(profile, Profile::Workload { .. })
+            || profile.is_ca() && [oid::NAME_CONSTRAINTS, oid::CERTIFICATE_POLICIES].contains(&id)
+    };
+    let is_allowed = |other: &Extension<'_>| {
+        input.is_composed(other.id) && (!other.critical || may_be_critical(other.id))
+    };
+    if input.tbs.extensions.others.iter().all(is_allowed) {
         Ok(())
     } else {
         Err(ProfileViolation::UnexpectedExtension)
@@ -87,7 +96,8 @@ pub(super) fn key_usage(input: &RuleInput<'_>) -> RuleResult {
     }
 }
 
-/// Leaves are for both sides of a connection; signing certificates have no extended key usage.
+/// Leaves are for both sides of a connection; signing certificates have no extended key usage. A
+/// plugin may add purposes to a leaf.
 pub(super) fn extended_key_usage(input: &RuleInput<'_>) -> RuleResult {
     let expected: &[&[u8]] = if input.expected.profile.is_ca() {
         &[]
@@ -95,7 +105,13 @@ pub(super) fn extended_key_usage(input: &RuleInput<'_>) -> RuleResult {
         &[oid::SERVER_AUTH, oid::CLIENT_AUTH]
     };
     let known = input.tbs.extensions.extended_key_usage.as_ref();
-    if known.map_or(&[][..], |known| &known.value) != expected {
+    let found = known.map_or(&[][..], |known| &known.value);
+    let is_extended = || {
+        input.is_composed(oid::EXTENDED_KEY_USAGE)
+            && !expected.is_empty()
+            && expected.iter().all(|purpose| found.contains(purpose))
+    };
+    if found != expected && !is_extended() {
         return Err(ProfileViolation::ExtendedKeyUsage);
     }
     Ok(())

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chancery_base::environment::{self, Stopwatch, random};
-use chancery_cluster::Consensus;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_hsm::{KeyId, KeyRef, KeySpec, KeyType, PublicKeyInfo, SignerError};
@@ -27,9 +26,11 @@ use super::plan::{self, KINDS, Missing, Overdue, PlanInput, Step};
 use super::upstream_tasks::{KeyToCertify, UpstreamTaskError, UpstreamTasks, knows_upstreams};
 use super::{CaKeys, change, key_ref};
 use crate::authority::events::{pruned_authority, signed_by};
+use crate::composer::Composers;
 use crate::issue::{
     CertificateRequest, Draw, IssueError, IssuedCertificate, Subject, prepare_self_signed,
 };
+use crate::key_manager::free_label;
 use crate::upstream::UpstreamError;
 
 /// Longest interval between two plans.
@@ -65,6 +66,7 @@ pub struct Driver {
     state: StateHandle,
     members: Members,
     ca_keys: CaKeys,
+    composers: Composers,
     settings: AuthoritySettings,
     upstream_tasks: Option<UpstreamTasks>,
 }
@@ -76,6 +78,8 @@ enum StepError {
     Signer(#[from] SignerError),
     #[error("the change was not written: {0}")]
     Write(#[from] chancery_cluster::ProposeError),
+    #[error("the key was not generated: {0}")]
+    NoQuorum(String),
     #[error("another node was first: {0:?}")]
     Refused(Refusal),
     #[error("the recorded key id of the authority is invalid")]
@@ -102,6 +106,7 @@ impl Driver {
         state: StateHandle,
         members: Members,
         ca_keys: CaKeys,
+        composers: Composers,
         settings: AuthoritySettings,
         upstream_tasks: Option<UpstreamTasks>,
     ) -> Self {
@@ -109,6 +114,7 @@ impl Driver {
             state,
             members,
             ca_keys,
+            composers,
             settings,
             upstream_tasks,
         }
@@ -161,7 +167,7 @@ impl Driver {
                     chancery_base::errors::chain(&error)
                 ));
                 // Without a leader every further step would time out too.
-                if matches!(error, StepError::Write(_)) {
+                if matches!(error, StepError::Write(_) | StepError::NoQuorum(_)) {
                     break;
                 }
             }
@@ -252,17 +258,26 @@ impl Driver {
             let elsewhere = authority.backend != signer.kind().as_str()
                 || !serials.is_empty()
                     && !serials.iter().any(|s| authority.token_serials.contains(s));
-            let gone = elsewhere
-                || !self.ca_keys.has_token()
-                    && matches!(
-                        signer.public_key(&key).await,
-                        Err(SignerError::NotFound { .. })
-                    );
-            if gone {
+            if elsewhere || self.is_missing(authority, &key).await {
                 lost.insert(authority.id.clone());
             }
         }
         lost
+    }
+
+    /// Whether the backend certainly no longer has an authority's key.
+    async fn is_missing(&self, authority: &Authority, key: &KeyRef) -> bool {
+        let signer = self.ca_keys.signer();
+        let can_tell = match signer.kind().is_plugin() {
+            // The keys of other authorities are replaced by new ones.
+            true => needs_key(authority),
+            false => !self.ca_keys.has_token(),
+        };
+        can_tell
+            && match signer.public_key(key).await {
+                Ok(public) => signer.kind().is_plugin() && public.spki_der != authority.public_key,
+                Err(error) => matches!(error, SignerError::NotFound { .. }),
+            }
     }
 
     fn scope(&self) -> AuthorityScope {
@@ -431,7 +446,7 @@ impl Driver {
             Ok(()) => {
                 tracing::info!(%key, "deleted the unused key of an authority that was not created")
             }
-            Err(SignerError::NotFound { .. }) => {}
+            Err(SignerError::NotFound { .. } | SignerError::PluginLacks { .. }) => {}
             Err(why) => {
                 tracing::warn!(%key, %why, "unused CA key could not be deleted; run `chancery hsm keys -sweep -yes`")
             }
@@ -439,7 +454,7 @@ impl Driver {
     }
 
     async fn begin(&self, slot: &str, epoch: u64) -> Result<(), StepError> {
-        self.write(begin_key(self.state.consensus(), slot, epoch))
+        self.write(begin_key(&self.state, &self.ca_keys, slot, epoch))
             .await
     }
 
@@ -463,6 +478,9 @@ impl Driver {
                 AuthorityKind::X509 | AuthorityKind::Unspecified => self.settings.key_type,
             },
         };
+        if signer.kind().is_plugin() {
+            self.ensure_open(intent).await?;
+        }
         let public = match signer.generate(&spec).await {
             Err(SignerError::AlreadyExists { .. }) => signer.public_key(&key).await?,
             generated => generated?,
@@ -526,6 +544,17 @@ impl Driver {
         Ok(())
     }
 
+    /// Checks with a quorum that an intent is still open. A plugin replaces a key when it generates
+    /// one, and after the intent has closed, that key may belong to an authority.
+    async fn ensure_open(&self, intent: &KeyIntent) -> Result<(), StepError> {
+        let latest = self.state.ensure_latest().await;
+        latest.map_err(|why| StepError::NoQuorum(why.message().to_owned()))?;
+        match self.state.local().intent(&intent.slot) == Some(intent) {
+            true => Ok(()),
+            false => Err(StepError::Refused(Refusal::Conflict)),
+        }
+    }
+
     /// Gets the certificate of a new X.509 authority from the upstream CA.
     async fn certified(
         &self,
@@ -539,6 +568,7 @@ impl Driver {
             state: &self.state,
             trust_domain: &self.settings.trust_domain,
             signer: &**self.ca_keys.signer(),
+            composers: &self.composers,
             key,
             public_key: &public_key,
             subject: self.settings.subject.clone(),
@@ -572,6 +602,7 @@ impl Driver {
         };
         let draw = Draw::new(&**self.state.consensus().clock());
         let prepared = prepare_self_signed(key.clone(), request, &draw)?;
+        let prepared = self.composers.certificate(prepared).await?;
         Ok(prepared.sign(&**self.ca_keys.signer()).await?)
     }
 
@@ -669,14 +700,35 @@ fn whole_seconds(duration: Duration) -> i64 {
 }
 
 /// The command that announces a key before this node creates it.
-pub(super) fn begin_key(consensus: &Consensus, slot: &str, epoch: u64) -> Command {
+pub(super) fn begin_key(state: &StateHandle, ca_keys: &CaKeys, slot: &str, epoch: u64) -> Command {
+    let consensus = state.consensus();
+    let mut key_label = format!("chancery/{}/{slot}/{epoch}", consensus.cluster_id());
+    if ca_keys.signer().kind().is_plugin() {
+        // The command is refused unless this state has the slot's last intent. The authority of that
+        // intent may be missing here, but no earlier one.
+        let directory = state.local();
+        let authorities = KINDS.map(|kind| directory.authorities(kind));
+        let needed = authorities.iter().flatten();
+        let needed = needed.filter(|a| a.slot == slot && needs_key(a));
+        let last = directory.intent(slot).map(|intent| &*intent.key_label);
+        let in_use: Vec<_> = needed.map(|a| &*a.key_label).chain(last).collect();
+        key_label = free_label(&key_label, &in_use);
+    }
     Command::BeginKey(BeginKey {
         slot: slot.to_owned(),
         epoch,
         node_id: consensus.me(),
         key_id: random::<{ KeyId::BYTES }>().to_vec(),
-        key_label: format!("chancery/{}/{slot}/{epoch}", consensus.cluster_id()),
+        key_label,
     })
+}
+
+/// Whether an authority signs now or later.
+fn needs_key(authority: &Authority) -> bool {
+    matches!(
+        authority.status(),
+        AuthorityStatus::Prepared | AuthorityStatus::Active
+    )
 }
 
 /// Logs SPIRE's message when the upstream CA has tainted the root of the authority that signs here.

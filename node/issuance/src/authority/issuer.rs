@@ -21,6 +21,7 @@ use super::own_bundle::OwnBundle;
 use super::server_svid::ServerSvid;
 use super::signing_ca::SigningCa;
 use super::{CaKeys, chain_of, key_ref, plan};
+use crate::composer::Composers;
 use crate::issue::{
     BACKDATE_SECONDS, CertificateRequest, Draw, IssueError, JwtAuthority, JwtRequest, Moment,
     Subject, X509Authority, prepare_certificate, prepare_jwt,
@@ -140,6 +141,17 @@ impl From<IssueFailed> for Status {
                     )
                 }
             },
+            // Never the plugin's own code: some codes make an agent drop its identity.
+            IssueFailed::Issue(IssueError::Composer {
+                message,
+                is_unavailable,
+            }) => {
+                tracing::warn!(error = message, "a credential composer failed");
+                match is_unavailable {
+                    true => Self::unavailable(format!("{message}; try another node")),
+                    false => Self::internal(message.clone()),
+                }
+            }
             IssueFailed::Issue(
                 IssueError::AuthorityExpired { .. } | IssueError::AuthorityNotYetValid { .. },
             ) => Self::unavailable(format!(
@@ -173,6 +185,7 @@ pub struct Issuer {
 struct Inner {
     state: StateHandle,
     ca_keys: CaKeys,
+    composers: Composers,
     lifetimes: Lifetimes,
     trust_domain: TrustDomain,
     server_svid: ServerSvid,
@@ -187,6 +200,7 @@ impl Issuer {
     pub fn new(
         state: StateHandle,
         ca_keys: CaKeys,
+        composers: Composers,
         lifetimes: Lifetimes,
         trust_domain: TrustDomain,
         server_svid: ServerSvid,
@@ -194,6 +208,7 @@ impl Issuer {
         let inner = Inner {
             state,
             ca_keys,
+            composers,
             lifetimes,
             trust_domain,
             server_svid,
@@ -217,10 +232,10 @@ impl Issuer {
         self.inner.ca_keys.signer().kind()
     }
 
-    /// Whether a PKCS#11 token signs for authorities of this kind now.
+    /// Whether a PKCS#11 token or a plugin signs for authorities of this kind now.
     pub fn signs_in_token(&self, kind: AuthorityKind) -> bool {
         let in_memory = || kind == AuthorityKind::X509 && self.mode() == IssuanceMode::Intermediate;
-        self.key_backend() == BackendKind::Pkcs11 && !in_memory()
+        !matches!(self.key_backend(), BackendKind::Memory | BackendKind::Disk) && !in_memory()
     }
 
     pub(super) fn state(&self) -> &StateHandle {
@@ -383,6 +398,7 @@ impl Issuer {
         };
         let draw = Draw::new(&**self.inner.state.consensus().clock());
         let prepared = prepare_certificate(&ca.authority, request, &draw)?;
+        let prepared = self.inner.composers.certificate(prepared).await?;
         let signer = ca.signer();
         let issued = prepared.sign(signer).await;
         self.inner.signatures.made(
@@ -519,6 +535,7 @@ impl Issuer {
         };
         let moment = Moment::new(&**self.inner.state.consensus().clock());
         let prepared = prepare_jwt(&authority, request, &moment)?;
+        let prepared = self.inner.composers.jwt(prepared).await?;
         let signer = self.inner.ca_keys.signer();
         let issued = prepared.sign(&**signer).await;
         self.inner.signatures.made(

@@ -213,7 +213,7 @@ impl ManualRotation {
             }
             let epoch = intent.epoch + 1;
             match self
-                .write(begin_key(self.state.consensus(), &slot, epoch))
+                .write(begin_key(&self.state, &self.ca_keys, &slot, epoch))
                 .await
             {
                 Ok(()) => break epoch,

@@ -18,12 +18,13 @@ pub mod plan;
 mod server_svid;
 mod signing_ca;
 mod upstream_bundle;
+mod upstream_sync;
 mod upstream_tasks;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use chancery_hsm::{BackendKind, KeyId, KeyRef, Signer};
+use chancery_hsm::{KeyId, KeyRef, Signer};
 use chancery_raft_store::model::{
     Authority, AuthorityKind, AuthorityStatus, Cluster, IssuanceMode,
 };
@@ -62,9 +63,10 @@ struct CreationFailed {
 }
 
 impl CaKeys {
-    /// Keys in a token can be shared by nodes; keys on disk or in memory belong to one node.
+    /// Keys in a token can be shared by nodes; keys on disk or in memory belong to one node. A
+    /// KeyManager plugin with shared keys counts as a token.
     pub fn new(signer: Arc<dyn Signer>, intermediates: Intermediates) -> Self {
-        let token = signer.kind() == BackendKind::Pkcs11;
+        let token = signer.kind().can_share();
         Self {
             signer,
             token,

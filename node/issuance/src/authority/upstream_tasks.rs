@@ -16,13 +16,15 @@ use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
 use chancery_identity::x509_svid::{Profile, Purpose, VerifyError, read_validity, verify_chain};
 use chancery_raft_store::command::{Command, SyncUpstream};
-use chancery_raft_store::model::{AuthorityKind, BundleAuthority};
+use chancery_raft_store::model::AuthorityKind;
 use chancery_raft_store::{Directory, Refusal};
 use rustls_pki_types::CertificateDer;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::plan::Step;
+use super::upstream_sync::sync_command;
+use crate::composer::Composers;
 use crate::issue::{
     CertificateRequest, Draw, IssueError, Subject, X509Authority, prepare_certificate,
     prepare_request,
@@ -78,6 +80,15 @@ pub(super) enum UpstreamTaskError {
     Refused(Refusal),
 }
 
+impl UpstreamTaskError {
+    fn is_invalid_certificate(&self) -> bool {
+        matches!(
+            self,
+            Self::OtherKey | Self::Chain(_) | Self::Issue(IssueError::Authority(_))
+        )
+    }
+}
+
 /// A usable certificate for a new authority.
 pub(super) struct Certified {
     /// Id of the new authority.
@@ -99,6 +110,7 @@ pub(super) struct KeyToCertify<'a> {
     pub(super) state: &'a StateHandle,
     pub(super) trust_domain: &'a TrustDomain,
     pub(super) signer: &'a dyn Signer,
+    pub(super) composers: &'a Composers,
     pub(super) key: &'a KeyRef,
     pub(super) public_key: &'a PublicKey,
     pub(super) subject: Subject,
@@ -225,13 +237,19 @@ impl UpstreamTasks {
             asked.subject.clone(),
             &draw,
         )?;
+        let request = asked.composers.request(request).await?;
         let request = request.sign(asked.signer).await?;
         // Without a quorum the certificate could not be recorded, and the upstream counts what it
         // signs.
         let latest = asked.state.ensure_latest().await;
         latest.map_err(|why| UpstreamError::Unusable(why.message().to_owned()))?;
         let minted = self.upstream.mint_ca(&request, asked.ttl).await?;
-        let certified = judge(asked, &minted).await?;
+        let certified = judge(asked, &minted).await.inspect_err(|error| {
+            if error.is_invalid_certificate() {
+                let why = chancery_base::errors::chain(error);
+                self.upstream.report_invalid(&why);
+            }
+        })?;
         self.record_bundle(asked.state, &minted.bundle).await?;
         Ok(certified)
     }
@@ -242,14 +260,11 @@ impl UpstreamTasks {
         state: &StateHandle,
         bundle: &Bundle,
     ) -> Result<(), UpstreamTaskError> {
-        let level = state.local().cluster().feature_level;
-        let command = Command::SyncUpstream(SyncUpstream {
-            authorities: records(bundle),
-            sequence: bundle.sequence,
-            keep_missing: self.upstream.is_ca() && level >= SyncUpstream::KEEPS_OTHERS_LEVEL,
-        });
+        let Some(command) = sync_command(&state.local(), &*self.upstream, bundle) else {
+            return Ok(());
+        };
         let before = upstream_roots(&state.local());
-        let outcome = state.propose(command).await?;
+        let outcome = state.propose(Command::SyncUpstream(command)).await?;
         outcome.accepted().map_err(UpstreamTaskError::Refused)?;
         log_distrusted(&before, &upstream_roots(&state.local()));
         Ok(())
@@ -357,27 +372,4 @@ async fn judge(asked: &KeyToCertify<'_>, minted: &Minted) -> Result<Certified, U
 /// Whether every member supports upstreams. Until then authorities are self-signed.
 pub(super) fn knows_upstreams(directory: &Directory) -> bool {
     directory.cluster().feature_level >= SyncUpstream::FEATURE_LEVEL
-}
-
-/// The authorities in an upstream's bundle as records for this cluster's bundle.
-pub(super) fn records(bundle: &Bundle) -> Vec<BundleAuthority> {
-    let roots = bundle.x509_authorities.iter().map(|root| BundleAuthority {
-        kind: AuthorityKind::X509.into(),
-        id: root.authority_id(),
-        der: root.der().to_vec(),
-        expires_at: root.not_after(),
-        tainted: root.is_tainted(),
-        upstream: true,
-        ..BundleAuthority::default()
-    });
-    let keys = bundle.jwt_authorities.iter().map(|key| BundleAuthority {
-        kind: AuthorityKind::Jwt.into(),
-        id: key.kid().to_owned(),
-        der: key.spki_der().to_vec(),
-        expires_at: key.expires_at(),
-        tainted: key.is_tainted(),
-        upstream: true,
-        ..BundleAuthority::default()
-    });
-    roots.chain(keys).collect()
 }

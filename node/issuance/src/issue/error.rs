@@ -58,6 +58,9 @@ pub enum IssueError {
     /// node.
     #[error("certificate violates its profile")]
     Certificate(#[source] ProfileViolation),
+    /// With a plugin's attributes, the certificate is larger than verifiers accept.
+    #[error("certificate is too large")]
+    TooLarge,
     /// The token differs from what was approved.
     #[error("token violates its profile")]
     Jwt(#[source] JwtViolation),
@@ -67,6 +70,14 @@ pub enum IssueError {
     /// The certificate request differs from what was approved.
     #[error("certificate request differs from what was approved")]
     RequestDiffers,
+    /// A CredentialComposer plugin failed, refused, or gave an invalid answer.
+    #[error("{message}")]
+    Composer {
+        /// The error, with the plugin's name.
+        message: String,
+        /// The plugin does not run, so another node may succeed.
+        is_unavailable: bool,
+    },
     /// The signer did not sign.
     #[error("signing failed")]
     Signer(#[source] SignerError),
@@ -88,6 +99,7 @@ impl IssueError {
             | IssueError::Build(_)
             | IssueError::Assemble(_)
             | IssueError::Certificate(_)
+            | IssueError::TooLarge
             | IssueError::Jwt(_)
             | IssueError::Request(_)
             | IssueError::RequestDiffers
@@ -97,6 +109,7 @@ impl IssueError {
             | IssueError::Lifetime(_)
             | IssueError::Subject(_)
             | IssueError::Claims(_)
+            | IssueError::Composer { .. }
             | IssueError::Signer(_) => false,
         }
     }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use chancery_hsm::{KeyRef, Signature};
 use chancery_identity::id::SpiffeId;
 use chancery_identity::jwt_svid::{
-    Claims, Expected, Header, JwtAlgorithm, assemble, check_signing_input, judge, signing_input,
+    Claims, Expected, Header, JwtAlgorithm, assemble, check_composed_input, check_signing_input,
+    composed_signing_input, judge, signing_input,
 };
 use chancery_identity::key::PublicKey;
 
@@ -162,6 +163,28 @@ pub fn prepare_jwt(
         message.into_bytes(),
         Arc::clone(&authority.key),
     ))
+}
+
+impl Prepared<JwtDraft> {
+    /// The same token with a plugin's claims, checked again.
+    ///
+    /// # Errors
+    /// [`IssueError::Jwt`]; the authority's key was not used.
+    pub fn composed(
+        &self,
+        claims: &serde_json::Map<String, serde_json::Value>,
+    ) -> Result<Self, IssueError> {
+        let default = self.draft();
+        let message = composed_signing_input(&default.authority.header, claims);
+        let claims = check_composed_input(&message, &default.expected());
+        let draft = JwtDraft {
+            claims: claims.map_err(IssueError::Jwt)?,
+            authority: Arc::clone(&default.authority),
+            capped: default.capped,
+            now: default.now,
+        };
+        Ok(self.replaced(draft, message.into_bytes()))
+    }
 }
 
 /// Marks random bytes as a version 4 UUID (RFC 9562 §5.4), as SPIRE does.

@@ -9,7 +9,7 @@ use chancery_identity::key::{KeyKind, PublicKey};
 use super::error::IssueError;
 
 /// Of the signatures of a key in memory, the first and then one in this many is verified. Such a
-/// key fails always or never. Every signature of a token is verified.
+/// key fails always or never. Every signature of a token or a plugin is verified.
 pub const MEMORY_CHECK_INTERVAL: u64 = 4_096;
 
 /// An authority's key: its reference in the signer, and the recorded public key.
@@ -73,7 +73,7 @@ impl SigningKey {
                 let made = self.unverified.fetch_add(1, Ordering::Relaxed);
                 made.is_multiple_of(MEMORY_CHECK_INTERVAL)
             }
-            BackendKind::Pkcs11 => true,
+            BackendKind::Pkcs11 | BackendKind::Plugin | BackendKind::SharedPlugin => true,
         }
     }
 
@@ -135,6 +135,11 @@ impl<D: Signable> Prepared<D> {
     #[must_use]
     pub fn message(&self) -> &[u8] {
         &self.message
+    }
+
+    /// Another version for the same key. The caller has checked `message` against `draft`.
+    pub(super) fn replaced(&self, draft: D, message: Vec<u8>) -> Self {
+        Self::new(draft, message, Arc::clone(&self.key))
     }
 
     pub(super) fn into_parts(self) -> (D, Vec<u8>, Arc<SigningKey>) {

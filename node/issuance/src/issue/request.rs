@@ -4,22 +4,24 @@
 //! that this key signs.
 
 use chancery_hsm::{KeyRef, Signature};
-use chancery_identity::csr::{Csr, RequestedNames, assemble_csr};
+use chancery_identity::csr::{Csr, RequestedNames, assemble_csr, with_subject};
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
-use chancery_identity::x509_svid::Serial;
+use chancery_identity::x509_svid::{Serial, request_with_additions};
 
 use super::draw::Draw;
 use super::error::IssueError;
 use super::prepare::{Prepared, Signable, SigningKey};
 use super::subject::Subject;
 use super::tbs;
+use crate::composer::attributes::Composition;
 
 /// Contents of a prepared request.
 #[derive(Debug)]
 pub struct RequestDraft {
     id: SpiffeId,
     public_key: PublicKey,
+    subject: Subject,
 }
 
 /// Builds and checks a request for a CA certificate of `trust_domain` for the key at `key`, whose
@@ -43,14 +45,41 @@ pub fn prepare_request(
     let draft = RequestDraft {
         id: SpiffeId::of_trust_domain(trust_domain),
         public_key: public_key.clone(),
+        subject,
     };
-    let message = tbs::build_request(&draft.id, public_key, &subject)?;
+    let message = tbs::build_request(&draft.id, public_key, &draft.subject)?;
     // The checker reads complete requests. It does not look at the signature yet.
     draft.judge(&draft.assemble(&message, &[]))?;
     Ok(Prepared::new(draft, message, key.into()))
 }
 
+impl Prepared<RequestDraft> {
+    /// The same request with a plugin's subject and extensions, checked again. As in SPIRE, the
+    /// upstream CA chooses the policies.
+    ///
+    /// # Errors
+    /// [`IssueError`]; the key was not used.
+    pub fn composed(&self, composition: Composition) -> Result<Self, IssueError> {
+        let draft = RequestDraft {
+            id: self.draft().id.clone(),
+            public_key: self.draft().public_key.clone(),
+            subject: composition.subject,
+        };
+        let message = with_subject(self.message(), &draft.subject.to_name_der()?)
+            .and_then(|info| request_with_additions(&info, &draft.id, &composition.additions))
+            .map_err(IssueError::Assemble)?;
+        draft.judge(&draft.assemble(&message, &[]))?;
+        Ok(self.replaced(draft, message))
+    }
+}
+
 impl RequestDraft {
+    /// The subject.
+    #[must_use]
+    pub fn subject(&self) -> &Subject {
+        &self.subject
+    }
+
     fn assemble(&self, message: &[u8], signature: &[u8]) -> Vec<u8> {
         assemble_csr(message, self.public_key.certificate_algorithm(), signature)
     }

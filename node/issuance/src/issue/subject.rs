@@ -10,6 +10,7 @@
 use std::fmt;
 use std::sync::LazyLock;
 
+use chancery_identity::x509_svid::Oid;
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::X509Name;
 
@@ -48,6 +49,9 @@ pub struct Subject {
     pub common_name: Option<String>,
     /// The attribute serialNumber, not the certificate's serial number.
     pub serial_number: Option<String>,
+    /// Attributes from a CredentialComposer plugin. They come last, and replace those above that
+    /// have the same type. They are encoded, but neither read nor displayed.
+    pub extra_names: Vec<(Oid, String)>,
 }
 
 /// Last number of the attribute's object identifier 2.5.4.x (X.520), and its short name.
@@ -142,11 +146,15 @@ impl Subject {
     }
 
     fn check(&self) -> Result<(), IssueError> {
-        let mut count = 0;
+        let mut count = self.extra_names.len();
+        let has_wrong_length = |value: &str| value.is_empty() || value.len() > VALUE_BYTES_MAX;
+        if self.extra_names.iter().any(|(_, v)| has_wrong_length(v)) {
+            return Err(IssueError::Subject("value is empty or too long"));
+        }
         for (kind, values) in self.attributes() {
             count += values.len();
             for value in values {
-                if value.is_empty() || value.len() > VALUE_BYTES_MAX {
+                if has_wrong_length(value) {
                     return Err(IssueError::Subject("value is empty or too long"));
                 }
                 // X.520 §6.3.1 and §6.2.9 allow only PrintableString here.
@@ -184,25 +192,14 @@ impl Subject {
         self.check()?;
         let mut sets = Vec::new();
         for (Kind(kind, _), values) in self.attributes() {
-            if values.is_empty() {
-                continue;
+            let oid = [0x55, 0x04, kind];
+            let is_replaced = self.extra_names.iter().any(|(id, _)| id.as_bytes() == oid);
+            if !values.is_empty() && !is_replaced {
+                sets.push(attribute_set(&oid, values));
             }
-            let oid = tlv(OID, &[0x55, 0x04, kind]);
-            let one = |value: &String| {
-                let tag = if is_printable(value) {
-                    PRINTABLE_STRING
-                } else {
-                    UTF8_STRING
-                };
-                tlv(
-                    SEQUENCE,
-                    &[oid.clone(), tlv(tag, value.as_bytes())].concat(),
-                )
-            };
-            let mut set: Vec<Vec<u8>> = values.iter().map(one).collect();
-            // X.690 §11.6: the components of a SET OF in ascending order.
-            set.sort();
-            sets.push(tlv(SET, &set.concat()));
+        }
+        for (id, value) in &self.extra_names {
+            sets.push(attribute_set(id.as_bytes(), std::slice::from_ref(value)));
         }
         Ok(tlv(SEQUENCE, &sets.concat()))
     }
@@ -230,6 +227,23 @@ impl fmt::Display for Subject {
         }
         Ok(())
     }
+}
+
+/// A RelativeDistinguishedName with values of one type.
+fn attribute_set(oid: &[u8], values: &[String]) -> Vec<u8> {
+    let one = |value: &String| {
+        let tag = if is_printable(value) {
+            PRINTABLE_STRING
+        } else {
+            UTF8_STRING
+        };
+        let parts = [tlv(OID, oid), tlv(tag, value.as_bytes())];
+        tlv(SEQUENCE, &parts.concat())
+    };
+    let mut set: Vec<Vec<u8>> = values.iter().map(one).collect();
+    // X.690 §11.6: the components of a SET OF in ascending order.
+    set.sort();
+    tlv(SET, &set.concat())
 }
 
 /// X.680 §41.4.
@@ -270,6 +284,7 @@ mod tests {
             postal_code: list(&["12345"]),
             common_name: Some("name".into()),
             serial_number: Some("7".into()),
+            extra_names: Vec::new(),
         }
     }
 

@@ -21,6 +21,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::*;
 
+mod composed;
+
 const NOW: i64 = 1_767_225_600;
 const DAY: i64 = 86_400;
 

@@ -8,8 +8,9 @@ use chancery_identity::bundle::authority_id;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
 use chancery_identity::x509_svid::{
-    Expected, Facts, IssuerFacts, Profile, Serial, assemble_certificate, check_certificate,
-    check_tbs,
+    Additions, CERTIFICATE_BYTES_MAX, Expected, Facts, IssuerFacts, Profile, Serial,
+    assemble_certificate, check_composed_certificate, check_composed_tbs, check_tbs,
+    with_additions, with_issuer, with_subject,
 };
 
 use super::draw::Draw;
@@ -18,6 +19,10 @@ use super::prepare::{Prepared, Signable, SigningKey};
 use super::subject::Subject;
 use super::tbs::{self, Contents};
 use super::validity::Validity;
+use crate::composer::attributes::Composition;
+
+/// Room for the largest signature, of RSA with 4096 bits, with its algorithm and headers.
+const SIGNATURE_BYTES_MAX: usize = 544;
 
 /// An authority that signs certificates: a root, an intermediate, or a CA from an upstream CA.
 #[derive(Debug)]
@@ -142,6 +147,9 @@ pub struct CertificateRequest<'a> {
 pub struct CertificateDraft {
     profile: Profile,
     facts: Facts,
+    subject: Subject,
+    /// What a CredentialComposer plugin added.
+    additions: Option<Additions>,
     /// `None` for a root.
     issuer: Option<Arc<X509Authority>>,
     capped: bool,
@@ -153,6 +161,12 @@ impl CertificateDraft {
     #[must_use]
     pub fn facts(&self) -> &Facts {
         &self.facts
+    }
+
+    /// The subject.
+    #[must_use]
+    pub fn subject(&self) -> &Subject {
+        &self.subject
     }
 
     /// The kind of certificate.
@@ -279,6 +293,8 @@ fn prepare(
     let draft = CertificateDraft {
         profile: request.profile,
         facts,
+        subject,
+        additions: None,
         issuer: issuer.cloned(),
         capped: validity.capped,
         now: draw.now,
@@ -328,7 +344,8 @@ impl CertificateDraft {
     fn assemble(self, message: &[u8], signature: &[u8]) -> Result<IssuedCertificate, IssueError> {
         let certificate_der =
             assemble_certificate(message, signature).map_err(IssueError::Assemble)?;
-        let facts = check_certificate(&certificate_der, &self.expected())
+        let additions = self.additions.as_ref();
+        let facts = check_composed_certificate(&certificate_der, &self.expected(), additions)
             .map_err(IssueError::Certificate)?;
         let mut chain = vec![certificate_der.clone()];
         chain.extend(
@@ -346,9 +363,48 @@ impl CertificateDraft {
     }
 }
 
-/// For an existing CA whose key is not in a [`chancery_hsm::Signer`].
 impl Prepared<CertificateDraft> {
-    /// Adds a signature over [`Prepared::message`] in X.509 encoding, verifies it and checks the
+    /// The same certificate with a plugin's attributes, checked again.
+    ///
+    /// # Errors
+    /// [`IssueError`]; the authority's key was not used.
+    pub fn composed(&self, composition: Composition) -> Result<Self, IssueError> {
+        let Composition {
+            subject,
+            mut additions,
+            policies,
+        } = composition;
+        additions.extensions.extend(policies);
+        let default = self.draft();
+        let name = subject.to_name_der()?;
+        let mut message = with_subject(self.message(), &name);
+        if default.issuer.is_none() {
+            message = message.and_then(|tbs| with_issuer(&tbs, &name));
+        }
+        let message = message.and_then(|tbs| with_additions(&tbs, &default.facts.id, &additions));
+        let message = message.map_err(IssueError::Assemble)?;
+        if message.len()
+            > self
+                .message()
+                .len()
+                .max(CERTIFICATE_BYTES_MAX - SIGNATURE_BYTES_MAX)
+        {
+            return Err(IssueError::TooLarge);
+        }
+        let facts = check_composed_tbs(&message, &default.expected(), Some(&additions));
+        let draft = CertificateDraft {
+            profile: default.profile.clone(),
+            facts: facts.map_err(IssueError::Certificate)?,
+            subject,
+            additions: Some(additions),
+            issuer: default.issuer.clone(),
+            capped: default.capped,
+            now: default.now,
+        };
+        Ok(self.replaced(draft, message))
+    }
+
+    /// For an existing CA whose key is not in a [`chancery_hsm::Signer`]: adds a signature over [`Prepared::message`] in X.509 encoding, verifies it and checks the
     /// certificate.
     ///
     /// # Errors

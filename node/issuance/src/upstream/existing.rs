@@ -160,9 +160,7 @@ impl Upstream for ExistingCa {
                 && let Some(settled) = bundle.clone()
             {
                 if bundles.send(settled).await.is_err() {
-                    return UpstreamError::Unusable(
-                        "the trust bundle is not followed any more".to_owned(),
-                    );
+                    return UpstreamError::not_followed();
                 }
                 told.clone_from(&bundle);
             }

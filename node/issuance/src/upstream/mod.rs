@@ -6,13 +6,17 @@
 //! outage matters only when an authority must be renewed.
 //!
 //! Answers are returned unchanged; `authority` checks whether they can be used. Every call ends
-//! within [`CALL_LIMIT`]. This module does not know the replicated state or the leader.
+//! within [`CALL_LIMIT`], or a plugin's own time limit.
+//! This module does not know the replicated state or the leader.
 
 mod disk;
 mod existing;
 pub mod parent;
 mod pkcs11;
+pub mod plugin;
+pub mod vault;
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -37,6 +41,10 @@ pub enum Settings {
     Pkcs11(Pkcs11Settings),
     /// A Chancery cluster, or SPIRE servers.
     Parent(ParentSettings),
+    /// The PKI secrets engine of Vault or OpenBao.
+    Vault(vault::VaultSettings),
+    /// The UpstreamAuthority plugin.
+    Plugin,
 }
 
 /// A CA whose key is in a file.
@@ -138,17 +146,31 @@ pub enum UpstreamError {
     Unusable(String),
 }
 
+impl UpstreamError {
+    fn not_followed() -> Self {
+        Self::Unusable("the trust bundle is not followed any more".to_owned())
+    }
+}
+
 /// An upstream CA, as one node reaches it.
 #[tonic::async_trait]
 pub trait Upstream: Debug + Send + Sync {
-    /// `disk`, `pkcs11` or `parent`.
+    /// The value of `upstream.authority`.
     fn kind(&self) -> &'static str;
 
-    /// Whether it is a CA in a file or a token. Such an upstream knows only its present root, not
-    /// earlier ones.
+    /// Whether it may know only its present root, not earlier ones. Authorities that it no longer
+    /// reports then stay in the trust bundle.
     fn is_ca(&self) -> bool {
         false
     }
+
+    /// Ids of the authorities that such an upstream has revoked.
+    fn revoked(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
+
+    /// Receives the reason why a certificate from [`Upstream::mint_ca`] is invalid.
+    fn report_invalid(&self, _why: &str) {}
 
     /// Checks whether it would answer now. Called before a key is created, so that an unavailable
     /// upstream does not cause unused keys.

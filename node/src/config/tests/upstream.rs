@@ -285,3 +285,46 @@ fn check_environment_reports_an_upstream_ca_that_cannot_sign() {
         );
     }
 }
+
+#[test]
+fn parse_vault_needs_https_and_one_complete_auth_method() {
+    let vault = |address: &str, auth: &str| {
+        let section = format!(
+            "[upstream]\nauthority = 'vault'\n[upstream.vault]\nvault_addr = '{address}'\n{auth}"
+        );
+        parse(&with("", &section)).map_err(|errors| errors.to_string())
+    };
+    let token = "token_auth.token_file = '/token'\n";
+    let approle = "approle_auth.approle_id = 'role'\n";
+    let both = format!("{token}{approle}");
+    let read = vault("https://vault:8200", token).unwrap().upstream;
+    assert!(matches!(read, Some(Settings::Vault(vault)) if vault.pki_mount_point == "pki"));
+    for (address, auth, wanted) in [
+        ("http://vault:8200", token, "vault_addr: must use https"),
+        ("https://vault", "", "token_file: is required (or approle"),
+        (
+            "https://vault",
+            "token_auth = {}",
+            "token_file: is required",
+        ),
+        ("https://vault", approle, "secret_id_file: is required"),
+        ("https://vault", &both, "approle_auth: cannot be combined"),
+    ] {
+        let error = vault(address, auth).unwrap_err();
+        assert!(error.contains(wanted), "{error}");
+    }
+}
+
+#[test]
+fn parse_plugin_and_its_switch_need_each_other() {
+    for (kind, switch) in [
+        ("UpstreamAuthority", "[upstream]\nauthority = 'plugin'\n"),
+        ("KeyManager", "[keys]\nbackend = 'plugin'\n"),
+    ] {
+        let plugin = format!("[[plugins]]\ntype = '{kind}'\nname = 'own'\nplugin_cmd = '/own'\n");
+        let error = |section: &str| parse(&with("", section)).unwrap_err().to_string();
+        assert!(error(switch).contains(&format!("but no {kind} is enabled")));
+        assert!(error(&plugin).contains("must be \"plugin\""));
+        parse(&with("", &format!("{switch}{plugin}"))).unwrap();
+    }
+}

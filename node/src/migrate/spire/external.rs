@@ -50,6 +50,14 @@ pub(super) fn carry(
             format!("not carried over: {why}"),
         );
     }
+    let switch = match kind {
+        "KeyManager" => Some("keys.backend"),
+        "UpstreamAuthority" => Some("upstream.authority"),
+        _ => None,
+    };
+    if let Some(switch) = switch {
+        work.set_at((plugin.line, plugin.path.clone()), switch, "plugin".into());
+    }
     work.plugins.push(table.into());
     let all = Value::Array(work.plugins.clone());
     work.set_at((plugin.line, plugin.path), "plugins", all);

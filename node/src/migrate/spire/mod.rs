@@ -12,6 +12,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 mod validate;
+mod vault;
 
 use std::fmt;
 

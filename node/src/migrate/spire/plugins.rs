@@ -11,11 +11,11 @@ use super::section::{Found, Section};
 #[rustfmt::skip]
 const TYPES: &[(&str, &str)] = &[
     ("NodeAttestor", "not carried over: this way of attesting nodes is not there yet; its agents need join tokens, x509pop or k8s_psat"),
-    ("UpstreamAuthority", "not carried over: this upstream authority is not there; disk, pkcs11 and parent are (docs/nested.md), and \
-                           without one the cluster's own authority is the root"),
     ("CredentialComposer", "not carried over: it is not built in; run it as an external plugin (docs/plugins.md)"),
     ("Notifier", "not carried over: it is not built in; use kubernetes.bundle_config_maps, or run it as an external plugin (docs/plugins.md)"),
     ("BundlePublisher", "not carried over: it is not built in; use kubernetes.bundle_config_maps, or run it as an external plugin (docs/plugins.md)"),
+    ("UpstreamAuthority", "not carried over: it is not built in; run it as an external plugin (docs/plugins/keys-and-authorities.md), \
+                           or the cluster's own authority is the root"),
 ];
 
 /// Remark for plugin_data in a separate file.
@@ -77,8 +77,8 @@ fn one(work: &mut Work, kind: &str, name: &str, mut plugin: Section<'_>) {
         }
         ("KeyManager", _) => {
             pkcs11_placeholders(work);
-            "not carried over: keys live in a PKCS#11 token, on disk or in memory; fill in [keys.pkcs11] and set \
-             keys.backend = \"pkcs11\", or keys are lost when the server stops"
+            "not carried over: it is not built in; run it as an external plugin (docs/plugins/keys-and-authorities.md), \
+             or fill in [keys.pkcs11] and set keys.backend = \"pkcs11\". Otherwise keys are lost when the server stops"
         }
         ("NodeAttestor", "join_token") if !external => return,
         ("NodeAttestor", "x509pop" | "k8s_psat") if !external => {
@@ -89,9 +89,13 @@ fn one(work: &mut Work, kind: &str, name: &str, mut plugin: Section<'_>) {
                 _ => work.remark(line, &path, "not carried over: it has no plugin_data"),
             };
         }
-        ("UpstreamAuthority", "disk" | "spire") if !external => {
+        ("UpstreamAuthority", "disk" | "spire" | "vault") if !external => {
             return match (data, data_file) {
                 (Some(Ok(data)), _) if name == "disk" => disk_upstream(work, data),
+                (Some(Ok(data)), _) if name == "vault" => {
+                    upstream(work, &data, "vault");
+                    super::vault::carry(work, data);
+                }
                 (Some(Ok(data)), _) => parent(work, data),
                 (_, Some(file)) => work.remark_on(&file, IN_ANOTHER_FILE),
                 _ => work.remark(line, &path, "not carried over: it has no plugin_data"),

@@ -207,8 +207,8 @@ fn translate_large_file_converts_or_reports_every_key() {
             "59 plugins.NodeAttestor.sshpop: not carried over: it is sw",
         ),
         (
-            "plugins.UpstreamAuthority.vault",
-            "60 plugins.UpstreamAuthority.vault: not carried over: this up",
+            "plugins.UpstreamAuthority.aws_pca",
+            "60 plugins.UpstreamAuthority.aws_pca: not carried over: it is n",
         ),
         (
             "plugins.Notifier.k8sbundle",
@@ -437,9 +437,27 @@ fn translate_upstream_authority_converts_disk_and_spire() {
         assert_eq!(written(&nested, path).as_deref(), Some(wanted), "{path}");
     }
 
-    let vault = translated("\"vault\" { plugin_data {} }");
-    assert_eq!(written(&vault, "authority"), None);
-    assert!(remark(&vault, "plugins.UpstreamAuthority.vault").contains("not carried over"));
+    let vault = translated(
+        r#""vault" { plugin_data { vault_addr = "https://v:8200" pki_mount_point = "ca" insecure_skip_verify = true
+            approle_auth { approle_id = "role" approle_secret_id = "canary" } } }"#,
+    );
+    for (path, wanted) in [
+        ("authority", "\"vault\""),
+        ("vault.vault_addr", "\"https://v:8200\""),
+        ("vault.pki_mount_point", "\"ca\""),
+        ("vault.approle_auth.approle_id", "\"role\""),
+    ] {
+        assert_eq!(written(&vault, path).as_deref(), Some(wanted), "{path}");
+    }
+    assert!(!vault.toml.contains("canary") && vault.toml.contains("\n# approle_secret_id_file = "));
+    let insecure = "plugins.UpstreamAuthority.vault.plugin_data.insecure_skip_verify";
+    assert!(remark(&vault, insecure).contains("always verified"));
+
+    let external = translated(r#""own" { plugin_cmd = "/bin/own" }"#);
+    assert_eq!(
+        written(&external, "authority").as_deref(),
+        Some("\"plugin\"")
+    );
 }
 
 #[test]
