@@ -241,8 +241,8 @@ fn issuance(
 ) -> impl FnOnce(&mut ConfigFile, Option<&Keys>, Option<&Upstream>) -> Issuance + use<> {
     let mode: Option<String> = file.optional("issuance.mode", one_of(&["direct", "intermediate"]), "`\"direct\"`",
         "Which key signs X.509-SVIDs. `direct`: the authority's key. `intermediate`: a short-lived CA key in each node's memory, so that nodes can sign X.509-SVIDs while the HSM is unavailable ([issuance modes](authorities.md#issuance-modes)). Used when the cluster is created; later change it with `chancery issuance mode`.");
-    let authority_scope: Option<String> = file.optional("issuance.authority_scope", one_of(&["shared", "per-node"]), "`\"shared\"` with keys in an HSM, otherwise `\"per-node\"`",
-        "`shared`: all nodes use the same authorities, with keys in an HSM that each node can reach. `per-node`: each node has its own ([authority scope](authorities.md#authority-scope)). Used when the cluster is created; later change it with `chancery localauthority migrate`.");
+    let authority_scope: Option<String> = file.optional("issuance.authority_scope", one_of(&["shared", "per-node"]), "`\"shared\"` with keys in an HSM or with `keys.plugin.shared`, otherwise `\"per-node\"`",
+        "`shared`: all nodes use the same authorities, with keys in an HSM or a plugin that each node can reach. `per-node`: each node has its own ([authority scope](authorities.md#authority-scope)). Used when the cluster is created; later change it with `chancery localauthority migrate`.");
     let intermediate_ttl = file.optional("issuance.intermediate_ttl", duration(5 * SECOND, 7 * DAY), "`\"24h\"`, or a sixth of `issuance.ca_ttl` if that is shorter",
         "Lifetime of a node's intermediate CA, which is renewed after 40 to 50 % of it. At most 168h and a sixth of `issuance.ca_ttl`.");
     let agent_ttl = file.or("issuance.agent_ttl", duration(5 * SECOND, 30 * DAY), "\"1h\"",

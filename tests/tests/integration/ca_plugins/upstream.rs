@@ -108,7 +108,9 @@ async fn upstream_plugin_subscription_moves_to_new_leader() -> anyhow::Result<()
     ensure!(root == first && upstream.0.dir().join("jwt-keys").join(jwt_key).exists());
     bundle_has(node, &[&first], "sibling").await?;
     let leader = cluster.node(&cluster.leader(node).await?)?;
-    ensure!(upstream.callers("subscribed").contains(&leader.pid));
+    // The leader may have changed once while the cluster started.
+    let subscribed = upstream.callers("subscribed");
+    ensure!(subscribed.contains(&leader.pid) && subscribed.len() < 3);
     ensure!(
         upstream.callers("minted").len() == 1,
         "one node mints the shared CA"
