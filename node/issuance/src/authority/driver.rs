@@ -6,7 +6,7 @@ use std::time::Duration;
 use chancery_base::environment::{self, Stopwatch, random};
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
-use chancery_hsm::{KeyId, KeyRef, KeySpec, KeyType, PublicKeyInfo, SignerError};
+use chancery_hsm::{BackendKind, KeyId, KeyRef, KeySpec, KeyType, PublicKeyInfo, SignerError};
 use chancery_identity::bundle::JwtAuthority;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
@@ -255,7 +255,7 @@ impl Driver {
             let Some(key) = key_ref(authority) else {
                 continue;
             };
-            let elsewhere = authority.backend != signer.kind().as_str()
+            let elsewhere = !is_backend(&authority.backend, signer.kind())
                 || !serials.is_empty()
                     && !serials.iter().any(|s| authority.token_serials.contains(s));
             if elsewhere || self.is_missing(authority, &key).await {
@@ -721,6 +721,12 @@ pub(super) fn begin_key(state: &StateHandle, ca_keys: &CaKeys, slot: &str, epoch
         key_id: random::<{ KeyId::BYTES }>().to_vec(),
         key_label,
     })
+}
+
+/// Whether a recorded backend is `kind`. A plugin keeps its keys when they are declared shared.
+fn is_backend(recorded: &str, kind: BackendKind) -> bool {
+    let plugins = [BackendKind::Plugin, BackendKind::SharedPlugin].map(BackendKind::as_str);
+    recorded == kind.as_str() || kind.is_plugin() && plugins.contains(&recorded)
 }
 
 /// Whether an authority signs now or later.

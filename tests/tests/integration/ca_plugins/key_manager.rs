@@ -47,7 +47,11 @@ async fn key_manager_per_node_keeps_keys_bounded_and_replaces_lost_ones() -> any
         cluster.authority(&node, "x509", "prepare", "")?;
     }
     ensure!(key_count(&plugin)? == 8);
+    // Neither a restart nor the first step towards shared keys replaces the authorities.
+    let config = std::fs::read_to_string(&node.config)?;
+    std::fs::write(&node.config, config + "\n[keys.plugin]\nshared = true\n")?;
     cluster.restart(&node.id, &[])?;
+    ensure!(cluster.status(&node)?.to_string().contains("shared-plugin"));
     ensure!(signs(&node, 1).await? == active);
     let listed = text(&cluster.cli(&node, &["hsm", "keys"])?);
     ensure!(listed.contains("plugin cannot list keys"), "{listed}");
