@@ -322,7 +322,13 @@ mod tests {
         let text = page(&recorder.handle());
         // The transport, the plugins and the signer record these themselves.
         let elsewhere = |name: &str| {
-            [CONNECTIONS, CONNECTIONS_REFUSED, PLUGIN_UP, PLUGIN_RESTARTS].contains(&name)
+            [
+                CONNECTIONS,
+                CONNECTIONS_REFUSED,
+                names::PLUGIN_UP,
+                names::PLUGIN_RESTARTS,
+            ]
+            .contains(&name)
                 || name.starts_with("chancery_signer_")
         };
         let declared: BTreeMap<_, BTreeSet<_>> = DECLARED
