@@ -68,7 +68,9 @@ fn problems(config: &Config, occasion: Occasion) -> Vec<String> {
         bundle,
         check_token(config),
         match needs_credential {
-            true => check_certificate(config).and_then(|()| check_service_account(config)),
+            true => check_certificate(config)
+                .and_then(|()| check_service_account(config))
+                .and_then(|()| attest::check_built_in(config)),
             false => Ok(()),
         },
         check_pod_source(config),

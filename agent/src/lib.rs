@@ -16,7 +16,7 @@
 //! | `svid_store` | writes SVIDs to files, Kubernetes Secrets or Vault |
 //! | `admin`, `telemetry`, `running` | the Debug and Logger APIs, metrics and health, and what they show |
 //! | `files`, `generations` | write SVIDs to files |
-//! | `http_client`, `http_pages` | HTTP/1.1 requests, and pages for orchestrators |
+//! | `http_pages` | pages for orchestrators |
 //!
 //! `chancery-client` has the connections to nodes, their messages, and the state on disk.
 //! `chancery-identity` has the rules for SVIDs.
@@ -31,7 +31,6 @@ mod config;
 mod entry;
 mod files;
 mod generations;
-mod http_client;
 mod http_pages;
 mod lock;
 mod log;

@@ -17,6 +17,7 @@
 
 pub mod attest;
 pub mod credentials;
+pub mod http_client;
 pub mod process;
 pub mod proxy;
 pub mod servers;

@@ -37,6 +37,7 @@ pub const TARGETS: &[super::Target] = &[
     ("relationship", relationship),
     ("spire_config", spire_config),
     ("attestation_payload", attestation_payload),
+    ("node_evidence", node_evidence),
     ("challenge_response", challenge_response),
     ("path_template", path_template),
     ("proxy_header", proxy_header),
@@ -210,6 +211,11 @@ pub fn relationship(data: &[u8]) {
         let read = JwtAuthority::new(&key.public_key, key.key_id, key.expires_at, false);
         assert!(read.is_ok());
     }
+}
+
+/// The parsers of SSH, TPM and cloud evidence accept no trailing bytes and no unsigned document.
+pub fn node_evidence(data: &[u8]) {
+    chancery_attest::parsers::accepting(data);
 }
 
 /// An x509pop payload has certificates within the limits, or is rejected.

@@ -50,7 +50,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::admin_port::AdminPort;
 use self::api::{Api, log_admin_api, serve_status};
-use self::attestors::external_roots;
+use self::attestors::read_attestor_files;
 use self::background::{spawn_authority_tasks, spawn_maintenance_tasks};
 use self::ca_keys::KeyBackend;
 use self::catching_up::{must_catch_up, note_behind, start_again};
@@ -167,7 +167,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
 
     // Settings, lock and ports: next, so that a mistake is found before the node's state changes.
     let plan = formation_plan(&config)?;
-    let x509pop_roots = external_roots(&config)?;
+    let attestor_files = read_attestor_files(&config)?;
     let _lock = lock_data_dir(&config.data_dir)?;
     close_to_others(&config)?;
     let ports = Ports::bind(&config).await?;
@@ -223,7 +223,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     // Agents and administrators: last, because their calls need all of the above.
     serve_status(&parts, ports.status, &stop_api, &mut tasks);
     serve_web(&parts, ports.web, &stop_api, &mut tasks)?;
-    let api = Api::new(&parts, upstream, x509pop_roots);
+    let api = Api::new(&parts, upstream, attestor_files);
     let admin = api.serve_admins(&parts, admin_port);
     log_admin_api(&parts, &mut tasks);
     let agents = api.serve_agents(&parts, ports.agents, stop_api.clone(), &mut tasks);

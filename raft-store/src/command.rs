@@ -70,7 +70,7 @@ pub struct Proposal {
     #[prost(
         oneof = "Command",
         tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, \
-                28, 29, 30, 31, 32, 33, 40, 41, 42, 43, 44, 45, 46, 47, 48, 50, 60, 61, \
+                28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 48, 50, 60, 61, \
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
                 90, 91, 92, 93"
     )]
@@ -101,6 +101,9 @@ pub enum Command {
     /// Records an attestation; consumes the join token if there is one.
     #[prost(message, tag = "16")]
     AttestAgent(AttestAgent),
+    /// As [`Self::AttestAgent`], but refused if the agent exists (trust on first use).
+    #[prost(message, tag = "34")]
+    AttestNewAgent(AttestAgent),
     /// Records a renewed SVID as pending.
     #[prost(message, tag = "17")]
     RenewAgent(RenewAgent),
@@ -634,6 +637,7 @@ impl Command {
             Self::DeleteEntries(_) => "delete_entries",
             Self::CreateJoinToken(_) => "create_join_token",
             Self::AttestAgent(_) => "attest_agent",
+            Self::AttestNewAgent(_) => "attest_new_agent",
             Self::RenewAgent(_) => "renew_agent",
             Self::ActivateAgents(_) => "activate_agents",
             Self::BanAgent(_) => "ban_agent",
@@ -705,6 +709,7 @@ impl Command {
             Self::AdoptKeys(_) => AdoptKeys::FEATURE_LEVEL,
             Self::ClaimLogin(_) | Self::SettleLogin(_) => ClaimLogin::FEATURE_LEVEL,
             Self::SetIssuanceMode(_) => 3,
+            Self::AttestNewAgent(_) => 9,
             Self::SetAuthorityScope(_) | Self::RetireAuthorities(_) => {
                 SetAuthorityScope::FEATURE_LEVEL
             }

@@ -72,9 +72,18 @@ pub(crate) fn changing_members() -> [Command; 5] {
     ]
 }
 
-pub(crate) fn registering() -> [Command; 10] {
+pub(crate) fn registering() -> [Command; 11] {
     let path = agent_path().path;
     [
+        Command::AttestNewAgent(AttestAgent {
+            path: path.clone(),
+            attestation_type: "aws_iid".into(),
+            selectors: vec![selector("aws_iid", "region:eu-west-1")],
+            serial: "5".into(),
+            expires_at: 1_800_003_600,
+            holder: Some(noted()),
+            ..AttestAgent::default()
+        }),
         Command::CreateEntries(CreateEntries {
             entries: vec![entry(), Entry::default()],
         }),

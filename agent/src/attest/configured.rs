@@ -10,7 +10,7 @@ use crate::config::Config;
 
 /// Whether the agent can attest without a join token.
 pub(super) fn has_attestor(config: &Config) -> bool {
-    config.x509pop.is_some() || config.k8s_psat.is_some()
+    config.x509pop.is_some() || config.k8s_psat.is_some() || config.built_in_attestor.is_some()
 }
 
 /// The configured attestor, for one attestation. Reads its files, so that renewed ones are used.
@@ -23,6 +23,9 @@ pub(super) async fn attestor(config: &Config) -> Result<Box<dyn NodeAttestor>, A
             cluster: psat.cluster.clone(),
             token: service_account_token(&psat.token_path).map_err(AttestError::K8sPsat)?,
         }));
+    }
+    if let Some(configured) = &config.built_in_attestor {
+        return super::built_in::open(configured).await;
     }
     Err(AttestError::NoProof)
 }

@@ -9,7 +9,7 @@ use http::{Method, StatusCode, header};
 use rustls::RootCertStore;
 use url::{Position, Url};
 
-use crate::http_client;
+use chancery_client::http_client;
 
 /// Time limit for the whole download, name resolution and redirects included.
 const LIMIT: Duration = Duration::from_secs(10);

@@ -8,6 +8,7 @@
 //! [`used`] detects new trust bundles and join tokens, and [`unknown_servers`] decides what to do
 //! when no server has a certificate of a trusted CA.
 
+mod built_in;
 mod configured;
 mod https;
 mod source;
@@ -28,6 +29,7 @@ use tokio::time::Instant;
 use tonic::Code;
 use zeroize::Zeroizing;
 
+pub(crate) use built_in::check_built_in;
 pub(crate) use https::parse_url;
 pub(crate) use source::{check_bundle, new_trust_bundle, note_configured_bundle};
 pub(crate) use unknown_servers::{Action as UnknownServersAction, UnknownServers};
@@ -59,13 +61,15 @@ pub(crate) fn read_token(path: &Path) -> Result<Zeroizing<String>, SecretFileErr
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AttestError {
     #[error(
-        "no credential for attestation: set join_token_file, -joinTokenFile, [node_attestor.x509pop] or [node_attestor.k8s_psat]"
+        "no credential for attestation: set join_token_file, -joinTokenFile, or a node attestor such as [node_attestor.x509pop]"
     )]
     NoProof,
     #[error(transparent)]
     X509Pop(#[from] PopError),
     #[error("node_attestor.k8s_psat.token_path: {0}")]
     K8sPsat(SecretFileError),
+    #[error("node_attestor.{0}: {1}")]
+    BuiltIn(&'static str, protocol::AttestorError),
     #[error("trust_bundle_path: {0}")]
     File(String),
     #[error("trust_bundle_url: {0}")]

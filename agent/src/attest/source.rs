@@ -28,7 +28,8 @@ pub(super) async fn first_trust(config: &Config) -> Result<Option<Trust>, Attest
         Bootstrap::File(path, format) => file(trust_domain, path, *format),
         Bootstrap::Url(url, format) => {
             let proxy = Proxy::of_process().map_err(|error| error.to_string());
-            let bytes = match proxy.and_then(|proxy| Ok((proxy, crate::http_client::web_roots()?)))
+            let bytes = match proxy
+                .and_then(|proxy| Ok((proxy, chancery_client::http_client::web_roots()?)))
             {
                 Ok((proxy, roots)) => https::get(url, roots, &proxy).await,
                 Err(why) => Err(why),
@@ -54,7 +55,7 @@ pub(crate) fn check_bundle(config: &Config) -> Result<(), AttestError> {
     let (path, format) = match &config.bootstrap {
         Bootstrap::Insecure => return Ok(()),
         Bootstrap::Url(..) => {
-            return crate::http_client::web_roots()
+            return chancery_client::http_client::web_roots()
                 .map(drop)
                 .map_err(AttestError::Url);
         }

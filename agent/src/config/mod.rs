@@ -7,6 +7,7 @@
 mod attestors;
 mod endpoints;
 mod kubernetes;
+mod node_attestors;
 mod read;
 mod stores;
 
@@ -20,6 +21,7 @@ use chancery_identity::id::TrustDomain;
 use serde::Deserialize;
 use url::Url;
 
+pub(crate) use self::node_attestors::BuiltIn;
 use crate::log::LogFormat;
 use crate::svid_store::StoreSettings;
 use crate::telemetry::TelemetrySettings;
@@ -47,6 +49,8 @@ pub(crate) struct Config {
     pub(crate) x509pop: Option<x509pop::Files>,
     /// Service account token for attestation without a join token.
     pub(crate) k8s_psat: Option<kubernetes::K8sPsat>,
+    /// Another built-in method of attestation without a join token.
+    pub(crate) built_in_attestor: Option<BuiltIn>,
     /// Where the agent's own key is stored.
     pub(crate) keys: Keys,
     /// Polling interval for servers that do not push changes.

@@ -48,9 +48,11 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     if x509pop.is_some() && k8s_psat.is_some() {
         file.report("node_attestor", "has both x509pop and k8s_psat; remove one");
     }
+    let other_attestor = x509pop.as_ref().map(|_| "x509pop").or(k8s_psat.as_ref().map(|_| "k8s_psat"));
+    let built_in_attestor = super::node_attestors::read(file, other_attestor);
     let rebootstrap = Rebootstrap {
         mode: file.or("rebootstrap.mode", other("\"never\", \"auto\" or \"always\"", mode), "\"never\"",
-            "Whether the agent attests again, trusting the configured bundle, if no server has a certificate that it trusts: `never`, `auto` (if it attested by `x509pop` or `k8s_psat`), or `always` (also with a join token). [A new bundle](#after-the-loss-of-all-ca-keys) is used in every mode."),
+            "Whether the agent attests again, trusting the configured bundle, if no server has a certificate that it trusts: `never`, `auto` (if its node attestor can attest again), or `always` (also with a join token). [A new bundle](#after-the-loss-of-all-ca-keys) is used in every mode."),
         delay: file.or("rebootstrap.delay", duration(Duration::ZERO, DAY), "\"10m\"",
             "How long the agent waits before that."),
     };
@@ -96,6 +98,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         join_token_file,
         x509pop,
         k8s_psat,
+        built_in_attestor,
         keys: if keys == "memory" { Keys::Memory } else { Keys::Disk },
         sync_interval,
         rebootstrap,

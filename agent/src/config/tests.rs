@@ -219,6 +219,8 @@ fn every_key_is_in_the_sample_and_the_manual() {
         .iter()
         .map(|key| key.path)
         .filter(|path| !path.contains(".k8s"))
+        // An agent has one node attestor; docs/node-attestation.md shows the others.
+        .filter(|path| !path.starts_with("node_attestor.") || path.contains(".x509pop."))
     {
         // The sample shows one of the three bootstrap methods.
         let mut found = Some(toml::Value::Table(sample.clone()));

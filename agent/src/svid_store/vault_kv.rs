@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 
 use super::{Parameters, Secret, Store, is_plain_name};
 use crate::files::{certificates_pem, key_pem};
-use crate::http_client;
+use chancery_client::http_client;
 
 const REQUEST_LIMIT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 64 << 10;

@@ -42,3 +42,21 @@ impl Session for NoChallenges {
         ))
     }
 }
+
+impl AttestorError {
+    /// `what` failed because of `why`.
+    pub(super) fn of(what: impl std::fmt::Display, why: impl std::fmt::Display) -> Self {
+        Self(format!("{what}: {why}"))
+    }
+}
+
+/// Writes a message to the server.
+pub(super) fn to_json(message: &impl serde::Serialize) -> Result<Vec<u8>, AttestorError> {
+    serde_json::to_vec(message).map_err(|e| AttestorError::of("cannot encode a message", e))
+}
+
+/// Reads a challenge of the server.
+pub(super) fn from_json<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, AttestorError> {
+    serde_json::from_slice(bytes)
+        .map_err(|e| AttestorError::of("the server's challenge is invalid", e))
+}

@@ -5,7 +5,16 @@
 //! roots to trust first, and what to store.
 
 mod attestor;
+pub mod aws_iid;
+pub mod azure_imds;
+pub mod binary;
+mod files;
+pub mod gcp_iit;
+pub mod http_challenge;
 pub mod k8s_psat;
+pub mod metadata;
+pub mod sshpop;
+pub mod tpm_devid;
 pub mod x509pop;
 
 use std::time::Duration;

@@ -121,6 +121,8 @@ pub(super) struct Extensions {
     pub(super) constraints: Option<Constraints>,
     /// There is an unknown critical extension.
     pub(super) unhandled: bool,
+    /// The subject alternative name is critical, and has only names of unknown types.
+    pub(super) unhandled_alt_name: bool,
 }
 
 impl Certificate {
@@ -167,6 +169,14 @@ impl Certificate {
             not_after: tbs.not_after.at,
             extensions: Extensions::read(&tbs)?,
         })
+    }
+
+    /// Accepts a critical subject alternative name of any type. The endorsement certificate of a
+    /// TPM has one with only a directory name (TCG EK Credential Profile §3.2.9).
+    #[must_use]
+    pub fn with_any_alt_name(mut self) -> Self {
+        self.extensions.unhandled_alt_name = false;
+        self
     }
 
     /// The DER encoding that it was parsed from.
@@ -358,7 +368,7 @@ impl Extensions {
             && self.emails.is_empty()
             && self.addresses.is_empty()
             && self.uris.is_empty());
-        self.unhandled |= san.critical && !is_understood;
+        self.unhandled_alt_name = san.critical && !is_understood;
         Ok(())
     }
 }

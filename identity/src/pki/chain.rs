@@ -303,7 +303,7 @@ fn judge(
     now: i64,
 ) -> Result<(), ChainError> {
     let extensions = &certificate.extensions;
-    if extensions.unhandled {
+    if extensions.unhandled || extensions.unhandled_alt_name {
         return Err(ChainError::Unhandled);
     }
     if now < certificate.not_before() {

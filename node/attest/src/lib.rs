@@ -8,10 +8,19 @@
 //! The service handles join tokens, because they need the registry. All other methods implement
 //! [`NodeAttestor`] and are in [`Attestors`], by the name that agents send.
 
+pub mod aws_iid;
+pub mod azure_imds;
+pub mod cloud;
+mod evidence;
+pub mod gcp_iit;
+pub mod http_challenge;
 pub mod join_token;
 pub mod k8s_psat;
+pub mod parsers;
 pub mod signed_here;
+pub mod sshpop;
 pub mod template;
+pub mod tpm_devid;
 pub mod x509pop;
 
 use std::collections::BTreeMap;
@@ -103,6 +112,12 @@ pub trait Challenger: Send {
 pub trait NodeAttestor: Send + Sync {
     /// The name that agents send.
     fn name(&self) -> &'static str;
+
+    /// Whether an agent ID attests only once, until its agent is evicted (trust on first use). For
+    /// evidence that any process of the node can get.
+    fn trusts_first_use(&self) -> bool {
+        false
+    }
 
     /// Verifies `payload`, which is not empty and at most [`PAYLOAD_BYTES_MAX`] long, with as many
     /// challenges as necessary.

@@ -365,9 +365,14 @@ fn reports_about_another(proposal: &Proposal, from: u64) -> bool {
         Some(Command::SettleLogin(c)) => c.node_id,
         Some(Command::NoteHolders(c)) => c.node_id,
         Some(Command::ReportRenewals(c)) => c.node_id,
-        Some(Command::AttestAgent(AttestAgent {
-            holder: Some(c), ..
-        })) => c.node_id,
+        Some(
+            Command::AttestAgent(AttestAgent {
+                holder: Some(c), ..
+            })
+            | Command::AttestNewAgent(AttestAgent {
+                holder: Some(c), ..
+            }),
+        ) => c.node_id,
         Some(Command::RenewAgent(RenewAgent {
             holder: Some(c), ..
         })) => c.node_id,

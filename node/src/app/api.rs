@@ -6,7 +6,6 @@ use chancery_api::chancery::cluster::v1::cluster_server::ClusterServer;
 use chancery_api::chancery::kubernetes::v1::kubernetes_server::KubernetesServer;
 use chancery_api::chancery::oidc::v1::oidc_server::OidcServer;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
-use chancery_identity::pki::Certificate;
 use chancery_issuance::authority::{ManualRotation, UpstreamTasks};
 use chancery_transport::{Limits, ListenError, TcpPort, serve_agents};
 use tokio::net::TcpListener;
@@ -16,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tower::Layer as _;
 
 use super::admin_port::AdminPort;
-use super::attestors::attestors;
+use super::attestors::{AttestorFiles, attestors};
 use super::parts::Parts;
 use super::settings::pacing;
 use crate::authz::layer::GateLayer;
@@ -39,7 +38,7 @@ impl Api {
     pub(super) fn new(
         parts: &Parts,
         upstream: Option<UpstreamTasks>,
-        x509pop_roots: Vec<Certificate>,
+        attestor_files: AttestorFiles,
     ) -> Self {
         let Parts {
             config,
@@ -64,7 +63,7 @@ impl Api {
         )
         .with_attestors(attestors(
             config,
-            x509pop_roots,
+            attestor_files,
             &issuance.issuer,
             &cluster.state,
         ))

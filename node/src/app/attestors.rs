@@ -15,8 +15,31 @@ use tonic::Status;
 
 use crate::config::{Config, X509PopConfig, X509PopRoots};
 
+/// What the attestors read from files.
+pub(super) struct AttestorFiles {
+    x509pop_roots: Vec<Certificate>,
+    /// The attestors that need nothing from the cluster.
+    built_in: Attestors,
+}
+
+/// Reads the files of all attestors.
+pub(super) fn read_attestor_files(config: &Config) -> anyhow::Result<AttestorFiles> {
+    let built_in = config
+        .node_attestors
+        .built_in
+        .load(&config.trust_domain)
+        .map_err(|problems| {
+            let lines: Vec<_> = problems.iter().map(ToString::to_string).collect();
+            anyhow::anyhow!(lines.join("; "))
+        })?;
+    Ok(AttestorFiles {
+        x509pop_roots: external_roots(config)?,
+        built_in,
+    })
+}
+
 /// Reads the CA certificates that sign nodes' certificates, if they are configured as files.
-pub(super) fn external_roots(config: &Config) -> anyhow::Result<Vec<Certificate>> {
+fn external_roots(config: &Config) -> anyhow::Result<Vec<Certificate>> {
     let Some(X509PopConfig {
         roots: X509PopRoots::Files { key, paths },
         ..
@@ -54,17 +77,17 @@ impl OwnAuthorities for ClusterAuthorities {
     }
 }
 
-/// The configured methods; `external` are the roots of [`external_roots`].
+/// The configured methods.
 pub(super) fn attestors(
     config: &Config,
-    external: Vec<Certificate>,
+    files: AttestorFiles,
     issuer: &Issuer,
     state: &StateHandle,
 ) -> Attestors {
-    let mut attestors = Attestors::default();
+    let mut attestors = files.built_in;
     if let Some(x509pop) = &config.node_attestors.x509pop {
         let roots = match &x509pop.roots {
-            X509PopRoots::Files { .. } => Roots::External(Arc::new(external)),
+            X509PopRoots::Files { .. } => Roots::External(Arc::new(files.x509pop_roots)),
             X509PopRoots::Spiffe { prefix } => Roots::Spiffe {
                 authorities: Arc::new(ClusterAuthorities {
                     issuer: issuer.clone(),

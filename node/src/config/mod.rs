@@ -14,6 +14,7 @@
 //! | `upstream_ca` | whether the configured upstream CA can sign |
 //! | `lifetimes` | lifetimes that are too long for the authorities |
 
+mod built_in_attestors;
 mod checked;
 mod environment;
 mod keys;

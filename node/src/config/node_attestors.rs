@@ -8,6 +8,7 @@ use chancery_config::{ConfigFile, boolean, integer, one_of, path, text, texts};
 use chancery_transport::roots_file::read_roots;
 
 use super::Problem;
+use super::built_in_attestors::{self, BuiltInAttestors};
 
 const SECTION: &str = "node_attestors.x509pop";
 /// SPIRE's defaults.
@@ -20,6 +21,8 @@ const RSA_BITS_DEFAULT: usize = 8_192;
 pub struct NodeAttestors {
     /// `x509pop`: by a certificate and its private key.
     pub x509pop: Option<X509PopConfig>,
+    /// The methods for clouds, TPMs, SSH certificates and HTTP.
+    pub built_in: BuiltInAttestors,
 }
 
 /// Attestation by a certificate and its private key.
@@ -64,8 +67,15 @@ impl X509PopConfig {
 }
 
 /// Reads `[node_attestors]`.
-#[rustfmt::skip]
 pub(super) fn read(file: &mut ConfigFile) -> NodeAttestors {
+    NodeAttestors {
+        x509pop: x509pop(file),
+        built_in: built_in_attestors::read(file),
+    }
+}
+
+#[rustfmt::skip]
+fn x509pop(file: &mut ConfigFile) -> Option<X509PopConfig> {
     let mode = file.optional("node_attestors.x509pop.mode", one_of(&["external_pki", "spiffe"]), "`\"external_pki\"`; without the section, `x509pop` is disabled",
         "`external_pki`: the nodes' certificates must chain to a root in `ca_bundle_path`. `spiffe`: nodes exchange X.509-SVIDs of this trust domain, signed by this cluster, for agent SVIDs.");
     let ca_bundle_path = file.optional("node_attestors.x509pop.ca_bundle_path", path(), "this or `ca_bundle_paths` is required in mode `external_pki`",
@@ -83,7 +93,7 @@ pub(super) fn read(file: &mut ConfigFile) -> NodeAttestors {
     let verify_client_ip = file.optional("node_attestors.x509pop.verify_client_ip", boolean(), "`false`",
         "Requires that the node's IP address is a subject alternative name of its certificate.");
     if !file.has_section(SECTION) {
-        return NodeAttestors::default();
+        return None;
     }
     let agent_path_template = agent_path_template.and_then(|source| {
         file.check("node_attestors.x509pop.agent_path_template", Template::parse(&source))
@@ -99,7 +109,7 @@ pub(super) fn read(file: &mut ConfigFile) -> NodeAttestors {
         max_rsa_key_size: max_rsa_key_size.unwrap_or(RSA_BITS_DEFAULT),
         verify_client_ip: verify_client_ip.unwrap_or(false),
     };
-    NodeAttestors { x509pop: roots.map(|roots| X509PopConfig { roots, settings }) }
+    roots.map(|roots| X509PopConfig { roots, settings })
 }
 
 fn roots_in_files(

@@ -85,6 +85,14 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     note_holder(txn, command.holder.as_ref())
 }
 
+/// Trust on first use. The log orders attestations at different nodes, so only the first succeeds.
+pub(super) fn attest_new(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
+    if txn.agent(&command.path)?.is_some() {
+        return Ok(Err(Refusal::AlreadyExists));
+    }
+    attest(txn, command)
+}
+
 /// Records the agent as holder of the SVID that the command makes valid. Both happen, or neither.
 fn note_holder(txn: &mut Txn<'_>, holder: Option<&NoteHolders>) -> Ruling {
     let Some(holder) = holder else {

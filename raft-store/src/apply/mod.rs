@@ -170,6 +170,7 @@ fn run(txn: &mut Txn<'_>, command: &Command) -> Ruling {
         Command::PruneEntries(c) => entry::prune(txn, c),
         Command::CreateJoinToken(c) => agent::create_join_token(txn, c),
         Command::AttestAgent(c) => agent::attest(txn, c),
+        Command::AttestNewAgent(c) => agent::attest_new(txn, c),
         Command::RenewAgent(c) => agent::renew(txn, c),
         Command::ActivateAgents(c) => agent::activate(txn, c),
         Command::BanAgent(c) => agent::ban(txn, c),

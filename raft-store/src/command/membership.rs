@@ -18,7 +18,8 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 7: one ledger row for all agents of a node's start, logins that replace those of lost nodes,
 ///   upstream CAs in files and tokens.
 /// * 8: members report their peer address at each start.
-pub const FEATURE_LEVEL: u32 = 8;
+/// * 9: attestations that succeed only for a new agent (trust on first use).
+pub const FEATURE_LEVEL: u32 = 9;
 
 /// See [`super::Command::Found`].
 #[derive(Clone, PartialEq, Eq, Message)]

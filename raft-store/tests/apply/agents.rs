@@ -184,3 +184,17 @@ fn activate_serial_not_pending_changes_nothing() {
     assert_eq!(world.rows_but_clock(), before);
     assert_eq!(world.agent(AGENT).unwrap().serial, "3");
 }
+
+#[test]
+fn attest_new_known_agent_is_refused_until_it_is_evicted() {
+    let mut world = World::new();
+    let attest_new = |serial| Command::AttestNewAgent(attestation(AGENT, serial));
+    world.ok(attest_new("1"));
+    assert_eq!(world.refused(attest_new("2")), Refusal::AlreadyExists);
+    assert_eq!(world.agent(AGENT).unwrap().serial, "1");
+    world.ok(Command::BanAgent(agent_path(AGENT)));
+    assert_eq!(world.refused(attest_new("3")), Refusal::AlreadyExists);
+    world.ok(Command::DeleteAgent(agent_path(AGENT)));
+    world.ok(attest_new("4"));
+    assert_eq!(world.agent(AGENT).unwrap().serial, "4");
+}

@@ -36,6 +36,7 @@ mod logins;
 mod membership;
 mod migrate;
 mod nested;
+mod node_attestors;
 mod oidc;
 mod openbao;
 mod pacing;

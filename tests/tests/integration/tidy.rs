@@ -122,6 +122,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-attest",
             &[
+                "chancery-client",
                 "chancery-kubernetes",
                 "chancery-base",
                 "chancery-identity",

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 
 use super::container::{self, Container, Description, Engine};
 use super::{AttestError, Caller};
-use crate::http_client;
+use chancery_client::http_client;
 
 /// Time limit for one request.
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);

@@ -11,6 +11,7 @@
 //! Rendering is pure and bounded: size, depth, steps, values and regular expressions have limits.
 //! Strings are always UTF-8, so a function that would split a character fails.
 
+mod agent_path;
 mod data;
 mod functions;
 mod lex;
@@ -19,6 +20,7 @@ mod pod;
 mod run;
 mod value;
 
+pub use agent_path::{AgentPath, Method};
 pub use data::Data;
 pub use pod::{PodData, PodTemplate};
 

@@ -5,6 +5,7 @@
 
 mod federation;
 mod listeners;
+mod node_attestors;
 mod plugins;
 mod section;
 mod server;

@@ -10,7 +10,7 @@ use super::section::{Found, Section};
 /// Types of plugins, with the remark for one that cannot be converted.
 #[rustfmt::skip]
 const TYPES: &[(&str, &str)] = &[
-    ("NodeAttestor", "not carried over: this way of attesting nodes is not there yet; its agents need join tokens, x509pop or k8s_psat"),
+    ("NodeAttestor", "not carried over: this node attestor is not built in; docs/node-attestation.md lists those that are"),
     ("UpstreamAuthority", "not carried over: this upstream authority is not there; disk, pkcs11 and parent are (docs/nested.md), and \
                            without one the cluster's own authority is the root"),
     ("CredentialComposer", "not carried over: documents cannot be changed by plugins"),
@@ -79,6 +79,12 @@ fn one(work: &mut Work, kind: &str, name: &str, mut plugin: Section<'_>) {
              keys.backend = \"pkcs11\", or keys are lost when the server stops"
         }
         ("NodeAttestor", "join_token") if !external => return,
+        ("NodeAttestor", _) if !external && super::node_attestors::is_known(name) => {
+            return match data_file {
+                Some(file) => work.remark_on(&file, IN_ANOTHER_FILE),
+                None => super::node_attestors::carry(work, name, (line, path), data),
+            };
+        }
         ("NodeAttestor", "x509pop" | "k8s_psat") if !external => {
             return match (data, data_file) {
                 (Some(Ok(data)), _) if name == "k8s_psat" => k8s_psat(work, data),

@@ -206,6 +206,11 @@ async fn attest_and_sign(
     let trust_domain = context.issuer.trust_domain();
     let attestation = verify(context, call, stream, &params.attestor, params.payload).await?;
     check_id(&attestation, trust_domain)?;
+    let attestor = context.attestors.named(&params.attestor);
+    let is_first_use_only = attestor.is_some_and(|attestor| attestor.trusts_first_use());
+    if is_first_use_only {
+        check_unknown(&context.state, attestation.id.path(), &params.attestor).await?;
+    }
     check_not_banned(&context.state, attestation.id.path()).await?;
     let csr = Csr::parse(&params.csr).map_err(|e| {
         Status::invalid_argument(format!("failed to parse CSR: {}", wire::csr_detail(e)))
@@ -234,12 +239,17 @@ async fn attest_and_sign(
         holder: None,
     };
     let write = async {
-        let outcome = context.state.write(Command::AttestAgent(command)).await?;
+        let command = match is_first_use_only {
+            true => Command::AttestNewAgent(command),
+            false => Command::AttestAgent(command),
+        };
+        let outcome = context.state.write(command).await?;
         outcome
             .accepted()
             .map(drop)
             .map_err(|refusal| match refusal {
                 Refusal::AgentBanned => banned_error(),
+                Refusal::AlreadyExists => already_attested(&params.attestor, attestation.id.path()),
                 refusal => status::refused(refusal, "agent"),
             })
     };
@@ -375,6 +385,30 @@ async fn check_not_banned(state: &StateHandle, path: &str) -> Result<(), Status>
         }
     }
     Ok(())
+}
+
+/// Trust on first use: rejects a known agent before an SVID is signed. The command checks again.
+/// The agent may have been evicted on another node, so the error needs a read barrier.
+async fn check_unknown(state: &StateHandle, path: &str, attestor: &str) -> Result<(), Status> {
+    let is_known = || state.local().agent(path).is_some();
+    if is_known() {
+        state.ensure_latest().await?;
+        if is_known() {
+            return Err(already_attested(attestor, path));
+        }
+    }
+    Ok(())
+}
+
+/// Logs the agent, which SPIRE's error does not name.
+fn already_attested(attestor: &str, agent_path: &str) -> Status {
+    tracing::warn!(
+        agent_path,
+        "the agent has attested before; `chancery agent evict` lets it attest again"
+    );
+    Status::permission_denied(format!(
+        "nodeattestor({attestor}): attestation data has already been used to attest an agent"
+    ))
 }
 
 /// Has no typed detail, because an agent that attests has no identity to drop.

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use crate::proxy::Proxy;
 use bytes::Bytes;
-use chancery_client::proxy::Proxy;
 use http::request::Builder;
 use http::{Method, Request, Response, header};
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -19,7 +19,7 @@ use url::{Host, Position, Url};
 ///
 /// # Errors
 /// There are none.
-pub(crate) fn web_roots() -> Result<RootCertStore, String> {
+pub fn web_roots() -> Result<RootCertStore, String> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
@@ -34,7 +34,7 @@ pub(crate) fn web_roots() -> Result<RootCertStore, String> {
 }
 
 /// TLS for servers with a certificate of `roots`.
-pub(crate) fn tls_config(roots: RootCertStore) -> Result<Arc<ClientConfig>, String> {
+pub fn tls_config(roots: RootCertStore) -> Result<Arc<ClientConfig>, String> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -45,7 +45,7 @@ pub(crate) fn tls_config(roots: RootCertStore) -> Result<Arc<ClientConfig>, Stri
 }
 
 /// The beginning of a request for a URL.
-pub(crate) fn request(method: Method, url: &Url) -> Builder {
+pub fn request(method: Method, url: &Url) -> Builder {
     let host = &url[Position::BeforeHost..Position::AfterPort];
     let path = &url[Position::BeforePath..Position::AfterQuery];
     let request = Request::builder().method(method).uri(path);
@@ -57,7 +57,7 @@ pub(crate) fn request(method: Method, url: &Url) -> Builder {
 ///
 /// # Errors
 /// As [`send`].
-pub(crate) async fn send_to(
+pub async fn send_to(
     (url, tls, proxy): (&Url, Option<Arc<ClientConfig>>, &Proxy),
     request: Builder,
     body: Bytes,
@@ -84,7 +84,7 @@ pub(crate) async fn send_to(
 ///
 /// # Errors
 /// The reason in one line.
-pub(crate) async fn send(
+pub async fn send(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Builder,
     body: Bytes,

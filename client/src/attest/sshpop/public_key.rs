@@ -1,0 +1,136 @@
+//! SSH public keys and their signatures: RFC 4253 §6.6, RFC 5656 §3, RFC 8332, RFC 8709.
+
+use aws_lc_rs::signature::{self as algorithms, RsaPublicKeyComponents, UnparsedPublicKey};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chancery_identity::pki::Curve;
+
+use super::Signature;
+use crate::attest::binary::{Reader, magnitude, padded, signed};
+
+/// The key of a host or of a CA.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PublicKey {
+    /// RSA; both numbers without leading zeros.
+    Rsa {
+        /// Exponent.
+        e: Vec<u8>,
+        /// Modulus.
+        n: Vec<u8>,
+    },
+    /// ECDSA: an uncompressed point.
+    Ecdsa(Curve, Vec<u8>),
+    /// Ed25519.
+    Ed25519(Vec<u8>),
+}
+
+impl PublicKey {
+    /// Parses a line of `authorized_keys` or `known_hosts`, or the content of a `.pub` file.
+    ///
+    /// # Errors
+    /// The reason.
+    pub fn from_line(line: &str) -> Result<Self, &'static str> {
+        let key = decode_line(line).ok_or("ssh: no key found")?;
+        Self::parse(&key).ok_or("is not an RSA, ECDSA or Ed25519 public key")
+    }
+
+    /// Parses the wire format.
+    pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader(bytes);
+        let key = Self::read(reader.text()?, &mut reader)?;
+        reader.end().map(|()| key)
+    }
+
+    /// Reads the fields that follow the name of the type.
+    pub(super) fn read(kind: &str, reader: &mut Reader<'_>) -> Option<Self> {
+        let curve = match kind {
+            "ssh-rsa" => {
+                let e = magnitude(reader.string()?).to_vec();
+                let n = magnitude(reader.string()?).to_vec();
+                return Some(Self::Rsa { e, n });
+            }
+            "ssh-ed25519" => {
+                let key = reader.string().filter(|key| key.len() == 32)?;
+                return Some(Self::Ed25519(key.to_vec()));
+            }
+            "ecdsa-sha2-nistp256" => Curve::P256,
+            "ecdsa-sha2-nistp384" => Curve::P384,
+            "ecdsa-sha2-nistp521" => Curve::P521,
+            _ => return None,
+        };
+        let is_same_curve = kind.strip_prefix("ecdsa-sha2-") == Some(reader.text()?);
+        let point = reader.string()?.to_vec();
+        is_same_curve.then_some(Self::Ecdsa(curve, point))
+    }
+
+    /// Verifies a signature. RSA keys need 2048 to 8192 bits. `ssh-rsa`, which uses SHA-1, is
+    /// accepted: SPIRE's agent signs challenges with it.
+    pub fn verify(&self, message: &[u8], signature: &Signature) -> bool {
+        let (format, blob) = (signature.format.as_str(), signature.blob.0.as_slice());
+        match self {
+            Self::Rsa { e, n } => {
+                let algorithm = match format {
+                    "ssh-rsa" => &algorithms::RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY,
+                    "rsa-sha2-256" => &algorithms::RSA_PKCS1_2048_8192_SHA256,
+                    "rsa-sha2-512" => &algorithms::RSA_PKCS1_2048_8192_SHA512,
+                    _ => return false,
+                };
+                let key = RsaPublicKeyComponents { n, e };
+                padded(blob, n.len())
+                    .is_some_and(|blob| key.verify(algorithm, message, &blob).is_ok())
+            }
+            Self::Ecdsa(curve, point) => {
+                let algorithm = match curve {
+                    Curve::P256 => &algorithms::ECDSA_P256_SHA256_FIXED,
+                    Curve::P384 => &algorithms::ECDSA_P384_SHA384_FIXED,
+                    Curve::P521 => &algorithms::ECDSA_P521_SHA512_FIXED,
+                };
+                let (name, width) = ecdsa_format(*curve);
+                let key = UnparsedPublicKey::new(algorithm, point);
+                format == name
+                    && fixed(blob, width).is_some_and(|pair| key.verify(message, &pair).is_ok())
+            }
+            Self::Ed25519(key) => {
+                let key = UnparsedPublicKey::new(&algorithms::ED25519, key);
+                format == "ssh-ed25519" && key.verify(message, blob).is_ok()
+            }
+        }
+    }
+}
+
+/// Name of the algorithm, and bytes of a number.
+pub(super) fn ecdsa_format(curve: Curve) -> (&'static str, usize) {
+    match curve {
+        Curve::P256 => ("ecdsa-sha2-nistp256", 32),
+        Curve::P384 => ("ecdsa-sha2-nistp384", 48),
+        Curve::P521 => ("ecdsa-sha2-nistp521", 66),
+    }
+}
+
+/// The key of a line: base64 that follows the name of its type. Options may precede both.
+pub(super) fn decode_line(line: &str) -> Option<Vec<u8>> {
+    let words: Vec<_> = line.split_whitespace().collect();
+    // A revoked CA in `known_hosts` must not become a trusted one.
+    if words
+        .first()
+        .is_some_and(|word| *word == "@revoked" || word.starts_with('#'))
+    {
+        return None;
+    }
+    words.windows(2).find_map(|pair| {
+        let key = STANDARD.decode(pair[1]).ok()?;
+        (Reader(&key).text()? == pair[0]).then_some(key)
+    })
+}
+
+/// The two numbers of an ECDSA signature, each with `width` bytes. They must be in their shortest
+/// encoding, because the bytes of a certificate decide the agent's ID.
+fn fixed(blob: &[u8], width: usize) -> Option<Vec<u8>> {
+    let mut reader = Reader(blob);
+    let mut number = || {
+        let number = reader.string()?;
+        padded(number, width).filter(|_| signed(number) == number)
+    };
+    let pair = [number()?, number()?].concat();
+    reader.end().map(|()| pair)
+}

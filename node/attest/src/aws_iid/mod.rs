@@ -1,0 +1,204 @@
+//! `aws_iid`: a node sends the instance identity document that AWS signed for its EC2 instance.
+//!
+//! The document never changes, so an instance attests only once. EC2 and IAM provide the selectors.
+
+mod api;
+mod credentials;
+pub(crate) mod document;
+pub(crate) mod instance;
+mod organization;
+mod sigv4;
+
+use async_trait::async_trait;
+use chancery_client::attest::aws_iid::NAME;
+use chancery_identity::id::TrustDomain;
+use chancery_identity::pki::Certificate;
+
+use self::api::{Api, Service};
+pub use self::credentials::AccessKey;
+use self::credentials::Credentials;
+use self::document::{Document, Signers};
+use self::instance::Instance;
+pub use self::organization::{Organization, read_account_list};
+use crate::cloud::{Cached, Endpoint};
+use crate::evidence::{Context as _, attestation, internal};
+use crate::template::AgentPath;
+use crate::{AttestError, Attestation, Challenger, Node, NodeAttestor};
+
+/// The configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// `None`: credentials from the environment, a container or the instance profile.
+    pub access_key: Option<AccessKey>,
+    /// Name of the role that is assumed in the account of each instance.
+    pub assume_role: Option<String>,
+    /// `aws`, `aws-cn` or `aws-us-gov`.
+    pub partition: String,
+    /// Replaces the endpoints of all services.
+    pub endpoint: Option<Endpoint>,
+    /// Skips the check that the root volume was never detached.
+    pub skip_block_device: bool,
+    /// Skips it for these accounts.
+    pub account_ids_for_local_validation: Vec<String>,
+    /// Omits the selectors `iamrole`, which need IAM.
+    pub disable_instance_profile_selectors: bool,
+    /// The accounts that may attest; `None`: every account in which EC2 finds the instance.
+    pub organization: Option<Organization>,
+    /// Path of the agent.
+    pub agent_path: AgentPath,
+}
+
+/// The node attestor.
+pub struct AwsIid {
+    trust_domain: TrustDomain,
+    settings: Settings,
+    signers: Signers,
+    api: Api,
+    accounts: Cached<std::sync::Arc<organization::Accounts>>,
+}
+
+impl AwsIid {
+    /// Contacts AWS only when a node attests. `certificates`, if there are any, replace AWS's own.
+    pub fn new(
+        trust_domain: TrustDomain,
+        settings: Settings,
+        certificates: Vec<Certificate>,
+    ) -> Self {
+        Self {
+            trust_domain,
+            signers: Signers::new(certificates),
+            api: Api::new(&settings),
+            accounts: Cached::default(),
+            settings,
+        }
+    }
+
+    async fn check_account(&self, account: &str, now: i64) -> Result<(), AttestError> {
+        let Some(organization) = &self.settings.organization else {
+            return Ok(());
+        };
+        let failed = format!(
+            "failed aws ec2 attestation, issue while verifying if nodes account id: {account} belong to org"
+        );
+        let accounts = self
+            .accounts
+            .get(now, organization.accounts(&self.api, now))
+            .await;
+        match accounts.or_internal(&failed)?.contains(account) {
+            true => Ok(()),
+            false => Err(internal(format!(
+                "failed aws ec2 attestation, nodes account id: {account} is not part of configured organization or doesn't have ACTIVE status"
+            ))),
+        }
+    }
+
+    /// The credentials for the instance's account, and the instance if it is pending or running.
+    async fn describe(
+        &self,
+        document: &Document,
+        now: i64,
+    ) -> Result<(Credentials, Instance), AttestError> {
+        let role = self
+            .settings
+            .assume_role
+            .as_deref()
+            .map(|role| (document.account_id.as_str(), role));
+        let credentials = self.api.credentials(role, &document.region, now).await;
+        let credentials = credentials.or_internal("failed to describe instance")?;
+        let request = [
+            ("Action", "DescribeInstances"),
+            ("InstanceId.1", document.instance_id.as_str()),
+            ("Filter.1.Name", "instance-state-name"),
+            ("Filter.1.Value.1", "pending"),
+            ("Filter.1.Value.2", "running"),
+        ];
+        let response = self
+            .api
+            .query(
+                Service::Ec2,
+                &document.region,
+                Some(&credentials),
+                &request,
+                now,
+            )
+            .await;
+        let instance = response.and_then(|xml| Instance::parse(&xml, document));
+        let instance = instance.or_internal("failed to describe instance")?;
+        let instance = instance.ok_or_else(|| {
+            internal("failed to query AWS via describe-instances: returned no reservations")
+        })?;
+        Ok((credentials, instance))
+    }
+}
+
+#[async_trait]
+impl NodeAttestor for AwsIid {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn trusts_first_use(&self) -> bool {
+        true
+    }
+
+    async fn attest(
+        &self,
+        payload: Vec<u8>,
+        Node { now, .. }: Node,
+        _: &mut dyn Challenger,
+    ) -> Result<Attestation, AttestError> {
+        let settings = &self.settings;
+        let document = self.signers.verify(&payload)?;
+        self.check_account(&document.account_id, now).await?;
+        let (credentials, instance) = self.describe(&document, now).await?;
+        if !settings.skip_block_device
+            && !settings
+                .account_ids_for_local_validation
+                .contains(&document.account_id)
+        {
+            instance
+                .block_device
+                .as_ref()
+                .or_internal("failed aws ec2 attestation")?;
+        }
+        let fields = serde_json::json!({
+            "PluginName": NAME,
+            // SPIRE has the field, but leaves it empty.
+            "TrustDomain": "",
+            "AccountID": document.account_id,
+            "Region": document.region,
+            "InstanceID": document.instance_id,
+            "Tags": instance.tags,
+        });
+        let id = settings.agent_path.agent_id(&self.trust_domain, &fields);
+        let id = id.or_internal("failed to create spiffe ID")?;
+
+        let mut selectors = [document.selectors(), instance.selectors()].concat();
+        if let Some(profile) = instance
+            .profile
+            .as_deref()
+            .filter(|_| !settings.disable_instance_profile_selectors)
+        {
+            let request = [
+                ("Action", "GetInstanceProfile"),
+                ("InstanceProfileName", profile),
+            ];
+            let response = self
+                .api
+                .query(
+                    Service::Iam,
+                    &document.region,
+                    Some(&credentials),
+                    &request,
+                    now,
+                )
+                .await;
+            // The misspelling is SPIRE's.
+            let roles = response
+                .and_then(|xml| instance::roles(&xml))
+                .or_internal("failed to get intance profile")?;
+            selectors.extend(roles.iter().map(|arn| format!("iamrole:{arn}")));
+        }
+        Ok(attestation(NAME, id, selectors, false))
+    }
+}

@@ -1,0 +1,156 @@
+//! Attested documents: PKCS#7, signed by a TLS certificate of Azure's metadata service.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chancery_identity::pem;
+use chancery_identity::pki::{Certificate, chains};
+use serde::Deserialize;
+use url::{Position, Url};
+use x509_parser::extensions::{GeneralName, ParsedExtension};
+use x509_parser::oid_registry::OID_PKIX_ACCESS_DESCRIPTOR_CA_ISSUERS;
+
+use super::AzureImds;
+use crate::AttestError;
+use crate::cloud::pkcs7::SignedData;
+use crate::evidence::{invalid, json};
+
+const ROOTS: &[u8] = include_bytes!("roots.pem");
+
+/// The fields that attestation uses.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Content {
+    pub(super) subscription_id: String,
+    pub(super) vm_id: String,
+    nonce: String,
+}
+
+impl Content {
+    pub(super) fn check(&self, nonce: &str) -> Result<(), AttestError> {
+        if self.vm_id.is_empty() {
+            Err(invalid("missing VM ID in attested document"))
+        } else if self.subscription_id.is_empty() {
+            Err(invalid("missing subscription ID in attested document"))
+        } else if self.nonce != nonce {
+            Err(invalid("nonce mismatch"))
+        } else if !is_uuid(&self.vm_id) {
+            Err(invalid(format!(
+                "invalid VM ID: invalid UUID format: {:?}",
+                self.vm_id
+            )))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl AzureImds {
+    /// The content of a document, if Azure signed it.
+    pub(super) async fn verify(&self, signature: &str, now: i64) -> Result<Content, String> {
+        if signature.is_empty() {
+            return Err("missing signature in attested document".into());
+        }
+        let bytes = STANDARD
+            .decode(signature)
+            .map_err(|error| format!("failed to decode signature: {error}"))?;
+        let signed = SignedData::parse(&bytes).ok_or("failed to parse PKCS7 signature")?;
+        let signer = signed
+            .signer()
+            .ok_or("expected exactly one signer certificate in PKCS7 signature")?;
+        let content = signed
+            .verify(signer.key())
+            .map_err(|why| format!("signature verification failed: {why}"))?;
+        let (names, domains) = (signer.dns_names(), &self.settings.allowed_metadata_domains);
+        let is_allowed = |name: &String| {
+            domains
+                .iter()
+                .any(|domain| name == domain || name.ends_with(&format!(".{domain}")))
+        };
+        if !names.iter().any(is_allowed) {
+            return Err(format!(
+                "signing certificate validation failed: certificate does not have any valid domain in SAN (found SANs=[{}], allowed domains=[{}])",
+                names.join(" "),
+                domains.join(" ")
+            ));
+        }
+        let intermediate = self.download_issuer(&signer).await;
+        let intermediate =
+            [intermediate
+                .map_err(|why| format!("failed to get intermediate certificate: {why}"))?];
+        chains(&signer, &intermediate, &self.roots, now).map_err(|why| {
+            format!("certificate chain validation failed: unable to verify signing certificate against root CAs: {why}")
+        })?;
+        json(content).map_err(|why| format!("failed to unmarshal attested document payload: {why}"))
+    }
+
+    /// Documents lack the intermediate certificate. The download needs no protection, because the
+    /// chain is verified afterwards.
+    async fn download_issuer(&self, signer: &Certificate) -> Result<Certificate, String> {
+        let url = issuer_url(signer.der())?;
+        let (host, expected) = (
+            &url[Position::BeforeUsername..Position::AfterPort],
+            &self.settings.ca_issuers_host,
+        );
+        if host != expected || !["http", "https"].contains(&url.scheme()) {
+            return Err(format!(
+                "CA Issuers URL host {host:?} does not match expected value {expected:?}"
+            ));
+        }
+        let file = self.web.get(url.as_str(), &[]).await?;
+        let block = pem::certificates(&file)
+            .ok()
+            .and_then(|blocks| blocks.into_iter().next());
+        let der = block.as_ref().map_or(&file[..], |block| &block.der);
+        Certificate::parse(der)
+            .map_err(|why| format!("failed to parse intermediate certificate: {why}"))
+    }
+}
+
+/// The first CA Issuers URL of a TLS server's certificate (RFC 5280 §4.2.2.1).
+pub(crate) fn issuer_url(der: &[u8]) -> Result<Url, &'static str> {
+    let (_, certificate) =
+        x509_parser::parse_x509_certificate(der).map_err(|_| "the certificate is malformed")?;
+    let mut url = None;
+    for extension in certificate.extensions() {
+        match extension.parsed_extension() {
+            ParsedExtension::ExtendedKeyUsage(usage) if !usage.server_auth && !usage.any => {
+                return Err("x509: certificate specifies an incompatible key usage");
+            }
+            ParsedExtension::AuthorityInfoAccess(access) => {
+                url = access
+                    .accessdescs
+                    .iter()
+                    .find_map(|one| match one.access_location {
+                        GeneralName::URI(url)
+                            if one.access_method == OID_PKIX_ACCESS_DESCRIPTOR_CA_ISSUERS =>
+                        {
+                            Url::parse(url).ok()
+                        }
+                        _ => None,
+                    });
+            }
+            _ => {}
+        }
+    }
+    url.ok_or("no CA Issuers URL found in certificate")
+}
+
+pub(super) fn built_in_roots() -> impl Iterator<Item = Certificate> {
+    let blocks = pem::certificates(ROOTS).unwrap_or_default();
+    blocks
+        .into_iter()
+        .filter_map(|block| Certificate::parse(&block.der).ok())
+}
+
+fn is_uuid(text: &str) -> bool {
+    text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
+        && text.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-')
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn built_in_roots_all_parse() {
+        assert_eq!(super::built_in_roots().count(), 4);
+    }
+}

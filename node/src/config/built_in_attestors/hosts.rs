@@ -1,0 +1,105 @@
+//! `[node_attestors.tpm_devid]`, `[node_attestors.sshpop]` and `[node_attestors.http_challenge]`.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use chancery_attest::http_challenge::{FIRST_USER_PORT, Pattern, Settings};
+use chancery_attest::sshpop::PublicKey;
+use chancery_attest::template::{AgentPath, Method};
+use chancery_config::{ConfigFile, boolean, integer, path, read_text, text, texts};
+
+use super::{agent_path, or};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct SshPop {
+    authorities: Vec<PublicKey>,
+    authorities_path: Option<PathBuf>,
+    pub(super) canonical_domain: Option<String>,
+    pub(super) agent_path: AgentPath,
+}
+
+impl SshPop {
+    /// The CAs of the configuration and of the file.
+    pub(super) fn authorities(&self) -> Result<Vec<PublicKey>, String> {
+        let Some(path) = &self.authorities_path else {
+            return Ok(self.authorities.clone());
+        };
+        let read = read_authorities(path).map_err(|why| format!("{}: {why}", path.display()))?;
+        Ok([self.authorities.clone(), read].concat())
+    }
+}
+
+fn read_authorities(path: &Path) -> Result<Vec<PublicKey>, String> {
+    let text = read_text(path)?;
+    if std::fs::metadata(path).is_ok_and(|file| file.mode() & 0o022 != 0) {
+        return Err("other users can change it; run `chmod go-w` on it".into());
+    }
+    let lines = (1..).zip(text.lines().map(str::trim));
+    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    let keys = lines.map(|(number, line)| {
+        PublicKey::from_line(line).map_err(|why| format!("line {number}: {why}"))
+    });
+    let keys: Vec<_> = keys.collect::<Result<_, _>>()?;
+    if keys.is_empty() {
+        Err("has no public key".into())
+    } else {
+        Ok(keys)
+    }
+}
+
+#[rustfmt::skip]
+pub(super) fn tpm_devid(file: &mut ConfigFile) -> Option<(PathBuf, PathBuf)> {
+    const REQUIRED: &str = "required for [`tpm_devid`](node-attestation.md#tpm_devid)";
+    let devid = file.optional("node_attestors.tpm_devid.devid_ca_path", path(), REQUIRED,
+        "PEM file with the roots of DevID certificates. Read when the server starts.");
+    let endorsement = file.optional("node_attestors.tpm_devid.endorsement_ca_path", path(), REQUIRED,
+        "PEM file with the manufacturers' CAs that sign endorsement certificates directly. Read when the server starts.");
+    if !file.has_section("node_attestors.tpm_devid") {
+        return None;
+    }
+    let devid = file.needed("node_attestors.tpm_devid.devid_ca_path", devid, "is required");
+    devid.zip(file.needed("node_attestors.tpm_devid.endorsement_ca_path", endorsement, "is required"))
+}
+
+#[rustfmt::skip]
+pub(super) fn sshpop(file: &mut ConfigFile) -> Option<SshPop> {
+    const AUTHORITIES: &str = "node_attestors.sshpop.cert_authorities";
+    let lines: Vec<String> = or(file, AUTHORITIES, || texts(256), "`[]`",
+        "Public keys of the CAs that sign host certificates, as in `authorized_keys`. [`sshpop`](node-attestation.md#sshpop) needs this or the next key.");
+    let authorities_path = file.optional("node_attestors.sshpop.cert_authorities_path", path(), "none",
+        "File with one such key on each line. Read when the server starts.");
+    let canonical_domain = file.optional("node_attestors.sshpop.canonical_domain", text(253), "none",
+        "The first principal of a certificate must be in this domain. `.Hostname` omits the domain.");
+    let agent_path = agent_path(file, "node_attestors.sshpop.agent_path_template", Method::SshPop,
+        "`\"/{{ .PluginName }}/{{ .Fingerprint }}\"`");
+    if !file.has_section("node_attestors.sshpop") {
+        return None;
+    }
+    if lines.is_empty() && authorities_path.is_none() {
+        file.report(AUTHORITIES, "this or cert_authorities_path is required");
+    }
+    let keys = (1..).zip(&lines).map(|(number, line)| PublicKey::from_line(line).map_err(|why| format!("key {number}: {why}")));
+    let authorities = file.check(AUTHORITIES, keys.collect::<Result<_, _>>())?;
+    Some(SshPop { authorities, authorities_path, canonical_domain, agent_path: agent_path? })
+}
+
+#[rustfmt::skip]
+pub(super) fn http_challenge(file: &mut ConfigFile) -> Option<Settings> {
+    const PATTERNS: &str = "node_attestors.http_challenge.allowed_dns_patterns";
+    let patterns: Vec<String> = or(file, PATTERNS, || texts(256), "`[]`",
+        "Regular expressions, of which a host name must match one; anchor them with `^` and `$`. Empty: any name. The section, even if empty, enables [`http_challenge`](node-attestation.md#http_challenge).");
+    let required_port: Option<u16> = file.optional("node_attestors.http_challenge.required_port", integer(1, 65_535), "any port",
+        "The only port that agents may name.");
+    let allow_non_root_ports: bool = or(file, "node_attestors.http_challenge.allow_non_root_ports", boolean, "`true`",
+        "Whether agents may name ports from 1024, on which any user of a host can listen.");
+    let tofu: bool = or(file, "node_attestors.http_challenge.tofu", boolean, "`true`",
+        "Whether a host name attests [only once](node-attestation.md#trust-on-first-use). `false` needs ports below 1024.");
+    if !file.has_section("node_attestors.http_challenge") {
+        return None;
+    }
+    if !tofu && required_port.map_or(allow_non_root_ports, |port| port >= FIRST_USER_PORT) {
+        file.report("node_attestors.http_challenge.tofu", "you can not turn off trust on first use (TOFU) when non-root ports are allowed");
+    }
+    let allowed_dns_patterns = file.check(PATTERNS, patterns.iter().map(|text| Pattern::parse(text)).collect::<Result<_, _>>())?;
+    Some(Settings { allowed_dns_patterns, required_port, allow_non_root_ports, tofu })
+}

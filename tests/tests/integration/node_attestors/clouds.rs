@@ -1,0 +1,521 @@
+//! `aws_iid`, `gcp_iit` and `azure_imds`. OpenSSL signs the evidence with test keys.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::ensure;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use chancery_client::attest::aws_iid::AwsIid;
+use chancery_client::attest::azure_imds::AzureImds;
+use chancery_client::attest::gcp_iit::GcpIit;
+use chancery_client::attest::metadata::Metadata;
+use serde_json::{Value, json};
+
+use super::stand_in::StandIn;
+use super::{USED, altered, attest, expect, run_agent, selectors, shell, start};
+
+const NEW_KEYS: &str = "for name in cloud other; do openssl req -x509 -newkey rsa:2048 -nodes -keyout $name.key -out $name.pem -subj /CN=$name; done";
+const ACCOUNT: &str = "111111111111";
+
+fn metadata(stand_in: &StandIn) -> anyhow::Result<Metadata> {
+    Metadata::parse(&stand_in.address).map_err(anyhow::Error::msg)
+}
+
+/// The text after `start`, up to a character that separates the parts of a request.
+fn after<'a>(request: &'a str, start: &str) -> Option<&'a str> {
+    request
+        .split_once(start)?
+        .1
+        .split(['&', ' ', '/', '\r'])
+        .next()
+}
+
+/// The metadata service of an instance; it requires IMDSv2. As at AWS, the PKCS#7 is BER.
+async fn ec2_instance(
+    dir: &Path,
+    signer: &str,
+    account: &str,
+    id: &str,
+) -> anyhow::Result<StandIn> {
+    let document = json!({"accountId": account, "instanceId": id, "region": "eu-west-1", "availabilityZone": "eu-west-1a", "imageId": "ami-1"}).to_string();
+    let sign = |command: String| {
+        shell(
+            dir,
+            &format!("printf %s '{document}' | openssl {command} | base64"),
+        )
+    };
+    let rsa2048 = sign(format!(
+        "cms -sign -nodetach -stream -binary -nocerts -outform der -md sha256 -signer {signer}.pem -inkey {signer}.key"
+    ))?;
+    let signature = sign(format!("dgst -sha256 -sign {signer}.key"))?;
+    StandIn::start(move |request| match after(request, "/instance-identity/") {
+        None if request.starts_with("PUT /latest/api/token ") => Some("session".into()),
+        _ if after(request, "x-aws-ec2-metadata-token: ") != Some("session") => None,
+        Some("document") => Some(document.clone()),
+        Some("rsa2048") => Some(rsa2048.clone()),
+        Some("signature") => Some(signature.clone()),
+        _ => None,
+    })
+    .await
+}
+
+/// STS accepts the configured key; EC2, IAM and Organizations accept only an assumed role.
+fn aws(request: &str) -> Option<String> {
+    match (after(request, "Credential=")?, after(request, "Action=").unwrap_or("ListAccounts")) {
+        ("OWN", "AssumeRole") if request.contains("RoleArn=arn%3Aaws%3Aiam%3A%3A111111111111%3Arole%2Freader&") => Some(
+            "<AssumeRoleResponse><AssumeRoleResult><Credentials><AccessKeyId>ROLE</AccessKeyId><SecretAccessKey>s</SecretAccessKey>\
+             <SessionToken>t</SessionToken><Expiration>2100-01-01T00:00:00Z</Expiration></Credentials></AssumeRoleResult></AssumeRoleResponse>".into(),
+        ),
+        ("ROLE", "ListAccounts") if request.contains("NextToken") => Some(json!({"Accounts": [{"Id": ACCOUNT, "Status": "ACTIVE"}]}).to_string()),
+        ("ROLE", "ListAccounts") => Some(json!({"Accounts": [{"Id": "222222222222", "Status": "SUSPENDED"}], "NextToken": "2"}).to_string()),
+        ("ROLE", "GetInstanceProfile") if request.contains("InstanceProfileName=web&") => Some(
+            "<GetInstanceProfileResponse><GetInstanceProfileResult><InstanceProfile><Roles><member><Arn>arn:aws:iam::111111111111:role/web</Arn>\
+             </member></Roles></InstanceProfile></GetInstanceProfileResult></GetInstanceProfileResponse>".into(),
+        ),
+        ("ROLE", "DescribeInstances") => Some(match after(request, "InstanceId.1=")? {
+            "i-stopped" => "<DescribeInstancesResponse><reservationSet/></DescribeInstancesResponse>".into(),
+            id => include_str!("describe_instances.xml").replace("INSTANCE", id).replace("MINUTE", if id == "i-detached" { "05" } else { "00" }),
+        }),
+        _ => None,
+    }
+}
+
+fn aws_config(dir: &Path, api: &StandIn, organization: &str) -> anyhow::Result<String> {
+    shell(
+        dir,
+        &format!("{NEW_KEYS}; echo secret >secret; echo '[\"{ACCOUNT}\"]' >accounts"),
+    )?;
+    let (at, api) = (dir.display(), &api.address);
+    Ok(format!(
+        "[node_attestors.aws_iid]\nendpoint = 'http://{api}'\ncertificates_path = '{at}/cloud.pem'\naccess_key_id = 'OWN'\n\
+         secret_access_key_file = '{at}/secret'\nassume_role = 'reader'\n[node_attestors.aws_iid.verify_organization]\n{organization}"
+    ))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn aws_iid_signed_document_attests_and_other_evidence_fails() -> anyhow::Result<()> {
+    let (dir, api) = (tempfile::tempdir()?, StandIn::start(aws).await?);
+    let dir = dir.path();
+    let cluster = start(
+        1,
+        &aws_config(
+            dir,
+            &api,
+            &format!("management_account_id = '{ACCOUNT}'\nassume_org_role = 'reader'"),
+        )?,
+    )?;
+    let unchanged: fn(&mut Value) = |_| {};
+    let only_old_signature: fn(&mut Value) = |payload| payload["rsa2048"] = "".into();
+    let other_instance: fn(&mut Value) = |payload| {
+        payload["document"] = payload["document"]
+            .as_str()
+            .map(|text| text.replace("i-1", "i-9"))
+            .into()
+    };
+    for (signer, account, id, change, expected) in [
+        (
+            "other",
+            ACCOUNT,
+            "i-1",
+            unchanged,
+            "InvalidArgument nodeattestor(aws_iid): failed verification of instance identity",
+        ),
+        (
+            "other",
+            ACCOUNT,
+            "i-1",
+            only_old_signature,
+            "failed to verify the cryptographic signature",
+        ),
+        (
+            "cloud",
+            ACCOUNT,
+            "i-1",
+            other_instance,
+            "does not match the verified PKCS7 content",
+        ),
+        (
+            "cloud",
+            "222222222222",
+            "i-1",
+            unchanged,
+            "is not part of configured organization",
+        ),
+        (
+            "cloud",
+            ACCOUNT,
+            "i-stopped",
+            unchanged,
+            "returned no reservations",
+        ),
+        (
+            "cloud",
+            ACCOUNT,
+            "i-detached",
+            unchanged,
+            "attach times differ by 301 seconds",
+        ),
+        (
+            "cloud",
+            ACCOUNT,
+            "i-2",
+            only_old_signature,
+            "/spire/agent/aws_iid/111111111111/eu-west-1/i-2",
+        ),
+        ("cloud", ACCOUNT, "i-2", unchanged, USED),
+    ] {
+        let instance = ec2_instance(dir, signer, account, id).await?;
+        expect(
+            &cluster,
+            altered(
+                AwsIid {
+                    metadata: metadata(&instance)?,
+                },
+                change,
+            ),
+            expected,
+        )
+        .await?;
+    }
+    let instance = ec2_instance(dir, "cloud", ACCOUNT, "i-1").await?;
+    let _host = run_agent(
+        &cluster,
+        &format!(
+            "[node_attestor.aws_iid]\nec2_metadata_endpoint = 'http://{}'",
+            instance.address
+        ),
+    )
+    .await?;
+    assert_eq!(
+        selectors(&cluster, "/aws_iid/111111111111/eu-west-1/i-1")?,
+        "account_id:111111111111 az:eu-west-1a iamrole:arn:aws:iam::111111111111:role/web image:id:ami-1 \
+         instance:id:i-1 region:eu-west-1 sg:id:sg-1 sg:name:web tag:team:R&D"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn aws_iid_same_instance_at_three_nodes_attests_once_until_evicted() -> anyhow::Result<()> {
+    let (dir, api) = (tempfile::tempdir()?, StandIn::start(aws).await?);
+    let dir = dir.path();
+    let cluster = start(
+        3,
+        &aws_config(
+            dir,
+            &api,
+            &format!("account_list_file = '{}/accounts'", dir.display()),
+        )?,
+    )?;
+    let instance = ec2_instance(dir, "cloud", ACCOUNT, "i-1").await?;
+    let attestor = AwsIid {
+        metadata: metadata(&instance)?,
+    };
+    for _ in 0..10 {
+        let attempts = [0, 1, 2, 0, 1, 2].map(|node| attest(&cluster, node, attestor.clone()));
+        let outcomes = futures::future::try_join_all(attempts).await?;
+        let count = |text: &str| {
+            outcomes
+                .iter()
+                .filter(|outcome| outcome.ends_with(text))
+                .count()
+        };
+        ensure!((count("/i-1"), count(USED)) == (1, 5), "{outcomes:#?}");
+        let id = "spiffe://example.org/spire/agent/aws_iid/111111111111/eu-west-1/i-1";
+        ensure!(
+            cluster
+                .cli(&cluster.nodes()[0], &["agent", "evict", "-spiffeID", id])?
+                .status
+                .success()
+        );
+    }
+    Ok(())
+}
+
+/// The name of the service account selects what is wrong with the token.
+fn google(dir: &Path, request: &str) -> Option<String> {
+    if request.starts_with("GET /certs ") {
+        return Some(
+            json!({"k1": std::fs::read_to_string(dir.join("cloud.pem")).ok()?}).to_string(),
+        );
+    }
+    if request.starts_with("POST /token ") && request.contains("jwt-bearer&assertion=ey") {
+        return Some(json!({"access_token": "access", "expires_in": 3600}).to_string());
+    }
+    if request.starts_with("GET /compute/v1/projects/bank/zones/z1/instances/web ")
+        && request.contains("Bearer access")
+    {
+        let items = json!([{"key": "role", "value": "db"}, {"key": "other"}]);
+        return Some(json!({"id": "7", "tags": {"items": ["http"]}, "labels": {"env": "prod", "other": "x"}, "metadata": {"items": items}}).to_string());
+    }
+    let case = after(request, "/service-accounts/").filter(|_| {
+        request.contains("format=full") && request.contains("metadata-flavor: Google")
+    })?;
+    let pick = |name: &str, wrong: &'static str, right: &'static str| {
+        if case == name { wrong } else { right }
+    };
+    let now = chancery_base::environment::now() - if case == "expired" { 4000 } else { 0 };
+    let instance = json!({"project_id": pick("project", "other", "bank"), "zone": "z1", "instance_id": pick("replaced", "8", "7"), "instance_name": "web"});
+    let audience = if case == "audience" {
+        "other"
+    } else {
+        after(request, "audience=")?
+    };
+    let claims = json!({"aud": audience, "iat": now, "exp": now + 3600, "email": "sa@example.com", "google": {"compute_engine": instance}});
+    let header = json!({"alg": pick("algorithm", "none", "RS256"), "kid": "k1"});
+    let signed = [header, claims]
+        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".");
+    let key = pick("forged", "other", "cloud");
+    let signature = shell(
+        dir,
+        &format!(
+            "printf %s {signed} | openssl dgst -sha256 -sign {key}.key | basenc --base64url | tr -d '=\\n'"
+        ),
+    );
+    Some(format!("{signed}.{}", signature.ok()?))
+}
+
+async fn cloud(
+    pages: fn(&Path, &str) -> Option<String>,
+) -> anyhow::Result<(tempfile::TempDir, StandIn)> {
+    let dir = tempfile::tempdir()?;
+    shell(dir.path(), NEW_KEYS)?;
+    let path: PathBuf = dir.path().into();
+    Ok((
+        dir,
+        StandIn::start(move |request| pages(&path, request)).await?,
+    ))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gcp_iit_valid_token_attests_once_and_other_tokens_fail() -> anyhow::Result<()> {
+    let (dir, cloud) = cloud(google).await?;
+    let (at, address) = (dir.path().display(), &cloud.address);
+    let key = std::fs::read_to_string(dir.path().join("other.key"))?;
+    let account = json!({"client_email": "server@example.com", "private_key": key, "token_uri": format!("http://{address}/token")});
+    shell(dir.path(), &format!("printf %s '{account}' >account.json"))?;
+    let cluster = start(
+        1,
+        &format!(
+            "[node_attestors.gcp_iit]\nprojectid_allow_list = ['bank']\ncertificates_url = 'http://{address}/certs'\n\
+         compute_endpoint = 'http://{address}'\nservice_account_file = '{at}/account.json'\nuse_instance_metadata = true\n\
+         allowed_label_keys = ['env']\nallowed_metadata_keys = ['role']"
+        ),
+    )?;
+    let _host = run_agent(
+        &cluster,
+        &format!("[node_attestor.gcp_iit]\nidentity_token_host = '{address}'"),
+    )
+    .await?;
+    assert_eq!(
+        selectors(&cluster, "/gcp_iit/bank/7")?,
+        "instance-name:web label:env:prod metadata:role:db project-id:bank sa:sa@example.com tag:http zone:z1"
+    );
+    for (case, expected) in [
+        ("default", USED),
+        ("algorithm", "unable to parse the identity token"),
+        (
+            "forged",
+            "InvalidArgument nodeattestor(gcp_iit): failed to validate the identity token signature",
+        ),
+        ("audience", "invalid audience claim (aud)"),
+        ("expired", "token is expired (exp)"),
+        (
+            "project",
+            "PermissionDenied nodeattestor(gcp_iit): identity token project ID \"other\" is not in the allow list",
+        ),
+        ("replaced", "another instance has the name web"),
+    ] {
+        expect(
+            &cluster,
+            GcpIit {
+                metadata: metadata(&cloud)?,
+                service_account: case.into(),
+            },
+            expected,
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// The file `document` has the signer's name and the content, with `NONCE` for the nonce.
+fn azure(dir: &Path, request: &str) -> Option<String> {
+    let has = |text: &str| request.contains(text);
+    let id = |rest: &str| json!({"id": format!("/subscriptions/sub/resourceGroups/net/providers/Microsoft.Network/{rest}")});
+    let interface = json!({"properties": {
+        "networkSecurityGroup": id("networkSecurityGroups/nsg"),
+        "ipConfigurations": [{"properties": {"subnet": id("virtualNetworks/vnet/subnets/a")}}],
+    }});
+    let machine = json!({"id": "/vm", "name": "web", "location": "westeurope", "resourceGroup": "rg", "tags": {"env": "prod", "other": "x"},
+        "properties": {"vmId": vm_id(2), "networkProfileConfiguration": {"networkInterfaceConfigurations": [interface]}}});
+    let page = if has("GET /metadata/attested/document?") && has("metadata: true") {
+        let nonce = after(request, "nonce=")?;
+        let script = format!(
+            "read -r signer content <document; printf %s \"${{content/NONCE/{nonce}}}\" | \
+             openssl smime -sign -nodetach -noattr -binary -outform der -signer $signer.pem -inkey other.key | base64 -w0"
+        );
+        json!({"encoding": "pkcs7", "signature": shell(dir, &script).ok()?})
+    } else if has("GET /metadata/instance?") {
+        json!({"compute": {"vmScaleSetName": ""}})
+    } else if has("GET /issuer ") {
+        return std::fs::read_to_string(dir.join("issuer.pem")).ok();
+    } else if has("GET /example.com/.well-known/openid-configuration ") {
+        json!({"issuer": "https://sts.windows.net/tenant/"})
+    } else if has("POST /tenant/oauth2/v2.0/token ")
+        && has("client_id=app&")
+        && has("client_secret=secret")
+    {
+        json!({"access_token": "access", "expires_in": 3600})
+    } else if !has("Bearer access") {
+        return None;
+    } else if has(
+        "/resourceGroups/rg/providers/Microsoft.Compute/virtualMachineScaleSets/set/virtualMachines?",
+    ) {
+        json!({"value": [machine]})
+    } else if has("networkinterfaces") {
+        json!({"data": [interface]})
+    } else if has(&vm_id(1)) || has("name == 'set'") {
+        json!({"data": [machine]})
+    } else {
+        json!({"data": []})
+    };
+    Some(page.to_string())
+}
+
+fn vm_id(number: u8) -> String {
+    format!("00000000-0000-0000-0000-{number:012}")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn azure_imds_document_with_the_nonce_attests_once_and_others_fail() -> anyhow::Result<()> {
+    let (dir, cloud) = cloud(azure).await?;
+    let (at, address) = (dir.path().display(), &cloud.address);
+    shell(dir.path(), &format!("
+        issue() {{ openssl req -x509 -key $2.key -subj /CN=$1 -CA $3.pem -CAkey $4.key -out $1.pem \"${{@:5}}\"; }}
+        leaf() {{ issue $1 other $2 $3 -addext subjectAltName=DNS:$4 -addext 'authorityInfoAccess=caIssuers;URI:http://'$5/issuer; }}
+        openssl genrsa -out issuer.key 2048; issue issuer issuer cloud cloud; echo secret >secret
+        leaf good issuer issuer westeurope.metadata.azure.com {address}; leaf name issuer issuer evilmetadata.azure.com {address}
+        leaf forged other other metadata.azure.com {address}; leaf host issuer issuer metadata.azure.com 127.0.0.1:1"))?;
+    let cluster = start(
+        1,
+        &format!(
+            "[node_attestors.azure_imds]\ntrust_bundle_path = '{at}/cloud.pem'\nca_issuers_host = '{address}'\n\
+         login_endpoint = 'http://{address}'\nmanagement_endpoint = 'http://{address}'\n[[node_attestors.azure_imds.tenants]]\n\
+         domain = 'example.com'\napp_id = 'app'\napp_secret_file = '{at}/secret'\nallowed_vm_tags = ['env']\nrestrict_to_subscriptions = ['sub']"
+        ),
+    )?;
+    let set_document = |signer: &str, nonce: &str, subscription: &str, vm: u8| {
+        let content = json!({"nonce": nonce, "subscriptionId": subscription, "vmId": vm_id(vm)});
+        std::fs::write(dir.path().join("document"), format!("{signer} {content}\n"))
+    };
+    set_document("good", "NONCE", "sub", 1)?;
+    let _host = run_agent(&cluster, &format!("[node_attestor.azure_imds]\ntenant_domain = 'example.com'\nmetadata_endpoint = 'http://{address}'")).await?;
+    for (signer, nonce, subscription, vm, tenant, scale_set, expected) in [
+        ("good", "NONCE", "sub", 1, "example.com", None, USED),
+        (
+            "good",
+            "old",
+            "sub",
+            1,
+            "example.com",
+            None,
+            "InvalidArgument nodeattestor(azure_imds): nonce mismatch",
+        ),
+        (
+            "name",
+            "NONCE",
+            "sub",
+            1,
+            "example.com",
+            None,
+            "does not have any valid domain in SAN",
+        ),
+        (
+            "forged",
+            "NONCE",
+            "sub",
+            1,
+            "example.com",
+            None,
+            "certificate chain validation failed",
+        ),
+        (
+            "host",
+            "NONCE",
+            "sub",
+            1,
+            "example.com",
+            None,
+            "CA Issuers URL host \"127.0.0.1:1\" does not match",
+        ),
+        (
+            "good",
+            "NONCE",
+            "sub",
+            1,
+            "example.net",
+            None,
+            "tenant \"example.net\" is not authorized",
+        ),
+        (
+            "good",
+            "NONCE",
+            "other",
+            1,
+            "example.com",
+            None,
+            "subscription \"other\" is not authorized",
+        ),
+        ("good", "NONCE", "sub", 3, "example.com", None, "NotFound"),
+        (
+            "good",
+            "NONCE",
+            "sub",
+            3,
+            "example.com",
+            Some("set"),
+            "not found",
+        ),
+        (
+            "good",
+            "NONCE",
+            "sub",
+            2,
+            "example.com",
+            Some("a' or '1"),
+            "invalid VMSS name",
+        ),
+        (
+            "good",
+            "NONCE",
+            "sub",
+            2,
+            "example.com",
+            Some("set"),
+            "/spire/agent/azure_imds/",
+        ),
+    ] {
+        set_document(signer, nonce, subscription, vm)?;
+        let attestor = AzureImds {
+            metadata: metadata(&cloud)?,
+            tenant_domain: tenant.into(),
+        };
+        expect(
+            &cluster,
+            altered(attestor, move |answer| {
+                answer["metadata"]["vmssName"] = scale_set.into()
+            }),
+            expected,
+        )
+        .await?;
+    }
+    let expected = "network-security-group:net:nsg resource-group:rg subscription-id:sub virtual-network-subnet:vnet:a \
+                    virtual-network:vnet vm-location:westeurope vm-name:web vm-tag:env:prod";
+    let of = |vm| selectors(&cluster, &format!("/azure_imds/tenant/sub/{}", vm_id(vm)));
+    assert_eq!(
+        (of(1)?, of(2)?),
+        (expected.into(), format!("{expected} vmss-name:set"))
+    );
+    Ok(())
+}
