@@ -6,6 +6,7 @@
 mod external;
 mod federation;
 mod listeners;
+mod node_attestors;
 mod plugins;
 mod section;
 mod server;

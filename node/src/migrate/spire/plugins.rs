@@ -10,7 +10,7 @@ use super::section::{Found, Section};
 /// Types of plugins, with the remark for one that cannot be converted.
 #[rustfmt::skip]
 const TYPES: &[(&str, &str)] = &[
-    ("NodeAttestor", "not carried over: this way of attesting nodes is not there yet; its agents need join tokens, x509pop or k8s_psat"),
+    ("NodeAttestor", "not carried over: it is not built in; run it as an external plugin (docs/plugins.md)"),
     ("CredentialComposer", "not carried over: it is not built in; run it as an external plugin (docs/plugins.md)"),
     ("Notifier", "not carried over: it is not built in; use kubernetes.bundle_config_maps, or run it as an external plugin (docs/plugins.md)"),
     ("BundlePublisher", "not carried over: it is not built in; use kubernetes.bundle_config_maps, or run it as an external plugin (docs/plugins.md)"),
@@ -81,6 +81,12 @@ fn one(work: &mut Work, kind: &str, name: &str, mut plugin: Section<'_>) {
              or fill in [keys.pkcs11] and set keys.backend = \"pkcs11\". Otherwise keys are lost when the server stops"
         }
         ("NodeAttestor", "join_token") if !external => return,
+        ("NodeAttestor", _) if !external && super::node_attestors::is_known(name) => {
+            return match data_file {
+                Some(file) => work.remark_on(&file, IN_ANOTHER_FILE),
+                None => super::node_attestors::carry(work, name, (line, path), data),
+            };
+        }
         ("NodeAttestor", "x509pop" | "k8s_psat") if !external => {
             return match (data, data_file) {
                 (Some(Ok(data)), _) if name == "k8s_psat" => k8s_psat(work, data),
