@@ -77,6 +77,18 @@ const LEVEL_8: Sample = Sample {
     keys: LEVEL_6.keys,
 };
 
+/// Like [`LEVEL_6`], with feature level 9.
+const LEVEL_9: Sample = Sample {
+    archive: "level-9.tar.gz",
+    peer: "127.0.0.1:19747",
+    cluster: "c6223692-5840-49c6-87c9-dfc6cc259a63",
+    applied: 18,
+    entries: &["db", "fed", "web"],
+    aliases: 1,
+    written: 1_798_229_658,
+    keys: LEVEL_6.keys,
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -240,6 +252,11 @@ async fn server_run_level_8_data_serves_all_entries() -> anyhow::Result<()> {
     serves_all(&LEVEL_8).await
 }
 
+#[tokio::test]
+async fn server_run_level_9_data_serves_all_entries() -> anyhow::Result<()> {
+    serves_all(&LEVEL_9).await
+}
+
 async fn restores_all(sample: &Sample) -> anyhow::Result<()> {
     let opened = Opened::unpack(sample)?;
     std::fs::remove_dir_all(opened.path("data"))?;
@@ -271,6 +288,11 @@ async fn backup_restore_level_7_file_restores_all_entries() -> anyhow::Result<()
 #[tokio::test]
 async fn backup_restore_level_8_file_restores_all_entries() -> anyhow::Result<()> {
     restores_all(&LEVEL_8).await
+}
+
+#[tokio::test]
+async fn backup_restore_level_9_file_restores_all_entries() -> anyhow::Result<()> {
+    restores_all(&LEVEL_9).await
 }
 
 async fn agent_keeps_its_identity(sample: &Sample) -> anyhow::Result<()> {
@@ -324,6 +346,11 @@ async fn agent_run_level_8_state_keeps_identity() -> anyhow::Result<()> {
     agent_keeps_its_identity(&LEVEL_8).await
 }
 
+#[tokio::test]
+async fn agent_run_level_9_state_keeps_identity() -> anyhow::Result<()> {
+    agent_keeps_its_identity(&LEVEL_9).await
+}
+
 #[test]
 fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
     let mut archives = Vec::new();
@@ -337,7 +364,8 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_0.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
-                LEVEL_8.archive
+                LEVEL_8.archive,
+                LEVEL_9.archive
             ],
         "{archives:?}"
     );
