@@ -187,6 +187,7 @@ impl<S: Store> Syncer<S> {
         for (target, _) in deleted {
             targets.remove(&target);
         }
+        failures += usize::from(!self.record(targets));
         let due = plan.secrets.iter().filter(|(target, secret)| {
             let is_new = secret.is_some() && self.stored.get(*target) != secret.as_ref();
             is_new && self.written.targets().contains(*target)
@@ -196,7 +197,7 @@ impl<S: Store> Syncer<S> {
         let put = put.into_iter();
         self.stored
             .extend(put.filter_map(|(target, secret)| Some((target, secret?))));
-        failures + failed + usize::from(!self.record(targets))
+        failures + failed
     }
 
     /// Returns the changes that succeeded, and the number of the others.
