@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chancery_client::service_manager::ServiceManager;
-use chancery_cluster::Consensus;
+use chancery_cluster::state_handle::StateHandle;
 
 use super::parts::Parts;
 use crate::health::Health;
@@ -16,15 +16,17 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(super) fn keep_status_line(parts: &Parts) -> impl Future<Output = ()> + use<> {
     run(
         parts.host.service_manager.clone(),
-        parts.cluster.consensus.clone(),
+        parts.cluster.state.clone(),
         parts.health.clone(),
     )
 }
 
-async fn run(manager: ServiceManager, consensus: Consensus, health: Health) {
+async fn run(manager: ServiceManager, state: StateHandle, health: Health) {
+    let consensus = state.consensus();
     let mut shown = String::new();
     while manager.is_there() {
-        let leader = consensus.confirmed_leader();
+        // At the start, the remembered leader looks like a newly elected one.
+        let leader = state.age().and(consensus.confirmed_leader());
         let line = status_line(consensus.me(), leader, &health.obstacles());
         if line != shown && manager.ready(&line) {
             shown = line;
