@@ -23,6 +23,8 @@ use tonic::transport::Channel;
 const LIMIT: Duration = Duration::from_secs(120);
 /// Memory limit for 5,000 streams, in bytes.
 const MEMORY_MAX: u64 = 250 << 20;
+/// The same with Envoy's large requests. Keeping those requests would take another 290 MiB.
+const SDS_MEMORY_MAX: u64 = 350 << 20;
 
 /// Resident memory of a process, in bytes.
 fn memory(pid: rustix::process::Pid) -> anyhow::Result<u64> {
@@ -39,7 +41,7 @@ type Updates = BoxStream<'static, Result<usize, Status>>;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn workload_api_thousands_of_streams_use_bounded_memory_and_update_promptly()
 -> anyhow::Result<()> {
-    measure(async |channel| {
+    measure(MEMORY_MAX, async |channel| {
         let mut client = SpiffeWorkloadApiClient::new(channel);
         let answers = client.fetch_x509svid(request(X509svidRequest {})).await?;
         Ok(answers
@@ -52,7 +54,7 @@ async fn workload_api_thousands_of_streams_use_bounded_memory_and_update_promptl
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sds_thousands_of_streams_use_bounded_memory_and_update_promptly() -> anyhow::Result<()> {
-    measure(async |channel| {
+    measure(SDS_MEMORY_MAX, async |channel| {
         // As large as Envoy's requests, which list its extensions.
         let padding = Some(Kind::StringValue("x".repeat(60 << 10)));
         let fields = [("padding".to_owned(), Value { kind: padding })].into();
@@ -79,6 +81,7 @@ async fn sds_thousands_of_streams_use_bounded_memory_and_update_promptly() -> an
 /// `subscribe` opens a stream on a new connection.
 #[expect(clippy::print_stdout, reason = "the figures of docs/capacity.md")]
 async fn measure(
+    memory_max: u64,
     subscribe: impl AsyncFn(Channel) -> anyhow::Result<Updates>,
 ) -> anyhow::Result<()> {
     let streams = count(500, 5_000);
@@ -141,7 +144,7 @@ async fn measure(
         since_first(streams * 99 / 100),
         since_first(streams - 1),
     );
-    ensure!(updated < MEMORY_MAX, "{updated} bytes");
+    ensure!(updated < memory_max, "{updated} bytes");
     ensure!(since_first(streams - 1) < Duration::from_secs(5));
     Ok(())
 }
