@@ -62,6 +62,11 @@ pub mod chancery {
             tonic::include_proto!("chancery.peer.v1");
         }
     }
+    pub mod swarm {
+        pub mod v1 {
+            tonic::include_proto!("chancery.swarm.v1");
+        }
+    }
     pub mod watch {
         pub mod v1 {
             tonic::include_proto!("chancery.watch.v1");
@@ -70,6 +75,11 @@ pub mod chancery {
     pub mod web {
         pub mod v1 {
             tonic::include_proto!("chancery.web.v1");
+        }
+    }
+    pub mod workload {
+        pub mod v1 {
+            tonic::include_proto!("chancery.workload.v1");
         }
     }
 }

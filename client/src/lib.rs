@@ -7,6 +7,7 @@
 //! | [`proxy`] | connections through HTTP proxies |
 //! | [`attest`] | node attestation |
 //! | [`credentials`] | keys, CSRs and X.509-SVIDs |
+//! | [`wit`] | keys of WIT-SVIDs, and proof tokens |
 //! | [`state`] | stores an agent's SVID and trust bundle on disk |
 //! | [`wire`] | request deadlines, and conversion of API messages |
 //! | [`workload`] | client of the Workload API |
@@ -25,4 +26,5 @@ pub mod service_manager;
 pub mod state;
 pub mod tls;
 pub mod wire;
+pub mod wit;
 pub mod workload;

@@ -56,7 +56,14 @@ pub fn bundle(message: &types::Bundle) -> Result<Bundle, String> {
             key.tainted,
         )
     });
+    let wit_keys = message.wit_authorities.iter().map(|key| {
+        let id = key.key_id.clone();
+        JwtAuthority::new(&key.public_key, id, key.expires_at, key.tainted)
+    });
     Ok(Bundle {
+        wit_authorities: wit_keys
+            .collect::<Result<_, _>>()
+            .map_err(|e| wrong(e.to_string()))?,
         x509_authorities: roots,
         jwt_authorities: keys
             .collect::<Result<_, _>>()

@@ -13,6 +13,9 @@
 //! | [`key`], [`csr`] | acceptable public keys, and proof of possession |
 //! | [`x509_svid`] | X509-SVID and RFC 5280: profiles, chains |
 //! | [`jwt_svid`] | JWT-SVID and RFC 7515, 7519 |
+//! | [`wit_svid`], [`wpt`], [`wag`] | one draft each: WIT-SVIDs, their proof tokens, and grants for OAuth |
+//! | [`jws`], [`private_jwk`] | what these tokens share, and their private keys |
+//! | [`swarm`] | IDs and rights of the identities of swarms |
 //! | [`pki`] | certificates and chains of other CAs by RFC 5280, checked as in Go |
 //! | [`bundle`] | SPIFFE Trust Domain and Bundle, RFC 7517 |
 //! | [`pem`], [`text`] | files as people save them |
@@ -24,12 +27,18 @@ mod der;
 pub mod dns;
 pub mod entry;
 pub mod id;
+pub mod jws;
 pub mod jwt_svid;
 pub mod key;
 pub mod pem;
 pub mod pki;
+pub mod private_jwk;
 pub mod selector;
+pub mod swarm;
 pub mod text;
+pub mod wag;
+pub mod wit_svid;
+pub mod wpt;
 pub mod x509_svid;
 
 pub use der::DerError;

@@ -3,23 +3,24 @@
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::key::{KeyKind, PublicKey, coordinate_bytes};
 
 /// One key, with the fields in go-jose's order.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Jwk {
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Jwk {
     #[serde(rename = "use", default, skip_serializing_if = "String::is_empty")]
-    pub(super) usage: String,
+    pub(crate) usage: String,
     #[serde(default)]
-    pub(super) kty: String,
+    pub(crate) kty: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(super) kid: String,
+    pub(crate) kid: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     crv: String,
-    /// Only written: a key's kind decides what it signs with.
-    #[serde(skip_deserializing, skip_serializing_if = "str::is_empty")]
-    alg: &'static str,
+    /// Bundles ignore it, whatever its JSON type: there a key's kind decides what it signs with.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    alg: Value,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     x: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -29,7 +30,7 @@ pub(super) struct Jwk {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     e: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) x5c: Vec<String>,
+    pub(crate) x5c: Vec<String>,
 }
 
 const CURVES: [(KeyKind, &str); 3] = [
@@ -39,7 +40,7 @@ const CURVES: [(KeyKind, &str); 3] = [
 ];
 
 impl Jwk {
-    pub(super) fn of(key: &PublicKey) -> Self {
+    pub(crate) fn of(key: &PublicKey) -> Self {
         let encode = |bytes: &[u8]| Some(URL_SAFE_NO_PAD.encode(bytes));
         if let Some((n, e)) = key.rsa_components() {
             return Jwk {
@@ -71,31 +72,38 @@ impl Jwk {
     }
 
     /// Adds the certificate of an X.509 authority: `x5c` with exactly one.
-    pub(super) fn with_certificate(mut self, der: &[u8]) -> Self {
+    pub(crate) fn with_certificate(mut self, der: &[u8]) -> Self {
         self.x5c = vec![STANDARD.encode(der)];
         self
     }
 
     /// Adds the purpose of the key (SPIFFE Trust Domain and Bundle §4.2.2).
-    pub(super) fn with_use(mut self, usage: &str) -> Self {
+    pub(crate) fn with_use(mut self, usage: &str) -> Self {
         usage.clone_into(&mut self.usage);
         self
     }
 
     /// Adds the algorithm of JWTs that the key signs.
-    pub(super) fn with_algorithm(mut self, algorithm: &'static str) -> Self {
-        self.alg = algorithm;
+    pub(crate) fn with_algorithm(mut self, algorithm: &'static str) -> Self {
+        if !algorithm.is_empty() {
+            self.alg = algorithm.into();
+        }
         self
     }
 
+    /// The algorithm that the key signs with; empty if it names none.
+    pub(crate) fn algorithm(&self) -> &str {
+        self.alg.as_str().unwrap_or_default()
+    }
+
     /// Adds the id by which tokens refer to the key.
-    pub(super) fn with_kid(mut self, kid: &str) -> Self {
+    pub(crate) fn with_kid(mut self, kid: &str) -> Self {
         kid.clone_into(&mut self.kid);
         self
     }
 
     /// Parses the key; `None` if it is malformed, too weak or of an unknown kind.
-    pub(super) fn public_key(&self) -> Option<PublicKey> {
+    pub(crate) fn public_key(&self) -> Option<PublicKey> {
         let decode = |field: &Option<String>| URL_SAFE_NO_PAD.decode(field.as_ref()?).ok();
         match self.kty.as_str() {
             "EC" => {

@@ -5,7 +5,7 @@
 //! bundle if they cannot parse one item. When reading, a key that cannot be used is ignored and
 //! reported, and the others are used. Bundles of two trust domains are never merged.
 
-mod jwk;
+pub(crate) mod jwk;
 mod read;
 mod write;
 
@@ -13,6 +13,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 pub use read::{DOCUMENT_BYTES_MAX, KEYS_MAX, ReadError};
+pub use write::oidc_jwks;
 
 use crate::certificate::{Certificate, GeneralName};
 use crate::der::{DerError, Reader, tag};
@@ -106,7 +107,7 @@ impl X509Authority {
     }
 }
 
-/// A key in a bundle that signs JWT-SVIDs.
+/// A key that signs tokens: JWT-SVIDs, WIT-SVIDs or WAGs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JwtAuthority {
     key: PublicKey,
@@ -182,6 +183,8 @@ pub struct Bundle {
     pub x509_authorities: Vec<X509Authority>,
     /// Public keys for JWT-SVIDs.
     pub jwt_authorities: Vec<JwtAuthority>,
+    /// Public keys for WIT-SVIDs.
+    pub wit_authorities: Vec<JwtAuthority>,
     /// `spiffe_sequence`, which grows with every change; 0 if unknown (§4.1.1).
     pub sequence: u64,
     /// `spiffe_refresh_hint` in seconds; 0 if there is none (§4.1.2).
@@ -196,6 +199,7 @@ impl Bundle {
             trust_domain,
             x509_authorities: Vec::new(),
             jwt_authorities: Vec::new(),
+            wit_authorities: Vec::new(),
             sequence: 0,
             refresh_hint: 0,
         }

@@ -58,6 +58,9 @@ pub enum ReadError {
     /// A JWT key without `kid` (§4.2.2).
     #[error("missing key ID in jwt-svid entry {0}")]
     NoKeyId(usize),
+    /// A WIT key without `kid` (WIT-SVID §6).
+    #[error("missing key ID in wit-svid entry {0}")]
+    NoWitKeyId(usize),
     /// The key is malformed, too weak, of an unknown kind, or does not match its certificate.
     #[error("key entry {0} is not acceptable")]
     BadKey(usize),
@@ -106,7 +109,9 @@ impl Bundle {
         for (at, value) in keys.into_iter().enumerate() {
             ignored.extend(bundle.add(at, value).err());
         }
-        let is_empty = bundle.x509_authorities.is_empty() && bundle.jwt_authorities.is_empty();
+        let is_empty = bundle.x509_authorities.is_empty()
+            && bundle.jwt_authorities.is_empty()
+            && bundle.wit_authorities.is_empty();
         if is_empty && !ignored.is_empty() {
             return Err(ignored.swap_remove(0));
         }
@@ -123,15 +128,8 @@ impl Bundle {
                     self.x509_authorities.push(authority);
                 }
             }
-            "jwt-svid" => {
-                let authority = read_jwt(at, &jwk)?;
-                // If two keys have the same id, the later one counts, as in SPIRE.
-                self.jwt_authorities
-                    .retain(|other| other.kid() != authority.kid());
-                self.jwt_authorities.push(authority);
-            }
-            // SPIRE reads these keys. Chancery does not issue WIT-SVIDs and skips them.
-            "wit-svid" => {}
+            "jwt-svid" => replace_key(&mut self.jwt_authorities, read_key(at, &jwk)?),
+            "wit-svid" => replace_key(&mut self.wit_authorities, read_key(at, &jwk)?),
             "" => return Err(ReadError::NoUse(at)),
             _ => {
                 return Err(ReadError::UnknownUse {
@@ -161,9 +159,18 @@ fn read_x509(at: usize, jwk: &Jwk) -> Result<X509Authority, ReadError> {
     Ok(authority)
 }
 
-fn read_jwt(at: usize, jwk: &Jwk) -> Result<JwtAuthority, ReadError> {
+/// If two keys have the same id, the later one counts, as in SPIRE.
+fn replace_key(keys: &mut Vec<JwtAuthority>, key: JwtAuthority) {
+    keys.retain(|other| other.kid() != key.kid());
+    keys.push(key);
+}
+
+fn read_key(at: usize, jwk: &Jwk) -> Result<JwtAuthority, ReadError> {
     if jwk.kid.is_empty() {
-        return Err(ReadError::NoKeyId(at));
+        return Err(match jwk.usage.as_str() {
+            "wit-svid" => ReadError::NoWitKeyId(at),
+            _ => ReadError::NoKeyId(at),
+        });
     }
     let key = jwk.public_key().ok_or(ReadError::BadKey(at))?;
     JwtAuthority::new(key.spki_der(), jwk.kid.clone(), 0, false).map_err(|_| ReadError::BadKey(at))

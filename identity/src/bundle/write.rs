@@ -34,7 +34,7 @@ fn is_not_positive(value: &i64) -> bool {
 
 impl Bundle {
     /// The SPIFFE bundle document (§4), indented by four spaces and without a final newline. X.509
-    /// authorities come first, then JWT authorities, each in the order of the bundle. Taint and
+    /// authorities come first, then JWT and WIT authorities, each in the order of the bundle. Taint and
     /// expiry are not included. A bundle without keys has an empty list, because `keys` is
     /// mandatory (§4.1.3).
     #[must_use]
@@ -46,8 +46,10 @@ impl Bundle {
         });
         let jwt = self.jwt_authorities.iter();
         let jwt = jwt.map(|authority| jwt_key(authority).with_use("jwt-svid"));
+        let wit = self.wit_authorities.iter();
+        let wit = wit.map(|authority| jwt_key(authority).with_use("wit-svid"));
         to_json(&Document {
-            keys: x509.chain(jwt).collect(),
+            keys: x509.chain(jwt).chain(wit).collect(),
             spiffe_sequence: self.sequence,
             spiffe_refresh_hint: self.refresh_hint,
         })
@@ -65,16 +67,30 @@ impl Bundle {
     /// The same for OIDC relying parties, some of which require `alg` and `use`.
     #[must_use]
     pub fn to_oidc_jwks(&self) -> String {
-        let keys = self.jwt_authorities.iter().map(|authority| {
-            let algorithm = JwtAlgorithm::for_key(authority.public_key().kind());
-            jwt_key(authority)
-                .with_use("sig")
-                .with_algorithm(algorithm.map_or("", JwtAlgorithm::name))
-        });
+        oidc_jwks(&self.jwt_authorities)
+    }
+
+    /// The WIT authorities in the form of [`Bundle::to_jwks`].
+    #[must_use]
+    pub fn to_wit_jwks(&self) -> String {
         to_json(&KeySet {
-            keys: keys.collect(),
+            keys: self.wit_authorities.iter().map(jwt_key).collect(),
         })
     }
+}
+
+/// Keys as a JSON Web Key Set for OIDC relying parties, with `alg` and `use`.
+#[must_use]
+pub fn oidc_jwks(authorities: &[JwtAuthority]) -> String {
+    let keys = authorities.iter().map(|authority| {
+        let algorithm = JwtAlgorithm::for_key(authority.public_key().kind());
+        jwt_key(authority)
+            .with_use("sig")
+            .with_algorithm(algorithm.map_or("", JwtAlgorithm::name))
+    });
+    to_json(&KeySet {
+        keys: keys.collect(),
+    })
 }
 
 fn jwt_key(authority: &JwtAuthority) -> Jwk {
