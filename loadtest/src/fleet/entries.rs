@@ -33,6 +33,7 @@ const MASK: EntryMask = EntryMask {
     revision_number: true,
     store_svid: true,
     jwt_svid_ttl: false,
+    wit_svid_ttl: false,
     hint: true,
     created_at: true,
     additional_attributes: true,
