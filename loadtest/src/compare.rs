@@ -1,6 +1,6 @@
 //! Compares two reports.
 
-use crate::report::{Point, Report, aligned, duration};
+use crate::report::{Phase, Point, Report, aligned, duration};
 
 /// Shortest curve from which a standard error is calculated.
 const POINTS_MIN: usize = 3;
@@ -139,8 +139,31 @@ pub fn compare(names: [&str; 2], reports: [&Report; 2]) -> String {
             ratio.map_or("-".to_owned(), |ratio| ratio.to_string()),
         ]);
     }
+    rows.extend(phases(first, second));
     text.push_str(&aligned(&rows));
     text
+}
+
+/// A row for each phase of a swarm that both reports have.
+fn phases(first: &Report, second: &Report) -> Vec<[String; 4]> {
+    let (Some(first), Some(second)) = (&first.swarm, &second.swarm) else {
+        return Vec::new();
+    };
+    let row = |a: &Phase| {
+        let b = second.phases.iter().find(|b| b.operation == a.operation)?;
+        let (unit, values, show): (_, _, fn(f64) -> String) = match a.of_limit {
+            Some(_) => ("a second", [a.rate, b.rate], |rate| format!("{rate:.0}")),
+            None => ("p99", [a.latency.p99, b.latency.p99], duration),
+        };
+        let ratio = Ratio::new(values[0], values[1], (&[], &[]));
+        Some([
+            format!("{} {unit}", a.name),
+            show(values[0]),
+            show(values[1]),
+            ratio.map_or("-".to_owned(), |ratio| ratio.to_string()),
+        ])
+    };
+    first.phases.iter().filter_map(row).collect()
 }
 
 fn differences(first: &Report, second: &Report) -> Vec<String> {

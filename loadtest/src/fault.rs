@@ -22,6 +22,8 @@ pub enum Kind {
     Limited,
     /// The operation did not start, because too many others were in progress.
     NotBegun,
+    /// The server returned a credential that does not verify.
+    Invalid,
     /// Any other error.
     Other,
 }
@@ -59,6 +61,8 @@ impl Fault {
             Kind::Refused
         } else if std::error::Error::source(status).is_some() {
             Kind::Unreachable
+        } else if status.code() == Code::DataLoss {
+            Kind::Invalid
         } else if status.code() == Code::ResourceExhausted {
             Kind::Limited
         } else {

@@ -10,12 +10,13 @@
 //! | [`operation`] | the operations of an agent |
 //! | [`measure`] | records results by time, operation, node and agent |
 //! | [`run`], [`event`] | runs a measurement, and commands during it |
+//! | [`limit`] | the machine's signature limit, which scales the targets for swarms |
 //! | [`verdict`], [`report`] | problems by severity; table, web page and JSON |
 //! | [`compare`], [`capacity`] | compares reports; finds the highest rate that meets an objective |
 //!
 //! Promises: latency counts from the moment at which an operation was *due*. Everything that a
 //! measurement creates on the servers is removed. Nothing depends on Chancery's server, so a SPIRE
-//! server is measured in the same way.
+//! server is measured in the same way, except for watches and swarms, which it lacks.
 
 pub mod capacity;
 pub mod cli;
@@ -23,6 +24,7 @@ pub mod compare;
 pub mod event;
 pub mod fault;
 pub mod fleet;
+pub mod limit;
 pub mod measure;
 pub mod operation;
 pub mod pace;

@@ -2,7 +2,8 @@
 //!
 //! Promises: each operation starts when it is due, whatever happened to earlier ones. So a server
 //! that stops answering appears as latency, not as fewer operations. The number of operations in
-//! progress is limited; those beyond the limit are reported as missed.
+//! progress is limited; those beyond the limit are reported as missed. Only [`saturate`] has no
+//! schedule: it measures the highest rate, not latency.
 
 use std::io;
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use chancery_base::environment::{self, Stopwatch};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -186,6 +188,26 @@ pub async fn drive(
     tasks.close();
     tasks.wait().await;
     Ok(())
+}
+
+/// Performs one operation after the other in each of `loops` tasks, until `end` by `clock`. The
+/// numbers of a task have the same remainder when divided by `loops`. Dropping the future cancels
+/// everything.
+pub async fn saturate(loops: usize, end: Duration, clock: Arc<Stopwatch>, work: Arc<impl Work>) {
+    let mut tasks = JoinSet::new();
+    for first in 0..loops {
+        let (clock, work) = (Arc::clone(&clock), Arc::clone(&work));
+        tasks.spawn(async move {
+            for number in (first..).step_by(loops) {
+                let due = clock.elapsed();
+                if due >= end {
+                    break;
+                }
+                Arc::clone(&work).begin(Arrival { number, due }).await;
+            }
+        });
+    }
+    tasks.join_all().await;
 }
 
 /// Returns false if the run was cancelled.

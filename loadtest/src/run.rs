@@ -16,7 +16,7 @@ use crate::event::{Event, ExecutedEvent, environment};
 use crate::fleet::{Fleet, connection};
 use crate::measure::{Live, Measured, Recorder, Sample, Shape};
 use crate::operation::{Context, Operation};
-use crate::pace::{Arrival, Schedule, Work, drive};
+use crate::pace::{Arrival, Schedule, Work, drive, saturate};
 use crate::process::Meter;
 use crate::scenario::{self, Scenario, Stream};
 
@@ -47,6 +47,8 @@ pub struct Outcome {
     pub cpu: Vec<(Duration, Duration)>,
     /// Commands that ran during the measurement.
     pub events: Vec<ExecutedEvent>,
+    /// Credentials of a swarm that passed verification.
+    pub verified: u64,
 }
 
 /// Measures a scenario.
@@ -70,12 +72,16 @@ pub async fn measure(
             Stream::Rate(operation, rate) => {
                 let (arrivals, warmup) = (scenario.arrivals, scenario.warmup);
                 let schedule = Schedule::steady(arrivals, rate, warmup, scenario.duration);
-                (operation, schedule)
+                (operation, Some(schedule))
             }
-            Stream::Wave(operation, over) => (operation, Schedule::wave(fleet.agents.len(), over)),
+            Stream::Wave(operation, over) => {
+                (operation, Some(Schedule::wave(fleet.agents.len(), over)))
+            }
+            Stream::ClosedLoop(operation) => (operation, None),
         };
-        let task = Operation::prepare(operation, &context, schedule.len()).await?;
-        plans.push((schedule, task));
+        let count = schedule.as_ref().map_or(0, Schedule::len);
+        let task = Operation::prepare(operation, &context, count).await?;
+        plans.push((schedule, Arc::new(task)));
         operations.push(operation);
     }
     let shape = Shape {
@@ -93,26 +99,30 @@ pub async fn measure(
         _ => environment(&fleet.target).await,
     };
     let mut meters = Meters::new(fleet, timing.window.clone()).await;
-    let _renewals = AbortOnDropHandle::new(tokio::spawn(connection::renew_forever(
-        fleet.connections.clone(),
-    )));
+    // A minter is not an agent, and does not renew its SVID.
+    let _renewals = fleet.swarm.is_none().then(|| {
+        let renewals = connection::renew_forever(fleet.connections.clone());
+        AbortOnDropHandle::new(tokio::spawn(renewals))
+    });
 
     let clock = Arc::new(Stopwatch::start());
-    let plans = plans.into_iter().enumerate();
-    let streams = plans.map(|(stream, (schedule, operation))| {
-        let work = Worker {
+    let streams = plans.iter().enumerate();
+    let streams = streams.map(async |(stream, (schedule, operation))| {
+        let work = Arc::new(Worker {
             context: Arc::clone(&context),
-            operation,
+            operation: Arc::clone(operation),
             stream,
             clock: Arc::clone(&clock),
             recorder: Arc::clone(&recorder),
-        };
-        drive(
-            schedule,
-            Arc::clone(&clock),
-            timing.in_flight,
-            Arc::new(work),
-        )
+        });
+        let clock = Arc::clone(&clock);
+        match schedule {
+            Some(schedule) => drive(schedule.clone(), clock, timing.in_flight, work).await,
+            None => {
+                saturate(fleet.agents.len(), timing.window.end, clock, work).await;
+                Ok(())
+            }
+        }
     });
     let executed = events.iter().map(async |event| {
         let at = timing.window.start + event.at.unwrap_or(timing.event_at);
@@ -156,6 +166,7 @@ pub async fn measure(
             .map_or(Duration::ZERO, |span| span.end - span.start),
         cpu: meters.cpu,
         events,
+        verified: plans.iter().map(|(_, task)| task.verified()).sum(),
     })
 }
 
@@ -199,7 +210,7 @@ impl Timing {
 /// Performs and records the operations of a stream.
 struct Worker {
     context: Arc<Context>,
-    operation: Operation,
+    operation: Arc<Operation>,
     stream: usize,
     clock: Arc<Stopwatch>,
     recorder: Arc<Recorder>,

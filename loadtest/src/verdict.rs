@@ -88,7 +88,7 @@ impl Problem {
             Kind::Unreachable => Some(Self::Unreachable),
             Kind::Expired => Some(Self::Expired),
             Kind::Refused | Kind::Limited => Some(Self::Refused),
-            Kind::NotBegun | Kind::Other => None,
+            Kind::NotBegun | Kind::Invalid | Kind::Other => None,
         }
     }
 }
@@ -162,6 +162,11 @@ impl Verdict {
                     percent(part(failed))
                 ),
             ));
+        }
+        // Only a sample of the credentials is verified, so there is no tolerance.
+        let (invalid, message) = of(Kind::Invalid);
+        if invalid > 0.0 {
+            problems.push((Problem::Failing, message.to_owned()));
         }
         let mut warnings = Vec::new();
         if let Some(rate) = facts.rate
@@ -272,6 +277,11 @@ mod tests {
     fn verdict_reports_a_few_severe_and_many_other_failures() {
         let mixed = facts(&[(Kind::Expired, 11), (Kind::Other, 800)]);
         assert_eq!(problems(&mixed), [Problem::Expired, Problem::Failing]);
+    }
+
+    #[test]
+    fn verdict_on_one_invalid_credential_is_failing() {
+        assert_eq!(problems(&facts(&[(Kind::Invalid, 1)])), [Problem::Failing]);
     }
 
     #[test]

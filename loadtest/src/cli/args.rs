@@ -207,8 +207,12 @@ impl CapacityArgs {
         match scenario.offered() {
             Some(rate) => Ok((scenario, rate)),
             None => {
+                let why = match scenario.is_wave() {
+                    true => "every agent performs one operation",
+                    false => "each connection calls without a pause",
+                };
                 let text = format!(
-                    "scenario {} has no rate, because every agent performs one operation; choose another scenario",
+                    "scenario {} has no rate, because {why}; choose another scenario",
                     self.scenario.name
                 );
                 Err(Failure::new(USAGE, text))

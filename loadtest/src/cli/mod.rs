@@ -3,6 +3,7 @@
 mod args;
 mod progress;
 mod session;
+mod swarm;
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -14,7 +15,7 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 use crate::capacity::Search;
 use crate::compare::compare;
 use crate::report::{Report, ReportError, table};
-use crate::scenario::{BUILT_IN, Scenario, ScenarioError};
+use crate::scenario::{BUILT_IN, Operation, Scenario, ScenarioError};
 use crate::target::TargetError;
 use crate::verdict::Problem;
 use args::{CapacityArgs, Command, CommandLine, RunArgs};
@@ -139,11 +140,14 @@ async fn measure(args: &RunArgs) -> Result<ExitCode, Failure> {
     let scenario = args.scenario()?;
     args.report.as_deref().map_or(Ok(()), Report::prepare)?;
     let progress = Progress::new();
-    let session = Session::open(&args.servers, &args.scenario.name, args.rate.is_some()).await?;
+    let rate_given_for = args.rate.map(|_| scenario.operation);
+    let session = Session::open(&args.servers, &args.scenario.name, rate_given_for).await?;
     let measured = session.with_fleet(&scenario, &progress, async |fleet| {
-        session
-            .measure(fleet, &scenario, &args.events, &progress)
-            .await
+        let events = &args.events;
+        match scenario.operation {
+            Operation::Swarm => swarm::measure(&session, fleet, &scenario, events, &progress).await,
+            _ => session.measure(fleet, &scenario, events, &progress).await,
+        }
     });
     let (mut report, left) = measured.await?;
     report.verdict.warnings.extend(left);
@@ -160,7 +164,8 @@ async fn capacity(args: &CapacityArgs) -> Result<ExitCode, Failure> {
     let (scenario, start) = args.scenario()?;
     args.report.as_deref().map_or(Ok(()), Report::prepare)?;
     let progress = Progress::new();
-    let session = Session::open(&args.servers, &args.scenario.name, true).await?;
+    let session =
+        Session::open(&args.servers, &args.scenario.name, Some(scenario.operation)).await?;
     let mut steps = String::new();
     let found = session.with_fleet(&scenario, &progress, async |fleet| {
         let (mut search, mut best) = (Search::default(), None);

@@ -18,9 +18,15 @@ pub(super) struct Progress {
 impl Progress {
     pub(super) fn new() -> Self {
         let bar = ProgressBar::no_length();
-        let style = ProgressStyle::with_template("{bar:30} {msg}");
+        let style = ProgressStyle::with_template("{bar:30} {prefix}{msg}");
         bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
         Self { bar }
+    }
+
+    /// Shows the name of the current phase, unless it is empty.
+    pub(super) fn name(&self, phase: &str) {
+        let separator = if phase.is_empty() { "" } else { ": " };
+        self.bar.set_prefix(format!("{phase}{separator}"));
     }
 
     /// Shows that `done` of `of` steps are complete.

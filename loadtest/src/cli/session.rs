@@ -13,7 +13,7 @@ use crate::fault::Fault;
 use crate::fleet::{Cleanup, Fleet};
 use crate::report::{Report, Source};
 use crate::run::measure;
-use crate::scenario::Scenario;
+use crate::scenario::{Operation, Scenario};
 use crate::target::Target;
 use crate::verdict::Problem;
 
@@ -21,19 +21,20 @@ pub(super) struct Session {
     target: Arc<Target>,
     /// Name of the scenario.
     name: String,
-    is_rate_given: bool,
+    /// The operation whose rate was requested on the command line.
+    rate_given_for: Option<Operation>,
 }
 
 impl Session {
     pub(super) async fn open(
         servers: &ServerArgs,
         name: &str,
-        is_rate_given: bool,
+        rate_given_for: Option<Operation>,
     ) -> Result<Self, Failure> {
         Ok(Self {
             target: Target::find(&servers.named()?).await?,
             name: name.to_owned(),
-            is_rate_given,
+            rate_given_for,
         })
     }
 
@@ -94,7 +95,7 @@ impl Session {
         Ok(Report::new(&Source {
             name: &self.name,
             scenario,
-            is_rate_given: self.is_rate_given,
+            is_rate_given: self.rate_given_for == Some(scenario.operation),
             target: &self.target,
             outcome: &outcome,
             began_at,

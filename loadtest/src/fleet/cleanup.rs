@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use chancery_api::chancery::swarm::v1::DeleteSwarmRequest;
+use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
 use chancery_api::spire::api::server::agent::v1::DeleteAgentRequest;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::entry::v1::BatchDeleteEntryRequest;
@@ -23,11 +25,12 @@ const CALLS: usize = 16;
 /// Timeout of a call.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The registration entries and agents to remove.
+/// The registration entries, agents and swarm to remove.
 #[derive(Default)]
 pub struct Cleanup {
     entries: Mutex<BTreeSet<String>>,
     agents: Mutex<Vec<Spiffeid>>,
+    swarm: Mutex<Option<String>>,
     /// Calls that create something.
     under_way: TaskTracker,
 }
@@ -61,7 +64,12 @@ impl Cleanup {
         lock(&self.agents).push(id);
     }
 
-    /// Removes all entries and agents.
+    /// Sets the name of the created swarm.
+    pub fn track_swarm(&self, name: String) {
+        *lock(&self.swarm) = Some(name);
+    }
+
+    /// Removes all entries and agents, and the swarm.
     ///
     /// # Errors
     /// Some could not be removed.
@@ -81,6 +89,11 @@ impl Cleanup {
         }
         let left = lock(&self.entries).len() + lock(&self.agents).len();
         let why = why.map_or_else(String::new, |status| innermost(&status));
+        if let Some(name) = lock(&self.swarm).as_ref() {
+            return Err(format!(
+                "cannot delete the swarm of this measurement: {why}; run `chancery swarm delete {name}`"
+            ));
+        }
         Err(format!(
             "cannot remove {left} entries and agents of this measurement: {why}"
         ))
@@ -108,7 +121,18 @@ impl Cleanup {
                 .inspect(|_| self.track_agent(id))
         });
         let agents: Vec<_> = agents.buffer_unordered(CALLS).collect().await;
-        entries.into_iter().chain(agents).flatten().last()
+        let swarm = self.delete_swarm(target, round).await;
+        swarm.or(entries.into_iter().chain(agents).flatten().last())
+    }
+
+    async fn delete_swarm(&self, target: &Target, round: usize) -> Option<Status> {
+        let name = lock(&self.swarm).take()?;
+        let mut client = SwarmsClient::new(target.admin(round).channel.clone());
+        let request = DeleteSwarmRequest { name: name.clone() };
+        let failure = within(client.delete_swarm(request)).await.err();
+        failure
+            .filter(|status| !matches!(status.code(), Code::NotFound | Code::Unimplemented))
+            .inspect(|_| self.track_swarm(name))
     }
 }
 

@@ -95,6 +95,11 @@ impl AgentConnection {
         self.current.load().node
     }
 
+    /// The channel to the current node, without failover.
+    pub(super) fn channel(&self) -> Channel {
+        self.current.load().to.channel.clone()
+    }
+
     /// Opens a new connection to the same node.
     pub fn reconnect(&self) {
         self.move_to(self.node());

@@ -8,6 +8,7 @@ pub mod dial;
 pub mod entries;
 pub mod failover;
 pub mod follow;
+mod minter;
 pub mod requests;
 mod setup;
 
@@ -29,6 +30,7 @@ use crate::target::Target;
 pub use cleanup::Cleanup;
 pub use connection::AgentConnection;
 pub use failover::try_servers;
+pub use minter::Swarm;
 pub use requests::{AgentKeys, CertificateRequests};
 pub use setup::{ReportProgress, SetupError, become_agent};
 
@@ -57,6 +59,8 @@ pub struct Fleet {
     pub cleanup: Arc<Cleanup>,
     /// Names and addresses of the agents.
     pub names: Names,
+    /// If the scenario has a swarm, all connections are those of its minter.
+    pub swarm: Option<Swarm>,
 }
 
 /// SPIFFE IDs and source addresses that are unique to this measurement.

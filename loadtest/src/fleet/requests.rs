@@ -104,13 +104,20 @@ pub(super) fn new_agent_key() -> Result<KeyAndCsr, Status> {
 fn make(key_type: KeyType) -> Result<Vec<u8>, Status> {
     let csr = match key_type {
         KeyType::EcP256 => credentials::generate().map(|requested| requested.csr),
-        KeyType::EcP384 => request(&rcgen::PKCS_ECDSA_P384_SHA384),
-        KeyType::Rsa2048 => request(&rcgen::PKCS_RSA_SHA256),
+        KeyType::EcP384 | KeyType::Rsa2048 => request(algorithm(key_type)),
     };
     csr.map_err(|e| no_key(&e))
 }
 
-fn no_key(error: &rcgen::Error) -> Status {
+pub(super) fn algorithm(key_type: KeyType) -> &'static rcgen::SignatureAlgorithm {
+    match key_type {
+        KeyType::EcP256 => &rcgen::PKCS_ECDSA_P256_SHA256,
+        KeyType::EcP384 => &rcgen::PKCS_ECDSA_P384_SHA384,
+        KeyType::Rsa2048 => &rcgen::PKCS_RSA_SHA256,
+    }
+}
+
+pub(super) fn no_key(error: &rcgen::Error) -> Status {
     Status::internal(format!("cannot generate a key: {error}"))
 }
 

@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 use super::entries::poll;
 use super::requests::new_agent_key;
 use super::{
-    Agent, AgentConnection, CertificateRequests, Cleanup, Fleet, Names, create, dial, token,
+    Agent, AgentConnection, CertificateRequests, Cleanup, Fleet, Names, Swarm, create, dial, token,
 };
 use crate::fault::Fault;
 use crate::scenario::Scenario;
@@ -43,8 +43,8 @@ pub struct SetupError {
 }
 
 impl Fleet {
-    /// Creates the agents of a scenario and their entries. `cleanup` tracks them, also if this
-    /// fails.
+    /// Creates the agents of a scenario and their entries, or its swarm and minter. `cleanup` tracks
+    /// them, also if this fails.
     ///
     /// # Errors
     /// A call failed or took longer than a minute.
@@ -58,6 +58,24 @@ impl Fleet {
         let names = Names::new(target, scenario);
         let requests = CertificateRequests::new(scenario.key_type, scenario.client_cryptography);
         let requests = requests.map_err(failed("preparing certificate requests"))?;
+        if scenario.has_swarm() {
+            report_progress("swarms created", 0, 1);
+            let created = Swarm::set_up(target, scenario, &names, cleanup).await;
+            let (swarm, connections) = created.map_err(failed("creating the swarm"))?;
+            let agents = connections.iter().map(|connection| Agent {
+                connection: Arc::clone(connection),
+                entries: Vec::new(),
+            });
+            return Ok(Self {
+                target: Arc::clone(target),
+                agents: agents.collect(),
+                connections,
+                requests,
+                cleanup: Arc::clone(cleanup),
+                names,
+                swarm: Some(swarm),
+            });
+        }
         let connections = match scenario.connections {
             0 => scenario.agents,
             shared => shared,
@@ -127,6 +145,7 @@ impl Fleet {
             requests,
             cleanup: Arc::clone(cleanup),
             names,
+            swarm: None,
         })
     }
 }
@@ -203,7 +222,7 @@ async fn has_entries(connection: &AgentConnection, count: usize) -> Result<(), S
     within(wait).await
 }
 
-async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+pub(super) async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     tokio::time::timeout(PATIENCE, call)
         .await
         .unwrap_or_else(|_| Err(silent()))

@@ -6,10 +6,13 @@ mod connect;
 mod entries;
 mod rotate;
 mod sign;
+mod swarm;
+mod verify;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_api::chancery::swarm::v1::Kind;
 use chancery_api::spire::api::types::Entry;
 use chancery_client::wire;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -19,6 +22,7 @@ use crate::fleet::follow::{Follower, SyncMode};
 use crate::fleet::{Agent, Fleet};
 use crate::scenario::{self, Scenario};
 use rotate::Rotation;
+use swarm::Mint;
 
 /// Agents that start to follow the registry at the same time.
 const STARTS_MAX: usize = 16;
@@ -71,6 +75,10 @@ pub enum Operation {
     Return,
     /// [`scenario::Operation::Rekey`]
     Rekey(Vec<Follower>, Rotation),
+    /// [`scenario::Operation::Swarm`] and the operations that mint as fast as possible.
+    Mint(Mint),
+    /// [`scenario::Operation::Revoke`], with a SPIFFE ID for each.
+    Revoke(Vec<String>),
 }
 
 impl Operation {
@@ -97,6 +105,12 @@ impl Operation {
                 let rotation = Rotation::prepare(context, &followers).await?;
                 Self::Rekey(followers, rotation)
             }
+            scenario::Operation::Swarm | scenario::Operation::MintX509 => {
+                Self::Mint(Mint::prepare(context, Kind::X509).await?)
+            }
+            scenario::Operation::MintWit => Self::Mint(Mint::prepare(context, Kind::Wit).await?),
+            scenario::Operation::MintWag => Self::Mint(Mint::prepare(context, Kind::Wag).await?),
+            scenario::Operation::Revoke => Self::Revoke(swarm::revocable(context, count).await?),
         })
     }
 
@@ -118,6 +132,16 @@ impl Operation {
                 .replace_svids(context, followers, number)
                 .await
                 .into(),
+            Self::Mint(mint) => mint.perform(context, number).await.into(),
+            Self::Revoke(ids) => swarm::revoke(context, ids, number).await.into(),
+        }
+    }
+
+    /// Credentials of a swarm that passed verification so far.
+    pub fn verified(&self) -> u64 {
+        match self {
+            Self::Mint(mint) => mint.verified(),
+            _ => 0,
         }
     }
 }

@@ -86,7 +86,7 @@ impl Report {
                 .count(),
             agents_refused: agents.refused,
             commands_failed: failed_commands(outcome),
-            rate: (!scenario.is_wave()).then(|| Rate {
+            rate: scenario.offered().map(|_| Rate {
                 due,
                 reached: rate,
                 under_way: under_way(due, total.latency.p50) / length.as_secs_f64(),
@@ -127,6 +127,8 @@ impl Report {
             all: total,
             curve,
             events: outcome.events.clone(),
+            verified: outcome.verified,
+            swarm: None,
             verdict,
         }
     }

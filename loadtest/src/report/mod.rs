@@ -3,6 +3,7 @@
 //! | module | what it does |
 //! | --- | --- |
 //! | `build`, `curve`, `served` | calculates the figures |
+//! | `swarm` | joins the phases of a swarm, with their targets |
 //! | `table` | text for a terminal |
 //! | `page` | a web page in one file |
 //! | `machine` | describes the machine |
@@ -12,6 +13,7 @@ mod curve;
 mod machine;
 mod page;
 mod served;
+mod swarm;
 mod table;
 
 use std::io;
@@ -25,6 +27,7 @@ use crate::verdict::Verdict;
 pub use build::Source;
 pub use machine::Machine;
 pub use served::Served;
+pub use swarm::{Goal, Phase, SwarmReport, phase_name};
 pub(crate) use table::aligned;
 pub use table::{duration, table};
 
@@ -86,6 +89,12 @@ pub struct Report {
     pub curve: Vec<Point>,
     /// Commands that ran during the measurement.
     pub events: Vec<ExecutedEvent>,
+    /// Credentials of a swarm that passed verification; only a sample is verified.
+    #[serde(default)]
+    pub verified: u64,
+    /// All phases of the scenario `swarm`. The other figures are those of its phase "mint latency".
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub swarm: Option<SwarmReport>,
 }
 
 /// The servers.
@@ -273,6 +282,9 @@ impl Report {
     pub fn headline(&self) -> String {
         if let Some((_, problem)) = self.verdict.problems.first() {
             return format!("{}: {problem}", self.name);
+        }
+        if let Some(swarm) = &self.swarm {
+            return format!("{}: {}", self.name, swarm.summary());
         }
         let latency = &self.all.latency;
         format!(

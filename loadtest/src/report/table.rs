@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{Report, Row};
+use super::{Phase, Report, Row, SwarmReport};
 
 /// Number of errors shown.
 const ERRORS: usize = 8;
@@ -15,6 +15,9 @@ pub fn table(report: &Report) -> String {
     }
     for warning in &report.verdict.warnings {
         line(&mut text, format_args!("warning: {warning}"));
+    }
+    if let Some(swarm) = &report.swarm {
+        text.push_str(&phases(swarm));
     }
     let header = [
         "",
@@ -64,6 +67,52 @@ pub fn table(report: &Report) -> String {
         );
     }
     text
+}
+
+/// The phases of a swarm, and the heading of what follows them.
+fn phases(swarm: &SwarmReport) -> String {
+    let header = [
+        "",
+        "per call",
+        "identities a second",
+        "of the limit",
+        "p50",
+        "p99",
+        "target",
+        "met",
+        "failed",
+    ];
+    let mut rows = vec![header.map(str::to_owned)];
+    rows.extend(swarm.phases.iter().map(phase));
+    let limit = swarm.signature_limit;
+    let keys = if swarm.pkcs11 { "PKCS#11" } else { "software" };
+    let verified: u64 = swarm.phases.iter().map(|phase| phase.verified).sum();
+    format!(
+        "\n{}\nsignature limit  {:.0} P-256 signatures a second on {} cores, {:.0} on each\n\
+         targets          scaled to this limit, for {keys} keys\n\
+         verified         a sample of {verified} credentials\n\nmint latency in detail:\n",
+        aligned(&rows),
+        limit.rate,
+        limit.cores,
+        limit.per_core()
+    )
+}
+
+fn phase(phase: &Phase) -> [String; 9] {
+    let shown = |cell: Option<String>| cell.unwrap_or_else(|| "-".to_owned());
+    let at = |ms| shown((phase.done > 0).then(|| duration(ms)));
+    let word = |is_met| if is_met { "yes" } else { "no" }.to_owned();
+    [
+        phase.name.clone(),
+        phase.batch.to_string(),
+        format!("{:.0}", phase.rate),
+        shown(phase.of_limit.map(|part| format!("{:.1} %", part * 100.0))),
+        at(phase.latency.p50),
+        at(phase.latency.p99),
+        shown(phase.target.map(|target| target.to_string())),
+        shown(phase.is_met.map(word)),
+        phase.failed.to_string(),
+    ]
 }
 
 /// Further figures with their names.

@@ -2,6 +2,7 @@
 
 mod load;
 mod span;
+mod swarm;
 mod validate;
 
 use std::time::Duration;
@@ -12,7 +13,7 @@ pub use load::ScenarioError;
 pub use validate::Stream;
 
 /// Names and texts of the built-in scenarios.
-pub const BUILT_IN: [(&str, &str); 11] = [
+pub const BUILT_IN: [(&str, &str); 12] = [
     ("sign", include_str!("../../scenarios/sign.toml")),
     ("jwt", include_str!("../../scenarios/jwt.toml")),
     ("attest", include_str!("../../scenarios/attest.toml")),
@@ -24,6 +25,7 @@ pub const BUILT_IN: [(&str, &str); 11] = [
     ("rotate", include_str!("../../scenarios/rotate.toml")),
     ("churn", include_str!("../../scenarios/churn.toml")),
     ("failover", include_str!("../../scenarios/failover.toml")),
+    ("swarm", include_str!("../../scenarios/swarm.toml")),
 ];
 
 /// The operation of the agents; `steady` is a mix of others.
@@ -50,6 +52,16 @@ pub enum Operation {
     Rekey,
     /// The normal load of an idle fleet.
     Steady,
+    /// Mints X.509 identities of a swarm. `run` adds the other [phases](Scenario::phases).
+    Swarm,
+    /// Mints X.509 identities of a swarm as fast as possible.
+    MintX509,
+    /// The same with WIT-SVIDs.
+    MintWit,
+    /// The same with WAGs.
+    MintWag,
+    /// Revokes an identity of a swarm.
+    Revoke,
 }
 
 impl Operation {
@@ -66,6 +78,11 @@ impl Operation {
             Self::Return => "return",
             Self::Rekey => "rekey",
             Self::Steady => "steady",
+            Self::Swarm => "swarm",
+            Self::MintX509 => "mint-x509",
+            Self::MintWit => "mint-wit",
+            Self::MintWag => "mint-wag",
+            Self::Revoke => "revoke",
         }
     }
 }
@@ -167,6 +184,25 @@ pub struct Scenario {
     /// cannot complete so many within `timeout`, operations fail, and each failure adds to the
     /// load.
     pub in_flight: usize,
+    /// How long `swarm` measures the signature limit.
+    #[serde(with = "span")]
+    pub limit_duration: Duration,
+    /// How long `swarm` mints X.509-SVIDs as fast as possible; 0s skips the phase.
+    #[serde(with = "span")]
+    pub x509_duration: Duration,
+    /// The same for WIT-SVIDs.
+    #[serde(with = "span")]
+    pub wit_duration: Duration,
+    /// The same for WAGs.
+    #[serde(with = "span")]
+    pub wag_duration: Duration,
+    /// Identities per call in these three phases.
+    pub bulk_batch: usize,
+    /// How long `swarm` revokes identities; 0s skips the phase.
+    #[serde(with = "span")]
+    pub revoke_duration: Duration,
+    /// Revocations a second in that phase.
+    pub revoke_rate: f64,
 }
 
 impl Default for Scenario {
@@ -195,6 +231,13 @@ impl Default for Scenario {
             needs_event: false,
             timeout: Duration::from_secs(10),
             in_flight: 500,
+            limit_duration: Duration::from_secs(2),
+            x509_duration: Duration::from_secs(10),
+            wit_duration: Duration::from_secs(10),
+            wag_duration: Duration::from_secs(10),
+            bulk_batch: 100,
+            revoke_duration: Duration::from_secs(10),
+            revoke_rate: 30.0,
         }
     }
 }

@@ -68,3 +68,33 @@ fn streams_of_an_idle_fleet_keep_their_proportions_at_any_rate() {
     let faster = read(text, &["rate=600"]).expect("is right");
     assert_eq!(faster.streams()[0], Stream::Rate(Operation::Sign, 200.0));
 }
+
+#[test]
+fn phases_with_length_zero_are_left_out() {
+    let text = "operation = 'swarm'\nrate = 10\nwit_duration = '0s'\nbulk_batch = 7";
+    let phases = read(text, &[]).expect("is right").phases();
+    let phases: Vec<_> = phases.iter().map(|p| (p.streams()[0], p.batch)).collect();
+    let expected = [
+        (Stream::ClosedLoop(Operation::MintX509), 7),
+        (Stream::ClosedLoop(Operation::MintWag), 7),
+        (Stream::Rate(Operation::Swarm, 10.0), 1),
+        (Stream::Rate(Operation::Revoke, 30.0), 1),
+    ];
+    assert_eq!(phases, expected);
+}
+
+#[test]
+fn read_with_wrong_swarm_settings_names_them() {
+    for (change, named) in [
+        ("bulk_batch=501", "`bulk_batch`"),
+        ("wag_duration=10ms", "`wag_duration`"),
+        ("limit_duration=0s", "`limit_duration`"),
+        ("revoke_rate=nan", "`revoke_rate`"),
+        ("revoke_rate=50000", "100000 revocations"),
+        ("ttl=8days", "`ttl`"),
+        ("operation=mint-wit", "`rate` must not be set"),
+    ] {
+        let error = read("operation = 'swarm'\nrate = 10", &[change]).expect_err(change);
+        assert!(error.contains(named), "{error}");
+    }
+}

@@ -10,6 +10,9 @@ const RENEWED_AFTER: f64 = 0.5;
 /// Largest number of attestations in a run.
 const ATTESTATIONS_MAX: f64 = 1e5;
 
+/// Largest number of revocations in a run.
+const REVOCATIONS_MAX: f64 = 1e5;
+
 /// A stream of equal operations.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Stream {
@@ -17,6 +20,8 @@ pub enum Stream {
     Rate(Operation, f64),
     /// One operation per agent, spread over a period.
     Wave(Operation, Duration),
+    /// One operation after the other on each connection.
+    ClosedLoop(Operation),
 }
 
 impl Scenario {
@@ -33,7 +38,7 @@ impl Scenario {
         let is_derived = matches!(
             self.operation,
             Operation::Steady | Operation::Return | Operation::Rekey
-        );
+        ) || self.is_closed_loop();
         hold(
             self.rate.is_finite()
                 && (0.0..=1e6).contains(&self.rate)
@@ -98,6 +103,41 @@ impl Scenario {
             self.operation != Operation::Steady || !self.ttl.is_zero(),
             "`ttl` must be set: it decides how often SVIDs are renewed",
         );
+        hold(
+            !self.is_closed_loop() || self.rate == 0.0,
+            "`rate` must not be set: each connection calls without a pause; set `agents` instead",
+        );
+        hold(
+            (Duration::from_millis(10)..=second * 60).contains(&self.limit_duration),
+            "`limit_duration` must be 10ms to 1m",
+        );
+        for (key, length) in [
+            ("x509_duration", self.x509_duration),
+            ("wit_duration", self.wit_duration),
+            ("wag_duration", self.wag_duration),
+            ("revoke_duration", self.revoke_duration),
+        ] {
+            hold(
+                length.is_zero() || (second..=day).contains(&length),
+                &format!("`{key}` must be 1s to 1day, or 0s to skip the phase"),
+            );
+        }
+        hold(
+            (1..=500).contains(&self.bulk_batch),
+            "`bulk_batch` must be 1 to 500",
+        );
+        hold(
+            self.revoke_rate > 0.0 && self.revoke_rate <= 1e6,
+            "`revoke_rate` must be more than 0 and at most 1000000 calls a second",
+        );
+        hold(
+            self.revocations() <= REVOCATIONS_MAX,
+            "a run must have at most 100000 revocations; lower their rate or duration",
+        );
+        hold(
+            !self.has_swarm() || self.ttl <= day * 7,
+            "`ttl` must be at most 7days for a swarm",
+        );
         problems
     }
 
@@ -112,6 +152,15 @@ impl Scenario {
             Operation::Churn => self.timeout + self.life,
             _ => self.timeout,
         }
+    }
+
+    fn revocations(&self) -> f64 {
+        let (rate, length) = match self.operation {
+            Operation::Swarm => (self.revoke_rate, self.revoke_duration),
+            Operation::Revoke => (self.rate, self.duration),
+            _ => return 0.0,
+        };
+        rate * (self.warmup.as_secs_f64() + length.as_secs_f64())
     }
 
     fn needs_workloads(&self) -> bool {
@@ -131,6 +180,7 @@ impl Scenario {
             Operation::Return => vec![Stream::Wave(Operation::Return, self.within)],
             Operation::Rekey => vec![Stream::Wave(Operation::Rekey, Duration::ZERO)],
             Operation::Steady => self.steady(),
+            operation if self.is_closed_loop() => vec![Stream::ClosedLoop(operation)],
             operation => vec![Stream::Rate(operation, self.rate)],
         }
     }
@@ -155,11 +205,11 @@ impl Scenario {
             .into()
     }
 
-    /// Operations a second of all streams; `None` for a wave.
+    /// Operations a second of all streams; `None` for a wave or a closed loop.
     pub fn offered(&self) -> Option<f64> {
         let rates = self.streams().into_iter().map(|stream| match stream {
             Stream::Rate(_, rate) => Some(rate),
-            Stream::Wave(..) => None,
+            Stream::Wave(..) | Stream::ClosedLoop(_) => None,
         });
         rates.sum()
     }

@@ -22,8 +22,8 @@ use crate::fault::{Fault, Kind, innermost};
 use crate::fleet::dial;
 use crate::verdict::Problem;
 pub use config::{ServerConfig, TargetConfig};
-pub use status::leader;
 use status::version;
+pub use status::{leader, uses_pkcs11};
 
 /// Time limit for the first response.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -41,3 +41,15 @@ pub async fn leader(target: &Target) -> Option<usize> {
     }
     None
 }
+
+/// Whether a member has its keys in a PKCS#11 token, as far as the servers report it.
+pub async fn uses_pkcs11(target: &Target) -> bool {
+    for admin in &target.admins {
+        let mut client = ClusterClient::new(admin.channel.clone());
+        if let Ok(status) = within(client.status(StatusRequest {})).await {
+            let members = status.into_inner().members;
+            return members.iter().any(|member| member.key_backend == "pkcs11");
+        }
+    }
+    false
+}

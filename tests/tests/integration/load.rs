@@ -5,6 +5,8 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, ensure};
+use chancery_api::chancery::swarm::v1::ListSwarmsRequest;
+use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::agent::v1::{BanAgentRequest, ListAgentsRequest};
 use chancery_api::spire::api::types::Agent;
@@ -251,5 +253,78 @@ async fn load_search_finds_highest_rate_within_objective() -> anyhow::Result<()>
         steps.contains("\nkept") && steps.contains("\nbroken"),
         "{steps}"
     );
+    Ok(())
+}
+
+/// Runs the scenario `swarm` with short phases, and checks that it deletes its swarm. Returns the
+/// output and the report.
+async fn run_swarm(cluster: &Cluster) -> anyhow::Result<(String, Value)> {
+    let reports = tempfile::tempdir()?;
+    let mut command = run(cluster, "swarm", &["--set", "rate=30"])?;
+    for phase in ["x509", "wit", "wag", "revoke"] {
+        command.args(["--set", &format!("{phase}_duration=1s")]);
+    }
+    for change in ["limit_duration=20ms", "bulk_batch=5", "revoke_rate=10"] {
+        command.args(["--set", change]);
+    }
+    let output = command.arg("--report").arg(reports.path()).output()?;
+    check_output(&output, 0, "targets met, no errors").with_context(|| cluster.logs())?;
+    let admin = connect_admin(&cluster.nodes()[0].admin_socket).await?;
+    let mut client = SwarmsClient::new(admin);
+    let left = client.list_swarms(ListSwarmsRequest {}).await?.into_inner();
+    ensure!(left.swarms.is_empty(), "{left:?}");
+    let report = std::fs::read(reports.path().join("report.json"))?;
+    Ok((text(&output), serde_json::from_slice(&report)?))
+}
+
+fn phases(report: &Value) -> anyhow::Result<(&Vec<Value>, Vec<&str>)> {
+    let phases = report["swarm"]["phases"].as_array().context("phases")?;
+    let operations = phases.iter().filter_map(|p| p["operation"].as_str());
+    Ok((phases, operations.collect()))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn load_swarm_with_all_kinds_reports_every_phase() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&Options {
+        extra: "[issuance]\nenable_wit_svids = true\nenable_wags = true\n\
+                jwt_issuer = \"https://oidc.example.org\"\n",
+        ..Options::default()
+    })?;
+    let (output, report) = run_swarm(&cluster).await?;
+    let (phases, operations) = phases(&report)?;
+    ensure!(
+        operations == ["mint-x509", "mint-wit", "mint-wag", "swarm", "revoke"],
+        "{output}"
+    );
+    let positive = |value: &Value| value.as_f64() > Some(0.0);
+    ensure!(phases.iter().all(|p| positive(&p["done"])), "{output}");
+    ensure!(phases[..4].iter().all(|p| positive(&p["verified"])));
+    let has_target = |p: &Value| positive(&p["of_limit"]) && positive(&p["target"]["rate"]);
+    ensure!(phases[..3].iter().all(has_target), "{output}");
+    let nodes = report["nodes"].as_array().context("nodes")?;
+    ensure!(nodes.iter().all(|n| positive(&n["done"])), "{output}");
+    ensure!(output.contains("for PKCS#11 keys"), "{output}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn load_swarm_with_disabled_kinds_skips_their_phases() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        ..Options::default()
+    })?;
+    let (output, report) = run_swarm(&cluster).await?;
+    ensure!(
+        phases(&report)?.1 == ["mint-x509", "swarm", "revoke"],
+        "{output}"
+    );
+    for words in [
+        "WIT-SVIDs: skipped",
+        "issuance.enable_wags",
+        "for software keys",
+    ] {
+        ensure!(output.contains(words), "{output}");
+    }
     Ok(())
 }

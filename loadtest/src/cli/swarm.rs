@@ -1,0 +1,60 @@
+//! Runs the phases of the scenario `swarm`, one after the other.
+
+use std::sync::Arc;
+
+use chancery_api::chancery::swarm::v1::Kind;
+
+use super::progress::Progress;
+use super::session::Session;
+use super::{FAILURE, Failure};
+use crate::event::Event;
+use crate::fleet::Fleet;
+use crate::limit::SignatureLimit;
+use crate::report::{Report, phase_name};
+use crate::scenario::{Operation, Scenario};
+use crate::target::uses_pkcs11;
+
+/// Measures the signature limit and all phases. Commands run during the phase `swarm`.
+pub(super) async fn measure(
+    session: &Session,
+    fleet: &Arc<Fleet>,
+    scenario: &Scenario,
+    events: &[Event],
+    progress: &Progress,
+) -> Result<Report, Failure> {
+    let pkcs11 = uses_pkcs11(&fleet.target).await;
+    progress.step("measurements of the signature limit", 0, 1);
+    let limit = SignatureLimit::measure(scenario.limit_duration).await;
+    let limit = limit.map_err(|status| Failure::new(FAILURE, status.message()))?;
+    let (mut reports, mut skipped) = (Vec::new(), Vec::new());
+    for phase in scenario.phases() {
+        let name = phase_name(&phase);
+        if let Some(settings) = missing_settings(fleet, phase.operation) {
+            skipped.push(format!(
+                "{name}: skipped, because the servers do not issue them; set {settings}"
+            ));
+            continue;
+        }
+        progress.name(name);
+        let events = match phase.operation {
+            Operation::Swarm => events,
+            _ => &[],
+        };
+        reports.push(session.measure(fleet, &phase, events, progress).await?);
+    }
+    progress.name("");
+    let report = Report::of_swarm(limit, pkcs11, &reports);
+    let mut report = report.ok_or_else(|| Failure::new(FAILURE, "no phase was measured"))?;
+    report.verdict.warnings.extend(skipped);
+    Ok(report)
+}
+
+/// What the servers' configuration lacks for a phase.
+fn missing_settings(fleet: &Fleet, operation: Operation) -> Option<&'static str> {
+    let (kind, settings) = match operation {
+        Operation::MintWit => (Kind::Wit, "issuance.enable_wit_svids"),
+        Operation::MintWag => (Kind::Wag, "issuance.enable_wags and issuance.jwt_issuer"),
+        _ => return None,
+    };
+    (!fleet.swarm.as_ref()?.kinds.contains(&kind)).then_some(settings)
+}
