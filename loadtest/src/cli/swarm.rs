@@ -25,7 +25,7 @@ pub(super) async fn measure(
     let pkcs11 = uses_pkcs11(&fleet.target).await;
     progress.step("measurements of the signature limit", 0, 1);
     let limit = SignatureLimit::measure(scenario.limit_duration).await;
-    let limit = limit.map_err(|status| Failure::new(FAILURE, status.message()))?;
+    let (limit, busy) = limit.map_err(|status| Failure::new(FAILURE, status.message()))?;
     let (mut reports, mut skipped) = (Vec::new(), Vec::new());
     for phase in scenario.phases() {
         let name = phase_name(&phase);
@@ -45,7 +45,10 @@ pub(super) async fn measure(
     progress.name("");
     let report = Report::of_swarm(limit, pkcs11, &reports);
     let mut report = report.ok_or_else(|| Failure::new(FAILURE, "no phase was measured"))?;
-    report.verdict.warnings.extend(skipped);
+    report
+        .verdict
+        .warnings
+        .extend(busy.into_iter().chain(skipped));
     Ok(report)
 }
 
