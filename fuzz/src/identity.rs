@@ -14,10 +14,11 @@ use chancery_identity::bundle::{
 use chancery_identity::csr::Csr;
 use chancery_identity::entry::{EntryId, validate_hint};
 use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_identity::jws::{self, Unverified};
 use chancery_identity::jwt_svid::{self, JwtAlgorithm};
 use chancery_identity::key::{KeyError, PublicKey, SignatureAlgorithm};
 use chancery_identity::selector::{Selector, SelectorSet};
-use chancery_identity::{dns, x509_svid};
+use chancery_identity::{dns, swarm, wag, wit_svid, wpt, x509_svid};
 use chancery_identity::{pem as pem_file, pki};
 
 use x509_svid::{Expected, IssuerFacts, Profile, Purpose};
@@ -290,17 +291,39 @@ pub fn public_key(data: &[u8]) {
 pub fn jwt_svid(data: &[u8]) {
     let Ok(token) = from_utf8(data) else { return };
     validate(token);
+    validate_typed(token);
 }
 
 /// Claims signed with the known key, so that they reach the claims parser.
 pub fn jwt_claims(data: &[u8]) {
-    let header = br#"{"alg":"ES256","kid":"key-1","typ":"JWT"}"#;
-    let parts = [&header[..], data].map(|part| URL_SAFE_NO_PAD.encode(part));
-    let input = parts.join(".");
-    let signature = SIGNER
-        .sign(&SystemRandom::new(), input.as_bytes())
-        .expect("the key signs");
-    validate(&jwt_svid::assemble(&input, signature.as_ref()));
+    let claims = URL_SAFE_NO_PAD.encode(data);
+    for typ in ["JWT", wit_svid::TYPE, wpt::TYPE, wag::TYPE] {
+        let input = format!("{}.{claims}", jws::header(typ, JwtAlgorithm::Es256, KEY_ID));
+        let signature = SIGNER
+            .sign(&SystemRandom::new(), input.as_bytes())
+            .expect("the key signs");
+        let token = jwt_svid::assemble(&input, signature.as_ref());
+        validate(&token);
+        validate_typed(&token);
+    }
+}
+
+/// As a WIT-SVID, a proof token and a WAG. It is at most one of them.
+fn validate_typed(token: &str) {
+    let Ok(parsed) = Unverified::parse(token) else {
+        return;
+    };
+    let confirmation = wit_svid::Confirmation::of(KEY.clone()).expect("the key is on P-256");
+    let wit = wit_svid::validate(&parsed, &KEY, &trust_domain(), NOW);
+    let is_proof = wpt::validate(token, "", &confirmation, AUDIENCE, NOW).is_ok();
+    let is_grant = wag::validate(&parsed, &KEY, NOW).is_ok();
+    assert!(u8::from(wit.is_ok()) + u8::from(is_proof) + u8::from(is_grant) <= 1);
+    if let Ok(wit) = wit {
+        assert!(wit.subject.is_member_of(&trust_domain()) && wit.expires_at > NOW);
+        if swarm::Lineage::of("/s", wit.subject.path()).is_some() {
+            assert!(swarm::ancestors(wit.subject.path()).any(|path| path == "/s"));
+        }
+    }
 }
 
 fn validate(token: &str) {

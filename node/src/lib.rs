@@ -24,6 +24,7 @@ pub mod pacing;
 mod plugins;
 pub mod ratelimit;
 pub mod service;
+pub mod swarm;
 
 /// The command line, for the fuzz targets: they use all of the server's parsers from this crate.
 pub use chancery_server_cli as cli;

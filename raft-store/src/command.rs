@@ -11,6 +11,7 @@ mod ledger;
 mod login;
 mod membership;
 mod nested;
+mod swarm;
 
 use std::fmt;
 
@@ -32,12 +33,17 @@ pub use self::ledger::{HolderNote, NoteHolders, PruneHolders, Renewal, ReportRen
 pub use self::login::{ClaimLogin, LoginEnd, SettleLogin};
 pub use self::membership::{
     AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken, FEATURE_LEVEL, Found,
-    RaiseFeatureLevel, RemoveMember, SetClock, VoterClock,
+    RaiseFeatureLevel, RemoveMember, SWARMS_LEVEL, SetClock, VoterClock,
 };
 
 pub use self::nested::{NoteChild, PruneChildren, RetireChild, SyncUpstream};
+pub use self::swarm::{
+    ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SetSwarm,
+};
 
-use crate::model::{Authority, BundleAuthority, DownstreamCa, Entry, JoinToken, Selector};
+use crate::model::{
+    Authority, AuthorityKind, BundleAuthority, DownstreamCa, Entry, JoinToken, Selector,
+};
 
 /// Identifies a request for ever: a retry with the same id is applied once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
@@ -72,7 +78,7 @@ pub struct Proposal {
         tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, \
                 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 48, 50, 60, 61, \
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
-                90, 91, 92, 93"
+                90, 91, 92, 93, 100, 101, 102, 103, 104"
     )]
     pub command: Option<Command>,
 }
@@ -247,6 +253,21 @@ pub enum Command {
     /// An administrator reports that a downstream cluster is gone.
     #[prost(message, tag = "93")]
     RetireChild(RetireChild),
+    /// Creates a swarm.
+    #[prost(message, tag = "100")]
+    CreateSwarm(SetSwarm),
+    /// Replaces the template of a swarm.
+    #[prost(message, tag = "101")]
+    UpdateSwarm(SetSwarm),
+    /// Deletes a swarm, and revokes its live identities.
+    #[prost(message, tag = "102")]
+    DeleteSwarm(DeleteSwarm),
+    /// Revokes an agent, a task or a whole swarm.
+    #[prost(message, tag = "103")]
+    RevokeInSwarm(RevokeInSwarm),
+    /// A node claims its share of a swarm's limits, or returns it.
+    #[prost(message, tag = "104")]
+    ClaimQuota(ClaimQuota),
 }
 
 /// See [`Command::CreateEntries`].
@@ -536,6 +557,12 @@ pub enum Refusal {
     StillDownstream = 91,
     /// The signing authority is no longer in the bundle: the SVID must not be handed out.
     AuthorityGone = 100,
+    /// The prefix overlaps that of another swarm.
+    PrefixInUse = 110,
+    /// The cluster has as many swarms as it may have.
+    TooManySwarms = 111,
+    /// As many revocations are in force as the cluster may have.
+    TooManyRevocations = 112,
 }
 
 /// Result of one item of a batch.
@@ -589,6 +616,12 @@ pub struct Outcome {
     /// handed out.
     #[prost(enumeration = "Refusal", repeated, tag = "80")]
     pub holders: Vec<i32>,
+    /// Answer to the claim of a quota.
+    #[prost(message, optional, tag = "100")]
+    pub grant: Option<Grant>,
+    /// Result of a revocation in a swarm.
+    #[prost(message, optional, tag = "101")]
+    pub revoked: Option<Revoked>,
 }
 
 impl Outcome {
@@ -685,6 +718,11 @@ impl Command {
             Self::NoteChild(_) => "note_child",
             Self::PruneChildren(_) => "prune_children",
             Self::RetireChild(_) => "retire_child",
+            Self::CreateSwarm(_) => "create_swarm",
+            Self::UpdateSwarm(_) => "update_swarm",
+            Self::DeleteSwarm(_) => "delete_swarm",
+            Self::RevokeInSwarm(_) => "revoke_in_swarm",
+            Self::ClaimQuota(_) => "claim_quota",
         }
     }
 
@@ -698,6 +736,12 @@ impl Command {
     /// older member would stop at it.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::CreateSwarm(_)
+            | Self::UpdateSwarm(_)
+            | Self::DeleteSwarm(_)
+            | Self::RevokeInSwarm(_)
+            | Self::ClaimQuota(_) => SWARMS_LEVEL,
+            _ if self.has_wit_or_wag() => SWARMS_LEVEL,
             Self::CreateNodeToken(_)
             | Self::ChangeMembers(_)
             | Self::RemoveMember(_)
@@ -737,6 +781,27 @@ impl Command {
             }
             // Proposed only after every member has reported that it knows the level.
             _ => 0,
+        }
+    }
+
+    /// Whether an older command would bring a record about WIT-SVIDs or WAGs into the state.
+    fn has_wit_or_wag(&self) -> bool {
+        let is_new = |kind| matches!(kind, AuthorityKind::Wit | AuthorityKind::Wag);
+        match self {
+            Self::CreateEntries(c) => c.entries.iter().any(|entry| entry.wit_svid_ttl != 0),
+            Self::UpdateEntries(c) => {
+                let mut values = c.updates.iter().flat_map(|update| &update.values);
+                values.any(|entry| entry.wit_svid_ttl != 0)
+            }
+            Self::BeginKey(c) => {
+                let kind = c.slot.split('/').next().and_then(AuthorityKind::from_name);
+                kind.is_some_and(is_new)
+            }
+            Self::AppendBundle(AppendBundle { authorities })
+            | Self::SyncUpstream(SyncUpstream { authorities, .. }) => {
+                authorities.iter().any(|key| is_new(key.kind()))
+            }
+            _ => false,
         }
     }
 }

@@ -11,6 +11,7 @@ mod federation;
 mod holders;
 mod ledger;
 mod loading;
+mod swarms;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use self::expiry::Expiry;
 pub use self::federation::Federation;
 pub use self::ledger::{Holders, Ledger, StartWithAgents};
 pub(crate) use self::loading::{DirectoryBuilder, LoadedRow};
+pub use self::swarms::Swarms;
 use crate::command::NoteHolders;
 use crate::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, Child, Cluster, DownstreamCa, Entry,
@@ -61,6 +63,7 @@ pub struct Directory {
     nested: BTreeMap<Vec<u8>, Arc<Child>>,
     federation: Federation,
     ledger: Ledger,
+    swarms: Swarms,
     digest: Vec<u8>,
     /// All rows that nearly every command reads, in their stored form; see [`is_hot`].
     hot: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -194,6 +197,9 @@ impl Directory {
                 self.federation.absorb(table, key, value)?;
             }
             Table::Holders => self.ledger.absorb(key, value)?,
+            Table::Swarms | Table::SwarmQuotas | Table::Revocations => {
+                self.swarms.absorb(table, key, value)?;
+            }
             Table::Children => {
                 match value_of::<Child>(table, value)? {
                     Some(child) => self.nested.insert(key.to_vec(), Arc::new(child)),
@@ -383,6 +389,11 @@ impl Directory {
     /// bundle whose keys it does not hold.
     pub fn federation(&self) -> &Federation {
         &self.federation
+    }
+
+    /// Swarms, their quotas and the revocations.
+    pub fn swarms(&self) -> &Swarms {
+        &self.swarms
     }
 
     /// Who holds SVIDs of an authority.

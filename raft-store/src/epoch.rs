@@ -304,7 +304,10 @@ impl<'a> Conversion<'a> {
             | Table::Relationships
             | Table::BundleAuthorities
             | Table::Holders
-            | Table::Children => None,
+            | Table::Children
+            | Table::Swarms
+            | Table::SwarmQuotas
+            | Table::Revocations => None,
         };
         if let Some(rewritten) = &rewritten {
             self.written

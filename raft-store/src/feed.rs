@@ -66,6 +66,8 @@ pub enum ChangeKind {
     RelationshipRemoved(String),
     /// A login on the token with this serial was opened or closed.
     TokenLoginChanged(String),
+    /// Identities of a swarm were revoked.
+    RevocationAdded,
     /// A snapshot replaced the state: everything must be read again.
     StateReplaced,
 }

@@ -24,6 +24,7 @@ pub mod identity_record;
 pub mod log;
 pub mod machine;
 pub mod model;
+pub mod quota;
 pub mod runtime;
 pub mod snapshot;
 pub mod store;

@@ -7,6 +7,7 @@
 
 mod login;
 mod nested;
+mod swarm;
 
 use std::ops::RangeInclusive;
 
@@ -14,6 +15,7 @@ use prost::{Enumeration, Message};
 
 pub use self::login::{LoginAttempt, LoginRefused, TokenLogin};
 pub use self::nested::{BundleBounds, Child, UpstreamSeen};
+pub use self::swarm::{Revocation, Share, Swarm, SwarmQuota};
 
 /// A selector of an entry or an agent.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
@@ -83,6 +85,9 @@ pub struct Entry {
     /// Additional attribute of the same name.
     #[prost(bool, tag = "18")]
     pub jwt_svid_include_jti: bool,
+    /// Seconds; 0 stands for the cluster's default. Since feature level 10.
+    #[prost(int32, tag = "19")]
+    pub wit_svid_ttl: i32,
 }
 
 impl Entry {
@@ -227,6 +232,48 @@ pub enum AuthorityKind {
     X509 = 1,
     /// JWT-SVIDs.
     Jwt = 2,
+    /// WIT-SVIDs. Since feature level 10.
+    Wit = 3,
+    /// Workload Authorization Grants. Its keys are not in the trust bundle. Since feature level 10.
+    Wag = 4,
+}
+
+impl AuthorityKind {
+    /// Every kind.
+    pub const ALL: [Self; 4] = [Self::X509, Self::Jwt, Self::Wit, Self::Wag];
+
+    /// The kinds whose keys are in trust bundles next to the roots.
+    pub const BUNDLE_KEYS: [Self; 2] = [Self::Jwt, Self::Wit];
+
+    /// Name in slots, commands, metrics and audit events.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::X509 | Self::Unspecified => "x509",
+            Self::Jwt => "jwt",
+            Self::Wit => "wit",
+            Self::Wag => "wag",
+        }
+    }
+
+    /// The kind of this name.
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.as_str() == name)
+    }
+
+    /// Name in sentences.
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::X509 | Self::Unspecified => "X.509",
+            Self::Jwt => "JWT",
+            Self::Wit => "WIT",
+            Self::Wag => "WAG",
+        }
+    }
+
+    /// Whether it signs tokens. Such an authority is a key without a certificate.
+    pub fn signs_tokens(self) -> bool {
+        matches!(self, Self::Jwt | Self::Wit | Self::Wag)
+    }
 }
 
 /// Life cycle of an authority.
@@ -326,7 +373,9 @@ impl Authority {
     /// Whether the cluster's trust bundle has it. A revoked authority keeps its record but has left
     /// the bundle.
     pub fn is_in_bundle(&self) -> bool {
-        self.status() != AuthorityStatus::Revoked && !self.has_upstream_root()
+        self.status() != AuthorityStatus::Revoked
+            && !self.has_upstream_root()
+            && self.kind() != AuthorityKind::Wag
     }
 }
 
@@ -335,7 +384,7 @@ impl Authority {
 /// After a crash between any two steps, this record names the key that may exist.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct KeyIntent {
-    /// `x509` or `jwt`, followed by `/node-<id>` if each node has its own.
+    /// [`AuthorityKind::as_str`], followed by `/node-<id>` if each node has its own.
     #[prost(string, tag = "1")]
     pub slot: String,
     /// Grows by one with each intent of the slot.
@@ -588,6 +637,9 @@ pub struct Cluster {
     /// The last bundle that was taken over from the upstream. Since feature level 5.
     #[prost(message, optional, tag = "86")]
     pub upstream: Option<UpstreamSeen>,
+    /// Number of [`Revocation`]s. Since feature level 10.
+    #[prost(uint64, tag = "100")]
+    pub revocations: u64,
 }
 
 /// Who holds SVIDs of an authority, as recorded by one start of a node before it handed them out.
@@ -732,6 +784,9 @@ pub struct FederatedBundle {
     /// As reported by its trust domain, or by the client that stored it.
     #[prost(uint64, tag = "6")]
     pub sequence_number: u64,
+    /// Keys that sign WIT-SVIDs, in the order in which they were given. Since feature level 10.
+    #[prost(message, repeated, tag = "7")]
+    pub wit_authorities: Vec<BundleJwtKey>,
 }
 
 /// How the bundle endpoint of another trust domain authenticates.
@@ -820,9 +875,9 @@ impl BundleAuthority {
         self.der.len() + self.id.len()
     }
 
-    /// Whether it is a JWT key that a downstream server published.
+    /// Whether it is a JWT or WIT key that a downstream server published.
     pub fn is_published_key(&self) -> bool {
-        self.kind() == AuthorityKind::Jwt && !self.publisher.is_empty()
+        self.kind().signs_tokens() && !self.publisher.is_empty()
     }
 
     /// Whether it is a published key that expired so long ago that it is removed.

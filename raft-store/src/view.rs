@@ -9,6 +9,7 @@ mod ledger;
 mod login;
 mod memory;
 mod nested;
+mod swarm;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use prost::Message;
 
 pub(crate) use self::ledger::{holder_key, holder_prefix};
 pub(crate) use self::nested::child_key;
+pub(crate) use self::swarm::revocation_key;
 use crate::feed::{Change, ChangeKind, FeedIndex};
 use crate::model::{
     Agent, Authority, Cluster, DownstreamCa, Entry, JoinToken, KeyIntent, Member, NodeToken,
@@ -79,6 +81,12 @@ pub enum Table {
     Holders = 30,
     /// [`crate::model::Child`] by path, a zero byte, and cluster id.
     Children = 31,
+    /// [`crate::model::Swarm`] by name.
+    Swarms = 32,
+    /// [`crate::model::SwarmQuota`] by name of the swarm.
+    SwarmQuotas = 33,
+    /// [`crate::model::Revocation`] by its end and its insertion sequence, 8 bytes big-endian each.
+    Revocations = 34,
 }
 
 /// Names of the single rows of [`Table::Meta`].
@@ -106,7 +114,7 @@ impl Table {
 
     /// Table and record key of a row key; `None` if this version does not know the table.
     pub fn of(row_key: &[u8]) -> Option<(Self, &[u8])> {
-        const ALL: [Table; 25] = [
+        const ALL: [Table; 28] = [
             Table::Meta,
             Table::Entries,
             Table::EntrySequence,
@@ -132,6 +140,9 @@ impl Table {
             Table::TokenLogins,
             Table::Holders,
             Table::Children,
+            Table::Swarms,
+            Table::SwarmQuotas,
+            Table::Revocations,
         ];
         let (tag, key) = row_key.split_first()?;
         ALL.into_iter().find(|t| *t as u8 == *tag).map(|t| (t, key))

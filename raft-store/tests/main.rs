@@ -24,6 +24,8 @@ mod sampled_commands;
 #[cfg(test)]
 mod sampled_records;
 #[cfg(test)]
+mod sampled_swarms;
+#[cfg(test)]
 mod samples;
 #[cfg(test)]
 mod snapshot;

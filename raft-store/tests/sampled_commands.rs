@@ -146,7 +146,11 @@ pub(crate) fn keeping_house() -> [Command; 5] {
                 EntryUpdate {
                     id: entry().id,
                     values: Some(entry()),
-                    fields: Some(EntryFields::ALL),
+                    // The sample is older than the field.
+                    fields: Some(EntryFields {
+                        wit_svid_ttl: false,
+                        ..EntryFields::ALL
+                    }),
                 },
                 EntryUpdate::default(),
             ],
@@ -250,6 +254,7 @@ pub(crate) fn federating() -> [Command; 9] {
                 jwt_authorities: true,
                 refresh_hint: true,
                 sequence_number: true,
+                wit_authorities: false,
             }),
         }),
         Command::SetFederatedBundles(FederatedBundles { bundles: bundles() }),
@@ -404,7 +409,8 @@ pub(crate) fn commands() -> Vec<(String, Sample)> {
         .chain(federating())
         .chain(holding())
         .chain(below_upstream())
-        .chain(looking_down());
+        .chain(looking_down())
+        .chain(crate::sampled_swarms::commands());
     all.map(|command| {
         let name = format!("command-{}", command.name());
         let encode = |p: &Proposal| codec::encode_proposal(p);

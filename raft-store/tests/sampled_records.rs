@@ -37,6 +37,7 @@ pub(crate) fn entry() -> Entry {
         created_at: 1_800_000_000,
         disable_x509_svid_prefetch: true,
         jwt_svid_include_jti: true,
+        wit_svid_ttl: 0,
     }
 }
 
@@ -143,6 +144,7 @@ pub(crate) fn federated_bundle() -> FederatedBundle {
         }],
         refresh_hint: 300,
         sequence_number: 7,
+        wit_authorities: Vec::new(),
     }
 }
 
@@ -232,6 +234,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         ledger_from: 0,
         holder_rows: 0,
         upstream: None,
+        revocations: 0,
     };
     let cluster_of_level_1 = Cluster {
         feature_level: 1,

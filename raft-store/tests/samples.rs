@@ -231,6 +231,7 @@ fn samples() -> Vec<(String, Sample)> {
         .into_iter()
         .chain(raft())
         .chain(records())
+        .chain(crate::sampled_swarms::records())
         .chain(single)
         .collect()
 }

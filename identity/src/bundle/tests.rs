@@ -239,12 +239,13 @@ fn new_authority_of_version_1_works() {
 }
 
 #[test]
-fn parse_skips_wit_keys_and_duplicates() {
-    let bundle = bundle();
+fn parse_keeps_wit_keys_and_skips_duplicates() {
+    let mut bundle = bundle();
+    bundle.wit_authorities = bundle.jwt_authorities[..1].to_vec();
     let mut document: Value = serde_json::from_str(&bundle.to_spiffe_json()).unwrap();
     let keys = document["keys"].as_array_mut().unwrap();
     keys.push(keys[0].clone());
-    keys.push(json!({"use": "wit-svid", "kty": "EC", "kid": "w"}));
+    assert_eq!(keys[keys.len() - 2]["use"], "wit-svid");
     assert_eq!(parse(&document.to_string()), Ok((bundle, vec![])));
 }
 

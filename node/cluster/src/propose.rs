@@ -364,6 +364,7 @@ fn reports_about_another(proposal: &Proposal, from: u64) -> bool {
         Some(Command::ClaimLogin(c)) => c.node_id,
         Some(Command::SettleLogin(c)) => c.node_id,
         Some(Command::NoteHolders(c)) => c.node_id,
+        Some(Command::ClaimQuota(c)) => c.node_id,
         Some(Command::ReportRenewals(c)) => c.node_id,
         Some(
             Command::AttestAgent(AttestAgent {

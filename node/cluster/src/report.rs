@@ -151,16 +151,11 @@ impl Members {
                 (ahead_ms - offset_ms) / 1000
             ));
         }
-        let authorities = [AuthorityKind::X509, AuthorityKind::Jwt]
+        let authorities = AuthorityKind::ALL
             .into_iter()
             .flat_map(|kind| registry.authorities(kind))
             .map(|a| api::Authority {
-                kind: if a.kind() == AuthorityKind::X509 {
-                    "x509"
-                } else {
-                    "jwt"
-                }
-                .into(),
+                kind: a.kind().as_str().into(),
                 authority_id: a.id.clone(),
                 status: match a.status() {
                     AuthorityStatus::Revoked => "revoked",

@@ -62,6 +62,7 @@ impl Api {
             RateLimits::new(config.ratelimit.clone(), config.trust_domain.clone()),
             pacing(config),
             parts.watches.clone(),
+            parts.swarms.clone(),
         )
         .with_attestors(with_plugin_attestors(parts, built_in))
         .with_upstream(upstream)

@@ -59,7 +59,8 @@ pub(super) fn spawn_authority_tasks(
     tasks.spawn(keep_foreign_roots(state.clone(), Arc::clone(tls)));
 }
 
-/// Prunes expired records, updates the ledger of SVID holders, and updates the gauges.
+/// Prunes expired records, updates the ledger of SVID holders, renews the quotas of swarms, and
+/// updates the gauges.
 pub(super) fn spawn_maintenance_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
     let Parts {
         config, cluster, ..
@@ -76,5 +77,6 @@ pub(super) fn spawn_maintenance_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
     tasks.spawn(housekeeping.run());
     let ledger = parts.issuance.ledger.clone();
     tasks.spawn(ledger.run(cluster.members.clone()));
+    tasks.spawn(parts.swarms.clone().run());
     tasks.spawn(parts.health.clone().measure());
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use chancery_plugin::Plugins;
 use chancery_web::bundle::BundleSource;
 use chancery_web::federation::{Federation, MemberLink};
+use chancery_web::swarms::SwarmIssuers;
 
 use super::Process;
 use super::ca_keys::KeyBackend;
@@ -15,6 +16,7 @@ use super::node::Node;
 use crate::config::Config;
 use crate::health::{AgentPort, Health};
 use crate::service::watch::Watches;
+use crate::swarm::Swarms;
 
 pub(super) struct Parts {
     pub(super) config: Config,
@@ -31,6 +33,7 @@ pub(super) struct Parts {
     pub(super) health: Health,
     /// Agents that follow the registry here.
     pub(super) watches: Watches,
+    pub(super) swarms: Swarms,
 }
 
 impl Parts {
@@ -52,7 +55,11 @@ impl Parts {
             keys: cluster.peer_keys.clone(),
             tls: node.peer_tls.clone(),
         };
+        let jwt_issuer = config.issuance.jwt_issuer.as_deref();
+        let issuers =
+            SwarmIssuers::new(cluster.state.clone(), jwt_issuer, config.web.introspection);
         Self {
+            swarms: Swarms::new(cluster.state.clone(), members.clone(), issuers),
             federation: Federation::new(
                 cluster.state.clone(),
                 members,

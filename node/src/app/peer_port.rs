@@ -8,6 +8,7 @@ use chancery_api::chancery::peer::v1::bootstrap_server::BootstrapServer;
 use chancery_api::chancery::peer::v1::control_server::ControlServer;
 use chancery_api::chancery::peer::v1::custody_server::CustodyServer;
 use chancery_api::chancery::peer::v1::raft_server::RaftServer;
+use chancery_api::chancery::swarm::v1::swarm_peer_server::SwarmPeerServer;
 use chancery_api::chancery::web::v1::web_certificates_server::WebCertificatesServer;
 use chancery_cluster::formation::{self, Admission};
 use chancery_cluster::peers::MESSAGE_BYTES_MAX;
@@ -22,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::kubernetes::pod_membership;
 use super::parts::Parts;
 use crate::service::watch::AgentsKnown;
+use crate::swarm::IdentitiesService;
 
 /// Serves the port on the runtime of consensus, until `stop`.
 pub(super) fn serve(
@@ -62,6 +64,7 @@ fn services(parts: &Parts) -> Services {
     );
     let certificates = CertificateService::new(peers.clone(), issuance.acme.clone());
     let federation = LeaderService::new(peers.clone(), parts.federation.clone());
+    let identities = IdentitiesService::new(peers.clone(), parts.swarms.clone());
     let admission = Admission::new(
         parts.node.plan.clone(),
         cluster.consensus.clone(),
@@ -85,6 +88,7 @@ fn services(parts: &Parts) -> Services {
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
         )
+        .with(SwarmPeerServer::new(identities).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .with(AgentsServer::new(agents).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .with(
             ControlServer::new(peers)

@@ -8,6 +8,7 @@ use chancery_cluster::formation::Plan;
 use chancery_hsm::{DiskConfig, KeyType, Pkcs11Config, TokenSelector};
 use chancery_issuance::authority::{AuthoritySettings, Lifetimes};
 use chancery_issuance::issue::Subject;
+use chancery_raft_store::model::AuthorityKind;
 use zeroize::Zeroizing;
 
 use crate::config::{CaKeyType, CaSubject, Config, DiskKeys, Keys, Pkcs11, Problem, TokenName};
@@ -49,11 +50,25 @@ pub(super) fn new_authorities(config: &Config) -> AuthoritySettings {
     AuthoritySettings {
         key_type: key_type(issuance.ca_key_type),
         jwt_key_type: key_type(issuance.jwt_key_type),
+        wit_key_type: key_type(issuance.wit_key_type),
         ttl: seconds(issuance.ca_ttl),
         subject: ca_subject(&issuance.ca_subject),
         trust_domain: config.trust_domain.clone(),
-        jwt_enabled: !issuance.disable_jwt_svids,
+        kinds: issued_kinds(config),
     }
+}
+
+/// The kinds of credentials that the cluster issues.
+fn issued_kinds(config: &Config) -> Vec<AuthorityKind> {
+    let issuance = &config.issuance;
+    let kinds = [
+        (AuthorityKind::X509, true),
+        (AuthorityKind::Jwt, !issuance.disable_jwt_svids),
+        (AuthorityKind::Wit, issuance.enable_wit_svids),
+        (AuthorityKind::Wag, issuance.enable_wags),
+    ];
+    let enabled = kinds.into_iter().filter(|(_, is_enabled)| *is_enabled);
+    enabled.map(|(kind, _)| kind).collect()
 }
 
 fn ca_subject(subject: &CaSubject) -> Subject {
@@ -108,7 +123,9 @@ pub(super) fn lifetimes(config: &Config) -> Lifetimes {
         server: seconds(config.issuance.server_svid_ttl),
         ca: seconds(config.issuance.ca_ttl),
         jwt_issuer: config.issuance.jwt_issuer.clone(),
-        jwt_enabled: !config.issuance.disable_jwt_svids,
+        wit: seconds(config.issuance.default_wit_svid_ttl),
+        wit_issuer: config.issuance.wit_issuer.clone(),
+        kinds: issued_kinds(config),
     }
 }
 

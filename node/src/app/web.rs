@@ -115,7 +115,8 @@ pub(super) fn serve_web(
             OidcListener::Tcp(_, certificate) => Some(certificate),
             OidcListener::Unix(_) => None,
         };
-        let site = OidcSite::new(oidc.discovery.clone(), source);
+        let site =
+            OidcSite::new(oidc.discovery.clone(), source).with_swarms(parts.swarms.issuers.clone());
         spawn("oidc", port, certificate, Arc::new(site)).context("[oidc]")?;
     }
     Ok(())

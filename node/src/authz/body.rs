@@ -16,6 +16,8 @@ const GET_BUNDLE: &str = "/spire.api.server.bundle.v1.Bundle/GetBundle";
 const SYNC_ENTRIES: &str = "/spire.api.server.entry.v1.Entry/SyncAuthorizedEntries";
 const SUBSCRIBE: &str = "/chancery.watch.v1.Watch/Subscribe";
 const ATTACH: &str = "/chancery.nested.v1.Nested/Attach";
+const MINT: &str = "/chancery.swarm.v1.Minter/Mint";
+const RENEW: &str = "/chancery.swarm.v1.Minter/Renew";
 
 /// Largest message of a caller without a certificate, and for methods whose request is empty or has
 /// only a mask.
@@ -24,6 +26,9 @@ const SMALL_BYTES_MAX: usize = 4 << 10;
 const ATTEST_BYTES_MAX: usize = 2 * chancery_attest::PAYLOAD_BYTES_MAX;
 /// Largest message of a downstream cluster: it has the IDs of all its JWT keys.
 const ATTACH_BYTES_MAX: usize = 512 << 10;
+/// Largest message of an agent of a swarm, which needs no certificate: its WIT-SVID and 500 P-256
+/// keys.
+const PROVED_BYTES_MAX: usize = 64 << 10;
 /// Largest message of all other calls: gRPC's usual limit.
 const BYTES_MAX: usize = 4 << 20;
 
@@ -40,6 +45,7 @@ impl RequestLimits {
         let message_bytes_max = match (method, caller) {
             (_, Caller::Local(_)) => return None,
             (ATTEST_AGENT, _) => ATTEST_BYTES_MAX,
+            (MINT | RENEW, Caller::Anonymous(_)) => PROVED_BYTES_MAX,
             (GET_BUNDLE | SUBSCRIBE, _) | (_, Caller::Anonymous(_)) => SMALL_BYTES_MAX,
             (ATTACH, Caller::Certificate(_)) => ATTACH_BYTES_MAX,
             (_, Caller::Certificate(_)) => BYTES_MAX,
@@ -82,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_of_anonymous_callers_are_small_except_for_attestation() {
+    fn limits_of_anonymous_callers_are_small_except_for_proofs() {
         let mut streams = 0;
         let served = chancery_api::METHODS.iter().copied();
         for method in served.filter(|method| table::find(method).is_some()) {
@@ -95,6 +101,7 @@ mod tests {
             let expected = match method {
                 ATTEST_AGENT => (512 << 10, 512 << 10),
                 GET_BUNDLE | SUBSCRIBE => (4 << 10, 4 << 10),
+                MINT | RENEW => (64 << 10, 4 << 20),
                 ATTACH => (4 << 10, 512 << 10),
                 _ => (4 << 10, 4 << 20),
             };

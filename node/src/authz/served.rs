@@ -4,7 +4,7 @@
 use chancery_api::METHODS;
 
 /// Path prefixes of the implemented services.
-const SERVICES: [&str; 12] = [
+const SERVICES: [&str; 16] = [
     "/chancery.backup.v1.",
     "/chancery.cluster.v1.",
     "/chancery.federation.v1.Federation/",
@@ -14,6 +14,10 @@ const SERVICES: [&str; 12] = [
     "/chancery.nested.v1.",
     "/chancery.kubernetes.v1.",
     "/chancery.oidc.v1.",
+    "/chancery.swarm.v1.Minter/",
+    "/chancery.swarm.v1.Revocations/",
+    "/chancery.swarm.v1.Swarms/",
+    "/chancery.swarm.v1.WagAuthority/",
     "/chancery.watch.v1.",
     "/grpc.health.v1.",
     "/spire.api.server.",

@@ -199,6 +199,16 @@ pub struct Issuance {
     pub jwt_issuer: Option<String>,
     /// Whether JWT-SVIDs are disabled.
     pub disable_jwt_svids: bool,
+    /// Whether WIT-SVIDs are issued.
+    pub enable_wit_svids: bool,
+    /// Lifetime of a WIT-SVID if its entry sets none.
+    pub default_wit_svid_ttl: Duration,
+    /// Key type of a new WIT authority.
+    pub wit_key_type: CaKeyType,
+    /// `iss` claim of WIT-SVIDs.
+    pub wit_issuer: Option<String>,
+    /// Whether WAGs are issued. Then `jwt_issuer` is an HTTPS URL.
+    pub enable_wags: bool,
     /// Subject of a new authority.
     pub ca_subject: CaSubject,
 }

@@ -19,6 +19,9 @@ const LEFT_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 pub(super) fn check(issuance: &Issuance) -> Vec<Problem> {
     let guaranteed = (issuance.ca_ttl / DIVISOR).min(LEFT_MAX);
     let jwt = (!issuance.disable_jwt_svids).then_some(issuance.default_jwt_svid_ttl);
+    let wit = issuance
+        .enable_wit_svids
+        .then_some(issuance.default_wit_svid_ttl);
     let lifetimes = [
         ("agent_ttl", Some(issuance.agent_ttl)),
         (
@@ -26,6 +29,7 @@ pub(super) fn check(issuance: &Issuance) -> Vec<Problem> {
             Some(issuance.default_x509_svid_ttl),
         ),
         ("default_jwt_svid_ttl", jwt),
+        ("default_wit_svid_ttl", wit),
     ];
     let too_long = |(key, ttl): (&str, Option<Duration>)| {
         let ttl = ttl.filter(|ttl| *ttl > guaranteed)?;

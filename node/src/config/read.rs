@@ -16,6 +16,7 @@ use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::upstream::Settings as Upstream;
 use chancery_raft_store::model::{AuthorityScope, IssuanceMode};
 use chancery_transport::AgentPortLimits;
+use chancery_web::oidc::Discovery;
 
 use super::checked::{
     Agents, Api, CaSubject, Cluster, Config, HealthPaths, Issuance, Pacing, Peer, Raft, Storage,
@@ -261,10 +262,20 @@ fn issuance(
         "Key type of new authorities. For JWT authorities, `issuance.jwt_key_type` can name another one. A change applies from the next authority. Set the same on every node, because the node that creates a key uses its own configuration.");
     let jwt_key_type = file.optional("issuance.jwt_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "`issuance.ca_key_type`",
         "Key type of new JWT authorities, which decides whether JWT-SVIDs are signed with ES256, ES384 or RS256. Some relying parties, such as Microsoft Entra ID, accept RS256 only. A change applies from the next JWT authority ([change it](oidc.md#key-type)). Set the same on every node.");
-    let jwt_issuer = file.optional("issuance.jwt_issuer", text(2_048), "no `iss` claim",
+    let jwt_issuer: Option<String> = file.optional("issuance.jwt_issuer", text(2_048), "no `iss` claim",
         "`iss` claim of JWT-SVIDs; for OIDC discovery, the provider's URL.");
     let disable_jwt_svids = file.or("issuance.disable_jwt_svids", boolean(), "false",
         "Disables JWT-SVIDs: requests for them are refused, and no JWT authority is created. Must be the same on every node.");
+    let enable_wit_svids = file.or("issuance.enable_wit_svids", boolean(), "false",
+        "Issues [WIT-SVIDs](wit.md), with authorities of their own. Experimental: the standard may change. Must be the same on every node.");
+    let default_wit_svid_ttl = file.or("issuance.default_wit_svid_ttl", duration(5 * SECOND, 30 * DAY), "\"1h\"",
+        "Lifetime of a WIT-SVID if its entry sets none.");
+    let wit_key_type = file.optional("issuance.wit_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "`issuance.ca_key_type`",
+        "Key type of new WIT authorities. A change applies from the next one. Set the same on every node.");
+    let wit_issuer = file.optional("issuance.wit_issuer", text(2_048), "no `iss` claim",
+        "`iss` claim of WIT-SVIDs. Those of a swarm have the swarm's issuer.");
+    let enable_wags = file.or("issuance.enable_wags", boolean(), "false",
+        "Issues Workload Authorization Grants for [swarms](swarms.md), with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Experimental: the draft may change. Must be the same on every node.");
     let ca_subject = ca_subject(file);
     let mode = mode.map(|mode| match &*mode {
         "intermediate" => IssuanceMode::Intermediate,
@@ -297,6 +308,10 @@ fn issuance(
                 format_duration(ca_ttl)
             ));
         }
+        if enable_wags && jwt_issuer.as_deref().is_none_or(|url: &str| Discovery::new(url, None).is_err()) {
+            file.report("issuance.enable_wags",
+                "needs issuance.jwt_issuer; set that to the HTTPS URL at which authorization servers find the keys, like \"https://oidc.example.org\"");
+        }
         let in_token = keys.is_some_and(Keys::can_share);
         if authority_scope == Some(AuthorityScope::Shared) && keys.is_some() && !in_token {
             file.report("issuance.authority_scope",
@@ -316,6 +331,11 @@ fn issuance(
             jwt_key_type: jwt_key_type.unwrap_or(ca_key_type),
             jwt_issuer,
             disable_jwt_svids,
+            enable_wit_svids,
+            default_wit_svid_ttl,
+            wit_key_type: wit_key_type.unwrap_or(ca_key_type),
+            wit_issuer,
+            enable_wags,
             ca_subject,
         }
     }

@@ -70,6 +70,8 @@ pub struct Web {
     pub oidc: Option<Oidc>,
     /// URL of the key set, if it is not below the issuer.
     pub jwks_uri: Option<String>,
+    /// Whether the OIDC endpoint answers token introspection.
+    pub introspection: bool,
     /// Other trust domains.
     pub federation: Settings,
 }
@@ -116,6 +118,7 @@ pub(super) struct RawOidc {
     address: Option<SocketAddr>,
     listen_socket_path: Option<PathBuf>,
     jwks_uri: Option<String>,
+    introspection: Option<bool>,
     #[serde(default)]
     acme: RawAcme,
     #[serde(default)]
@@ -189,6 +192,7 @@ pub(super) fn check(
         federation: settings,
         bundle: bundle_endpoint(federation.bundle_endpoint, problems),
         jwks_uri: oidc.jwks_uri.clone(),
+        introspection: oidc.introspection.unwrap_or(false),
         oidc: discovery(oidc, jwt_issuer, problems),
     }
 }

@@ -40,13 +40,19 @@ impl Server {
             expires_at: key.expires_at(),
             tainted: key.is_tainted(),
         };
+        let wit_key = |key: &JwtAuthority| types::WitKey {
+            public_key: key.spki_der().to_vec(),
+            key_id: key.kid().to_owned(),
+            expires_at: key.expires_at(),
+            tainted: key.is_tainted(),
+        };
         (!bundle.x509_authorities.is_empty()).then(|| types::Bundle {
             trust_domain: bundle.trust_domain.as_str().to_owned(),
             x509_authorities: bundle.x509_authorities.iter().map(root).collect(),
             jwt_authorities: bundle.jwt_authorities.iter().map(key).collect(),
             refresh_hint: bundle.refresh_hint,
             sequence_number: bundle.sequence,
-            wit_authorities: Vec::new(),
+            wit_authorities: bundle.wit_authorities.iter().map(wit_key).collect(),
         })
     }
 }

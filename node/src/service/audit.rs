@@ -7,9 +7,11 @@
 //! Each event about a workload or a downstream server is followed by the line that SPIRE
 //! logs for it, with SPIRE's message, level and field names, so that existing searches work.
 
+use std::sync::Arc;
+
 use chancery_hsm::KeyRef;
 use chancery_identity::id::SpiffeId;
-use chancery_issuance::authority::{JwtSvid, X509Svid};
+use chancery_issuance::authority::{SignedToken, X509Svid};
 use chancery_issuance::issue::Subject;
 use chancery_raft_store::command::ChangeMembers;
 use chancery_raft_store::model::{AuthorityScope, DownstreamCa, Entry, IssuanceMode};
@@ -19,7 +21,7 @@ use chancery_transport::LocalCaller;
 use crate::authz::Permit;
 
 /// Target of audit events.
-const TARGET: &str = "chancery::audit";
+pub(super) const TARGET: &str = "chancery::audit";
 
 /// An agent's own X.509-SVID was issued; `how` is `attested` or `renewed`.
 pub(super) fn agent_svid(how: &'static str, svid: &X509Svid) {
@@ -97,7 +99,7 @@ pub(super) fn minted_x509_svid(
 }
 
 /// A workload's JWT-SVID was issued to an agent. The token is secret and not logged.
-pub(super) fn jwt_svid(agent: &SpiffeId, entry: &Entry, svid: &JwtSvid) {
+pub(super) fn jwt_svid(agent: &SpiffeId, entry: &Entry, svid: &SignedToken) {
     tracing::info!(
         target: TARGET,
         event = "workload_jwt_svid",
@@ -112,7 +114,7 @@ pub(super) fn jwt_svid(agent: &SpiffeId, entry: &Entry, svid: &JwtSvid) {
 }
 
 /// An administrator minted a JWT-SVID. The token is secret and not logged.
-pub(super) fn minted_jwt_svid(permit: &Permit, svid: &JwtSvid) {
+pub(super) fn minted_jwt_svid(permit: &Permit, svid: &SignedToken) {
     tracing::info!(
         target: TARGET,
         event = "minted_jwt_svid",
@@ -123,6 +125,38 @@ pub(super) fn minted_jwt_svid(permit: &Permit, svid: &JwtSvid) {
         expires_at = svid.expires_at,
     );
     signed_jwt(svid);
+}
+
+/// WIT-SVIDs of workloads were issued to an agent. The tokens are not logged.
+pub(super) fn workload_wit_svids<'a>(
+    agent: &SpiffeId,
+    issued: impl Iterator<Item = &'a (Arc<Entry>, SignedToken)>,
+) {
+    chancery_telemetry::together(|| {
+        for (entry, svid) in issued {
+            tracing::info!(
+                target: TARGET,
+                event = "workload_wit_svid",
+                caller = %agent,
+                entry = %entry.id,
+                id = %svid.id,
+                authority = %svid.authority_id,
+                expires_at = svid.expires_at,
+            );
+        }
+    });
+}
+
+/// An administrator minted a WIT-SVID. The token is not logged.
+pub(super) fn minted_wit_svid(permit: &Permit, svid: &SignedToken) {
+    tracing::info!(
+        target: TARGET,
+        event = "minted_wit_svid",
+        caller = who(permit),
+        id = %svid.id,
+        authority = %svid.authority_id,
+        expires_at = svid.expires_at,
+    );
 }
 
 /// The CA certificate of a downstream server was signed and recorded.
@@ -288,7 +322,7 @@ pub(super) fn leader_transferred(permit: &Permit, leader: u64) {
     );
 }
 
-fn signed_jwt(svid: &JwtSvid) {
+fn signed_jwt(svid: &SignedToken) {
     tracing::debug!(
         spiffe_id = %svid.id,
         audience = ?svid.audience,

@@ -10,11 +10,10 @@ mod federated;
 use chancery_api::spire::api::server::bundle::v1 as api;
 use chancery_api::spire::api::server::bundle::v1::bundle_server::Bundle;
 use chancery_api::spire::api::types;
-use chancery_identity::bundle::JwtAuthority;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{AppendBundle, Command};
-use chancery_raft_store::model::{BundleAuthority, FederatedBundle};
+use chancery_raft_store::model::{AuthorityKind, BundleAuthority, FederatedBundle};
 use tonic::{Code, Request, Response, Status};
 
 use super::nested::cluster_of;
@@ -66,20 +65,42 @@ impl BundleService {
         }
     }
 
-    /// Publishes keys to the upstream cluster or server, if there is one, so that the whole trust
-    /// domain trusts them before they are used.
-    async fn publish_upstream(&self, keys: &[JwtAuthority]) -> Result<(), Status> {
-        let Some(upstream_tasks) = &self.context.upstream_tasks else {
-            return Ok(());
-        };
+    /// Adds a downstream server's key to the bundle, and to that of the upstream cluster or server, so
+    /// that the whole trust domain trusts it before it is used. Returns the bundle.
+    async fn publish<T>(
+        &self,
+        kind: AuthorityKind,
+        request: &Request<T>,
+        key: Option<types::JwtKey>,
+    ) -> Result<types::Bundle, Status> {
+        super::allowance(&self.context, request)?.take(1).await?;
+        let (own, title) = (self.own().as_str(), kind.title());
+        let publisher = permit(request)?.downstream();
+        let publisher =
+            publisher.ok_or_else(|| Status::internal("caller ID missing from request context"))?;
+        let cluster_id = cluster_of(request.metadata())?;
+        let missing = || trust_domain_error::invalid(own, &format!("missing {title} authority"));
+        let invalid = format!("invalid {title} authority");
+        let keys = convert::jwt_authorities(&[key.ok_or_else(missing)?])
+            .map_err(|error| trust_domain_error::invalid_because(own, &invalid, error))?;
+        let now_ms = self.context.state.consensus().clock().now_unix_ms();
         for key in keys {
-            let published = upstream_tasks.upstream().publish_jwt_key(key).await;
-            published.map_err(|error| {
-                let (own, text) = (self.own().as_str(), "failed to publish JWT key upstream");
-                trust_domain_error::error_because(Code::Unavailable, own, text, error.to_string())
-            })?;
+            convert::check_expiry(&key, now_ms.div_euclid(1000))
+                .map_err(|error| trust_domain_error::invalid_because(own, &invalid, error))?;
+            let record = BundleAuthority {
+                kind: kind.into(),
+                ..convert::published_record(key.clone(), publisher.path(), &cluster_id)
+            };
+            let failed = format!("failed to publish {title} key");
+            self.append(vec![record], &failed).await?;
+            if let Some(upstream_tasks) = &self.context.upstream_tasks {
+                upstream_tasks.publish(kind, &key).await.map_err(|error| {
+                    let (text, why) = (format!("{failed} upstream"), error.to_string());
+                    trust_domain_error::error_because(Code::Unavailable, own, &text, why)
+                })?;
+            }
         }
-        Ok(())
+        Ok(convert::whole_message(&self.context.issuer.bundle(), None))
     }
 }
 
@@ -179,32 +200,8 @@ impl Bundle for BundleService {
         &self,
         request: Request<api::PublishJwtAuthorityRequest>,
     ) -> Result<Response<api::PublishJwtAuthorityResponse>, Status> {
-        permit(&request)?;
-        super::allowance(&self.context, &request)?.take(1).await?;
-        let own = self.own().as_str();
-        let publisher = permit(&request)?.downstream();
-        let publisher = publisher
-            .ok_or_else(|| Status::internal("caller ID missing from request context"))?
-            .path()
-            .to_owned();
-        let cluster_id = cluster_of(request.metadata())?;
-        let key = request.into_inner().jwt_authority;
-        let key = key.ok_or_else(|| trust_domain_error::invalid(own, "missing JWT authority"))?;
-        let keys = convert::jwt_authorities(&[key]).map_err(|error| {
-            trust_domain_error::invalid_because(own, "invalid JWT authority", error)
-        })?;
-        let now_ms = self.context.state.consensus().clock().now_unix_ms();
-        for key in &keys {
-            convert::check_expiry(key, now_ms.div_euclid(1000)).map_err(|error| {
-                trust_domain_error::invalid_because(own, "invalid JWT authority", error)
-            })?;
-        }
-        let publish = |key| convert::published_record(key, &publisher, &cluster_id);
-        let authorities = keys.iter().cloned().map(publish).collect();
-        self.append(authorities, "failed to publish JWT key")
-            .await?;
-        self.publish_upstream(&keys).await?;
-        let message = convert::whole_message(&self.context.issuer.bundle(), None);
+        let key = request.get_ref().jwt_authority.clone();
+        let message = self.publish(AuthorityKind::Jwt, &request, key).await?;
         Ok(Response::new(api::PublishJwtAuthorityResponse {
             jwt_authorities: message.jwt_authorities,
         }))
@@ -215,9 +212,16 @@ impl Bundle for BundleService {
         request: Request<api::PublishWitAuthorityRequest>,
     ) -> Result<Response<api::PublishWitAuthorityResponse>, Status> {
         permit(&request)?;
-        Err(Status::unimplemented(
-            "WIT-SVID functionality is not yet implemented",
-        ))
+        super::check_wit_enabled(&self.context)?;
+        let key = request
+            .get_ref()
+            .wit_authority
+            .as_ref()
+            .map(convert::as_jwt_key);
+        let message = self.publish(AuthorityKind::Wit, &request, key).await?;
+        Ok(Response::new(api::PublishWitAuthorityResponse {
+            wit_authorities: message.wit_authorities,
+        }))
     }
 
     async fn list_federated_bundles(

@@ -77,7 +77,7 @@ impl ClusterService {
             .map(|(node_id, ago)| (node_id, i64::try_from(ago.as_secs()).unwrap_or(i64::MAX)))
             .collect();
         let scope = state.cluster().authority_scope();
-        let kinds = [AuthorityKind::X509, AuthorityKind::Jwt].into_iter();
+        let kinds = AuthorityKind::ALL.into_iter();
         kinds
             .filter_map(|kind| {
                 let authorities = state.authorities(kind);

@@ -156,6 +156,20 @@ impl CallAuthorization {
     }
 }
 
+/// Whether this cluster signed the caller's SVID, for services that decide by its SPIFFE ID.
+pub(super) fn is_signed_here(context: &Context, caller: &Caller) -> bool {
+    let now = caller_clock(caller, &context.state, &context.members);
+    let trust_domain = context.issuer.trust_domain();
+    let facts = Facts {
+        directory: &context.state.local(),
+        caller,
+        now,
+        trust_domain,
+        admin_ids: &BTreeSet::new(),
+    };
+    caller.id().is_some_and(|id| id.is_member_of(trust_domain)) && facts.is_ours()
+}
+
 /// The time, in Unix seconds, at which the caller's certificate must be valid. It has expired only
 /// if this node's clock, the leader's and that of another member agree, so one fast clock does not
 /// lock out agents.

@@ -8,7 +8,7 @@ use chancery_hsm::{KeyId, KeyListing, KeyRef, SignerError};
 use chancery_issuance::authority::CaKeys;
 use chancery_issuance::authority::keys::{Known, LABELS, Owner, cluster_of};
 use chancery_raft_store::command::{AdoptKeys, Command};
-use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
+use chancery_raft_store::model::{Authority, AuthorityStatus};
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
 
@@ -282,11 +282,7 @@ fn authority_key(authority: &Arc<Authority>) -> api::Key {
         whole: false,
         owner: api::Owner::Authority.into(),
         authority_id: authority.id.clone(),
-        authority_kind: match authority.kind() {
-            AuthorityKind::Jwt => "jwt",
-            AuthorityKind::X509 | AuthorityKind::Unspecified => "x509",
-        }
-        .into(),
+        authority_kind: authority.kind().as_str().into(),
         authority_status: status.into(),
         cluster_id: cluster_of(&authority.key_label).unwrap_or_default().into(),
     }

@@ -33,15 +33,10 @@ impl Ledger for LedgerService {
     ) -> Result<Response<api::GetHoldersResponse>, Status> {
         permit(&request)?;
         let request = request.into_inner();
-        let kind = match &*request.kind {
-            "x509" => AuthorityKind::X509,
-            "jwt" => AuthorityKind::Jwt,
-            other => {
-                return Err(Status::invalid_argument(format!(
-                    "kind {other:?} is neither \"x509\" nor \"jwt\""
-                )));
-            }
-        };
+        let kind = AuthorityKind::from_name(&request.kind).ok_or_else(|| {
+            let kind = &request.kind;
+            Status::invalid_argument(format!("kind {kind:?} is not x509, jwt, wit or wag"))
+        })?;
         let names = usize::try_from(request.names).unwrap_or(usize::MAX);
         if names > NAMES_MAX {
             return Err(Status::invalid_argument(format!(

@@ -9,6 +9,7 @@
 //! at once.
 
 mod targets;
+mod wit;
 
 use std::time::Duration;
 
@@ -26,8 +27,8 @@ use self::targets::{
     revocation_target, state, states, taint_target, upstream_missing, upstream_root_target,
 };
 use super::status::{Subject, logged_of};
-use super::svid::check_jwt_enabled;
-use super::{Context, permit, propagation};
+use super::svid::check_enabled;
+use super::{Context, check_wit_enabled, permit, propagation};
 
 /// Time limit for generating a key and recording it.
 const PREPARE_LIMIT: Duration = Duration::from_secs(30);
@@ -49,8 +50,8 @@ impl LocalAuthorityService {
     fn begin<T>(&self, kind: AuthorityKind, request: &Request<T>) -> Result<(), Status> {
         permit(request)?;
         match kind {
-            AuthorityKind::Jwt => check_jwt_enabled(&self.context),
-            AuthorityKind::X509 | AuthorityKind::Unspecified => Ok(()),
+            AuthorityKind::Wit => check_wit_enabled(&self.context),
+            kind => check_enabled(&self.context, kind),
         }
     }
 
@@ -102,7 +103,7 @@ impl LocalAuthorityService {
     ) -> Result<api::AuthorityState, Status> {
         let slot = self.latest_slot(kind).await?;
         slot.active.ok_or_else(initializing)?;
-        let what = format!("failed to prepare {} authority", name(kind));
+        let what = format!("failed to prepare {} authority", kind.title());
         let made = self.context.manual_rotation.prepare(kind, until).await;
         let authority = made.map_err(|e| failed(kind, &what, &e))?;
         Ok(state(&authority))
@@ -116,7 +117,7 @@ impl LocalAuthorityService {
     ) -> Result<api::AuthorityState, Status> {
         let slot = self.latest_slot(kind).await?;
         let authority = activation_target(&slot, id)?;
-        let what = format!("failed to activate {} authority", name(kind));
+        let what = format!("failed to activate {} authority", kind.title());
         let done = self
             .context
             .manual_rotation
@@ -129,22 +130,23 @@ impl LocalAuthorityService {
     async fn taint(&self, kind: AuthorityKind, id: &str) -> Result<api::AuthorityState, Status> {
         let slot = self.latest_slot(kind).await?;
         check_self_signed(kind, &slot, "tainted")?;
-        let what = format!("failed to taint {} authority", name(kind));
+        let what = format!("failed to taint {} authority", kind.title());
         let manual_rotation = &self.context.manual_rotation;
         let (done, tainted) = match taint_target(&slot, id) {
             Ok(authority) => (manual_rotation.taint(authority).await, state(authority)),
-            Err(unknown) if kind == AuthorityKind::Jwt && may_be_other_key(&slot, id) => {
-                match manual_rotation.other_jwt_key(id) {
-                    Some(OtherKey::KeptElsewhere) => {
-                        (manual_rotation.taint_kept_elsewhere(id).await, id_only(id))
-                    }
+            Err(unknown) if kind.signs_tokens() && may_be_other_key(&slot, id) => {
+                match manual_rotation.other_key(kind, id) {
+                    Some(OtherKey::KeptElsewhere) => (
+                        manual_rotation.taint_kept_elsewhere(kind, id).await,
+                        id_only(id),
+                    ),
                     Some(OtherKey::OfNode(_)) | None => return Err(unknown),
                 }
             }
             Err(refused) => return Err(refused),
         };
         done.map_err(|e| failed(kind, &what, &e))?;
-        tracing::info!(local_authority_id = %id, "{} authority tainted successfully", name(kind));
+        tracing::info!(local_authority_id = %id, "{} authority tainted successfully", kind.title());
         Ok(tainted)
     }
 
@@ -156,19 +158,19 @@ impl LocalAuthorityService {
     ) -> Result<api::AuthorityState, Status> {
         let slot = self.latest_slot(kind).await?;
         check_self_signed(kind, &slot, "revoked")?;
-        let what = format!("failed to revoke {} authority", name(kind));
+        let what = format!("failed to revoke {} authority", kind.title());
         let manual_rotation = &self.context.manual_rotation;
         let done = match revocation_target(kind, &slot, id) {
             Ok(authority) => manual_rotation.revoke(authority, until).await,
             // As in SPIRE, any other JWT key of the bundle can be revoked if it is tainted.
-            Err(unknown) if kind == AuthorityKind::Jwt && may_be_other_key(&slot, id) => {
-                match manual_rotation.other_jwt_key(id) {
+            Err(unknown) if kind.signs_tokens() && may_be_other_key(&slot, id) => {
+                match manual_rotation.other_key(kind, id) {
                     Some(OtherKey::OfNode(other)) if other.tainted => {
                         manual_rotation.revoke(&other, until).await
                     }
                     Some(OtherKey::OfNode(_)) => Err(StepFailed::Refused(Refusal::NotTainted)),
                     Some(OtherKey::KeptElsewhere) => {
-                        manual_rotation.revoke_kept_elsewhere(id).await
+                        manual_rotation.revoke_kept_elsewhere(kind, id).await
                     }
                     None => return Err(unknown),
                 }
@@ -176,7 +178,7 @@ impl LocalAuthorityService {
             Err(refused) => return Err(refused),
         };
         done.map_err(|e| failed(kind, &what, &e))?;
-        tracing::info!(local_authority_id = %id, "{} authority revoked successfully", name(kind));
+        tracing::info!(local_authority_id = %id, "{} authority revoked successfully", kind.title());
         Ok(id_only(id))
     }
 
@@ -248,21 +250,6 @@ fn until<T>(request: &Request<T>, limit: Duration) -> Result<Instant, Status> {
     let theirs = super::deadline(request)?.instant();
     let theirs = theirs.checked_sub(RESPONSE_TIME).unwrap_or(theirs);
     Ok(theirs.min(Instant::now() + limit))
-}
-
-fn name(kind: AuthorityKind) -> &'static str {
-    match kind {
-        AuthorityKind::Jwt => "JWT",
-        AuthorityKind::X509 | AuthorityKind::Unspecified => "X.509",
-    }
-}
-
-/// As in SPIRE, the WIT methods exist but are not implemented.
-fn no_wit<T>(request: &Request<impl Sized>) -> Result<Response<T>, Status> {
-    permit(request)?;
-    Err(Status::unimplemented(
-        "WIT-SVID functionality is not yet implemented",
-    ))
 }
 
 #[tonic::async_trait]
@@ -438,34 +425,34 @@ impl LocalAuthority for LocalAuthorityService {
         &self,
         request: Request<api::GetWitAuthorityStateRequest>,
     ) -> Result<Response<api::GetWitAuthorityStateResponse>, Status> {
-        no_wit(&request)
+        self.state_key(AuthorityKind::Wit, request).await
     }
 
     async fn prepare_wit_authority(
         &self,
         request: Request<api::PrepareWitAuthorityRequest>,
     ) -> Result<Response<api::PrepareWitAuthorityResponse>, Status> {
-        no_wit(&request)
+        self.prepare_key(AuthorityKind::Wit, request).await
     }
 
     async fn activate_wit_authority(
         &self,
         request: Request<api::ActivateWitAuthorityRequest>,
     ) -> Result<Response<api::ActivateWitAuthorityResponse>, Status> {
-        no_wit(&request)
+        self.activate_key(AuthorityKind::Wit, request).await
     }
 
     async fn taint_wit_authority(
         &self,
         request: Request<api::TaintWitAuthorityRequest>,
     ) -> Result<Response<api::TaintWitAuthorityResponse>, Status> {
-        no_wit(&request)
+        self.taint_key(AuthorityKind::Wit, request).await
     }
 
     async fn revoke_wit_authority(
         &self,
         request: Request<api::RevokeWitAuthorityRequest>,
     ) -> Result<Response<api::RevokeWitAuthorityResponse>, Status> {
-        no_wit(&request)
+        self.revoke_key(AuthorityKind::Wit, request).await
     }
 }

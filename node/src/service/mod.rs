@@ -33,6 +33,7 @@ pub mod page;
 mod propagation;
 mod status;
 mod svid;
+mod swarm;
 pub mod timestamp;
 mod trust_domain;
 mod trust_domain_error;
@@ -47,6 +48,10 @@ use chancery_api::chancery::keys::v1::keys_server::KeysServer;
 use chancery_api::chancery::ledger::v1::ledger_server::LedgerServer;
 use chancery_api::chancery::migrate::v1::migration_server::MigrationServer;
 use chancery_api::chancery::nested::v1::nested_server::NestedServer;
+use chancery_api::chancery::swarm::v1::minter_server::MinterServer;
+use chancery_api::chancery::swarm::v1::revocations_server::RevocationsServer;
+use chancery_api::chancery::swarm::v1::swarms_server::SwarmsServer;
+use chancery_api::chancery::swarm::v1::wag_authority_server::WagAuthorityServer;
 use chancery_api::chancery::watch::v1::watch_server::WatchServer;
 use chancery_api::spire::api::server::agent::v1::agent_server::AgentServer;
 use chancery_api::spire::api::server::bundle::v1::bundle_server::BundleServer;
@@ -76,6 +81,7 @@ use self::watch::Watches;
 use crate::authz::{CallDeadline, Permit};
 use crate::pacing::{Pacing, Slots};
 use crate::ratelimit::{Allowance, RateLimits};
+use crate::swarm::Swarms;
 
 /// What the services share; one per node. Cheap to clone.
 #[derive(Clone)]
@@ -90,6 +96,7 @@ pub struct Context {
     agent_versions: AgentVersions,
     attestors: Attestors,
     watches: Watches,
+    swarms: Swarms,
     child_clusters: ChildClusters,
     upstream_tasks: Option<UpstreamTasks>,
     federation: Option<Federation>,
@@ -107,6 +114,7 @@ impl Context {
         limits: RateLimits,
         pacing: Pacing,
         watches: Watches,
+        swarms: Swarms,
     ) -> Self {
         let agent_versions = AgentVersions::start(state.clone());
         let child_clusters = ChildClusters::start(state.clone());
@@ -121,6 +129,7 @@ impl Context {
             agent_versions,
             attestors: Attestors::default(),
             watches,
+            swarms,
             child_clusters,
             upstream_tasks: None,
             federation: None,
@@ -206,6 +215,18 @@ pub fn of_agents(context: &Context) -> Services {
         .with(LedgerServer::new(ledger::LedgerService::new(
             context.clone(),
         )))
+        .with(SwarmsServer::new(swarm::SwarmsService::new(
+            context.clone(),
+        )))
+        .with(MinterServer::new(swarm::MinterService::new(
+            context.clone(),
+        )))
+        .with(RevocationsServer::new(swarm::RevocationsService::new(
+            context.clone(),
+        )))
+        .with(WagAuthorityServer::new(
+            local_authority::LocalAuthorityService::new(context.clone()),
+        ))
         .with(WatchServer::new(watch::WatchService::new(context.clone())))
         .with(NestedServer::new(nested::NestedService::new(
             context.clone(),
@@ -252,6 +273,13 @@ fn allowance<T>(context: &Context, request: &Request<T>) -> Result<Allowance, St
     let caller = extensions.get::<Caller>();
     let caller = caller.ok_or_else(|| Status::internal("caller is unknown"))?;
     context.limits.allowance(method, caller, deadline(request)?)
+}
+
+/// The error of the methods for WIT keys while WIT-SVIDs are disabled: SPIRE's before 1.16.
+fn check_wit_enabled(context: &Context) -> Result<(), Status> {
+    let disabled = || Status::unimplemented("WIT-SVID functionality is not yet implemented");
+    let is_enabled = context.issuer.issues(AuthorityKind::Wit);
+    is_enabled.then_some(()).ok_or_else(disabled)
 }
 
 /// When the caller stops waiting.

@@ -8,6 +8,7 @@ use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_issuance::ledger;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::apply::member::VOTERS_MAX;
+use chancery_raft_store::model::{Revocation, Swarm};
 use tonic::{Code, Status};
 
 use crate::authz::typed_denial;
@@ -76,6 +77,17 @@ pub(super) fn refused(refusal: Refusal, subject: &str) -> Status {
         )),
         Refusal::StillDownstream => Status::failed_precondition(format!(
             "a registration entry still makes {subject} a downstream server; delete the entry first"
+        )),
+        Refusal::PrefixInUse => Status::already_exists(format!(
+            "the prefix of {subject} overlaps that of another swarm; choose another prefix"
+        )),
+        Refusal::TooManySwarms => Status::resource_exhausted(format!(
+            "the cluster has {} swarms, which is the limit; delete one",
+            Swarm::COUNT_MAX
+        )),
+        Refusal::TooManyRevocations => Status::resource_exhausted(format!(
+            "{} revocations are in force, which is the limit; revoke the whole swarm, or wait until some end",
+            Revocation::COUNT_MAX
         )),
         Refusal::AuthorityGone => ledger::authority_gone(),
         // No request leads to these: it is a bug of this node.

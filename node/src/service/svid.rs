@@ -19,7 +19,7 @@ use chancery_api::spire::api::types;
 use chancery_identity::csr::{Csr, CsrError};
 use chancery_identity::entry::EntryId;
 use chancery_identity::id::{SpiffeId, TrustDomain};
-use chancery_issuance::authority::{IssueFailed, JwtSvid, X509Svid};
+use chancery_issuance::authority::{IssueFailed, SignedToken, X509Svid};
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{AuthorityKind, Entry};
 use futures::StreamExt;
@@ -70,8 +70,9 @@ impl Svid for SvidService {
         &self,
         request: Request<api::MintWitsvidRequest>,
     ) -> Result<Response<api::MintWitsvidResponse>, Status> {
-        permit(&request)?;
-        Err(wit::disabled())
+        let svid = wit::mint(&self.context, permit(&request)?, request.get_ref()).await?;
+        let svid = Some(svid);
+        Ok(Response::new(api::MintWitsvidResponse { svid }))
     }
 
     async fn batch_new_x509svid(
@@ -159,7 +160,7 @@ impl Svid for SvidService {
         super::allowance(&self.context, &request)?.take(1).await?;
         let deadline = super::deadline(&request)?;
         let request = request.into_inner();
-        check_jwt_enabled(&self.context)?;
+        check_enabled(&self.context, AuthorityKind::Jwt)?;
         state.ensure_fresh().await?;
         let mut entries = self.authorized_entries(&agent, &[&request.entry_id]).await;
         let entry = entries
@@ -181,10 +182,10 @@ impl Svid for SvidService {
         let svid = svid.map_err(|e| signing_error("JWT-SVID", e))?;
         audit::jwt_svid(&agent, &entry, &svid);
 
-        ledger.record_jwt_svid(&agent, &svid).await?;
+        ledger.record_tokens(&agent, &[&svid]).await?;
         state.ensure_still_fresh()?;
         check_unchanged(&state.local(), &agent, &entry)?;
-        ledger.returned_jwt_svid(signing_call, &agent, &svid);
+        ledger.returned_tokens(signing_call, &agent, &[&svid]);
         let svid = Some(jwt_message(trust_domain, svid));
         Ok(Response::new(api::NewJwtsvidResponse { svid }))
     }
@@ -195,17 +196,17 @@ impl Svid for SvidService {
     ) -> Result<Response<api::BatchNewWitsvidResponse>, Status> {
         let agent = super::calling_agent(&request)?.clone();
         let allowance = super::allowance(&self.context, &request)?;
+        let deadline = super::deadline(&request)?;
         let items = request.into_inner().params;
         if items.is_empty() {
             return Err(Status::invalid_argument("missing parameters"));
         }
         allowance.take(items.len()).await?;
+        self.context.state.ensure_fresh().await?;
         let ids: Vec<&str> = items.iter().map(|item| item.entry_id.as_str()).collect();
         let entries = self.authorized_entries(&agent, &ids).await;
-        let results = items.iter().zip(entries);
-        let results = results
-            .map(|(item, entry)| wit::result(item, entry.map(drop)))
-            .collect();
+        let items = items.into_iter().zip(entries).collect();
+        let results = wit::batch(&self.context, &agent, items, deadline).await?;
         Ok(Response::new(api::BatchNewWitsvidResponse { results }))
     }
 
@@ -379,16 +380,17 @@ fn signing_error(what: &str, failed: IssueFailed) -> Status {
     Status::with_metadata(status.code(), text, status.metadata().clone())
 }
 
-/// An error if this server issues no JWT-SVIDs.
-pub(super) fn check_jwt_enabled(context: &Context) -> Result<(), Status> {
-    if context.issuer.jwt_enabled() {
-        Ok(())
-    } else {
-        Err(Status::unimplemented("JWT functionality is disabled"))
-    }
+/// An error if this server issues no credentials of this kind.
+pub(super) fn check_enabled(context: &Context, kind: AuthorityKind) -> Result<(), Status> {
+    let disabled = || Status::unimplemented(format!("{} functionality is disabled", kind.title()));
+    context
+        .issuer
+        .issues(kind)
+        .then_some(())
+        .ok_or_else(disabled)
 }
 
-/// A JWT-SVID is for a workload, whatever path an entry has.
+/// A token is for a workload, whatever path an entry has.
 fn check_workload(trust_domain: &TrustDomain, id: &SpiffeId) -> Result<(), Status> {
     id.require_workload(trust_domain)
         .map_err(|e| Status::invalid_argument(format!("invalid SPIFFE ID: {e}")))
@@ -425,7 +427,7 @@ fn x509_message(trust_domain: &TrustDomain, svid: X509Svid) -> types::X509svid {
     }
 }
 
-fn jwt_message(trust_domain: &TrustDomain, svid: JwtSvid) -> types::Jwtsvid {
+fn jwt_message(trust_domain: &TrustDomain, svid: SignedToken) -> types::Jwtsvid {
     types::Jwtsvid {
         id: Some(wire::id_message(trust_domain, svid.id.path())),
         token: svid.token,

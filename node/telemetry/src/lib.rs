@@ -88,6 +88,16 @@ pub fn signing_refused(class: &'static str) {
     counter!(names::SIGNING_REFUSED, "class" => class).increment(1);
 }
 
+/// Counts identities of a swarm; `how` is `minted` or `renewed`.
+pub fn swarm_identities(swarm: &str, how: &'static str, count: u64) {
+    counter!(names::SWARM_IDENTITIES, "swarm" => swarm.to_owned(), "how" => how).increment(count);
+}
+
+/// Counts a call that was refused at a limit of a swarm, `live` or `rate`.
+pub fn swarm_refused(swarm: &str, limit: &'static str) {
+    counter!(names::SWARM_REFUSED, "swarm" => swarm.to_owned(), "limit" => limit).increment(1);
+}
+
 /// Sets the number of log entries that are committed but not applied.
 pub fn apply_lag(log_entries: u64) {
     gauge!(names::APPLY_LAG).set(approximate(log_entries));
@@ -297,6 +307,8 @@ mod tests {
             signature("x509", "a1b2", "memory", true, a_while);
             signing_waits("renewal", true);
             signing_refused("renewal");
+            swarm_identities("research", "minted", 2);
+            swarm_refused("research", "rate");
             apply_lag(3);
             freshness(None);
             leader_change();

@@ -71,6 +71,11 @@ pub const SIGNING_WAITING: &str = "chancery_signing_waiting";
 /// Calls refused because the queue for signatures is too long.
 pub const SIGNING_REFUSED: &str = "chancery_signing_refused_total";
 
+/// Identities of swarms that were minted or renewed.
+pub const SWARM_IDENTITIES: &str = "chancery_swarm_identities_total";
+/// Calls refused at a limit of a swarm.
+pub const SWARM_REFUSED: &str = "chancery_swarm_refused_total";
+
 /// Time until the active authority expires.
 pub const AUTHORITY_SECONDS: &str = "chancery_authority_seconds";
 /// Whether its rotation is overdue.
@@ -367,11 +372,21 @@ pub const DECLARED: &[Metric] = &[
         &["class"],
         "Calls refused at once, because their SVIDs would be signed after the deadline or the queue is full",
     ),
+    counter(
+        SWARM_IDENTITIES,
+        &["swarm", "how"],
+        "Identities of a swarm that this node has minted or renewed",
+    ),
+    counter(
+        SWARM_REFUSED,
+        &["swarm", "limit"],
+        "Calls refused because a swarm would exceed its limit (live or rate)",
+    ),
     gauge(
         AUTHORITY_SECONDS,
         Unit::Seconds,
         &["kind"],
-        "Time until the active authority of this node expires (kind x509 or jwt); 0 if there is none",
+        "Time until the active authority of this node expires (kind x509, jwt, wit or wag); 0 if there is none",
     ),
     gauge(
         AUTHORITY_OVERDUE,

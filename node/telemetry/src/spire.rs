@@ -252,18 +252,22 @@ pub fn authority(trust_domain: &str, expires_at: i64, now: i64) {
 }
 
 /// Records that this node created an authority, or failed to.
-pub fn prepared(jwt: bool, ok: bool, elapsed: Duration) {
-    let (count, time) = if jwt {
-        (KEY_PREPARE, KEY_PREPARE_TIME)
-    } else {
-        (CA_PREPARE, CA_PREPARE_TIME)
+pub fn prepared(kind: &str, ok: bool, elapsed: Duration) {
+    let (count, time) = match kind {
+        "jwt" => (KEY_PREPARE, KEY_PREPARE_TIME),
+        "x509" => (CA_PREPARE, CA_PREPARE_TIME),
+        _ => return,
     };
     Timed::of(count, time, if ok { "OK" } else { "Unknown" }).record(elapsed);
 }
 
 /// Records that this node activated an authority.
-pub fn activated(jwt: bool) {
-    let name = if jwt { KEY_ACTIVATE } else { CA_ACTIVATE };
+pub fn activated(kind: &str) {
+    let name = match kind {
+        "jwt" => KEY_ACTIVATE,
+        "x509" => CA_ACTIVATE,
+        _ => return,
+    };
     counter!(name, "host" => host()).increment(1);
 }
 
@@ -377,10 +381,10 @@ mod tests {
             running("1.2.3", "example.org", Duration::from_micros(1_999));
             held(3, 2);
             authority("example.org", 1_000, 900);
-            prepared(false, true, a_while);
-            prepared(true, false, a_while);
-            activated(false);
-            activated(true);
+            prepared("x509", true, a_while);
+            prepared("jwt", false, a_while);
+            activated("x509");
+            activated("jwt");
             pruned(2);
         });
         let text = recorder.handle().render();

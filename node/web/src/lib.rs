@@ -2,13 +2,14 @@
 //! client of the bundle endpoints of other trust domains: [`federation`].
 //!
 //! Anybody may connect, and receives only public keys. A request starts no work: it is answered
-//! from a [`Document`] that exists already.
+//! from a [`Document`] that exists already. Only introspection, if it is enabled, verifies a signature.
 //!
 //! | module | contents |
 //! | --- | --- |
 //! | [`listener`] | ports and Unix sockets, TLS, limits |
 //! | [`site`] | what an endpoint serves, and its HTTP answers |
 //! | [`bundle`], [`oidc`] | the two endpoints |
+//! | [`swarms`], `introspection` | what the OIDC endpoint serves for swarms |
 //! | [`files`] | a certificate from files, which are read again when they change |
 //! | [`acme`] | one certificate for the cluster, from an ACME server |
 //! | [`federation`] | fetches the bundles of other trust domains |
@@ -17,10 +18,12 @@ pub mod acme;
 pub mod bundle;
 pub mod federation;
 pub mod files;
+mod introspection;
 pub mod listener;
 pub mod oidc;
 mod pem;
 pub mod site;
+pub mod swarms;
 
 pub use listener::{Port, PortError};
 pub use site::{Document, Found, Site};
@@ -29,6 +32,7 @@ pub use site::{Document, Found, Site};
 /// bundle endpoint, for the fuzz target.
 pub fn read_as_every_input(bytes: &[u8]) {
     let _ = pem::certified_key(bytes, bytes);
+    let _ = introspection::token_of(bytes);
     acme::read_as_state(bytes);
     federation::read_as_answer(bytes);
 }

@@ -31,7 +31,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::acme::ACME_TLS;
-use crate::site::{Site, answer};
+use crate::site::{Site, respond};
 
 /// Limits of one endpoint.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +44,7 @@ struct Limits {
     requests: u32,
     /// Time for the TLS handshake.
     handshake: Duration,
-    /// Time for the head of a request.
+    /// Time for the head of a request, and again for a form.
     head: Duration,
     /// Age at which a connection is closed.
     age: Duration,
@@ -286,8 +286,8 @@ async fn serve_connection(
         if requests.fetch_add(1, Ordering::Relaxed) + 1 >= limits.requests {
             used_up.notify_one();
         }
-        let response = answer(&*site, &request);
-        async move { Ok::<_, Infallible>(response) }
+        let site = Arc::clone(&site);
+        async move { Ok::<_, Infallible>(respond(&*site, request, limits.head).await) }
     });
     let mut server = auto::Builder::new(TokioExecutor::new());
     server

@@ -2,12 +2,14 @@
 //! that accept OIDC tokens but do not know SPIFFE.
 
 use chancery_identity::bundle::Bundle;
-use http::Uri;
 use http::uri::Scheme;
+use http::{StatusCode, Uri};
 use serde::Serialize;
 
 use crate::bundle::{BundleDocument, BundleSource};
+use crate::introspection;
 use crate::site::{Document, Found, Site};
+use crate::swarms::SwarmIssuers;
 
 /// Path of the discovery document, below the issuer.
 pub const CONFIGURATION_PATH: &str = "/.well-known/openid-configuration";
@@ -16,9 +18,9 @@ pub const KEYS_PATH: &str = "/keys";
 
 /// Seconds for which caches may use the key set. A new key is in it for at least 15 s before it
 /// signs, so that no cache lacks it then.
-const KEYS_MAX_AGE: u32 = 10;
+pub(crate) const KEYS_MAX_AGE: u32 = 10;
 /// The same for the discovery document, which changes only with the configuration.
-const CONFIGURATION_MAX_AGE: u32 = 3_600;
+pub(crate) const CONFIGURATION_MAX_AGE: u32 = 3_600;
 
 /// Why a URL cannot be an issuer. The message follows the name of its key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -108,6 +110,7 @@ pub struct OidcSite {
     discovery: Discovery,
     configuration: Document,
     keys: BundleDocument,
+    swarms: Option<SwarmIssuers>,
 }
 
 impl OidcSite {
@@ -119,19 +122,48 @@ impl OidcSite {
             keys: BundleDocument::new(source, |bundle: &Bundle| {
                 Document::new(bundle.to_oidc_jwks(), KEYS_MAX_AGE)
             }),
+            swarms: None,
         }
+    }
+
+    /// Also serves the issuers of swarms.
+    #[must_use]
+    pub fn with_swarms(mut self, swarms: SwarmIssuers) -> Self {
+        self.swarms = Some(swarms);
+        self
+    }
+
+    /// What a path may be below the issuer.
+    fn pages<'a>(&self, path: &'a str) -> [&'a str; 2] {
+        [
+            path.strip_prefix(&*self.discovery.path).unwrap_or(path),
+            path,
+        ]
     }
 }
 
 impl Site for OidcSite {
+    fn takes_form(&self, path: &str) -> bool {
+        let state = self.swarms.as_ref().and_then(SwarmIssuers::introspection);
+        state.is_some() && self.pages(path).contains(&introspection::PATH)
+    }
+
+    fn submit(&self, form: &[u8]) -> Option<(StatusCode, serde_json::Value)> {
+        let state = self.swarms.as_ref()?.introspection()?;
+        Some(introspection::answer(state, form))
+    }
+
     fn find(&self, path: &str) -> Found {
-        let below = path.strip_prefix(&*self.discovery.path);
-        let is = |page: &str| path == page || below == Some(page);
+        let pages = self.pages(path);
+        let is = |page: &str| pages.contains(&page);
         if is(CONFIGURATION_PATH) {
             return Found::Document(self.configuration.clone());
         }
         if !is(KEYS_PATH) {
-            return Found::Missing;
+            let swarms = self.swarms.iter();
+            let mut found = swarms.flat_map(|swarms| pages.map(|page| swarms.find(page)));
+            let found = found.find(|found| !matches!(found, Found::Missing));
+            return found.unwrap_or(Found::Missing);
         }
         let (bundle, document) = self.keys.current();
         if bundle.jwt_authorities.is_empty() {

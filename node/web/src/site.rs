@@ -1,17 +1,33 @@
 //! What an endpoint serves, and its HTTP answers.
 
+use std::time::Duration;
+
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use http::header::{
     ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH,
 };
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::Full;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
+
+/// Most bytes of a form.
+const FORM_BYTES_MAX: usize = 16 << 10;
 
 /// The documents of an endpoint, by path.
 pub trait Site: Send + Sync + 'static {
     /// The document at `path`.
     fn find(&self, path: &str) -> Found;
+
+    /// Whether forms are posted to `path`.
+    fn takes_form(&self, _path: &str) -> bool {
+        false
+    }
+
+    /// The answer to a posted form; `None` if the site takes none.
+    fn submit(&self, _form: &[u8]) -> Option<(StatusCode, serde_json::Value)> {
+        None
+    }
 }
 
 /// Result of a look-up.
@@ -59,7 +75,49 @@ impl Document {
     }
 }
 
-/// Answers a request. Its body is not read.
+/// Answers a request. A form must arrive within `limit`; no other body is read.
+pub(crate) async fn respond(
+    site: &dyn Site,
+    request: Request<Incoming>,
+    limit: Duration,
+) -> Response<Full<Bytes>> {
+    if !site.takes_form(request.uri().path()) {
+        return answer(site, &request);
+    }
+    if request.method() != Method::POST {
+        let mut refused = refuse(StatusCode::METHOD_NOT_ALLOWED, "only POST");
+        let allowed = HeaderValue::from_static("POST");
+        refused.headers_mut().insert(ALLOW, allowed);
+        return refused;
+    }
+    let form = Limited::new(request.into_body(), FORM_BYTES_MAX).collect();
+    let form = match tokio::time::timeout(limit, form).await {
+        Ok(Ok(form)) => form.to_bytes(),
+        Ok(Err(_)) => {
+            return refuse(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "the form is larger than 16 KiB",
+            );
+        }
+        Err(_) => {
+            return refuse(
+                StatusCode::REQUEST_TIMEOUT,
+                "the form did not arrive in time",
+            );
+        }
+    };
+    let Some((status, json)) = site.submit(&form) else {
+        return refuse(StatusCode::NOT_FOUND, "no such page");
+    };
+    let mut response = Response::new(Full::new(json.to_string().into()));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+/// Answers a request for a document.
 pub(crate) fn answer<B>(site: &dyn Site, request: &Request<B>) -> Response<Full<Bytes>> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         let mut refused = refuse(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD");

@@ -67,10 +67,7 @@ pub(super) fn record(txn: &mut Txn<'_>, command: &RecordAuthority) -> Ruling {
     if !scope::accepts_authority(txn, &draft.slot)? {
         return Ok(Err(Refusal::Conflict));
     }
-    let known_kind = matches!(
-        AuthorityKind::try_from(draft.kind),
-        Ok(AuthorityKind::X509 | AuthorityKind::Jwt)
-    );
+    let known_kind = AuthorityKind::ALL.contains(&draft.kind());
     if !known_kind || draft.id.is_empty() || draft.public_key.is_empty() {
         return Ok(Err(Refusal::Malformed));
     }
@@ -206,7 +203,7 @@ pub(super) fn revoke(txn: &mut Txn<'_>, command: &AuthorityName) -> Ruling {
 pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneAuthorities) -> Ruling {
     let before = txn.now().saturating_sub(BundleAuthority::KEPT_AFTER_END);
     let mut ended = Vec::new();
-    for kind in [AuthorityKind::X509, AuthorityKind::Jwt].map(i32::from) {
+    for kind in AuthorityKind::ALL.map(i32::from) {
         let named = |id: &str| {
             let mut names = command.authorities.iter();
             names.any(|name| name.kind == kind && name.id == id)

@@ -89,8 +89,8 @@ fn adopt(txn: &mut Txn<'_>, draft: &BundleAuthority) -> Result<(), StoreError> {
 /// The kind of a well-formed draft.
 pub(super) fn kind_of(draft: &BundleAuthority) -> Option<AuthorityKind> {
     let kind = match AuthorityKind::try_from(draft.kind) {
-        Ok(kind @ (AuthorityKind::X509 | AuthorityKind::Jwt)) => kind,
-        Ok(AuthorityKind::Unspecified) | Err(_) => return None,
+        Ok(kind @ (AuthorityKind::X509 | AuthorityKind::Jwt | AuthorityKind::Wit)) => kind,
+        Ok(AuthorityKind::Unspecified | AuthorityKind::Wag) | Err(_) => return None,
     };
     let named = !draft.id.is_empty() && draft.id.len() <= BundleAuthority::ID_BYTES_MAX;
     (named && !draft.der.is_empty()).then_some(kind)
@@ -169,7 +169,7 @@ pub(super) fn revoke(txn: &mut Txn<'_>, name: &AuthorityName) -> Ruling {
 /// root. Roots that administrators appended are not included.
 fn keys_named(txn: &Txn<'_>, name: &AuthorityName) -> Result<Vec<BundleAuthority>, StoreError> {
     let mut named = txn.bundle_authorities_named(name.kind, &name.id)?;
-    named.retain(|known| known.kind == i32::from(AuthorityKind::Jwt) || known.upstream);
+    named.retain(|known| known.kind().signs_tokens() || known.upstream);
     Ok(named)
 }
 

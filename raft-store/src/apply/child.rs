@@ -183,9 +183,10 @@ fn remove_keys(
         .any(|own| own.status() != AuthorityStatus::Revoked)
     {
         let stored = txn.bundle_authorities()?;
-        if stored.iter().filter(|key| key.kind == jwt).count() == keys.len() {
-            // Keep the key that expires last.
-            keys.sort_by_key(|key| (key.expires_at == 0, key.expires_at));
+        let count = |keys: &[BundleAuthority]| keys.iter().filter(|key| key.kind == jwt).count();
+        if count(&keys) > 0 && count(&stored) == count(&keys) {
+            // Keep the JWT key that expires last.
+            keys.sort_by_key(|key| (key.kind == jwt, key.expires_at == 0, key.expires_at));
             keys.pop();
         }
     }

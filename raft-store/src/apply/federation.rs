@@ -62,7 +62,7 @@ pub(super) fn update_bundles(txn: &mut Txn<'_>, command: &UpdateFederatedBundles
         let Some(stored) = txn.federated_bundle(&given.trust_domain)? else {
             return Ok(refused_bundle(Refusal::NotFound));
         };
-        txn.put_federated_bundle(&merge(stored, given, fields));
+        txn.put_federated_bundle(merge(stored, given, fields))?;
         Ok(FederatedBundleResult::default())
     })
 }
@@ -199,11 +199,10 @@ fn set_bundle(txn: &mut Txn<'_>, bundle: &FederatedBundle) -> Result<(), StoreEr
         Some(stored) => stored.sequence,
         None => txn.next_sequence()?,
     };
-    txn.put_federated_bundle(&FederatedBundle {
+    txn.put_federated_bundle(FederatedBundle {
         sequence,
         ..bundle.clone()
-    });
-    Ok(())
+    })
 }
 
 fn merge(
@@ -213,6 +212,9 @@ fn merge(
 ) -> FederatedBundle {
     if fields.x509_authorities {
         stored.x509_authorities.clone_from(&given.x509_authorities);
+    }
+    if fields.wit_authorities {
+        stored.wit_authorities.clone_from(&given.wit_authorities);
     }
     if fields.jwt_authorities {
         stored.jwt_authorities.clone_from(&given.jwt_authorities);

@@ -130,7 +130,7 @@ pub(super) fn keep_deleted_agent(txn: &mut Txn<'_>, path: &str) -> Result<(), St
         return Ok(());
     }
     let mut cluster = txn.cluster()?.cloned().unwrap_or_default();
-    for kind in [AuthorityKind::X509, AuthorityKind::Jwt].map(i32::from) {
+    for kind in AuthorityKind::ALL.map(i32::from) {
         for authority in txn.authorities(kind)? {
             let signed = txn.holders_named(kind, &authority.id, Holder::AGENTS, STARTS_MAX)?;
             let until = signed.iter().map(|row| row.until).max().unwrap_or(0);

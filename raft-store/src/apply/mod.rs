@@ -19,6 +19,7 @@ mod ledger;
 mod login;
 pub mod member;
 mod scope;
+mod swarm;
 mod upstream;
 
 use prost::Message;
@@ -214,6 +215,11 @@ fn run(txn: &mut Txn<'_>, command: &Command) -> Ruling {
         Command::ChangeMembers(c) => member::change(txn, c),
         Command::RemoveMember(c) => member::remove(txn, c),
         Command::RaiseFeatureLevel(c) => member::raise_feature_level(txn, c),
+        Command::CreateSwarm(c) => swarm::create(txn, c),
+        Command::UpdateSwarm(c) => swarm::update(txn, c),
+        Command::DeleteSwarm(c) => swarm::delete(txn, c),
+        Command::RevokeInSwarm(c) => swarm::revoke(txn, c),
+        Command::ClaimQuota(c) => swarm::claim(txn, c),
         Command::SetClock(c) => clock::set(txn, c),
     }
 }

@@ -41,7 +41,7 @@ pub(super) fn accepts_authority(txn: &Txn<'_>, slot: &str) -> Result<bool, Store
     }
     let kind = |slot: &str| slot.split('/').next().map(str::to_owned);
     let mut signing = Vec::new();
-    for of in [AuthorityKind::X509, AuthorityKind::Jwt] {
+    for of in AuthorityKind::ALL {
         signing.extend(txn.authorities(of.into())?);
     }
     signing.retain(|a| a.status() == AuthorityStatus::Active && kind(&a.slot) == kind(slot));

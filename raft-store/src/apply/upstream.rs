@@ -143,9 +143,10 @@ fn drop_others(txn: &mut Txn<'_>, reported: &[BundleAuthority]) -> Result<bool, 
         }
         changed = true;
     }
-    // A JWT key of this cluster that was tainted upstream and is missing there now was revoked
+    // A key of this cluster that was tainted upstream and is missing there now was revoked
     // there.
-    for mut own in txn.authorities(AuthorityKind::Jwt.into())? {
+    let [jwt, wit] = AuthorityKind::BUNDLE_KEYS.map(|kind| txn.authorities(kind.into()));
+    for mut own in jwt?.into_iter().chain(wit?) {
         let gone = !kept.contains(&(own.kind, &own.id, &own.public_key));
         if gone && own.upstream_tainted && own.status() == AuthorityStatus::Old {
             own.set_status(AuthorityStatus::Revoked);

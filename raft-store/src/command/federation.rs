@@ -29,6 +29,9 @@ pub struct BundleFields {
     /// Sequence number.
     #[prost(bool, tag = "4")]
     pub sequence_number: bool,
+    /// Keys of WIT-SVIDs.
+    #[prost(bool, tag = "5")]
+    pub wit_authorities: bool,
 }
 
 /// See [`super::Command::UpdateFederatedBundles`].

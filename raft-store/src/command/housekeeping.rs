@@ -73,6 +73,9 @@ pub struct EntryFields {
     /// [`Entry::disable_x509_svid_prefetch`] and [`Entry::jwt_svid_include_jti`]
     #[prost(bool, tag = "13")]
     pub additional_attributes: bool,
+    /// [`Entry::wit_svid_ttl`]
+    #[prost(bool, tag = "14")]
+    pub wit_svid_ttl: bool,
 }
 
 impl EntryFields {
@@ -83,6 +86,7 @@ impl EntryFields {
         selectors: true,
         x509_svid_ttl: true,
         jwt_svid_ttl: true,
+        wit_svid_ttl: true,
         federates_with: true,
         admin: true,
         downstream: true,
@@ -116,6 +120,9 @@ impl EntryUpdate {
         }
         if fields.jwt_svid_ttl {
             changed.jwt_svid_ttl = values.jwt_svid_ttl;
+        }
+        if fields.wit_svid_ttl {
+            changed.wit_svid_ttl = values.wit_svid_ttl;
         }
         if fields.federates_with {
             changed.federates_with.clone_from(&values.federates_with);

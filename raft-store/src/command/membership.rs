@@ -19,7 +19,11 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 ///   upstream CAs in files and tokens.
 /// * 8: members report their peer address at each start.
 /// * 9: attestations that succeed only for a new agent (trust on first use).
-pub const FEATURE_LEVEL: u32 = 9;
+/// * 10: swarms; authorities for WIT-SVIDs and WAGs.
+pub const FEATURE_LEVEL: u32 = 10;
+
+/// Feature level of swarms, WIT-SVIDs and WAGs.
+pub const SWARMS_LEVEL: u32 = 10;
 
 /// See [`super::Command::Found`].
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -15,8 +15,8 @@ use crate::codec;
 use crate::command::{FEATURE_LEVEL, Outcome, RequestId};
 use crate::model::{
     Agent, Authority, BundleAuthority, Child, Cluster, DownstreamCa, Entry, FederatedBundle,
-    FederationRelationship, Holder, JoinToken, KeyIntent, Member, NodeToken, RequestMemory,
-    TokenLogin,
+    FederationRelationship, Holder, JoinToken, KeyIntent, Member, NodeToken, RequestMemory, Swarm,
+    SwarmQuota, TokenLogin,
 };
 use crate::store::StoreError;
 use crate::types::LogId;
@@ -185,6 +185,11 @@ fn check_row(header: &Header, table: Table, key: &[u8], value: &[u8]) -> Result<
         Table::RemovedMembers => key.len() == 8 && value.len() == 32,
         Table::Holders => crate::view::holder_key(&message::<Holder>(table, value)?) == key,
         Table::Children => crate::view::child_key(&message::<Child>(table, value)?) == key,
+        Table::Swarms => message::<Swarm>(table, value)?.name.as_bytes() == key,
+        Table::SwarmQuotas => message::<SwarmQuota>(table, value)
+            .map(|_| str::from_utf8(key))?
+            .is_ok(),
+        Table::Revocations => crate::view::revocation_key(&message(table, value)?) == key,
         Table::DeletedEntries => std::str::from_utf8(key).is_ok() && value.len() == 8,
         Table::EntrySequence | Table::AgentSequence => {
             key.len() == 8 && std::str::from_utf8(value).is_ok()

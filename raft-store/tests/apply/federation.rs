@@ -31,6 +31,7 @@ fn bundle(name: &str, mark: u8) -> FederatedBundle {
         }],
         refresh_hint: i64::from(mark),
         sequence_number: u64::from(mark) + 100,
+        wit_authorities: Vec::new(),
     }
 }
 
@@ -215,6 +216,7 @@ fn update_bundle_changes_only_selected_fields() {
                 .clone(),
             refresh_hint: if mask.refresh_hint { &new } else { &old }.refresh_hint,
             sequence_number: if mask.sequence_number { &new } else { &old }.sequence_number,
+            wit_authorities: Vec::new(),
         };
         let result = world.update_bundle(new, mask);
         assert_eq!(result.refusal(), Refusal::None);

@@ -17,6 +17,7 @@ mod membership;
 mod pruning;
 mod retries;
 mod scope;
+mod swarms;
 mod tokens;
 mod updates;
 mod upstream;

@@ -48,6 +48,7 @@ fn other() -> Entry {
         created_at: 999,
         disable_x509_svid_prefetch: true,
         jwt_svid_include_jti: true,
+        wit_svid_ttl: 77,
     }
 }
 
@@ -92,7 +93,11 @@ fn update_every_field_keeps_id_sequence_and_creation_time() {
 #[test]
 fn update_single_field_changes_only_it() {
     type Field = (fn(&mut EntryFields), fn(&mut Entry, Entry));
-    let fields: [Field; 13] = [
+    let fields: [Field; 14] = [
+        (
+            |f| f.wit_svid_ttl = true,
+            |e, o| e.wit_svid_ttl = o.wit_svid_ttl,
+        ),
         (
             |f| f.spiffe_path = true,
             |e, o| e.spiffe_path = o.spiffe_path,

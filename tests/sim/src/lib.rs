@@ -18,6 +18,7 @@ pub mod nemesis;
 pub mod network;
 pub mod observer;
 pub mod operator;
+pub mod quotas;
 pub mod random;
 pub mod reference;
 pub mod run;

@@ -155,3 +155,25 @@ fn a_seed_is_the_same_run_again() {
         assert_ne!(first.trace, sound(seed + TWICE).trace, "seed {seed}");
     }
 }
+
+/// Each seed has at least one partition.
+#[test]
+fn swarm_quotas_in_partitions_stay_within_the_limits() {
+    let long = std::env::var_os("CHANCERY_TEST_LONG").is_some();
+    let seeds = if long { 50_000 } else { 1_000 };
+    let run = |seed| chancery_sim::quotas::run(seed).unwrap_or_else(|why| panic!("{why}"));
+    let runs: Vec<_> = (0..seeds).map(run).collect();
+    let sum = |of: fn(&chancery_sim::quotas::Totals) -> u64| runs.iter().map(of).sum::<u64>();
+    let (partitions, restarts) = (sum(|t| t.partitions), sum(|t| t.restarts));
+    let (cut_off, close) = (
+        sum(|t| t.minted_in_partitions),
+        sum(|t| t.came_close.into()),
+    );
+    println!(
+        "{partitions} partitions, {restarts} restarts, {} identities, {cut_off} of them in partitions; \
+         {close} of {seeds} runs came close to the limit",
+        sum(|t| t.minted)
+    );
+    // Otherwise the limits would hold because the nodes mint too little.
+    assert!(partitions >= seeds && restarts >= seeds && cut_off >= seeds && close >= seeds / 5);
+}

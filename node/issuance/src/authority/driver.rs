@@ -14,7 +14,7 @@ use chancery_identity::x509_svid::Profile;
 use chancery_raft_store::ChangeKind;
 use chancery_raft_store::command::{
     AbandonKey, AuthorityName, BeginKey, Command, ProveAuthority, PruneAuthorities,
-    RecordAuthority, RecordServerSvid, Refusal, RetireAuthorities,
+    RecordAuthority, RecordServerSvid, Refusal, RetireAuthorities, SWARMS_LEVEL,
 };
 use chancery_raft_store::model::{
     Authority, AuthorityKind, AuthorityScope, AuthorityStatus, KeyIntent,
@@ -22,7 +22,7 @@ use chancery_raft_store::model::{
 use chancery_telemetry::rfc3339;
 
 use super::intermediate::NotCertified;
-use super::plan::{self, KINDS, Missing, Overdue, PlanInput, Step};
+use super::plan::{self, Missing, Overdue, PlanInput, Step};
 use super::upstream_tasks::{KeyToCertify, UpstreamTaskError, UpstreamTasks, knows_upstreams};
 use super::{CaKeys, change, key_ref};
 use crate::authority::events::{pruned_authority, signed_by};
@@ -48,16 +48,18 @@ const TRIAL_BYTES: usize = 32;
 pub struct AuthoritySettings {
     /// Key type of new X.509 authorities.
     pub key_type: KeyType,
-    /// Key type of new JWT authorities.
+    /// Key type of new JWT and WAG authorities.
     pub jwt_key_type: KeyType,
+    /// Key type of new WIT authorities.
+    pub wit_key_type: KeyType,
     /// Lifetime in seconds.
     pub ttl: i64,
     /// Subject of X.509 authorities.
     pub subject: Subject,
     /// Trust domain.
     pub trust_domain: TrustDomain,
-    /// Whether the cluster issues JWT-SVIDs.
-    pub jwt_enabled: bool,
+    /// The kinds of credentials that the cluster issues.
+    pub kinds: Vec<AuthorityKind>,
 }
 
 /// Creates and rotates authorities on this node. Cheap to clone.
@@ -134,7 +136,11 @@ impl Driver {
             }
             let input = self.input(started, scope.1).await;
             log_tainted_root(&input, &mut replaced);
-            let overdue: Vec<_> = KINDS.iter().filter_map(|k| measure(&input, *k)).collect();
+            let overdue: Vec<_> = input
+                .kinds
+                .iter()
+                .filter_map(|k| measure(&input, *k))
+                .collect();
             let warning = overdue.join("; ");
             if warning != warned && !warning.is_empty() {
                 tracing::warn!("{warning}");
@@ -287,7 +293,9 @@ impl Driver {
     async fn input(&self, started: Duration, moved: Duration) -> PlanInput {
         let authorities: Vec<Authority> = {
             let directory = self.state.local();
-            let all = KINDS.iter().flat_map(|k| directory.authorities(*k));
+            let all = AuthorityKind::ALL
+                .iter()
+                .flat_map(|k| directory.authorities(*k));
             all.map(|a| (*a).clone()).collect()
         };
         let lost = self.lost(&authorities).await;
@@ -302,7 +310,12 @@ impl Driver {
         let usable = usable.map(|a| a.id.clone()).collect();
         let mut seen = self.members.seen_ago();
         seen.retain(|id, _| directory.member(*id).is_some());
-        let slots = KINDS.map(|kind| [None, Some(me)].map(|node| plan::slot(kind, node)));
+        let slots =
+            AuthorityKind::ALL.map(|kind| [None, Some(me)].map(|node| plan::slot(kind, node)));
+        let mut kinds = self.settings.kinds.clone();
+        if directory.cluster().feature_level < SWARMS_LEVEL {
+            kinds.retain(|kind| !matches!(kind, AuthorityKind::Wit | AuthorityKind::Wag));
+        }
         PlanInput {
             me,
             leader: consensus.is_leader(),
@@ -311,7 +324,7 @@ impl Driver {
             tokenless: self
                 .members
                 .without_token(self.ca_keys.signer().kind().as_str()),
-            without_jwt: !self.settings.jwt_enabled,
+            kinds,
             upstream: self.upstream_tasks.is_some() && knows_upstreams(&directory),
             upstream_away: self
                 .upstream_tasks
@@ -363,7 +376,7 @@ impl Driver {
             Step::Make { kind, intent } => {
                 let watch = Stopwatch::start();
                 let made = self.make(*kind, intent).await;
-                chancery_telemetry::spire::prepared(is_jwt(*kind), made.is_ok(), watch.elapsed());
+                chancery_telemetry::spire::prepared(kind.as_str(), made.is_ok(), watch.elapsed());
                 if let Err(error) = &made {
                     let why = chancery_base::errors::chain(error);
                     self.ca_keys
@@ -391,7 +404,7 @@ impl Driver {
                 };
                 self.write(Command::RetireAuthorities(command)).await?;
                 tracing::info!(
-                    kind = if is_jwt(*kind) { "jwt" } else { "x509" },
+                    kind = kind.as_str(),
                     retired = ?ids,
                     "authorities of the other scope are retired: new ones sign now"
                 );
@@ -404,7 +417,7 @@ impl Driver {
     /// Removes expired authorities. Their keys stay in the token, and are logged: a cluster whose
     /// clocks were wrong, or that is restored, may need one again.
     async fn prune(&self, authorities: &[AuthorityName]) -> Result<(), StepError> {
-        let before = KINDS.map(|kind| self.state.local().authorities(kind));
+        let before = AuthorityKind::ALL.map(|kind| self.state.local().authorities(kind));
         let command = Command::PruneAuthorities(PruneAuthorities {
             authorities: authorities.to_vec(),
         });
@@ -412,7 +425,7 @@ impl Driver {
         let outcome = outcome.accepted().map_err(StepError::Refused)?;
         outcome.pruned.iter().for_each(pruned_authority);
         chancery_telemetry::spire::pruned(outcome.pruned.len());
-        let after = KINDS.map(|kind| self.state.local().authorities(kind));
+        let after = AuthorityKind::ALL.map(|kind| self.state.local().authorities(kind));
         let is_left = |gone: &Authority| {
             let mut left = after.iter().flatten();
             left.any(|a| a.kind == gone.kind && a.id == gone.id)
@@ -474,7 +487,8 @@ impl Driver {
         let spec = KeySpec {
             key: key.clone(),
             key_type: match kind {
-                AuthorityKind::Jwt => self.settings.jwt_key_type,
+                AuthorityKind::Jwt | AuthorityKind::Wag => self.settings.jwt_key_type,
+                AuthorityKind::Wit => self.settings.wit_key_type,
                 AuthorityKind::X509 | AuthorityKind::Unspecified => self.settings.key_type,
             },
         };
@@ -512,7 +526,7 @@ impl Driver {
             ..Authority::default()
         };
         match kind {
-            AuthorityKind::Jwt => {
+            AuthorityKind::Jwt | AuthorityKind::Wit | AuthorityKind::Wag => {
                 authority.id = jwt_key_id(intent);
                 // The same expiry at each try, unless that costs much of its lifetime.
                 if now - intent.recorded_at <= self.settings.ttl / 4 {
@@ -666,7 +680,7 @@ impl Driver {
 /// Exports metrics of the authority that signs here, and returns a warning if a successor is
 /// overdue.
 fn measure(input: &PlanInput, kind: AuthorityKind) -> Option<String> {
-    let name = if is_jwt(kind) { "jwt" } else { "x509" };
+    let name = kind.as_str();
     let left = plan::signs_until(input, kind).map(|end| end.saturating_sub(input.now));
     let overdue = plan::overdue(input, kind);
     chancery_telemetry::authority(name, left.unwrap_or(0), overdue.is_some());
@@ -691,10 +705,6 @@ fn measure(input: &PlanInput, kind: AuthorityKind) -> Option<String> {
     ))
 }
 
-fn is_jwt(kind: AuthorityKind) -> bool {
-    kind == AuthorityKind::Jwt
-}
-
 fn whole_seconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_secs()).unwrap_or(i64::MAX)
 }
@@ -707,7 +717,7 @@ pub(super) fn begin_key(state: &StateHandle, ca_keys: &CaKeys, slot: &str, epoch
         // The command is refused unless this state has the slot's last intent. The authority of that
         // intent may be missing here, but no earlier one.
         let directory = state.local();
-        let authorities = KINDS.map(|kind| directory.authorities(kind));
+        let authorities = AuthorityKind::ALL.map(|kind| directory.authorities(kind));
         let needed = authorities.iter().flatten();
         let needed = needed.filter(|a| a.slot == slot && needs_key(a));
         let last = directory.intent(slot).map(|intent| &*intent.key_label);
@@ -760,8 +770,8 @@ fn log_prepared(authority: &Authority) {
     let (slot, id) = (&authority.slot, &authority.id);
     let issued_at = rfc3339(authority.issued_at);
     let expiration = rfc3339(authority.expires_at);
-    if authority.kind() == AuthorityKind::Jwt {
-        tracing::info!(slot, issued_at, expiration, local_authority_id = %id, "JWT key prepared");
+    if authority.kind().signs_tokens() {
+        tracing::info!(slot, issued_at, expiration, local_authority_id = %id, "{} key prepared", authority.kind().title());
     } else {
         let upstream_authority_id = signed_by(authority);
         let self_signed = !authority.has_upstream_root();
@@ -774,9 +784,9 @@ pub(super) fn log_activated(state: &StateHandle, authority: &Authority) {
     let (slot, id) = (&authority.slot, &authority.id);
     let issued_at = rfc3339(authority.issued_at);
     let expiration = rfc3339(authority.expires_at);
-    chancery_telemetry::spire::activated(is_jwt(authority.kind()));
-    if is_jwt(authority.kind()) {
-        tracing::info!(slot, issued_at, expiration, local_authority_id = %id, "JWT key activated");
+    chancery_telemetry::spire::activated(authority.kind().as_str());
+    if authority.kind().signs_tokens() {
+        tracing::info!(slot, issued_at, expiration, local_authority_id = %id, "{} key activated", authority.kind().title());
     } else {
         let upstream_authority_id = signed_by(authority);
         tracing::info!(slot, issued_at, expiration, local_authority_id = %id, upstream_authority_id, "X509 CA activated");
@@ -787,11 +797,11 @@ pub(super) fn log_activated(state: &StateHandle, authority: &Authority) {
     }
 }
 
-/// Publishes a JWT key upstream before it signs anything.
+/// Publishes a key upstream before it signs anything.
 async fn publish(upstream_tasks: &UpstreamTasks, authority: &Authority) -> Result<(), StepError> {
     let (id, end) = (authority.id.clone(), authority.expires_at);
     let key = JwtAuthority::new(&authority.public_key, id, end, false)?;
-    Ok(upstream_tasks.upstream().publish_jwt_key(&key).await?)
+    Ok(upstream_tasks.publish(authority.kind(), &key).await?)
 }
 
 /// A key id in SPIRE's form: 32 alphanumeric characters. It is derived from the random id of the

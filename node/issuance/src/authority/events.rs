@@ -7,10 +7,11 @@ use chancery_raft_store::model::{Authority, AuthorityKind, BundleAuthority};
 pub fn pruned_authority(pruned: &BundleAuthority) {
     let (id, expiration) = (pruned.id.as_str(), pruned.expires_at);
     match pruned.kind() {
-        AuthorityKind::Jwt => tracing::info!(
+        kind @ (AuthorityKind::Jwt | AuthorityKind::Wit | AuthorityKind::Wag) => tracing::info!(
             kid = id,
             expiration,
-            "Pruning JWT signing key due to expiration"
+            "Pruning {} signing key due to expiration",
+            kind.title()
         ),
         AuthorityKind::X509 | AuthorityKind::Unspecified => tracing::info!(
             subject_key_id = id,

@@ -1,9 +1,11 @@
 //! Signs with the authority that is active on this node.
 
+mod tokens;
+
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use chancery_base::environment::{self, Stopwatch};
+use chancery_base::environment::Stopwatch;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_hsm::{BackendKind, SignerError};
 use chancery_identity::bundle::Bundle;
@@ -16,6 +18,8 @@ use chancery_transport::pushback;
 use tonic::Status;
 use zeroize::Zeroizing;
 
+use self::tokens::TokenAuthorities;
+pub use self::tokens::{SignedToken, WagRequest};
 use super::intermediate::NotCertified;
 use super::own_bundle::OwnBundle;
 use super::server_svid::ServerSvid;
@@ -23,8 +27,8 @@ use super::signing_ca::SigningCa;
 use super::{CaKeys, chain_of, key_ref, plan};
 use crate::composer::Composers;
 use crate::issue::{
-    BACKDATE_SECONDS, CertificateRequest, Draw, IssueError, JwtAuthority, JwtRequest, Moment,
-    Subject, X509Authority, prepare_certificate, prepare_jwt,
+    BACKDATE_SECONDS, CertificateRequest, Draw, IssueError, Subject, X509Authority,
+    prepare_certificate,
 };
 
 /// Seconds for agents to learn about a new authority if the server SVID must be replaced because
@@ -32,7 +36,7 @@ use crate::issue::{
 const LEARNING_SECONDS_TAINTED: i64 = 8;
 
 /// Default lifetimes in seconds, for entries and requests without their own, and settings of
-/// JWT-SVIDs.
+/// tokens.
 #[derive(Clone, Debug)]
 pub struct Lifetimes {
     /// Agents' SVIDs.
@@ -47,8 +51,21 @@ pub struct Lifetimes {
     pub ca: i64,
     /// `iss` claim of JWT-SVIDs.
     pub jwt_issuer: Option<String>,
-    /// Whether this server issues JWT-SVIDs.
-    pub jwt_enabled: bool,
+    /// WIT-SVIDs.
+    pub wit: i64,
+    /// `iss` claim of WIT-SVIDs outside swarms.
+    pub wit_issuer: Option<String>,
+    /// The kinds of credentials that this server issues.
+    pub kinds: Vec<AuthorityKind>,
+}
+
+/// When a credential is issued, and for how long. Its authority's expiry may shorten that.
+#[derive(Clone, Copy, Debug)]
+pub struct Term {
+    /// Unix seconds.
+    pub now: i64,
+    /// Seconds.
+    pub ttl: i64,
 }
 
 /// An administrator's request for an X.509-SVID, without a registration entry.
@@ -76,23 +93,6 @@ pub struct X509Svid {
     /// Serial number, decimal.
     pub serial: String,
     /// Authority of the cluster that signed it, or that signed the intermediate it comes from.
-    pub authority_id: String,
-    /// Unix seconds.
-    pub issued_at: i64,
-    /// Unix seconds.
-    pub expires_at: i64,
-}
-
-/// A signed JWT-SVID.
-#[derive(Clone, Debug)]
-pub struct JwtSvid {
-    /// SPIFFE ID.
-    pub id: SpiffeId,
-    /// The token in compact serialization.
-    pub token: String,
-    /// `aud` claim.
-    pub audience: Vec<String>,
-    /// Authority that signed it.
     pub authority_id: String,
     /// Unix seconds.
     pub issued_at: i64,
@@ -190,7 +190,7 @@ struct Inner {
     trust_domain: TrustDomain,
     server_svid: ServerSvid,
     x509: Mutex<Option<Arc<X509Authority>>>,
-    jwt: Mutex<Option<Arc<JwtAuthority>>>,
+    tokens: TokenAuthorities,
     bundle: OwnBundle,
     signatures: Signatures,
 }
@@ -213,7 +213,7 @@ impl Issuer {
             trust_domain,
             server_svid,
             x509: Mutex::default(),
-            jwt: Mutex::default(),
+            tokens: TokenAuthorities::default(),
             bundle: OwnBundle::default(),
             signatures: Signatures::default(),
         };
@@ -338,31 +338,6 @@ impl Issuer {
         Ok(authority)
     }
 
-    /// The authority that signs JWT-SVIDs, parsed once and cached.
-    fn jwt_authority(&self) -> Result<Arc<JwtAuthority>, IssueFailed> {
-        let record = self
-            .signing_authority(AuthorityKind::Jwt)
-            .ok_or(IssueFailed::NoAuthority("JWT"))?;
-        let mut cached = self
-            .inner
-            .jwt
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if let Some(authority) = cached.as_ref().filter(|a| a.kid() == record.id) {
-            return Ok(Arc::clone(authority));
-        }
-        let key = key_ref(&record)
-            .ok_or_else(|| IssueFailed::Invalid("authority without a key id".into()))?;
-        let authority = Arc::new(JwtAuthority::new(
-            record.id.clone(),
-            key,
-            &record.public_key,
-            record.expires_at,
-        )?);
-        *cached = Some(Arc::clone(&authority));
-        Ok(authority)
-    }
-
     /// Signs the X.509-SVID of a workload, with the contents of its registration entry.
     pub async fn sign_workload_svid(
         &self,
@@ -384,11 +359,21 @@ impl Issuer {
         self.sign_certificate(&self.svid_ca().await?, request).await
     }
 
-    /// Builds a certificate, signs it with the key of `ca`, and verifies the result.
     async fn sign_certificate(
         &self,
         ca: &SigningCa,
         request: CertificateRequest<'_>,
+    ) -> Result<X509Svid, IssueFailed> {
+        self.sign_certificate_at(ca, request, self.now()).await
+    }
+
+    /// Builds a certificate whose lifetime counts from `now`, signs it with the key of `ca`, and
+    /// verifies the result.
+    async fn sign_certificate_at(
+        &self,
+        ca: &SigningCa,
+        request: CertificateRequest<'_>,
+        now: i64,
     ) -> Result<X509Svid, IssueFailed> {
         let watch = Stopwatch::start();
         let kind = if request.profile.is_ca() {
@@ -396,7 +381,10 @@ impl Issuer {
         } else {
             "x509"
         };
-        let draw = Draw::new(&**self.inner.state.consensus().clock());
+        let draw = Draw {
+            now,
+            ..Draw::new(&**self.inner.state.consensus().clock())
+        };
         let prepared = prepare_certificate(&ca.authority, request, &draw)?;
         let prepared = self.inner.composers.certificate(prepared).await?;
         let signer = ca.signer();
@@ -491,69 +479,32 @@ impl Issuer {
         Ok((svid, Zeroizing::new(pair.serialize_der())))
     }
 
-    /// Whether this server issues JWT-SVIDs.
-    pub fn jwt_enabled(&self) -> bool {
-        self.inner.lifetimes.jwt_enabled
-    }
-
-    /// Signs the JWT-SVID of a workload. `id` is the SPIFFE ID of its registration entry.
-    pub async fn sign_jwt_svid(
+    /// Signs the X.509-SVID of an identity of a swarm.
+    pub async fn sign_swarm_svid(
         &self,
         id: &SpiffeId,
-        entry: &Entry,
-        audience: Vec<String>,
-    ) -> Result<JwtSvid, IssueFailed> {
-        self.sign_jwt(id, audience, entry.jwt_svid_ttl, entry.jwt_svid_include_jti)
+        key: &PublicKey,
+        term: Term,
+    ) -> Result<X509Svid, IssueFailed> {
+        let request = CertificateRequest {
+            profile: Profile::Workload {
+                dns_names: Vec::new(),
+            },
+            id,
+            public_key: key,
+            subject: Subject::of_svids(),
+            ttl_seconds: term.ttl,
+        };
+        self.sign_certificate_at(&self.svid_ca().await?, request, term.now)
             .await
     }
 
-    /// Signs the JWT-SVID that an administrator requested, without a `jti` claim.
-    pub async fn mint_jwt(
-        &self,
-        id: &SpiffeId,
-        audience: Vec<String>,
-        ttl: i32,
-    ) -> Result<JwtSvid, IssueFailed> {
-        self.sign_jwt(id, audience, ttl, false).await
-    }
-
-    async fn sign_jwt(
-        &self,
-        id: &SpiffeId,
-        audience: Vec<String>,
-        ttl: i32,
-        with_jwt_id: bool,
-    ) -> Result<JwtSvid, IssueFailed> {
-        let watch = Stopwatch::start();
-        let authority = self.jwt_authority()?;
-        let request = JwtRequest {
-            id,
-            audience,
-            ttl_seconds: ttl_or_default(ttl, self.inner.lifetimes.jwt),
-            issuer: self.inner.lifetimes.jwt_issuer.clone(),
-            jwt_id: with_jwt_id.then(environment::random),
-        };
-        let moment = Moment::new(&**self.inner.state.consensus().clock());
-        let prepared = prepare_jwt(&authority, request, &moment)?;
-        let prepared = self.inner.composers.jwt(prepared).await?;
-        let signer = self.inner.ca_keys.signer();
-        let issued = prepared.sign(&**signer).await;
-        self.inner.signatures.made(
-            "jwt",
-            authority.kid(),
-            signer.kind().as_str(),
-            issued.is_ok(),
-            watch.elapsed(),
-        );
-        let issued = issued?;
-        Ok(JwtSvid {
-            id: id.clone(),
-            issued_at: issued.claims.issued_at(),
-            expires_at: issued.claims.expires_at(),
-            token: issued.token,
-            audience: issued.claims.into_audience(),
-            authority_id: issued.kid,
-        })
+    /// A term that begins now. `ttl` is in seconds; `default` if it is 0 or less.
+    fn term(&self, ttl: i32, default: i64) -> Term {
+        Term {
+            now: self.now(),
+            ttl: ttl_or_default(ttl, default),
+        }
     }
 
     /// The trust bundle of this trust domain in this node's state: the cluster's authorities,

@@ -9,9 +9,7 @@ use std::sync::Arc;
 
 use chancery_hsm::{KeyId, KeyListing, KeyRef};
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::{Authority, AuthorityStatus, KeyIntent, PastEpoch};
-
-use super::plan::KINDS;
+use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, KeyIntent, PastEpoch};
 
 /// Start of the labels of all authorities' keys.
 pub const LABELS: &str = "chancery/";
@@ -45,7 +43,7 @@ pub struct Known {
 impl Known {
     /// Reads them from local state.
     pub fn of(directory: &Directory) -> Self {
-        let kinds = KINDS.into_iter();
+        let kinds = AuthorityKind::ALL.into_iter();
         Self {
             cluster_id: directory.cluster().id.clone(),
             past: directory.cluster().past_epochs.clone(),

@@ -67,7 +67,7 @@ impl Slot {
     }
 }
 
-/// A JWT key in the trust bundle that does not belong to this node's slot.
+/// A JWT or WIT key in the trust bundle that does not belong to this node's slot.
 #[derive(Clone, Debug)]
 pub enum OtherKey {
     /// An authority of another node.
@@ -152,17 +152,17 @@ impl ManualRotation {
         Slot::of(&name, all, |a| shared || a.node_id == 0)
     }
 
-    /// A JWT key in the trust bundle that does not belong to this node's slot.
-    pub fn other_jwt_key(&self, id: &str) -> Option<OtherKey> {
+    /// A JWT or WIT key in the trust bundle that does not belong to this node's slot.
+    pub fn other_key(&self, kind: AuthorityKind, id: &str) -> Option<OtherKey> {
         let directory = self.state.local();
-        let own = directory.authorities(AuthorityKind::Jwt);
+        let own = directory.authorities(kind);
         let own = own
             .into_iter()
             .find(|a| a.id == id && a.status() != AuthorityStatus::Revoked);
         if let Some(own) = own {
             return Some(OtherKey::OfNode(own));
         }
-        let foreign = directory.federation().authorities_of(AuthorityKind::Jwt);
+        let foreign = directory.federation().authorities_of(kind);
         foreign
             .iter()
             .any(|a| a.id == id)
@@ -266,8 +266,8 @@ impl ManualRotation {
             let me = self.state.consensus().me();
             let needed = if authority.node_id == 0 {
                 let mut needed = self.lately();
-                if authority.kind() == AuthorityKind::Jwt {
-                    // JWT-SVIDs have no intermediates.
+                if authority.kind().signs_tokens() {
+                    // Tokens have no intermediates.
                     let own = self.ca_keys.signer().kind().as_str();
                     let tokenless = self.members.without_token(own);
                     needed.retain(|id| !tokenless.contains(id));
@@ -316,20 +316,28 @@ impl ManualRotation {
         self.write(Command::RevokeAuthority(name(authority))).await
     }
 
-    /// Taints a JWT key of an administrator or a downstream server.
+    /// Taints a key of an administrator or a downstream server.
     ///
     /// # Errors
     /// [`StepFailed`].
-    pub async fn taint_kept_elsewhere(&self, id: &str) -> Result<(), StepFailed> {
-        self.write(Command::TaintAuthority(jwt_name(id))).await
+    pub async fn taint_kept_elsewhere(
+        &self,
+        kind: AuthorityKind,
+        id: &str,
+    ) -> Result<(), StepFailed> {
+        self.write(Command::TaintAuthority(named(kind, id))).await
     }
 
-    /// Removes a tainted JWT key of an administrator or a downstream server from the trust bundle.
+    /// Removes a tainted key of an administrator or a downstream server from the trust bundle.
     ///
     /// # Errors
     /// [`StepFailed`].
-    pub async fn revoke_kept_elsewhere(&self, id: &str) -> Result<(), StepFailed> {
-        self.write(Command::RevokeAuthority(jwt_name(id))).await
+    pub async fn revoke_kept_elsewhere(
+        &self,
+        kind: AuthorityKind,
+        id: &str,
+    ) -> Result<(), StepFailed> {
+        self.write(Command::RevokeAuthority(named(kind, id))).await
     }
 
     /// Taints a root of the upstream CA.
@@ -337,7 +345,8 @@ impl ManualRotation {
     /// # Errors
     /// [`StepFailed`].
     pub async fn taint_root(&self, id: &str) -> Result<(), StepFailed> {
-        self.write(Command::TaintAuthority(x509_name(id))).await
+        self.write(Command::TaintAuthority(named(AuthorityKind::X509, id)))
+            .await
     }
 
     /// Removes a tainted root of the upstream CA from the trust bundle, as soon as no recently seen
@@ -352,7 +361,8 @@ impl ManualRotation {
             below.map(|a| a.id.clone()).collect()
         };
         self.none_serves(below, until).await?;
-        self.write(Command::RevokeAuthority(x509_name(id))).await
+        self.write(Command::RevokeAuthority(named(AuthorityKind::X509, id)))
+            .await
     }
 
     /// Waits until no recently seen member serves a server SVID of these authorities.
@@ -398,16 +408,9 @@ impl ManualRotation {
     }
 }
 
-fn x509_name(id: &str) -> AuthorityName {
+fn named(kind: AuthorityKind, id: &str) -> AuthorityName {
     AuthorityName {
-        kind: AuthorityKind::X509.into(),
-        id: id.to_owned(),
-    }
-}
-
-fn jwt_name(id: &str) -> AuthorityName {
-    AuthorityName {
-        kind: AuthorityKind::Jwt.into(),
+        kind: kind.into(),
         id: id.to_owned(),
     }
 }

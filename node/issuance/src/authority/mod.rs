@@ -36,7 +36,7 @@ use chancery_cluster::state_handle::StateHandle;
 pub use driver::{AuthoritySettings, Driver};
 pub use foreign_roots::keep_foreign_roots;
 pub use intermediate::{Certifier, Intermediate, Intermediates, keep_intermediates};
-pub use issuer::{IssueFailed, Issuer, JwtSvid, Lifetimes, Mint, X509Svid};
+pub use issuer::{IssueFailed, Issuer, Lifetimes, Mint, SignedToken, Term, WagRequest, X509Svid};
 pub use logins::Logins;
 pub use manual_rotation::{ManualRotation, OtherKey, Slot, StepFailed};
 pub use own_roots::keep_own_roots;

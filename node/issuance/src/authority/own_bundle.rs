@@ -8,8 +8,8 @@ use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, BundleAuthority};
 
-/// Both kinds of authority in a bundle.
-const KINDS: [AuthorityKind; 2] = [AuthorityKind::X509, AuthorityKind::Jwt];
+/// The kinds of authority in a bundle.
+const KINDS: [AuthorityKind; 3] = [AuthorityKind::X509, AuthorityKind::Jwt, AuthorityKind::Wit];
 
 /// Caches the bundle. Parsing certificates and keys for each request would allow clients to cause
 /// much work.
@@ -76,12 +76,8 @@ fn own_bundle(trust_domain: &TrustDomain, directory: &Directory) -> Bundle {
             Err(error) => unreadable(&id, &error),
         }
     }
-    for (id, authority) in jwt_keys(directory) {
-        match authority {
-            Ok(key) => bundle.jwt_authorities.push(key),
-            Err(error) => unreadable(&id, &error),
-        }
-    }
+    bundle.jwt_authorities = keys(directory, AuthorityKind::Jwt);
+    bundle.wit_authorities = keys(directory, AuthorityKind::Wit);
     bundle
 }
 
@@ -110,22 +106,23 @@ fn roots(directory: &Directory) -> Vec<Read<X509Authority>> {
     in_order(own.chain(foreign).collect())
 }
 
-fn jwt_keys(directory: &Directory) -> Vec<Read<JwtAuthority>> {
+fn keys(directory: &Directory, kind: AuthorityKind) -> Vec<JwtAuthority> {
     let key = |der: &[u8], id: &str, expires_at, tainted| {
         let key = JwtAuthority::new(der, id.to_owned(), expires_at, tainted);
-        (id.to_owned(), key)
+        key.map_err(|error| unreadable(id, &error)).ok()
     };
-    let own = directory.authorities(AuthorityKind::Jwt);
+    let own = directory.authorities(kind);
     let own = own.iter().filter(|a| a.is_in_bundle()).map(|a| {
         let key = key(&a.public_key, &a.id, a.expires_at, a.tainted);
         (a.sequence, key)
     });
-    let foreign = directory.federation().authorities_of(AuthorityKind::Jwt);
+    let foreign = directory.federation().authorities_of(kind);
     let foreign = foreign.iter().map(|a| {
         let key = key(&a.der, &a.id, a.expires_at, a.tainted);
         (a.sequence, key)
     });
-    in_order(own.chain(foreign).collect())
+    let keys = in_order(own.chain(foreign).collect());
+    keys.into_iter().flatten().collect()
 }
 
 fn in_order<T>(mut numbered: Vec<(u64, T)>) -> Vec<T> {

@@ -47,9 +47,6 @@ use self::thresholds::{
 const SETTLED_AFTER: i64 = 5;
 /// Most authorities that one command removes.
 const PRUNED_MAX: usize = 64;
-/// Both kinds, in planning order.
-pub(super) const KINDS: [AuthorityKind; 2] = [AuthorityKind::X509, AuthorityKind::Jwt];
-
 /// Input of the planner: what a node knows.
 #[derive(Clone, Debug, Default)]
 pub struct PlanInput {
@@ -64,8 +61,8 @@ pub struct PlanInput {
     /// Members whose keys are not in a token. Under shared authorities they sign only X.509-SVIDs,
     /// with intermediates that other members certify.
     pub tokenless: BTreeSet<u64>,
-    /// JWT-SVIDs are disabled, so there are no JWT authorities.
-    pub without_jwt: bool,
+    /// The kinds of authorities that the cluster needs, in planning order.
+    pub kinds: Vec<AuthorityKind>,
     /// X.509 authorities must be intermediates of an upstream CA.
     pub upstream: bool,
     /// This node has failed to reach the upstream CA for a while.
@@ -192,10 +189,7 @@ pub enum Missing {
 
 /// The slot for a kind of authority; `own_node` is `None` for shared ones.
 pub fn slot(kind: AuthorityKind, own_node: Option<u64>) -> String {
-    let kind = match kind {
-        AuthorityKind::Jwt => "jwt",
-        AuthorityKind::X509 | AuthorityKind::Unspecified => "x509",
-    };
+    let kind = kind.as_str();
     match own_node {
         Some(node) => format!("{kind}/node-{node}"),
         None => kind.to_owned(),
@@ -204,7 +198,7 @@ pub fn slot(kind: AuthorityKind, own_node: Option<u64>) -> String {
 
 /// Whether a member signs under shared authorities of this kind.
 fn signs_shared(kind: AuthorityKind, id: u64, tokenless: &BTreeSet<u64>) -> bool {
-    kind != AuthorityKind::Jwt || !tokenless.contains(&id)
+    !kind.signs_tokens() || !tokenless.contains(&id)
 }
 
 /// Whether nodes share keys. `token`: this node's keys are in a token.
@@ -218,7 +212,7 @@ pub fn shares(scope: AuthorityScope, token: bool) -> bool {
 
 /// All steps that are due, in order. No step requires an earlier one to have succeeded.
 pub fn plan(input: &PlanInput) -> Vec<Step> {
-    let lives = kinds(input).flat_map(|kind| {
+    let lives = input.kinds.iter().flat_map(|&kind| {
         let inner = Slot::of(input, kind);
         let mut steps = inner.steps();
         let outer = Slot::outside(input, kind);
@@ -232,20 +226,15 @@ pub fn plan(input: &PlanInput) -> Vec<Step> {
         steps.extend(scope_change::retire(input, kind));
         steps
     });
-    let pruning = KINDS.into_iter().filter_map(|kind| prune(input, kind));
-    lives.chain(pruning).collect()
-}
-
-fn kinds(input: &PlanInput) -> impl Iterator<Item = AuthorityKind> + use<> {
-    let without_jwt = input.without_jwt;
-    KINDS
+    let pruning = AuthorityKind::ALL
         .into_iter()
-        .filter(move |kind| !(without_jwt && *kind == AuthorityKind::Jwt))
+        .filter_map(|kind| prune(input, kind));
+    lives.chain(pruning).collect()
 }
 
 /// An overdue successor in the slots that this node is responsible for.
 pub fn overdue(input: &PlanInput, kind: AuthorityKind) -> Option<Overdue> {
-    if input.without_jwt && kind == AuthorityKind::Jwt {
+    if !input.kinds.contains(&kind) {
         return None;
     }
     let of_scope = Slot::of(input, kind);
@@ -392,7 +381,7 @@ impl<'a> Slot<'a> {
 
     fn proofs(&self) -> Vec<Step> {
         let input = self.input;
-        if self.shared && !input.token && self.kind == AuthorityKind::Jwt {
+        if self.shared && !input.token && self.kind.signs_tokens() {
             return Vec::new();
         }
         let untried = self

@@ -189,17 +189,20 @@ impl BundleFollower<'_> {
         }
     }
 
-    /// Publishes JWT keys that the upstream has lost, for example after it was restored. Without a
+    /// Publishes keys that the upstream has lost, for example after it was restored. Without a
     /// bundle, publishes all.
     async fn publish_lost(&self, bundle: Option<&Bundle>) {
-        let known = bundle.into_iter().flat_map(|b| &b.jwt_authorities);
+        let known = bundle.into_iter();
+        let known = known.flat_map(|b| b.jwt_authorities.iter().chain(&b.wit_authorities));
         let known: BTreeSet<_> = known.map(JwtAuthority::kid).collect();
-        let lost = own_keys(&self.state.local());
-        for key in lost.iter().filter(|key| !known.contains(key.kid())) {
-            if let Err(error) = self.upstream_tasks.upstream().publish_jwt_key(key).await {
-                tracing::debug!(%error, key_id = key.kid(), "a JWT key is not published upstream yet");
-                if matches!(error, UpstreamError::Unreachable(_)) {
-                    return;
+        for kind in AuthorityKind::BUNDLE_KEYS {
+            let lost = own_keys(&self.state.local(), kind);
+            for key in lost.iter().filter(|key| !known.contains(key.kid())) {
+                if let Err(error) = self.upstream_tasks.publish(kind, key).await {
+                    tracing::debug!(%error, key_id = key.kid(), "a {} key is not published upstream yet", kind.title());
+                    if matches!(error, UpstreamError::Unreachable(_)) {
+                        return;
+                    }
                 }
             }
         }
@@ -216,22 +219,21 @@ async fn key_changed(feed: &mut broadcast::Receiver<chancery_raft_store::Change>
     change(feed, matters).await;
 }
 
-/// The keys that this cluster vouches for: its own JWT keys, those about to be published, and those
+/// The keys that this cluster vouches for: its own JWT and WIT keys, those about to be published, and those
 /// of downstream clusters; and its CAs, except those that are `done_with`, once these are known.
 fn keys_in_use_of(directory: &Directory, done_with: Option<&BTreeSet<String>>) -> KeysInUse {
-    let own = directory.authorities(AuthorityKind::Jwt);
-    let own = own
-        .iter()
-        .filter(|a| a.is_in_bundle())
-        .map(|a| a.id.clone());
-    let first = slot(AuthorityKind::Jwt, None);
-    let begun = directory.intents();
-    let begun = begun.filter(|intent| intent.node_id != 0 && intent.slot.starts_with(&first));
-    let below = directory.federation().authorities_of(AuthorityKind::Jwt);
-    let below = below.iter().filter(|key| !key.publisher.is_empty());
-    let ids = own
-        .chain(begun.map(jwt_key_id))
-        .chain(below.map(|key| key.id.clone()));
+    let mut ids = BTreeSet::new();
+    for kind in AuthorityKind::BUNDLE_KEYS {
+        let own = directory.authorities_of(kind).filter(|a| a.is_in_bundle());
+        ids.extend(own.map(|a| a.id.clone()));
+        let first = slot(kind, None);
+        let begun = directory.intents();
+        let begun = begun.filter(|intent| intent.node_id != 0 && intent.slot.starts_with(&first));
+        ids.extend(begun.map(jwt_key_id));
+        let below = directory.federation().authorities_of(kind);
+        let below = below.iter().filter(|key| !key.publisher.is_empty());
+        ids.extend(below.map(|key| key.id.clone()));
+    }
     let cas = done_with.map(|done_with| {
         let own = directory.authorities(AuthorityKind::X509).into_iter();
         let own = own.filter(|a| a.status() != AuthorityStatus::Revoked);
@@ -239,20 +241,20 @@ fn keys_in_use_of(directory: &Directory, done_with: Option<&BTreeSet<String>>) -
         needed.map(|a| a.id.clone()).collect()
     });
     KeysInUse {
-        jwt_key_ids: ids.collect::<BTreeSet<_>>().into_iter().collect(),
+        jwt_key_ids: ids.into_iter().collect(),
         x509_key_ids: cas.unwrap_or_default(),
     }
 }
 
-/// The JWT keys that the upstream should have.
-fn own_keys(directory: &Directory) -> Vec<JwtAuthority> {
+/// The keys of a kind that the upstream should have.
+fn own_keys(directory: &Directory, kind: AuthorityKind) -> Vec<JwtAuthority> {
     let now = directory.cluster().clock_ms.div_euclid(1000);
-    let own = directory.authorities(AuthorityKind::Jwt);
+    let own = directory.authorities(kind);
     let own = own
         .iter()
         .filter(|a| a.is_in_bundle() && !a.tainted && !a.upstream_tainted)
         .map(|a| (&a.public_key, &a.id, a.expires_at));
-    let below = directory.federation().authorities_of(AuthorityKind::Jwt);
+    let below = directory.federation().authorities_of(kind);
     let below = below
         .iter()
         .filter(|key| !key.publisher.is_empty() && !key.tainted)

@@ -2,7 +2,7 @@
 
 use chancery_identity::bundle::Bundle;
 use chancery_raft_store::Directory;
-use chancery_raft_store::command::SyncUpstream;
+use chancery_raft_store::command::{SWARMS_LEVEL, SyncUpstream};
 use chancery_raft_store::model::{AuthorityKind, AuthorityStatus, BundleAuthority};
 
 use crate::upstream::Upstream;
@@ -16,7 +16,7 @@ pub(super) fn sync_command(
 ) -> Option<SyncUpstream> {
     let level = directory.cluster().feature_level;
     let mut command = SyncUpstream {
-        authorities: records(bundle),
+        authorities: records(bundle, level),
         sequence: bundle.sequence,
         keep_missing: upstream.is_ca() && level >= SyncUpstream::KEEPS_OTHERS_LEVEL,
     };
@@ -32,12 +32,12 @@ pub(super) fn sync_command(
         let missing = known.iter().map(|known| &**known).filter(is_missing);
         missing.cloned().collect::<Vec<_>>()
     };
-    let (roots, keys) = (missing(AuthorityKind::X509), missing(AuthorityKind::Jwt));
+    let roots = missing(AuthorityKind::X509);
+    let keys = AuthorityKind::BUNDLE_KEYS.map(missing).concat();
     let revoked = upstream.revoked();
     let now = directory.cluster().clock_ms.div_euclid(1000);
     let is_gone = |known: &BundleAuthority| {
-        let has_expired =
-            known.kind() == AuthorityKind::Jwt && (1..now).contains(&known.expires_at);
+        let has_expired = known.kind().signs_tokens() && (1..now).contains(&known.expires_at);
         has_expired || revoked.contains(&known.id)
     };
     let own_key_is_revoked = directory
@@ -60,7 +60,7 @@ pub(super) fn sync_command(
 }
 
 /// The authorities in an upstream's bundle as records for this cluster's bundle.
-fn records(bundle: &Bundle) -> Vec<BundleAuthority> {
+fn records(bundle: &Bundle, level: u32) -> Vec<BundleAuthority> {
     let roots = bundle.x509_authorities.iter().map(|root| BundleAuthority {
         kind: AuthorityKind::X509.into(),
         id: root.authority_id(),
@@ -70,8 +70,15 @@ fn records(bundle: &Bundle) -> Vec<BundleAuthority> {
         upstream: true,
         ..BundleAuthority::default()
     });
-    let keys = bundle.jwt_authorities.iter().map(|key| BundleAuthority {
-        kind: AuthorityKind::Jwt.into(),
+    let jwt = bundle.jwt_authorities.iter();
+    let wit = bundle
+        .wit_authorities
+        .iter()
+        .filter(|_| level >= SWARMS_LEVEL);
+    let keys = jwt.map(|key| (AuthorityKind::Jwt, key));
+    let keys = keys.chain(wit.map(|key| (AuthorityKind::Wit, key)));
+    let keys = keys.map(|(kind, key)| BundleAuthority {
+        kind: kind.into(),
         id: key.kid().to_owned(),
         der: key.spki_der().to_vec(),
         expires_at: key.expires_at(),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use chancery_cluster::ProposeError;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_hsm::{KeyRef, Signer};
-use chancery_identity::bundle::Bundle;
+use chancery_identity::bundle::{Bundle, JwtAuthority};
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
 use chancery_identity::x509_svid::{Profile, Purpose, VerifyError, read_validity, verify_chain};
@@ -118,6 +118,22 @@ pub(super) struct KeyToCertify<'a> {
 }
 
 impl UpstreamTasks {
+    /// Publishes a key upstream, if trust bundles have keys of this kind.
+    ///
+    /// # Errors
+    /// [`UpstreamError`].
+    pub async fn publish(
+        &self,
+        kind: AuthorityKind,
+        key: &JwtAuthority,
+    ) -> Result<(), UpstreamError> {
+        match kind {
+            AuthorityKind::Jwt => self.upstream().publish_jwt_key(key).await,
+            AuthorityKind::Wit => self.upstream().publish_wit_key(key).await,
+            AuthorityKind::Wag | AuthorityKind::X509 | AuthorityKind::Unspecified => Ok(()),
+        }
+    }
+
     /// Tasks for an upstream.
     pub fn new(upstream: Arc<dyn Upstream>) -> Self {
         Self {

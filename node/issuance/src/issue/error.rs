@@ -3,6 +3,7 @@
 use chancery_hsm::{KeyRef, SignerError};
 use chancery_identity::DerError;
 use chancery_identity::csr::CsrError;
+use chancery_identity::jws::TokenError;
 use chancery_identity::jwt_svid::{ClaimsError, JwtViolation};
 use chancery_identity::key::{KeyError, KeyKind};
 use chancery_identity::x509_svid::{CaError, ProfileViolation, SerialError};
@@ -64,6 +65,9 @@ pub enum IssueError {
     /// The token differs from what was approved.
     #[error("token violates its profile")]
     Jwt(#[source] JwtViolation),
+    /// The WIT-SVID or WAG differs from what was approved.
+    #[error("token violates its profile")]
+    Token(#[source] TokenError),
     /// The certificate request is invalid, or its signature is wrong.
     #[error("invalid certificate request")]
     Request(#[source] CsrError),
@@ -101,6 +105,7 @@ impl IssueError {
             | IssueError::Certificate(_)
             | IssueError::TooLarge
             | IssueError::Jwt(_)
+            | IssueError::Token(_)
             | IssueError::Request(_)
             | IssueError::RequestDiffers
             | IssueError::WrongSignature(_) => true,

@@ -20,6 +20,7 @@ mod prepare;
 mod request;
 mod subject;
 mod tbs;
+mod token;
 mod validity;
 mod x509;
 
@@ -29,6 +30,7 @@ pub use jwt::{IssuedJwt, JwtAuthority, JwtDraft, JwtRequest, prepare_jwt};
 pub use prepare::{MEMORY_CHECK_INTERVAL, Prepared, Signable, SigningKey};
 pub use request::{RequestDraft, prepare_request};
 pub use subject::Subject;
+pub use token::{IssuedToken, TokenAuthority, TokenDraft};
 pub use validity::{BACKDATE_SECONDS, Validity};
 pub use x509::{
     CertificateDraft, CertificateRequest, IssuedCertificate, X509Authority, prepare_certificate,

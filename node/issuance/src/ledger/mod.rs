@@ -50,7 +50,7 @@ use self::reports::Reports;
 pub use self::survey::{Holders, Survey};
 use self::tracker::{Batch, NoteStatus, TrackedSvid, Tracker};
 use self::unrecorded::Unrecorded;
-use crate::authority::{JwtSvid, X509Svid};
+use crate::authority::{SignedToken, X509Svid};
 
 /// Longest time that an SVID waits for the log.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -170,12 +170,16 @@ impl Ledger {
         self.ensure_recorded(status, &svids).await
     }
 
-    /// Records that an agent holds a JWT-SVID.
+    /// Records that an agent holds JWT-SVIDs or WIT-SVIDs.
     ///
     /// # Errors
-    /// UNAVAILABLE: the agent must not receive it.
-    pub async fn record_jwt_svid(&self, agent: &SpiffeId, svid: &JwtSvid) -> Result<(), Status> {
-        let svids = [jwt(svid)];
+    /// UNAVAILABLE: the agent must not receive them.
+    pub async fn record_tokens(
+        &self,
+        agent: &SpiffeId,
+        tokens: &[&SignedToken],
+    ) -> Result<(), Status> {
+        let svids: Vec<_> = tokens.iter().copied().map(token).collect();
         let holder = self.row_of(agent.path());
         let status = self.wait_until_recorded(holder, &svids).await;
         self.ensure_recorded(status, &svids).await
@@ -198,37 +202,32 @@ impl Ledger {
         signing.returned_workload_svids(now(&self.inner.state), agent.path(), &svids);
     }
 
-    /// Call it right before an agent receives a JWT-SVID.
-    pub fn returned_jwt_svid(&self, signing: SigningCall, agent: &SpiffeId, svid: &JwtSvid) {
-        signing.returned_workload_svids(now(&self.inner.state), agent.path(), &[jwt(svid)]);
+    /// Call it right before an agent receives JWT-SVIDs or WIT-SVIDs.
+    pub fn returned_tokens(&self, signing: SigningCall, agent: &SpiffeId, tokens: &[&SignedToken]) {
+        let svids: Vec<_> = tokens.iter().copied().map(token).collect();
+        signing.returned_workload_svids(now(&self.inner.state), agent.path(), &svids);
     }
 
-    /// Records the holder of a minted X.509-SVID. CA certificates of downstream servers have
-    /// records of their own.
+    /// Records the holder of credentials that were minted without a registration entry, by the path
+    /// of its SPIFFE ID. A whole swarm is one holder, with its prefix. CA certificates of downstream
+    /// servers have records of their own.
     ///
     /// # Errors
-    /// UNAVAILABLE: it must not be returned.
-    pub async fn record_minted_x509_svid(
+    /// UNAVAILABLE: they must not be returned.
+    pub async fn record_minted(
         &self,
-        holder: &SpiffeId,
-        svid: &X509Svid,
+        holder: &str,
+        certificates: &[&X509Svid],
+        tokens: &[&SignedToken],
     ) -> Result<(), Status> {
-        let svids = [x509(svid)];
-        let status = self.wait_until_recorded(holder.path(), &svids).await;
-        self.ensure_recorded(status, &svids).await
-    }
-
-    /// Records the holder of a minted JWT-SVID.
-    ///
-    /// # Errors
-    /// UNAVAILABLE: it must not be returned.
-    pub async fn record_minted_jwt_svid(
-        &self,
-        holder: &SpiffeId,
-        svid: &JwtSvid,
-    ) -> Result<(), Status> {
-        let svids = [jwt(svid)];
-        let status = self.wait_until_recorded(holder.path(), &svids).await;
+        let certificates = certificates.iter().copied().map(x509);
+        let mut svids: Vec<_> = certificates
+            .chain(tokens.iter().copied().map(token))
+            .collect();
+        // Most credentials of a call have the same authority and expiry.
+        svids.sort_unstable();
+        svids.dedup();
+        let status = self.wait_until_recorded(holder, &svids).await;
         self.ensure_recorded(status, &svids).await
     }
 
@@ -391,7 +390,7 @@ impl Ledger {
     /// Whether the cluster has a ledger, and the active authorities.
     fn active(&self) -> (bool, BTreeSet<(AuthorityKind, String)>) {
         let directory = self.inner.state.local();
-        let kinds = [AuthorityKind::X509, AuthorityKind::Jwt];
+        let kinds = AuthorityKind::ALL;
         let active = kinds.into_iter().flat_map(|kind| {
             let all = directory.authorities(kind).into_iter();
             all.filter(|a| a.status() == AuthorityStatus::Active)
@@ -455,9 +454,9 @@ impl Ledger {
             let rows = self.inner.state.local().ledger().len();
             let pairs = self.tracker().len() + self.inner.issued.len();
             chancery_telemetry::ledger(rows, pairs);
-            for (label, kind) in [("x509", AuthorityKind::X509), ("jwt", AuthorityKind::Jwt)] {
+            for kind in AuthorityKind::ALL {
                 let left = self.left_of_old(&members, kind).await;
-                chancery_telemetry::old_authority_holders(label, left);
+                chancery_telemetry::old_authority_holders(kind.as_str(), left);
             }
         }
     }
@@ -499,9 +498,9 @@ fn x509(svid: &X509Svid) -> TrackedSvid<'_> {
     }
 }
 
-fn jwt(svid: &JwtSvid) -> TrackedSvid<'_> {
+fn token(svid: &SignedToken) -> TrackedSvid<'_> {
     TrackedSvid {
-        kind: AuthorityKind::Jwt,
+        kind: svid.kind,
         authority_id: &svid.authority_id,
         expires_at: svid.expires_at,
     }

@@ -91,7 +91,7 @@ impl Ledger {
         };
         let request = wire::HoldersRequest {
             target: None,
-            kind: name(kind).into(),
+            kind: kind.as_str().into(),
             authority_ids,
         };
         let began = Instant::now();
@@ -141,8 +141,7 @@ impl Ledger {
         &self,
         request: &wire::HoldersRequest,
     ) -> Result<wire::HoldersResponse, Status> {
-        let kinds = [AuthorityKind::X509, AuthorityKind::Jwt];
-        let kind = kinds.into_iter().find(|kind| name(*kind) == request.kind);
+        let kind = AuthorityKind::from_name(&request.kind);
         let kind = kind.ok_or_else(|| Status::invalid_argument("unknown kind of authority"))?;
         if request.authority_ids.len() > AUTHORITIES_MAX {
             let most = format!("more than {AUTHORITIES_MAX} authorities");
@@ -180,7 +179,7 @@ impl Ledger {
                 .extend(signed.filter(|signed| signed.until > now));
         }
         if kind != AuthorityKind::X509 {
-            // JWT-SVIDs cannot be replaced before they expire, so reports do not matter.
+            // Tokens cannot be replaced before they expire, so reports do not matter.
             return found;
         }
         for some in self.inner.reports.of(id).chunks(LOOKED_UP) {
@@ -275,13 +274,6 @@ impl Survey {
             !holding.contains(&report.agent) && is_later(report.age_ms, signed.min(started))
         };
         reports().filter(counts).map(|r| r.agent).collect()
-    }
-}
-
-fn name(kind: AuthorityKind) -> &'static str {
-    match kind {
-        AuthorityKind::Jwt => "jwt",
-        _ => "x509",
     }
 }
 

@@ -26,7 +26,7 @@ const PAIRS_MAX: usize = 500_000;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// An SVID that is about to be returned.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TrackedSvid<'a> {
     /// Kind of its authority.
     pub(super) kind: AuthorityKind,

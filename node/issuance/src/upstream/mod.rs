@@ -125,7 +125,7 @@ pub struct Minted {
 /// Keys that this cluster reports upstream as in use, its own and those of downstream clusters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeysInUse {
-    /// Ids of JWT keys whose tokens must be trusted.
+    /// Ids of JWT and WIT keys whose tokens must be trusted.
     pub jwt_key_ids: Vec<String>,
     /// Subject key ids of CAs that sign, will sign, or have signed SVIDs that may be in use. Empty
     /// if this is not known yet.
@@ -194,6 +194,14 @@ pub trait Upstream: Debug + Send + Sync {
     /// # Errors
     /// [`UpstreamError`].
     async fn publish_jwt_key(&self, key: &JwtAuthority) -> Result<(), UpstreamError>;
+
+    /// The same for a WIT key.
+    ///
+    /// # Errors
+    /// [`UpstreamError`].
+    async fn publish_wit_key(&self, _key: &JwtAuthority) -> Result<(), UpstreamError> {
+        Ok(())
+    }
 
     /// Sends the upstream's trust bundle now and after each change, until the connection is lost.
     /// May be dropped at any time.

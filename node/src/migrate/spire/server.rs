@@ -34,8 +34,6 @@ const EXPERIMENTAL: &[(&str, &str)] = &[
     ("event_timeout", "not needed: there is no table of events"),
     ("sql_transaction_timeout", "not needed: there is no database"),
     ("require_pq_kem", "not carried over: there is no such setting"),
-    ("wit_key_type", "not carried over: WIT-SVIDs are not issued"),
-    ("wit_issuer", "not carried over: WIT-SVIDs are not issued"),
     ("feature_flags", "not carried over: there are no feature flags"),
     ("named_pipe_name", "not carried over: it is for Windows"),
 ];
@@ -51,7 +49,8 @@ pub(super) fn carry(work: &mut Work, section: Option<Section<'_>>) {
     logging(work, section);
     address(work, section);
     lifetimes(work, section);
-    key_types(work, section);
+    key_type(work, section, "ca_key_type", "issuance.ca_key_type");
+    key_type(work, section, "jwt_key_type", "issuance.jwt_key_type");
     subject(work, section);
     work.texts(section, "admin_ids", "admin_ids");
     work.text(section, "socket_path", "api.admin_socket");
@@ -218,16 +217,11 @@ fn lifetimes(work: &mut Work, section: &mut Section<'_>) {
     work.text(section, "ca_ttl", "issuance.ca_ttl");
 }
 
-fn key_types(work: &mut Work, section: &mut Section<'_>) {
-    for (key, path) in [
-        ("ca_key_type", "issuance.ca_key_type"),
-        ("jwt_key_type", "issuance.jwt_key_type"),
-    ] {
-        let found = section.take(key);
-        let name = work.read(found.as_ref(), Found::text);
-        if let (Some(name), Some(found)) = (name.filter(|name| !name.is_empty()), found) {
-            work.set(&found, path, Value::String(name.to_lowercase()));
-        }
+fn key_type(work: &mut Work, section: &mut Section<'_>, key: &str, path: &'static str) {
+    let found = section.take(key);
+    let name = work.read(found.as_ref(), Found::text);
+    if let (Some(name), Some(found)) = (name.filter(|name| !name.is_empty()), found) {
+        work.set(&found, path, Value::String(name.to_lowercase()));
     }
 }
 
@@ -290,6 +284,23 @@ fn experimental(work: &mut Work, section: &mut Section<'_>) {
         Some(Err(found)) => return work.remark_on(&found, "is no section; it was left out"),
         Some(Ok(experimental)) => experimental,
     };
+    work.boolean(
+        &mut experimental,
+        "enable_wit_svids",
+        "issuance.enable_wit_svids",
+    );
+    work.text(
+        &mut experimental,
+        "default_wit_svid_ttl",
+        "issuance.default_wit_svid_ttl",
+    );
+    work.text(&mut experimental, "wit_issuer", "issuance.wit_issuer");
+    key_type(
+        work,
+        &mut experimental,
+        "wit_key_type",
+        "issuance.wit_key_type",
+    );
     without_counterpart(work, &mut experimental, EXPERIMENTAL);
     work.unknown(&experimental);
 }

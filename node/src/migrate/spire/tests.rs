@@ -301,8 +301,6 @@ fn translate_knows_every_key_of_spire() {
         "event_timeout",
         "sql_transaction_timeout",
         "require_pq_kem",
-        "wit_key_type",
-        "wit_issuer",
         "feature_flags",
         "named_pipe_name",
     ];

@@ -3,7 +3,7 @@
 //! All bundles of callers are validated here. Stock agents reject a whole bundle if they cannot
 //! read one item, so every certificate and key must be readable by them. SPIRE's server accepts
 //! several concatenated certificates in one item, but its agents do not, so they are split. Tainted
-//! flags and WIT keys of callers are ignored, as in SPIRE.
+//! flags of callers are ignored, as in SPIRE.
 
 use chancery_api::spire::api::types;
 use chancery_identity::DerError;
@@ -90,19 +90,23 @@ pub(in crate::service) fn federated(
         TrustDomain::parse_name_or_id(&message.trust_domain).map_err(BundleError::TrustDomain)?;
     let roots = x509_authorities(&message.x509_authorities).map_err(BundleError::X509)?;
     let keys = jwt_authorities(&message.jwt_authorities).map_err(BundleError::Jwt)?;
+    // WIT-SVIDs are experimental: a key that cannot be used does not block the others.
+    let wit_keys = message.wit_authorities.iter().take(KEYS_MAX);
+    let wit_keys = wit_keys.filter_map(|key| jwt_authorities(&[as_jwt_key(key)]).ok()?.pop());
     let roots = roots.into_iter().map(|root| BundleCertificate {
         certificate: root.der().to_vec(),
     });
-    let keys = keys.into_iter().map(|key| BundleJwtKey {
+    let record = |key: JwtAuthority| BundleJwtKey {
         public_key: key.spki_der().to_vec(),
         key_id: key.kid().to_owned(),
         expires_at: key.expires_at(),
-    });
+    };
     let bundle = FederatedBundle {
         trust_domain: trust_domain.to_string(),
         sequence: 0,
         x509_authorities: roots.collect(),
-        jwt_authorities: keys.collect(),
+        jwt_authorities: keys.into_iter().map(record).collect(),
+        wit_authorities: wit_keys.map(record).collect(),
         refresh_hint: message.refresh_hint,
         sequence_number: message.sequence_number,
     };
@@ -149,6 +153,25 @@ pub(super) fn jwt_authorities(
         )?)
     };
     messages.iter().map(one).collect()
+}
+
+/// The messages of WIT keys and JWT keys have the same fields.
+pub(super) fn as_jwt_key(key: &types::WitKey) -> types::JwtKey {
+    types::JwtKey {
+        public_key: key.public_key.clone(),
+        key_id: key.key_id.clone(),
+        expires_at: key.expires_at,
+        tainted: key.tainted,
+    }
+}
+
+fn as_wit_key(key: types::JwtKey) -> types::WitKey {
+    types::WitKey {
+        public_key: key.public_key,
+        key_id: key.key_id,
+        expires_at: key.expires_at,
+        tainted: key.tainted,
+    }
 }
 
 /// The record of a root in the cluster's bundle.
@@ -239,7 +262,12 @@ pub(super) fn whole_message(
         jwt_authorities: bundle.jwt_authorities.iter().map(key).collect(),
         refresh_hint: bundle.refresh_hint,
         sequence_number: bundle.sequence,
-        ..Default::default()
+        wit_authorities: bundle
+            .wit_authorities
+            .iter()
+            .map(key)
+            .map(as_wit_key)
+            .collect(),
     };
     apply_mask(&mut message, mask);
     message
@@ -266,7 +294,12 @@ pub(in crate::service) fn federated_message(
         jwt_authorities: bundle.jwt_authorities.iter().map(key).collect(),
         refresh_hint: bundle.refresh_hint,
         sequence_number: bundle.sequence_number,
-        ..Default::default()
+        wit_authorities: bundle
+            .wit_authorities
+            .iter()
+            .map(key)
+            .map(as_wit_key)
+            .collect(),
     };
     apply_mask(&mut message, mask);
     message

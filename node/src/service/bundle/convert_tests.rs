@@ -145,13 +145,24 @@ fn federated_message_of_parsed_bundle_is_same() {
 }
 
 #[test]
-fn federated_taints_and_wit_keys_are_ignored() {
+fn federated_taints_and_invalid_wit_keys_are_ignored() {
     let clean = given();
     let mut marked = clean.clone();
     marked.x509_authorities[0].tainted = true;
     marked.jwt_authorities[0].tainted = true;
     marked.wit_authorities = vec![types::WitKey::default()];
     assert_eq!(federated(&marked), federated(&clean));
+}
+
+#[test]
+fn federated_wit_keys_are_kept() {
+    let mut message = given();
+    message.wit_authorities = vec![as_wit_key(message.jwt_authorities[0].clone())];
+    let stored = federated(&message).unwrap();
+    assert_eq!(
+        federated_message(&stored, None).wit_authorities,
+        message.wit_authorities
+    );
 }
 
 #[test]

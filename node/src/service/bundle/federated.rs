@@ -217,6 +217,7 @@ fn fields(mask: Option<&types::BundleMask>) -> BundleFields {
     BundleFields {
         x509_authorities: taken(|m| m.x509_authorities),
         jwt_authorities: taken(|m| m.jwt_authorities),
+        wit_authorities: taken(|m| m.wit_authorities),
         refresh_hint: taken(|m| m.refresh_hint),
         sequence_number: taken(|m| m.sequence_number),
     }

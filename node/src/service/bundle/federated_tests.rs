@@ -166,6 +166,7 @@ fn fields_without_mask_selects_all() {
     };
     let some = BundleFields {
         jwt_authorities: true,
+        wit_authorities: true,
         ..BundleFields::default()
     };
     assert_eq!(fields(Some(&mask)), some);

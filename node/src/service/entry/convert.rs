@@ -62,6 +62,8 @@ enum StoreError {
     X509Ttl,
     #[error("datastore-validation: invalid registration entry: JwtSvidTtl is not set")]
     JwtTtl,
+    #[error("datastore-validation: invalid registration entry: WitSvidTtl is not set")]
+    WitTtl,
     #[error(
         "datastore-validation: invalid registration entry: larger than {max} bytes",
         max = Entry::BYTES_MAX
@@ -127,6 +129,7 @@ fn fields(mask: &types::EntryMask) -> EntryFields {
         selectors: mask.selectors,
         x509_svid_ttl: mask.x509_svid_ttl,
         jwt_svid_ttl: mask.jwt_svid_ttl,
+        wit_svid_ttl: mask.wit_svid_ttl,
         federates_with: mask.federates_with,
         admin: mask.admin,
         downstream: mask.downstream,
@@ -187,6 +190,9 @@ fn convert(
     if fields.jwt_svid_ttl {
         entry.jwt_svid_ttl = message.jwt_svid_ttl;
     }
+    if fields.wit_svid_ttl {
+        entry.wit_svid_ttl = message.wit_svid_ttl;
+    }
     if fields.expires_at {
         entry.expires_at = message.expires_at;
     }
@@ -223,6 +229,9 @@ fn check_lifetimes(entry: &Entry) -> Result<(), StoreError> {
     }
     if entry.jwt_svid_ttl < 0 {
         return Err(StoreError::JwtTtl);
+    }
+    if entry.wit_svid_ttl < 0 {
+        return Err(StoreError::WitTtl);
     }
     Ok(())
 }
@@ -314,6 +323,9 @@ pub(in crate::service) fn message(
     }
     if shown(|m| m.jwt_svid_ttl) {
         message.jwt_svid_ttl = entry.jwt_svid_ttl;
+    }
+    if shown(|m| m.wit_svid_ttl) {
+        message.wit_svid_ttl = entry.wit_svid_ttl;
     }
     if shown(|m| m.hint) {
         message.hint.clone_from(&entry.hint);

@@ -46,6 +46,7 @@ fn full() -> types::Entry {
             disable_x509_svid_prefetch: false,
             jwt_svid_include_jti: true,
         }),
+        wit_svid_ttl: 45,
     }
 }
 
@@ -230,7 +231,11 @@ fn message_with_mask_has_only_masked_fields_and_id() {
         fn(&mut types::EntryMask),
         fn(&mut types::Entry, &types::Entry),
     );
-    let fields: [Field; 15] = [
+    let fields: [Field; 16] = [
+        (
+            |m| m.wit_svid_ttl = true,
+            |e, f| e.wit_svid_ttl = f.wit_svid_ttl,
+        ),
         (
             |m| m.spiffe_id = true,
             |e, f| e.spiffe_id.clone_from(&f.spiffe_id),
@@ -395,7 +400,8 @@ fn update_validates_masked_fields_only() {
 #[test]
 fn update_each_mask_field_sets_one_field() {
     type Field = fn(&mut types::EntryMask);
-    let each: [Field; 13] = [
+    let each: [Field; 14] = [
+        |m| m.wit_svid_ttl = true,
         |m| m.spiffe_id = true,
         |m| m.parent_id = true,
         |m| m.selectors = true,

@@ -23,6 +23,7 @@ const ALL_FIELDS: EntryMask = EntryMask {
     revision_number: true,
     store_svid: true,
     jwt_svid_ttl: true,
+    wit_svid_ttl: true,
     hint: true,
     created_at: true,
     additional_attributes: true,
@@ -115,6 +116,9 @@ impl EntryEncoder {
         if mask.additional_attributes && attributes != AdditionalAttributes::default() {
             message::encode(16, &attributes, body);
         }
+        if mask.wit_svid_ttl && entry.wit_svid_ttl != 0 {
+            int32::encode(17, &entry.wit_svid_ttl, body);
+        }
     }
 }
 
@@ -165,13 +169,13 @@ mod tests {
             (id, spiffe_path, parent_path, hint) in (".{0,200}", ".{0,9}", ".{0,9}", ".{0,3}"),
             selectors in vec((".{0,4}", ".{0,4}"), 0..4),
             (federates_with, dns_names) in (vec(".{0,4}", 0..3), vec(".{0,4}", 0..3)),
-            (x509_svid_ttl, jwt_svid_ttl) in (0..3_i32, any::<i32>()),
+            (x509_svid_ttl, jwt_svid_ttl, wit_svid_ttl) in (0..3_i32, any::<i32>(), 0..3_i32),
             (expires_at, revision_number, created_at) in (0..3_i64, any::<i64>(), 0..3_i64),
             [admin, downstream, store_svid, disable_x509_svid_prefetch, jwt_svid_include_jti] in any::<[bool; 5]>(),
         ) -> Entry {
             let selectors = selectors.into_iter().map(|(kind, value)| Selector { kind, value }).collect();
             Entry {
-                id, sequence: 7, spiffe_path, parent_path, selectors, x509_svid_ttl, jwt_svid_ttl, federates_with,
+                id, sequence: 7, spiffe_path, parent_path, selectors, x509_svid_ttl, jwt_svid_ttl, wit_svid_ttl, federates_with,
                 admin, downstream, expires_at, dns_names, revision_number, store_svid, hint, created_at,
                 disable_x509_svid_prefetch, jwt_svid_include_jti,
             }

@@ -100,16 +100,19 @@ pub(super) fn revocation_target<'a>(
     if is(slot.active.as_ref(), id) {
         return Err(invalid("unable to use current authority"));
     }
-    let jwt = kind == AuthorityKind::Jwt;
-    if jwt && is(slot.prepared.as_ref(), id) {
+    let is_key = kind.signs_tokens();
+    if is_key && is(slot.prepared.as_ref(), id) {
         return Err(invalid("unable to use a prepared key"));
     }
     old_or_revoked(slot, id).ok_or_else(|| {
-        invalid(if jwt {
-            "no JWT authority found with provided authority ID"
+        if is_key {
+            invalid(&format!(
+                "no {} authority found with provided authority ID",
+                kind.title()
+            ))
         } else {
-            "only Old local authority can be revoked"
-        })
+            invalid("only Old local authority can be revoked")
+        }
     })
 }
 
@@ -121,21 +124,24 @@ fn old_or_revoked<'a>(slot: &'a Slot, id: &str) -> Option<&'a Authority> {
 
 /// The error of a failed step, with SPIRE's message if it has one.
 pub(super) fn failed(kind: AuthorityKind, what: &str, error: &StepFailed) -> Status {
-    let jwt = kind == AuthorityKind::Jwt;
+    let is_key = kind.signs_tokens();
     let internal = |why: &str| Status::internal(format!("{what}: {why}"));
     match error {
         StepFailed::Write(error) => chancery_cluster::state_handle::write_failed(error),
-        StepFailed::Refused(Refusal::AlreadyTainted) if jwt => internal("key is already tainted"),
+        StepFailed::Refused(Refusal::AlreadyTainted) if is_key => {
+            internal("key is already tainted")
+        }
         StepFailed::Refused(Refusal::AlreadyTainted) => internal("root CA is already tainted"),
-        StepFailed::Refused(Refusal::NotTainted) if jwt => {
+        StepFailed::Refused(Refusal::NotTainted) if is_key => {
             internal("it is not possible to revoke an untainted key")
         }
         StepFailed::Refused(Refusal::NotTainted) => {
             internal("it is not possible to revoke an untainted root CA")
         }
-        StepFailed::Refused(Refusal::NotFound) if jwt => {
-            internal("no JWT Key found with provided key ID")
-        }
+        StepFailed::Refused(Refusal::NotFound) if is_key => internal(&format!(
+            "no {} Key found with provided key ID",
+            kind.title()
+        )),
         StepFailed::Refused(Refusal::NotFound) if what.contains("revoke") => {
             internal("no root CA found with provided subject key ID")
         }

@@ -10,9 +10,10 @@ use chancery_identity::dns;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::authority::Mint;
 use chancery_issuance::issue::Subject;
+use chancery_raft_store::model::AuthorityKind;
 use tonic::Status;
 
-use super::{check_audience, check_jwt_enabled, jwt_message, signing_error, x509_message};
+use super::{check_audience, check_enabled, jwt_message, signing_error, x509_message};
 use crate::authz::Permit;
 use crate::service::{Context, audit, wire};
 
@@ -97,7 +98,7 @@ pub(super) async fn x509(
     audit::minted_x509_svid(permit, &svid, &requested.dns_names, &requested.subject);
     context
         .ledger
-        .record_minted_x509_svid(&requested.id, &svid)
+        .record_minted(requested.id.path(), &[&svid], &[])
         .await?;
     context.state.ensure_still_fresh()?;
     Ok(x509_message(trust_domain, svid))
@@ -109,7 +110,7 @@ pub(super) async fn jwt(
     permit: &Permit,
     request: &api::MintJwtsvidRequest,
 ) -> Result<types::Jwtsvid, Status> {
-    check_jwt_enabled(context)?;
+    check_enabled(context, AuthorityKind::Jwt)?;
     let trust_domain = context.issuer.trust_domain();
     let id = wire::workload_id(trust_domain, request.id.as_ref())
         .map_err(|e| Status::invalid_argument(format!("invalid SPIFFE ID: {e}")))?;
@@ -119,7 +120,10 @@ pub(super) async fn jwt(
     let svid = context.issuer.mint_jwt(&id, audience, request.ttl).await;
     let svid = svid.map_err(|e| signing_error("JWT-SVID", e))?;
     audit::minted_jwt_svid(permit, &svid);
-    context.ledger.record_minted_jwt_svid(&id, &svid).await?;
+    context
+        .ledger
+        .record_minted(id.path(), &[], &[&svid])
+        .await?;
     context.state.ensure_still_fresh()?;
     Ok(jwt_message(trust_domain, svid))
 }

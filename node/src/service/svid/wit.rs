@@ -1,69 +1,150 @@
-//! WIT-SVIDs: SPIRE has the API but has it disabled, and no key to sign with. The responses
-//! here are SPIRE's.
+//! MintWITSVID and BatchNewWITSVID. Errors have SPIRE's order and wording.
 
-use chancery_api::spire::api::server::svid::v1::NewWitsvidParams;
+use std::sync::Arc;
+
+use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::batch_new_witsvid_response::Result as Item;
-use chancery_identity::key::{KeyError, KeyKind, PublicKey};
+use chancery_api::spire::api::types;
+use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_identity::key::{KeyError, PublicKey};
+use chancery_identity::wit_svid::Confirmation;
+use chancery_issuance::authority::SignedToken;
+use chancery_raft_store::model::{AuthorityKind, Entry};
+use futures::StreamExt as _;
 use tonic::Status;
 
-use crate::service::status;
+use super::{
+    SIGNING_MAX, check_enabled, check_unchanged, check_workload, error_of_call, signing_error,
+};
+use crate::authz::{CallDeadline, Permit};
+use crate::pacing::{Admission, Class};
+use crate::service::{Context, audit, status, wire};
 
-/// The error of MintWITSVID.
-pub(super) fn disabled() -> Status {
-    Status::unimplemented("WIT functionality is disabled")
+/// An item of a batch, and its entry if the agent is authorized for it.
+type Requested = (api::NewWitsvidParams, Result<Arc<Entry>, Status>);
+
+/// Signs a WIT-SVID for an administrator.
+pub(super) async fn mint(
+    context: &Context,
+    permit: &Permit,
+    request: &api::MintWitsvidRequest,
+) -> Result<types::Witsvid, Status> {
+    check_enabled(context, AuthorityKind::Wit)?;
+    let trust_domain = context.issuer.trust_domain();
+    let id = wire::workload_id(trust_domain, request.id.as_ref())
+        .map_err(|e| Status::invalid_argument(format!("invalid SPIFFE ID: {e}")))?;
+    let key = confirmation(&request.public_key, &request.signing_algorithm)?;
+    context.state.ensure_fresh().await?;
+    let _signing = context.ledger.begin_signing();
+    let svid = context.issuer.sign_wit_svid(&id, key, request.ttl).await;
+    let svid = svid.map_err(|e| signing_error("WIT-SVID", e))?;
+    audit::minted_wit_svid(permit, &svid);
+    let ledger = &context.ledger;
+    ledger.record_minted(id.path(), &[], &[&svid]).await?;
+    context.state.ensure_still_fresh()?;
+    Ok(message(trust_domain, svid))
 }
 
-/// One result of BatchNewWITSVID. `entry` says whether the agent is authorized for the entry.
-pub(super) fn result(item: &NewWitsvidParams, entry: Result<(), Status>) -> Item {
-    let refused = check(item, entry).err().unwrap_or_else(|| {
-        Status::internal("failed to sign WIT-SVID: WIT key is not available for signing")
-    });
-    Item {
-        status: status::item(&refused),
-        svid: None,
+/// Signs WIT-SVIDs for an agent's workloads, with the same steps as X.509-SVIDs.
+pub(super) async fn batch(
+    context: &Context,
+    agent: &SpiffeId,
+    items: Vec<Requested>,
+    deadline: CallDeadline,
+) -> Result<Vec<Item>, Status> {
+    let queue = context.signing_queue(AuthorityKind::Wit);
+    let admission = queue.admit(Class::Workload, items.len(), deadline)?;
+    let signing_call = context.ledger.begin_signing();
+    let mut signed: Vec<_> = futures::stream::iter(items)
+        .map(|item| sign(context, &admission, item))
+        .buffered(SIGNING_MAX)
+        .collect()
+        .await;
+    drop(admission);
+    audit::workload_wit_svids(agent, signed.iter().flatten());
+
+    let svids: Vec<_> = signed.iter().flatten().map(|(_, svid)| svid).collect();
+    context.ledger.record_tokens(agent, &svids).await?;
+    context.state.ensure_still_fresh()?;
+    if let Some(status) = error_of_call(&signed) {
+        return Err(status);
     }
+    for item in &mut signed {
+        if let Ok((entry, _)) = item
+            && let Err(changed) = check_unchanged(&context.state.local(), agent, entry)
+        {
+            *item = Err(changed);
+        }
+    }
+    let svids: Vec<_> = signed.iter().flatten().map(|(_, svid)| svid).collect();
+    context.ledger.returned_tokens(signing_call, agent, &svids);
+
+    let respond = |item: Result<(Arc<Entry>, SignedToken), Status>| match item {
+        Ok((_, svid)) => Item {
+            status: status::item_ok(),
+            svid: Some(message(context.issuer.trust_domain(), svid)),
+        },
+        Err(error) => Item {
+            status: status::item(&error),
+            svid: None,
+        },
+    };
+    Ok(signed.into_iter().map(respond).collect())
 }
 
-fn check(item: &NewWitsvidParams, entry: Result<(), Status>) -> Result<(), Status> {
+async fn sign(
+    context: &Context,
+    admission: &Admission<'_>,
+    requested: Requested,
+) -> Result<(Arc<Entry>, SignedToken), Status> {
+    let (entry, key) = check(requested)?;
+    let issuer = &context.issuer;
+    if !issuer.issues(AuthorityKind::Wit) {
+        let text = "failed to sign WIT-SVID: WIT key is not available for signing";
+        return Err(Status::internal(text));
+    }
+    let id = SpiffeId::new(issuer.trust_domain(), &entry.spiffe_path)
+        .map_err(|e| Status::invalid_argument(format!("invalid SPIFFE ID: {e}")))?;
+    check_workload(issuer.trust_domain(), &id)?;
+    let _slot = admission.slot().await?;
+    let svid = issuer.sign_wit_svid(&id, key, entry.wit_svid_ttl).await;
+    Ok((entry, svid.map_err(|e| signing_error("WIT-SVID", e))?))
+}
+
+fn check((item, entry): Requested) -> Result<(Arc<Entry>, Confirmation), Status> {
     if item.entry_id.is_empty() {
         return Err(Status::invalid_argument("missing entry ID"));
     }
     if item.public_key.is_empty() {
         return Err(Status::invalid_argument("missing public key"));
     }
-    entry?;
-    let key = PublicKey::from_spki_der(&item.public_key).map_err(malformed)?;
-    check_algorithm(key.kind(), &item.signing_algorithm).map_err(|e| {
+    Ok((
+        entry?,
+        confirmation(&item.public_key, &item.signing_algorithm)?,
+    ))
+}
+
+fn confirmation(public_key: &[u8], algorithm: &str) -> Result<Confirmation, Status> {
+    let key = PublicKey::from_spki_der(public_key).map_err(|error| {
+        // Malformed DER has a message of its own.
+        let detail = match error {
+            KeyError::Malformed(der) => der.to_string(),
+            other => other.to_string(),
+        };
+        Status::invalid_argument(format!("malformed public key: {detail}"))
+    })?;
+    Confirmation::new(key, algorithm).map_err(|e| {
         Status::invalid_argument(format!("invalid signing algorithm or key type: {e}"))
     })
 }
 
-fn malformed(error: KeyError) -> Status {
-    // Malformed DER has a message of its own.
-    let detail = match error {
-        KeyError::Malformed(der) => der.to_string(),
-        other => other.to_string(),
-    };
-    Status::invalid_argument(format!("malformed public key: {detail}"))
-}
-
-fn check_algorithm(kind: KeyKind, algorithm: &str) -> Result<(), String> {
-    let (key, allowed): (_, &[&str]) = match kind {
-        KeyKind::Rsa { .. } => (
-            "RSA",
-            &["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"],
-        ),
-        KeyKind::EcP256 => ("ec-p256", &["ES256"]),
-        KeyKind::EcP384 => ("ec-p384", &["ES384"]),
-        KeyKind::EcP521 => ("ec-p521", &["ES512"]),
-        KeyKind::Ed25519 => return Err("unsupported key type 'ed25519.PublicKey'".into()),
-    };
-    if allowed.contains(&algorithm) {
-        Ok(())
-    } else {
-        Err(format!(
-            "unsupported signing algorithm for {key} key: {algorithm}"
-        ))
+fn message(trust_domain: &TrustDomain, svid: SignedToken) -> types::Witsvid {
+    types::Witsvid {
+        id: Some(wire::id_message(trust_domain, svid.id.path())),
+        token: svid.token,
+        expires_at: svid.expires_at,
+        issued_at: svid.issued_at,
+        hint: String::new(),
     }
 }
 
@@ -71,18 +152,12 @@ fn check_algorithm(kind: KeyKind, algorithm: &str) -> Result<(), String> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use rcgen::{KeyPair, PublicKeyData};
+    use tonic::Code::{InvalidArgument, NotFound};
 
     use super::*;
 
-    fn code_and_message(item: &NewWitsvidParams, entry: Result<(), Status>) -> (i32, String) {
-        let result = result(item, entry);
-        assert!(result.svid.is_none());
-        let status = result.status.unwrap();
-        (status.code, status.message)
-    }
-
-    fn item(entry_id: &str, public_key: &[u8], algorithm: &str) -> NewWitsvidParams {
-        NewWitsvidParams {
+    fn item(entry_id: &str, public_key: &[u8], algorithm: &str) -> api::NewWitsvidParams {
+        api::NewWitsvidParams {
             entry_id: entry_id.into(),
             public_key: public_key.into(),
             signing_algorithm: algorithm.into(),
@@ -90,63 +165,49 @@ mod tests {
     }
 
     #[test]
-    fn result_invalid_params_returns_spires_errors_in_order() {
+    fn check_invalid_params_returns_spires_errors_in_order() {
         let key = KeyPair::generate().unwrap().subject_public_key_info();
         let ed25519 = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let ed25519 = ed25519.subject_public_key_info();
-        let unknown = || Err(Status::not_found("entry not found or not authorized"));
+        let unknown = || Err(Status::not_found("entry not found"));
+        let known = || Ok(Arc::default());
         for (item, entry, code, text) in [
-            (item("", b"", ""), unknown(), 3, "missing entry ID"),
-            (item("e", b"", ""), unknown(), 3, "missing public key"),
             (
-                item("e", b"x", ""),
+                item("", b"", ""),
                 unknown(),
-                5,
-                "entry not found or not authorized",
+                InvalidArgument,
+                "missing entry ID",
             ),
             (
+                item("e", b"", ""),
+                unknown(),
+                InvalidArgument,
+                "missing public key",
+            ),
+            (item("e", b"x", ""), unknown(), NotFound, "entry not found"),
+            (
                 item("e", b"x", ""),
-                Ok(()),
-                3,
+                known(),
+                InvalidArgument,
                 "malformed public key: input ends inside a value",
             ),
             (
                 item("e", &key, "RS256"),
-                Ok(()),
-                3,
+                known(),
+                InvalidArgument,
                 "invalid signing algorithm or key type: unsupported signing algorithm for \
                  ec-p256 key: RS256",
             ),
             (
                 item("e", &ed25519, "EdDSA"),
-                Ok(()),
-                3,
+                known(),
+                InvalidArgument,
                 "invalid signing algorithm or key type: unsupported key type 'ed25519.PublicKey'",
             ),
-            (
-                item("e", &key, "ES256"),
-                Ok(()),
-                13,
-                "failed to sign WIT-SVID: WIT key is not available for signing",
-            ),
         ] {
-            assert_eq!(code_and_message(&item, entry), (code, text.to_owned()));
+            let status = check((item, entry)).unwrap_err();
+            assert_eq!((status.code(), status.message()), (code, text));
         }
-        assert_eq!(disabled().message(), "WIT functionality is disabled");
-        assert_eq!(disabled().code(), tonic::Code::Unimplemented);
-    }
-
-    #[test]
-    fn check_algorithm_accepts_only_algorithms_of_the_key_type() {
-        let rsa = KeyKind::Rsa { bits: 2048 };
-        for (kind, good, bad) in [
-            (rsa, "PS512", "ES256"),
-            (KeyKind::EcP256, "ES256", "ES384"),
-            (KeyKind::EcP384, "ES384", "ES512"),
-            (KeyKind::EcP521, "ES512", "ES256"),
-        ] {
-            assert!(check_algorithm(kind, good).is_ok());
-            assert!(check_algorithm(kind, bad).is_err());
-        }
+        assert!(check((item("e", &key, "ES256"), known())).is_ok());
     }
 }

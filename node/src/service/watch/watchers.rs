@@ -284,7 +284,8 @@ impl FeedChanges {
             | ChangeKind::DownstreamCaSet(_)
             | ChangeKind::RelationshipSet(_)
             | ChangeKind::RelationshipRemoved(_)
-            | ChangeKind::TokenLoginChanged(_) => {}
+            | ChangeKind::TokenLoginChanged(_)
+            | ChangeKind::RevocationAdded => {}
         }
     }
 

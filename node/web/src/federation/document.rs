@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chancery_identity::bundle::{Bundle, ReadError};
+use chancery_identity::bundle::{Bundle, JwtAuthority, ReadError};
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::model::{BundleCertificate, BundleJwtKey, FederatedBundle};
 use prost::Message as _;
@@ -57,16 +57,17 @@ pub(super) fn read(
     let roots = roots.map(|root| BundleCertificate {
         certificate: root.der().to_vec(),
     });
-    let keys = bundle.jwt_authorities.iter().map(|key| BundleJwtKey {
+    let key = |key: &JwtAuthority| BundleJwtKey {
         public_key: key.spki_der().to_vec(),
         key_id: key.kid().to_owned(),
         expires_at: key.expires_at(),
-    });
+    };
     let record = FederatedBundle {
         trust_domain: bundle.trust_domain.to_string(),
         sequence: 0,
         x509_authorities: roots.collect(),
-        jwt_authorities: keys.collect(),
+        jwt_authorities: bundle.jwt_authorities.iter().map(key).collect(),
+        wit_authorities: bundle.wit_authorities.iter().map(key).collect(),
         refresh_hint: bundle.refresh_hint,
         sequence_number: bundle.sequence,
     };

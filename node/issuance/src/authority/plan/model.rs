@@ -20,6 +20,9 @@ use proptest::prelude::*;
 use super::*;
 use crate::test_support::{Dice, Rows};
 
+/// The other kinds are planned like JWT authorities.
+const KINDS: [AuthorityKind; 2] = [AuthorityKind::X509, AuthorityKind::Jwt];
+
 const LIFE: i64 = 86_400;
 const DAY: i64 = 86_400;
 /// Number of time steps per lifetime.
@@ -307,7 +310,7 @@ impl Cluster {
             scope: node.directory.cluster().authority_scope(),
             token,
             tokenless: BTreeSet::new(),
-            without_jwt: false,
+            kinds: KINDS.to_vec(),
             upstream: false,
             upstream_away: false,
             prunes: true,

@@ -98,10 +98,7 @@ pub fn left(
 impl Left {
     /// A sentence for operators.
     pub fn sentence(&self, kind: AuthorityKind, now: i64) -> String {
-        let kind = match kind {
-            AuthorityKind::Jwt => "JWT",
-            AuthorityKind::X509 | AuthorityKind::Unspecified => "X.509",
-        };
+        let kind = kind.title();
         let what = match self {
             Self::Key => {
                 "the key that nodes will share is not made yet: the leader makes it in its token"

@@ -12,7 +12,7 @@ fn input(scope: AuthorityScope) -> PlanInput {
         leader: true,
         scope,
         token: true,
-        without_jwt: true,
+        kinds: vec![AuthorityKind::X509],
         now: NOW,
         up_for: 1_000,
         scope_for: 10,
@@ -190,7 +190,7 @@ fn plan_without_token_proves_x509_only() {
     for authority in &mut s.authorities {
         authority.kind = AuthorityKind::Jwt.into();
     }
-    s.without_jwt = false;
+    s.kinds.push(AuthorityKind::Jwt);
     let jwt = |s: &PlanInput| {
         let mut steps = Slot::of(s, AuthorityKind::Jwt).steps();
         steps.retain(|step| !matches!(step, Step::Begin { .. }));

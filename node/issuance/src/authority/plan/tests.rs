@@ -8,6 +8,7 @@ fn input(shared: bool) -> PlanInput {
         me: 1,
         leader: true,
         token: shared,
+        kinds: vec![AuthorityKind::X509, AuthorityKind::Jwt],
         prunes: true,
         now: NOW,
         up_for: 1_000,
@@ -107,7 +108,7 @@ fn plan_jwt_disabled_makes_no_jwt_authority() {
             .collect::<Vec<_>>()
     };
     assert_eq!(kinds(&s), [AuthorityKind::X509, AuthorityKind::Jwt]);
-    s.without_jwt = true;
+    s.kinds = vec![AuthorityKind::X509];
     assert_eq!(kinds(&s), [AuthorityKind::X509]);
 }
 

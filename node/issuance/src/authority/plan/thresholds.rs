@@ -41,7 +41,7 @@ pub(super) fn activate_at(authority: &Authority) -> i64 {
 /// When an authority was created. Certificates are backdated.
 pub(super) fn made_at(authority: &Authority) -> i64 {
     match authority.kind() {
-        AuthorityKind::Jwt => authority.issued_at,
+        AuthorityKind::Jwt | AuthorityKind::Wit | AuthorityKind::Wag => authority.issued_at,
         AuthorityKind::X509 | AuthorityKind::Unspecified => {
             authority.issued_at.saturating_add(BACKDATE_SECONDS)
         }

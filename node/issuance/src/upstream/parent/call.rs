@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use chancery_api::spire::api::server::bundle::v1::PublishJwtAuthorityRequest;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
+use chancery_api::spire::api::server::bundle::v1::{
+    PublishJwtAuthorityRequest, PublishWitAuthorityRequest,
+};
 use chancery_api::spire::api::server::svid::v1::NewDownstreamX509caRequest;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_api::spire::api::types;
@@ -85,6 +87,39 @@ pub(super) async fn publish_jwt_key(
         published
             .map(drop)
             .map_err(|status| refused(parent, &status))
+    })
+    .await
+}
+
+/// The same for a WIT key. A parent without WIT-SVIDs does not take it, which is no error: the key
+/// is trusted in this cluster only.
+pub(super) async fn publish_wit_key(
+    parent: &Parent,
+    key: &JwtAuthority,
+) -> Result<(), UpstreamError> {
+    within(PUBLISH_LIMIT, async {
+        let servers = parent.identity.servers().await?;
+        let asked = PublishWitAuthorityRequest {
+            wit_authority: Some(types::WitKey {
+                public_key: key.public_key().spki_der().to_vec(),
+                key_id: key.kid().to_owned(),
+                expires_at: key.expires_at(),
+                tainted: false,
+            }),
+        };
+        let published = servers.call(|channel| {
+            let request = parent.request(asked.clone());
+            async move {
+                match BundleClient::new(channel)
+                    .publish_wit_authority(request)
+                    .await
+                {
+                    Err(status) if status.code() != Code::Unimplemented => Err(status),
+                    _ => Ok(()),
+                }
+            }
+        });
+        published.await.map_err(|status| refused(parent, &status))
     })
     .await
 }

@@ -133,6 +133,10 @@ impl Upstream for Parent {
         call::publish_jwt_key(self, key).await
     }
 
+    async fn publish_wit_key(&self, key: &JwtAuthority) -> Result<(), UpstreamError> {
+        call::publish_wit_key(self, key).await
+    }
+
     async fn follow(
         &self,
         keys_in_use: watch::Receiver<KeysInUse>,

@@ -30,6 +30,7 @@ const MASK: types::EntryMask = types::EntryMask {
     revision_number: false,
     store_svid: false,
     jwt_svid_ttl: false,
+    wit_svid_ttl: false,
     hint: false,
     created_at: true,
     additional_attributes: false,

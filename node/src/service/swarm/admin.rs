@@ -1,0 +1,214 @@
+//! `chancery.swarm.v1.Swarms`: what administrators do with swarms.
+
+use std::sync::Arc;
+
+use chancery_api::chancery::swarm::v1 as api;
+use chancery_api::chancery::swarm::v1::swarms_server::Swarms;
+use chancery_cluster::state_handle::Freshness;
+use chancery_identity::swarm::is_within;
+use chancery_raft_store::command::SetSwarm;
+use chancery_raft_store::model::{AuthorityKind, Swarm};
+use chancery_raft_store::{Command, Refusal};
+use chancery_web::Document;
+use tonic::{Request, Response, Status};
+
+use super::{audit, find, not_found, revocation_message, revoke, rights, template};
+use crate::service::audit::who;
+use crate::service::{Context, permit, propagation, status};
+
+/// Most revocations that are shown with a swarm.
+const REVOCATIONS_MAX: usize = 1_000;
+
+pub(in crate::service) struct SwarmsService {
+    context: Context,
+}
+
+impl SwarmsService {
+    pub(in crate::service) fn new(context: Context) -> Self {
+        Self { context }
+    }
+
+    /// The swarm of this name after a read barrier, or from local state without a quorum.
+    async fn read(&self, name: &str) -> Result<(Arc<Swarm>, Freshness), Status> {
+        let freshness = self.context.state.linearizable().await;
+        let swarm = find(&self.context.state.local(), name);
+        Ok((swarm.map_err(|e| freshness.mark_error(e))?, freshness))
+    }
+
+    fn record(&self, template: Option<api::Template>) -> Result<Swarm, Status> {
+        let issuer = &self.context.issuer;
+        let mut issued = AuthorityKind::ALL.to_vec();
+        issued.retain(|kind| issuer.issues(*kind));
+        let template = template.unwrap_or_default();
+        template::record(issuer.trust_domain(), &issued, template)
+    }
+
+    /// Writes a template, and returns the swarm once the other members have it too.
+    async fn write(
+        &self,
+        caller: &str,
+        event: &'static str,
+        command: fn(SetSwarm) -> Command,
+        draft: Swarm,
+    ) -> Result<Response<api::Swarm>, Status> {
+        let swarm = Some(draft.clone());
+        let outcome = self
+            .context
+            .state
+            .write(command(SetSwarm { swarm }))
+            .await?;
+        outcome.accepted().map_err(|refusal| match refusal {
+            Refusal::NotFound => not_found(&draft.name),
+            refusal => status::refused(refusal, &format!("swarm {:?}", draft.name)),
+        })?;
+        audit::template(event, caller, &draft);
+        let swarm = find(&self.context.state.local(), &draft.name)?;
+        let response = Response::new(self.details(&swarm));
+        Ok(propagation::wait(&self.context, response).await)
+    }
+
+    fn message(&self, swarm: &Swarm) -> api::Swarm {
+        let issuer = self.context.swarms.issuers.issuer(&swarm.name);
+        api::Swarm {
+            template: Some(template::message(swarm)),
+            revision: swarm.revision,
+            created_at: swarm.created_at,
+            revoked: swarm.revoked,
+            issuer: issuer.unwrap_or_default(),
+            quotas: Vec::new(),
+            revocations: Vec::new(),
+        }
+    }
+
+    /// The message with quotas and revocations.
+    fn details(&self, swarm: &Swarm) -> api::Swarm {
+        let now = self.context.state.earlier_clock();
+        let directory = self.context.state.local();
+        let quota = directory.swarms().quota(&swarm.name);
+        let shares = quota.iter().flat_map(|quota| &quota.shares);
+        let shares = shares.filter(|share| share.live > 0 && share.until >= now);
+        let quotas = shares.map(|share| api::Quota {
+            node_id: share.node_id,
+            live: share.live,
+            until: share.until,
+        });
+        let mut quotas: Vec<_> = quotas.collect();
+        quotas.sort_by_key(|quota| (quota.node_id, quota.until));
+        let newest = directory.swarms().revocations_after(0).rev();
+        let revocations = newest
+            .filter(|r| is_within(&r.path, &swarm.prefix) || is_within(&swarm.prefix, &r.path))
+            .filter(|revocation| revocation.until >= now)
+            .take(REVOCATIONS_MAX)
+            .map(|revocation| revocation_message(self.context.issuer.trust_domain(), revocation));
+        api::Swarm {
+            quotas,
+            revocations: revocations.collect(),
+            ..self.message(swarm)
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Swarms for SwarmsService {
+    async fn create_swarm(
+        &self,
+        request: Request<api::CreateSwarmRequest>,
+    ) -> Result<Response<api::Swarm>, Status> {
+        let caller = who(permit(&request)?);
+        let draft = self.record(request.into_inner().template)?;
+        self.write(&caller, "swarm_created", Command::CreateSwarm, draft)
+            .await
+    }
+
+    async fn list_swarms(
+        &self,
+        request: Request<api::ListSwarmsRequest>,
+    ) -> Result<Response<api::ListSwarmsResponse>, Status> {
+        permit(&request)?;
+        let freshness = self.context.state.linearizable().await;
+        let directory = self.context.state.local();
+        let swarms = directory.swarms().all().map(|swarm| self.message(swarm));
+        Ok(freshness.mark(Response::new(api::ListSwarmsResponse {
+            swarms: swarms.collect(),
+        })))
+    }
+
+    async fn get_swarm(
+        &self,
+        request: Request<api::GetSwarmRequest>,
+    ) -> Result<Response<api::Swarm>, Status> {
+        permit(&request)?;
+        let (swarm, freshness) = self.read(&request.get_ref().name).await?;
+        Ok(freshness.mark(Response::new(self.details(&swarm))))
+    }
+
+    async fn update_swarm(
+        &self,
+        request: Request<api::UpdateSwarmRequest>,
+    ) -> Result<Response<api::Swarm>, Status> {
+        let caller = who(permit(&request)?);
+        let request = request.into_inner();
+        let mut template = request.template.unwrap_or_default();
+        let (before, _) = self.read(&template.name).await?;
+        if !template.prefix.is_empty() && template.prefix != before.prefix {
+            let text = "the prefix of a swarm cannot change; create another swarm";
+            return Err(Status::invalid_argument(text));
+        }
+        template.prefix.clone_from(&before.prefix);
+        let draft = Swarm {
+            instance: before.instance,
+            revision: request.revision,
+            ..self.record(Some(template))?
+        };
+        self.write(&caller, "swarm_updated", Command::UpdateSwarm, draft)
+            .await
+    }
+
+    async fn delete_swarm(
+        &self,
+        request: Request<api::DeleteSwarmRequest>,
+    ) -> Result<Response<api::RevokeResponse>, Status> {
+        let (caller, name) = (who(permit(&request)?), &request.get_ref().name);
+        template::check_name(name)?;
+        revoke::delete(&self.context, &caller, name).await
+    }
+
+    async fn revoke(
+        &self,
+        request: Request<api::RevokeRequest>,
+    ) -> Result<Response<api::RevokeResponse>, Status> {
+        let caller = who(permit(&request)?);
+        let (swarm, _) = self.read(&request.get_ref().swarm).await?;
+        revoke::revoke(&self.context, &caller, &swarm, request.get_ref()).await
+    }
+
+    async fn list_identities(
+        &self,
+        request: Request<api::ListIdentitiesRequest>,
+    ) -> Result<Response<api::ListIdentitiesResponse>, Status> {
+        permit(&request)?;
+        let request = request.get_ref();
+        if !request.task.is_empty() {
+            rights::check_task(&request.task)?;
+        }
+        let (swarm, freshness) = self.read(&request.swarm).await?;
+        let page = self.context.swarms.peers.list(&swarm, request).await;
+        Ok(freshness.mark(Response::new(page)))
+    }
+
+    async fn get_discovery(
+        &self,
+        request: Request<api::GetDiscoveryRequest>,
+    ) -> Result<Response<api::GetDiscoveryResponse>, Status> {
+        permit(&request)?;
+        let (swarm, freshness) = self.read(&request.get_ref().swarm).await?;
+        let issuers = &self.context.swarms.issuers;
+        let text = |keys: Document| String::from_utf8_lossy(keys.body()).into_owned();
+        Ok(freshness.mark(Response::new(api::GetDiscoveryResponse {
+            issuer: issuers.issuer(&swarm.name).unwrap_or_default(),
+            configuration: issuers.configuration(&swarm.name).unwrap_or_default(),
+            keys: text(issuers.wag_keys()),
+            wit_keys: text(issuers.wit_keys()),
+        })))
+    }
+}

@@ -1,0 +1,352 @@
+//! `chancery.swarm.v1.Minter`: new identities, renewals, and a minter's revocations.
+//!
+//! The gate lets every caller through, because the template says who may mint.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use chancery_api::chancery::swarm::v1 as api;
+use chancery_api::chancery::swarm::v1::minter_server::Minter;
+use chancery_base::environment;
+use chancery_identity::id::SpiffeId;
+use chancery_identity::swarm::{BATCH_MAX, LOCAL_MINTER, segment};
+use chancery_raft_store::Directory;
+use chancery_raft_store::model::Swarm;
+use chancery_raft_store::quota::Demand;
+use chancery_telemetry::rfc3339;
+use chancery_transport::Caller;
+use tonic::{Code, Request, Response, Status};
+
+use super::rights::{self, Creator, Plan};
+use super::sign::{self, Key};
+use super::{audit, find, revoke, template};
+use crate::authz::CallDeadline;
+use crate::service::{Context, deadline, gate, permit};
+use crate::swarm::{Member, MintCall};
+
+pub(in crate::service) struct MinterService {
+    context: Context,
+}
+
+/// An authenticated caller.
+enum Principal {
+    /// On the admin socket.
+    Local,
+    /// With an X.509-SVID that this cluster signed.
+    Workload(SpiffeId),
+    /// With a WIT-SVID of a swarm and a proof token.
+    Agent(Box<Member>),
+}
+
+impl Principal {
+    /// Its SPIFFE ID, or `local`.
+    fn name(&self) -> &str {
+        self.id().map_or(LOCAL_MINTER, SpiffeId::as_str)
+    }
+
+    fn id(&self) -> Option<&SpiffeId> {
+        match self {
+            Self::Local => None,
+            Self::Workload(id) => Some(id),
+            Self::Agent(member) => Some(&member.id),
+        }
+    }
+
+    /// The minter whose right it uses.
+    fn minter(&self) -> &str {
+        match self {
+            Self::Agent(member) => &member.membership.minter,
+            Self::Local | Self::Workload(_) => self.name(),
+        }
+    }
+}
+
+/// A call that is approved.
+struct Approved {
+    swarm: Arc<Swarm>,
+    plan: Plan,
+    /// Time of the plan, Unix seconds.
+    now: i64,
+}
+
+#[tonic::async_trait]
+impl Minter for MinterService {
+    async fn mint(
+        &self,
+        request: Request<api::MintRequest>,
+    ) -> Result<Response<api::MintResponse>, Status> {
+        let asked = request.get_ref();
+        let caller = self.authenticate(&request, asked.parent.as_ref())?;
+        let creator = match &caller {
+            Principal::Agent(parent) => Creator::Parent(parent),
+            minter => Creator::Minter(minter.name()),
+        };
+        let plan = |swarm: &Swarm, now| rights::mint(swarm, creator, asked, now);
+        let approved = self.approve(&caller, &asked.swarm, plan).await?;
+
+        let trust_domain = self.context.issuer.trust_domain();
+        let name = |key| {
+            let path = format!("{}/{}", approved.plan.path, segment(environment::random()));
+            let id = SpiffeId::new(trust_domain, &path);
+            Ok((id.map_err(|e| Status::internal(e.to_string()))?, key))
+        };
+        let keys = keys(&approved, &asked.public_keys)?.into_iter();
+        let identities = keys.map(name).collect::<Result<_, Status>>()?;
+        self.issue(&caller, approved, identities, true, deadline(&request)?)
+            .await
+    }
+
+    async fn renew(
+        &self,
+        request: Request<api::RenewRequest>,
+    ) -> Result<Response<api::MintResponse>, Status> {
+        let asked = request.get_ref();
+        let caller = self.authenticate(&request, asked.proof.as_ref())?;
+        let Principal::Agent(member) = &caller else {
+            let text = "proof is missing: only an agent itself can renew its credentials";
+            return Err(Status::unauthenticated(text));
+        };
+        let plan = |swarm: &Swarm, now| rights::renew(swarm, member, asked, now);
+        let approved = self.approve(&caller, &member.membership.name, plan).await?;
+
+        let kinds = &approved.plan.credentials.kinds;
+        let key = match asked.public_key.as_slice() {
+            [] => Key::of(&member.confirmation, kinds),
+            der => Key::parse(der, kinds)
+                .map_err(|why| Status::invalid_argument(format!("public_key: {why}")))?,
+        };
+        let identities = vec![(member.id.clone(), key)];
+        self.issue(&caller, approved, identities, false, deadline(&request)?)
+            .await
+    }
+
+    async fn revoke(
+        &self,
+        request: Request<api::RevokeRequest>,
+    ) -> Result<Response<api::RevokeResponse>, Status> {
+        let asked = request.get_ref();
+        let caller = self.authenticate(&request, None)?;
+        let swarm = self.decide(&caller, &asked.swarm, |directory, swarm| {
+            self.check_caller(directory, swarm, &caller)?;
+            match asked.all {
+                true => Err(Status::permission_denied(
+                    "only an administrator can revoke a whole swarm",
+                )),
+                false => Ok(Arc::clone(swarm)),
+            }
+        });
+        let swarm = swarm.await?;
+        revoke::revoke(&self.context, caller.name(), &swarm, asked).await
+    }
+}
+
+impl MinterService {
+    pub(in crate::service) fn new(context: Context) -> Self {
+        Self { context }
+    }
+
+    /// A proof counts before the connection, so that a supervisor can pass on its agents' calls.
+    fn authenticate<T>(
+        &self,
+        request: &Request<T>,
+        proof: Option<&api::Proof>,
+    ) -> Result<Principal, Status> {
+        permit(request)?;
+        let context = &self.context;
+        if let Some(proof) = proof {
+            let (proofs, trust_domain) = (&context.swarms.proofs, context.issuer.trust_domain());
+            let member = proofs.check(&context.state, trust_domain, proof)?;
+            return Ok(Principal::Agent(Box::new(member)));
+        }
+        match request.extensions().get::<Caller>() {
+            Some(Caller::Local(_)) => Ok(Principal::Local),
+            Some(caller @ Caller::Certificate(svid)) if gate::is_signed_here(context, caller) => {
+                Ok(Principal::Workload(svid.id().clone()))
+            }
+            Some(Caller::Certificate(_)) => Err(Status::permission_denied(
+                "another cluster signed the caller's X.509-SVID; a minter needs one of this cluster",
+            )),
+            Some(Caller::Anonymous(_)) | None => Err(Status::unauthenticated(
+                "the caller sent neither an X.509-SVID nor a WIT-SVID with a proof token",
+            )),
+        }
+    }
+
+    /// Makes a plan, and checks that the caller may have it.
+    async fn approve(
+        &self,
+        caller: &Principal,
+        swarm: &str,
+        plan: impl Fn(&Swarm, i64) -> Result<Plan, Status>,
+    ) -> Result<Approved, Status> {
+        let Context { state, issuer, .. } = &self.context;
+        state.ensure_fresh().await?;
+        let approved = self.decide(caller, swarm, |directory, swarm| {
+            let now = state.consensus().clock().now_unix_ms().div_euclid(1000);
+            self.check_caller(directory, swarm, caller)?;
+            let plan = plan(swarm, now)?;
+            self.check_not_revoked(directory, swarm, &plan.path)?;
+            let swarm = Arc::clone(swarm);
+            Ok(Approved { swarm, plan, now })
+        });
+        let approved = approved.await?;
+        let kinds = &approved.plan.credentials.kinds;
+        match kinds.iter().find(|kind| !issuer.issues(**kind)) {
+            Some(kind) => Err(template::disabled(*kind)),
+            None => Ok(approved),
+        }
+    }
+
+    /// Decides by this node's state. A denial is returned only if it holds after a read barrier.
+    async fn decide<T>(
+        &self,
+        caller: &Principal,
+        swarm: &str,
+        decision: impl Fn(&Directory, &Arc<Swarm>) -> Result<T, Status>,
+    ) -> Result<T, Status> {
+        let state = &self.context.state;
+        let decide = || {
+            let directory = state.local();
+            decision(&directory, &find(&directory, swarm)?)
+        };
+        match decide() {
+            Err(status) if matches!(status.code(), Code::NotFound | Code::PermissionDenied) => {}
+            decided => return decided,
+        }
+        state.ensure_latest().await?;
+        decide().inspect_err(|status| {
+            if status.code() == Code::PermissionDenied {
+                audit::denied(caller.name(), swarm, status.message());
+            }
+        })
+    }
+
+    /// Checks that the caller is a minter or descends from one, and that it is not revoked: a minter
+    /// may be an agent of another swarm.
+    fn check_caller(
+        &self,
+        directory: &Directory,
+        swarm: &Swarm,
+        caller: &Principal,
+    ) -> Result<(), Status> {
+        let minter = caller.minter();
+        if minter != LOCAL_MINTER && !swarm.minters.iter().any(|known| known == minter) {
+            return Err(Status::permission_denied(format!(
+                "{minter} is not a minter of swarm {:?}; an administrator can add it with \
+                 `chancery swarm update`",
+                swarm.name
+            )));
+        }
+        let minter = SpiffeId::parse(minter).ok();
+        let mut paths = caller.id().into_iter().chain(&minter).map(SpiffeId::path);
+        paths.try_for_each(|path| self.check_path(directory, path))
+    }
+
+    fn check_not_revoked(
+        &self,
+        directory: &Directory,
+        swarm: &Swarm,
+        path: &str,
+    ) -> Result<(), Status> {
+        if swarm.revoked {
+            return Err(Status::permission_denied(format!(
+                "swarm {:?} is revoked and never mints again; create another one",
+                swarm.name
+            )));
+        }
+        self.check_path(directory, path)
+    }
+
+    fn check_path(&self, directory: &Directory, path: &str) -> Result<(), Status> {
+        let now = self.context.state.earlier_clock();
+        let Some(revocation) = directory.swarms().revocation_of(path, now) else {
+            return Ok(());
+        };
+        Err(Status::permission_denied(format!(
+            "spiffe://{}{} is revoked until {}",
+            self.context.issuer.trust_domain(),
+            revocation.path,
+            rfc3339(revocation.until)
+        )))
+    }
+
+    /// Takes the quota, signs, and returns the credentials if the approval still holds.
+    async fn issue(
+        &self,
+        caller: &Principal,
+        Approved { swarm, plan, now }: Approved,
+        identities: Vec<(SpiffeId, Key)>,
+        are_new: bool,
+        deadline: CallDeadline,
+    ) -> Result<Response<api::MintResponse>, Status> {
+        let context = &self.context;
+        let (count, end) = (identities.len() as u32, plan.membership.end);
+        let demand = Demand {
+            permits: count,
+            identities: if are_new { count } else { 0 },
+            end,
+        };
+        let taken = context.swarms.quotas.take(&swarm, demand).await?;
+
+        let _signing = context.ledger.begin_signing();
+        let signed = sign::all(context, &plan, identities, now, deadline).await?;
+        let how = if are_new { "minted" } else { "renewed" };
+        audit::credentials(how, caller.name(), &plan, now, &signed);
+        let certificates: Vec<_> = signed.iter().flat_map(|s| &s.certificate).collect();
+        let tokens: Vec<_> = signed.iter().flat_map(|s| &s.tokens).collect();
+        let ledger = &context.ledger;
+        ledger
+            .record_minted(&swarm.prefix, &certificates, &tokens)
+            .await?;
+
+        context.state.ensure_still_fresh()?;
+        {
+            let directory = context.state.local();
+            let current = find(&directory, &swarm.name)?;
+            self.check_caller(&directory, &current, caller)?;
+            self.check_not_revoked(&directory, &current, &plan.path)?;
+            if !Arc::ptr_eq(&current, &swarm) && current != swarm {
+                let text = "the swarm changed while it was signed; try again";
+                return Err(Status::unavailable(text));
+            }
+        }
+        taken.keep(&context.state)?;
+
+        chancery_telemetry::swarm_identities(&swarm.name, how, count.into());
+        if are_new {
+            let call = MintCall {
+                instance: swarm.instance,
+                minter: plan.membership.minter,
+                minted_at: now,
+                end,
+            };
+            let ids: Vec<_> = signed.iter().map(|signed| signed.id.clone()).collect();
+            context.swarms.identities.add(call, &ids);
+        }
+        let identities = signed.into_iter().map(|signed| signed.into_message(end));
+        Ok(Response::new(api::MintResponse {
+            identities: identities.collect(),
+        }))
+    }
+}
+
+/// Parses the keys of new identities.
+fn keys(approved: &Approved, public_keys: &[Vec<u8>]) -> Result<Vec<Key>, Status> {
+    let limit = approved.swarm.rate.min(approved.swarm.max_live) as usize;
+    let most = BATCH_MAX.min(limit);
+    if !(1..=most).contains(&public_keys.len()) {
+        return Err(Status::invalid_argument(format!(
+            "public_keys: there are {}, but a call for this swarm takes 1 to {most}",
+            public_keys.len()
+        )));
+    }
+    let mut seen = BTreeSet::new();
+    let parse = |(at, der): (usize, &'_ Vec<u8>)| {
+        let key = match der.is_empty() || seen.insert(der.clone()) {
+            true => Key::parse(der, &approved.plan.credentials.kinds),
+            false => Err("each identity needs a key of its own".to_owned()),
+        };
+        key.map_err(|why| Status::invalid_argument(format!("public_keys[{at}]: {why}")))
+    };
+    public_keys.iter().enumerate().map(parse).collect()
+}

@@ -1,0 +1,281 @@
+//! Validates templates, fills in their defaults, and converts them between messages and records.
+
+use chancery_api::chancery::swarm::v1 as api;
+use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_raft_store::model::{AuthorityKind, Swarm};
+use tonic::Status;
+
+const NAME_CHARS_MAX: usize = 63;
+const PREFIX_CHARS_MAX: usize = 256;
+
+/// Most items of each list.
+const ITEMS_MAX: usize = 64;
+
+/// Most bytes of all audiences, resources and scopes: they travel in the header of HTTP requests.
+const RIGHTS_BYTES_MAX: usize = 4_096;
+
+const TTL_DEFAULT: u32 = 300;
+const LIFETIME_MAX: u32 = 7 * 24 * 3_600;
+const LIVE_DEFAULT: u32 = 10_000;
+const LIVE_MAX: u32 = 100_000_000;
+const RATE_DEFAULT: u32 = 1_000;
+const RATE_MAX: u32 = 10_000_000;
+const DEPTH_MAX: u32 = 16;
+
+/// Checks the name of a swarm, which is a segment of URLs and of SPIFFE IDs.
+pub(super) fn check_name(name: &str) -> Result<(), Status> {
+    let is_allowed = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
+    let is_valid = (1..=NAME_CHARS_MAX).contains(&name.len())
+        && name.bytes().all(is_allowed)
+        && !name.starts_with('-');
+    is_valid.then_some(()).ok_or_else(|| {
+        Status::invalid_argument(format!(
+            "the name of a swarm must have 1 to {NAME_CHARS_MAX} lower-case letters, digits and dashes, \
+             and must not begin with a dash"
+        ))
+    })
+}
+
+/// The record of a template, without instance and revision. `issued` are the kinds of credentials
+/// that this server issues.
+pub(super) fn record(
+    trust_domain: &TrustDomain,
+    issued: &[AuthorityKind],
+    template: api::Template,
+) -> Result<Swarm, Status> {
+    check_name(&template.name)?;
+    let ttl_default = match template.lifetime {
+        0 => TTL_DEFAULT,
+        lifetime => lifetime.min(TTL_DEFAULT),
+    };
+    let ttl = number("ttl", template.ttl, ttl_default, LIFETIME_MAX)?;
+    let lifetime = number("lifetime", template.lifetime, ttl, LIFETIME_MAX)?;
+    if ttl > lifetime {
+        return Err(Status::invalid_argument(format!(
+            "ttl ({ttl} s) is longer than lifetime ({lifetime} s), but no credential outlives its \
+             identity; raise lifetime or lower ttl"
+        )));
+    }
+    let kinds = match template.kinds.as_slice() {
+        [] => issued.to_vec(),
+        kinds => self::kinds(kinds)?,
+    };
+    if let Some(kind) = kinds.iter().find(|kind| !issued.contains(kind)) {
+        return Err(disabled(*kind));
+    }
+    let swarm = Swarm {
+        prefix: prefix(trust_domain, &template)?,
+        minters: minters(trust_domain, template.minters)?,
+        ttl,
+        lifetime,
+        max_live: number("max_live", template.max_live, LIVE_DEFAULT, LIVE_MAX)?,
+        rate: number("rate", template.rate, RATE_DEFAULT, RATE_MAX)?,
+        depth: number("depth", template.depth, 1, DEPTH_MAX)?,
+        audiences: names("audiences", template.audiences)?,
+        resources: names("resources", template.resources)?,
+        scopes: names("scopes", template.scopes)?,
+        kinds: kinds.iter().copied().map(i32::from).collect(),
+        name: template.name,
+        ..Swarm::default()
+    };
+    let rights = [&swarm.audiences, &swarm.resources, &swarm.scopes];
+    if rights.into_iter().flatten().map(String::len).sum::<usize>() > RIGHTS_BYTES_MAX {
+        return Err(Status::invalid_argument(format!(
+            "audiences, resources and scopes have more than {RIGHTS_BYTES_MAX} bytes together; split the swarm"
+        )));
+    }
+    if (swarm.depth > 1 || lifetime > ttl) && !kinds.contains(&AuthorityKind::Wit) {
+        return Err(Status::invalid_argument(
+            "agents need a WIT-SVID to mint children (depth above 1) or to renew (lifetime above ttl); \
+             add the kind wit, which needs issuance.enable_wit_svids",
+        ));
+    }
+    Ok(swarm)
+}
+
+/// The message of a template.
+pub(super) fn message(swarm: &Swarm) -> api::Template {
+    api::Template {
+        name: swarm.name.clone(),
+        prefix: swarm.prefix.clone(),
+        minters: swarm.minters.clone(),
+        kinds: swarm
+            .kinds()
+            .map(|kind| kind_message(kind).into())
+            .collect(),
+        ttl: swarm.ttl,
+        lifetime: swarm.lifetime,
+        max_live: swarm.max_live,
+        rate: swarm.rate,
+        depth: swarm.depth,
+        audiences: swarm.audiences.clone(),
+        resources: swarm.resources.clone(),
+        scopes: swarm.scopes.clone(),
+    }
+}
+
+/// Parses kinds of credentials, and returns each once.
+pub(super) fn kinds(numbers: &[i32]) -> Result<Vec<AuthorityKind>, Status> {
+    let number = |kind: AuthorityKind| i32::from(kind_message(kind));
+    let known = AuthorityKind::ALL.map(number);
+    if let Some(unknown) = numbers.iter().find(|number| !known.contains(number)) {
+        return Err(Status::invalid_argument(format!(
+            "kinds: {unknown} is not a kind of credential"
+        )));
+    }
+    let kinds = AuthorityKind::ALL.into_iter();
+    Ok(kinds.filter(|k| numbers.contains(&number(*k))).collect())
+}
+
+/// The error for a kind that this server does not issue.
+pub(super) fn disabled(kind: AuthorityKind) -> Status {
+    let remedy = match kind {
+        AuthorityKind::Wit => "set issuance.enable_wit_svids",
+        AuthorityKind::Wag => "set issuance.enable_wags",
+        _ => "remove issuance.disable_jwt_svids",
+    };
+    let kind = kind.as_str();
+    Status::failed_precondition(format!(
+        "this server does not issue credentials of kind {kind}; {remedy} on every node"
+    ))
+}
+
+fn kind_message(kind: AuthorityKind) -> api::Kind {
+    match kind {
+        AuthorityKind::Unspecified => api::Kind::Unspecified,
+        AuthorityKind::X509 => api::Kind::X509,
+        AuthorityKind::Jwt => api::Kind::Jwt,
+        AuthorityKind::Wit => api::Kind::Wit,
+        AuthorityKind::Wag => api::Kind::Wag,
+    }
+}
+
+fn number(field: &str, value: u32, default: u32, max: u32) -> Result<u32, Status> {
+    match value {
+        0 => Ok(default),
+        value if value <= max => Ok(value),
+        value => Err(Status::invalid_argument(format!(
+            "{field} is {value}, but must be at most {max}"
+        ))),
+    }
+}
+
+fn prefix(trust_domain: &TrustDomain, template: &api::Template) -> Result<String, Status> {
+    let prefix = match template.prefix.as_str() {
+        "" => format!("/swarm/{}", template.name),
+        prefix if prefix.len() <= PREFIX_CHARS_MAX => prefix.to_owned(),
+        _ => {
+            let text = format!("prefix is longer than {PREFIX_CHARS_MAX} characters");
+            return Err(Status::invalid_argument(text));
+        }
+    };
+    SpiffeId::new(trust_domain, &prefix)
+        .and_then(|id| id.require_workload(trust_domain))
+        .map_err(|e| {
+            Status::invalid_argument(format!("prefix must be a path like /swarm/name: {e}"))
+        })?;
+    Ok(prefix)
+}
+
+fn minters(trust_domain: &TrustDomain, minters: Vec<String>) -> Result<Vec<String>, Status> {
+    let minters = distinct("minters", minters)?;
+    for minter in &minters {
+        SpiffeId::parse(minter)
+            .and_then(|id| id.require_workload(trust_domain))
+            .map_err(|e| Status::invalid_argument(format!("invalid SPIFFE ID of a minter: {e}")))?;
+    }
+    Ok(minters)
+}
+
+/// All have the characters of a scope (RFC 6749 §3.3), which are enough for URIs.
+fn names(field: &str, names: Vec<String>) -> Result<Vec<String>, Status> {
+    let is_allowed = |c: u8| c.is_ascii_graphic() && !b"\"\\".contains(&c);
+    let names = distinct(field, names)?;
+    match names
+        .iter()
+        .all(|n| !n.is_empty() && n.bytes().all(is_allowed))
+    {
+        true => Ok(names),
+        false => Err(Status::invalid_argument(format!(
+            "{field}: each must be printable ASCII without spaces, quotes and backslashes"
+        ))),
+    }
+}
+
+/// Removes duplicates and keeps the order.
+fn distinct(field: &str, items: Vec<String>) -> Result<Vec<String>, Status> {
+    if items.len() > ITEMS_MAX {
+        return Err(Status::invalid_argument(format!(
+            "{field}: there are more than {ITEMS_MAX}"
+        )));
+    }
+    let mut kept = Vec::new();
+    for item in items {
+        if !kept.contains(&item) {
+            kept.push(item);
+        }
+    }
+    Ok(kept)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    const ISSUED: [AuthorityKind; 2] = [AuthorityKind::X509, AuthorityKind::Jwt];
+
+    fn read(change: impl FnOnce(&mut api::Template)) -> Result<Swarm, Status> {
+        let mut template = api::Template {
+            name: "research".into(),
+            ..api::Template::default()
+        };
+        change(&mut template);
+        let trust_domain = TrustDomain::parse("example.org").unwrap();
+        record(&trust_domain, &ISSUED, template)
+    }
+
+    #[test]
+    fn record_only_name_fills_in_defaults() {
+        let swarm = read(|_| {}).unwrap();
+        assert_eq!(swarm.prefix, "/swarm/research");
+        assert_eq!(swarm.kinds().collect::<Vec<_>>(), ISSUED);
+        let numbers = [
+            swarm.ttl,
+            swarm.lifetime,
+            swarm.max_live,
+            swarm.rate,
+            swarm.depth,
+        ];
+        assert_eq!(numbers, [300, 300, 10_000, 1_000, 1]);
+        assert_eq!(read(|t| *t = message(&swarm)).unwrap(), swarm);
+        assert_eq!(read(|t| t.lifetime = 20).unwrap().ttl, 20);
+    }
+
+    #[test]
+    fn record_invalid_field_is_named() {
+        type Change = fn(&mut api::Template);
+        let cases: [(Change, &str); 13] = [
+            (|t| t.name = "a/b".into(), "name of a swarm"),
+            (|t| t.prefix = "swarm".into(), "leading slash"),
+            (|t| t.prefix = "/spire/agent".into(), "reserved"),
+            (
+                |t| t.minters = vec!["spiffe://other.org/a".into()],
+                "not a member",
+            ),
+            (|t| t.minters = vec!["local".into()], "scheme"),
+            (|t| t.kinds = vec![9], "9 is not a kind"),
+            (|t| t.kinds = vec![api::Kind::Wag.into()], "enable_wags"),
+            (|t| (t.ttl, t.lifetime) = (61, 60), "longer than lifetime"),
+            (|t| t.depth = 17, "at most 16"),
+            (|t| t.depth = 2, "need a WIT-SVID"),
+            (|t| t.scopes = vec!["read write".into()], "scopes: each"),
+            (|t| t.scopes = vec!["a".into(); 65], "more than 64"),
+            (|t| t.resources = vec!["a".repeat(4_097)], "4096 bytes"),
+        ];
+        for (change, expected) in cases {
+            let error = read(change).unwrap_err();
+            assert!(error.message().contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The live identities that this process has minted. They are in memory only: the audit log is the
+//! record that lasts.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use chancery_api::chancery::swarm::v1 as api;
+use chancery_base::environment;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_identity::id::SpiffeId;
+use chancery_raft_store::model::Swarm;
+
+/// Most identities that are remembered, about 80 MiB.
+const COUNT_MAX: usize = 500_000;
+
+/// Most identities of a page.
+const PAGE_MAX: usize = 2_000;
+
+/// Interval at which ended identities are forgotten.
+const FORGET_EVERY: Duration = Duration::from_secs(10);
+
+/// Identities that are forgotten under one lock.
+const FORGOTTEN_AT_ONCE: usize = 1_024;
+
+/// What the identities of one call have in common.
+pub(crate) struct MintCall {
+    /// [`Swarm::instance`].
+    pub(crate) instance: u64,
+    pub(crate) minter: String,
+    /// Unix seconds.
+    pub(crate) minted_at: i64,
+    /// Unix seconds.
+    pub(crate) end: i64,
+}
+
+/// The identities. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Identities {
+    state: StateHandle,
+    /// The number that marks the quota shares of this process.
+    holder: u64,
+    known: Arc<Mutex<Known>>,
+}
+
+#[derive(Default)]
+struct Known {
+    by_id: BTreeMap<Arc<str>, Arc<MintCall>>,
+    by_end: BTreeMap<i64, Vec<Arc<str>>>,
+    /// Until when identities that did not fit are live, by instance of their swarm.
+    left_out: BTreeMap<u64, i64>,
+}
+
+impl Identities {
+    pub(super) fn new(state: StateHandle, holder: u64) -> Self {
+        Self {
+            state,
+            holder,
+            known: Arc::default(),
+        }
+    }
+
+    /// Remembers the identities of a call.
+    pub(crate) fn add(&self, call: MintCall, ids: &[SpiffeId]) {
+        let mut known = self.known();
+        if known.by_id.len() + ids.len() > COUNT_MAX {
+            let until = known.left_out.entry(call.instance).or_default();
+            *until = call.end.max(*until);
+            return;
+        }
+        let call = Arc::new(call);
+        for id in ids {
+            let id: Arc<str> = id.as_str().into();
+            let ending = known.by_end.entry(call.end).or_default();
+            ending.push(Arc::clone(&id));
+            known.by_id.insert(id, Arc::clone(&call));
+        }
+    }
+
+    /// This node's part of a page. Revoked identities are not marked.
+    pub(super) fn list(
+        &self,
+        swarm: &Swarm,
+        request: &api::ListIdentitiesRequest,
+    ) -> api::ListIdentitiesResponse {
+        let (me, now) = (self.state.consensus().me(), self.state.earlier_clock());
+        let (mut below, has_restarted) = {
+            let directory = self.state.local();
+            let quota = directory.swarms().quota(&swarm.name);
+            let mut shares = quota.iter().flat_map(|quota| &quota.shares);
+            let trust_domain = &directory.cluster().trust_domain;
+            (
+                format!("spiffe://{trust_domain}{}/", swarm.prefix),
+                shares.any(|s| {
+                    s.node_id == me && s.holder != self.holder && s.live > 0 && s.until >= now
+                }),
+            )
+        };
+        if !request.task.is_empty() {
+            below = format!("{below}{}/", request.task);
+        }
+        let after = Bound::Excluded(below.as_str().max(&request.page_token));
+        let known = self.known();
+        let found = known.by_id.range::<str, _>((after, Bound::Unbounded));
+        let found = found
+            .take_while(|(id, _)| id.starts_with(&below))
+            .filter(|(_, call)| call.instance == swarm.instance && call.end >= now)
+            .map(|(id, call)| api::LiveIdentity {
+                spiffe_id: id.to_string(),
+                minter: call.minter.clone(),
+                node_id: me,
+                minted_at: call.minted_at,
+                ends_at: call.end,
+                revoked: false,
+            });
+        let left_out = known.left_out.get(&swarm.instance);
+        let is_incomplete = has_restarted || left_out.is_some_and(|until| *until >= now);
+        api::ListIdentitiesResponse {
+            // One more shows that there is another page.
+            identities: found.take(page_size(request) + 1).collect(),
+            next_page_token: String::new(),
+            incomplete_nodes: is_incomplete.then_some(me).into_iter().collect(),
+        }
+    }
+
+    /// Forgets identities that have ended. Never returns.
+    pub(super) async fn run(&self) {
+        let mut ticks = environment::ticks(&**self.state.consensus().clock(), FORGET_EVERY);
+        loop {
+            ticks.tick().await;
+            let now = self.state.earlier_clock();
+            while self.known().forget_some(now) {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Known {
+    /// Returns whether it has forgotten any.
+    fn forget_some(&mut self, now: i64) -> bool {
+        let Some(mut ended) = self.by_end.first_entry().filter(|e| *e.key() < now) else {
+            self.left_out.retain(|_, until| *until >= now);
+            return false;
+        };
+        let kept = ended.get().len().saturating_sub(FORGOTTEN_AT_ONCE);
+        for id in ended.get_mut().drain(kept..) {
+            self.by_id.remove(&id);
+        }
+        if kept == 0 {
+            ended.remove();
+        }
+        true
+    }
+}
+
+/// Number of identities on the requested page.
+pub(super) fn page_size(request: &api::ListIdentitiesRequest) -> usize {
+    match request.page_size as usize {
+        0 => PAGE_MAX,
+        size => size.min(PAGE_MAX),
+    }
+}

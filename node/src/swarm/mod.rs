@@ -1,0 +1,82 @@
+//! What a node keeps in memory for swarms. Their gRPC services are in `service::swarm`.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `quotas` | this node's shares of the templates' limits |
+//! | `identities` | the live identities that it has minted, for `chancery swarm tree` |
+//! | `peers` | the same lists of the other members |
+//! | `proofs` | checks the WIT-SVID and proof token of a calling agent |
+
+mod identities;
+mod peers;
+mod proofs;
+mod quotas;
+
+use std::sync::Arc;
+
+use chancery_cluster::state_handle::StateHandle;
+use chancery_raft_store::ChangeKind;
+use chancery_web::federation::MemberLink;
+use chancery_web::swarms::SwarmIssuers;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+pub(crate) use self::identities::{Identities, MintCall};
+pub(crate) use self::peers::{IdentitiesService, Peers};
+pub(crate) use self::proofs::{Member, Proofs};
+pub(crate) use self::quotas::Quotas;
+
+/// The parts of a node that serve swarms. Cheap to clone.
+#[derive(Clone)]
+pub struct Swarms {
+    state: StateHandle,
+    pub(crate) issuers: SwarmIssuers,
+    pub(crate) quotas: Quotas,
+    pub(crate) identities: Identities,
+    pub(crate) peers: Peers,
+    pub(crate) proofs: Arc<Proofs>,
+    /// Changes when there may be a new revocation.
+    pub(crate) revoked: watch::Sender<()>,
+    pub(crate) started: Instant,
+}
+
+impl Swarms {
+    /// Nothing is returned or forgotten until [`Swarms::run`] runs.
+    pub(crate) fn new(state: StateHandle, members: MemberLink, issuers: SwarmIssuers) -> Self {
+        let quotas = Quotas::new(state.clone());
+        let identities = Identities::new(state.clone(), quotas.holder());
+        Self {
+            peers: Peers::new(state.clone(), members, identities.clone()),
+            state,
+            issuers,
+            quotas,
+            identities,
+            proofs: Arc::default(),
+            revoked: watch::Sender::new(()),
+            started: Instant::now(),
+        }
+    }
+
+    /// The background work. Never returns.
+    pub(crate) async fn run(self) {
+        tokio::join!(
+            self.quotas.run(),
+            self.identities.run(),
+            self.follow_revocations()
+        );
+    }
+
+    /// One reader of the change feed wakes all streams, which need none of its other changes.
+    async fn follow_revocations(&self) {
+        let mut feed = self.state.registry().subscribe();
+        loop {
+            match feed.recv().await.map(|change| change.kind) {
+                Ok(ChangeKind::RevocationAdded | ChangeKind::StateReplaced)
+                | Err(RecvError::Lagged(_)) => self.revoked.send_replace(()),
+                Ok(_) => {}
+                Err(RecvError::Closed) => return,
+            }
+        }
+    }
+}

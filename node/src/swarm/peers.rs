@@ -1,0 +1,150 @@
+//! Collects the live identities of a swarm from the members that minted them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use chancery_api::chancery::peer::v1::Target;
+use chancery_api::chancery::swarm::v1 as api;
+use chancery_api::chancery::swarm::v1::swarm_peer_client::SwarmPeerClient;
+use chancery_api::chancery::swarm::v1::swarm_peer_server::SwarmPeer;
+use chancery_cluster::peers::MESSAGE_BYTES_MAX;
+use chancery_cluster::server::PeerServer;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_raft_store::model::Swarm;
+use chancery_web::federation::MemberLink;
+use prost::Message as _;
+use tonic::{Request, Response, Status};
+
+use super::Swarms;
+use super::identities::{Identities, page_size};
+
+/// Time limit for a member's answer.
+const LIMIT: Duration = Duration::from_secs(2);
+
+/// Most bytes of a page, below gRPC's usual limit.
+const PAGE_BYTES_MAX: usize = 3 << 20;
+
+/// All members, this node included. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Peers {
+    state: StateHandle,
+    members: MemberLink,
+    own: Identities,
+}
+
+impl Peers {
+    pub(super) fn new(state: StateHandle, members: MemberLink, own: Identities) -> Self {
+        Self {
+            state,
+            members,
+            own,
+        }
+    }
+
+    /// A page of the identities of all nodes.
+    pub(crate) async fn list(
+        &self,
+        swarm: &Swarm,
+        request: &api::ListIdentitiesRequest,
+    ) -> api::ListIdentitiesResponse {
+        let now = self.state.earlier_clock();
+        // A node without a share has no live identities.
+        let nodes: BTreeSet<u64> = {
+            let directory = self.state.local();
+            let quota = directory.swarms().quota(&swarm.name);
+            let shares = quota.iter().flat_map(|quota| &quota.shares);
+            let shares = shares.filter(|share| share.live > 0 && share.until >= now);
+            shares.map(|share| share.node_id).collect()
+        };
+        let answers = nodes.iter().map(|node| self.ask(*node, swarm, request));
+        let mut page = api::ListIdentitiesResponse::default();
+        for (node, answer) in nodes.iter().zip(futures::future::join_all(answers).await) {
+            if answer
+                .as_ref()
+                .is_none_or(|a| !a.incomplete_nodes.is_empty())
+            {
+                page.incomplete_nodes.push(*node);
+            }
+            page.identities
+                .extend(answer.unwrap_or_default().identities);
+        }
+
+        let identities = &mut page.identities;
+        identities.sort_unstable_by(|one, other| one.spiffe_id.cmp(&other.spiffe_id));
+        let mut bytes = 0;
+        let fitting = identities.iter().take(page_size(request));
+        let fitting = fitting.take_while(|identity| {
+            bytes += identity.encoded_len();
+            bytes <= PAGE_BYTES_MAX
+        });
+        let fitting = fitting.count();
+        if identities.len() > fitting {
+            identities.truncate(fitting);
+            let last = identities.last().map(|last| last.spiffe_id.clone());
+            page.next_page_token = last.unwrap_or_default();
+        }
+
+        let directory = self.state.local();
+        let root = format!("spiffe://{}", directory.cluster().trust_domain);
+        for identity in identities {
+            let path = identity.spiffe_id.strip_prefix(&root).unwrap_or_default();
+            identity.revoked = directory.swarms().revocation_of(path, now).is_some();
+        }
+        page
+    }
+
+    async fn ask(
+        &self,
+        node: u64,
+        swarm: &Swarm,
+        request: &api::ListIdentitiesRequest,
+    ) -> Option<api::ListIdentitiesResponse> {
+        let consensus = self.state.consensus();
+        if node == consensus.me() {
+            return Some(self.own.list(swarm, request));
+        }
+        let (address, pin) = self.members.keys.find(node)?;
+        let request = api::ListOwnIdentitiesRequest {
+            target: Some(Target {
+                cluster_id: consensus.cluster_id().to_owned(),
+                to: node,
+                from: consensus.me(),
+                standing: None,
+                seen: None,
+            }),
+            page: Some(request.clone()),
+        };
+        let mut client = SwarmPeerClient::new(self.members.tls.channel(&address, pin))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let answer = tokio::time::timeout(LIMIT, client.list_own_identities(request)).await;
+        Some(answer.ok()?.ok()?.into_inner())
+    }
+}
+
+/// Answers the other members.
+pub(crate) struct IdentitiesService {
+    peers: PeerServer,
+    swarms: Swarms,
+}
+
+impl IdentitiesService {
+    /// Serves the members that `peers` admits.
+    pub(crate) fn new(peers: PeerServer, swarms: Swarms) -> Self {
+        Self { peers, swarms }
+    }
+}
+
+#[tonic::async_trait]
+impl SwarmPeer for IdentitiesService {
+    async fn list_own_identities(
+        &self,
+        request: Request<api::ListOwnIdentitiesRequest>,
+    ) -> Result<Response<api::ListIdentitiesResponse>, Status> {
+        let target = request.get_ref().target.as_ref();
+        self.peers.check(&request, target)?;
+        let page = request.into_inner().page.unwrap_or_default();
+        let swarm = self.swarms.state.local().swarms().get(&page.swarm).cloned();
+        let swarm = swarm.ok_or_else(|| Status::not_found("swarm not found"))?;
+        Ok(Response::new(self.swarms.identities.list(&swarm, &page)))
+    }
+}

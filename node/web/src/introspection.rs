@@ -1,0 +1,158 @@
+//! Token introspection (RFC 7662) for the tokens of swarms, answered from this node's state.
+//!
+//! Callers are not authenticated. Tokens cannot be guessed, and an answer has only what the token
+//! itself says, and whether it is revoked.
+
+use chancery_cluster::state_handle::StateHandle;
+use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_identity::jws::Unverified;
+use chancery_identity::key::PublicKey;
+use chancery_identity::swarm::Lineage;
+use chancery_identity::{wag, wit_svid};
+use chancery_raft_store::model::AuthorityKind;
+use chancery_raft_store::quota::LEASE;
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::swarms::own_key;
+
+/// Path of the endpoint, below the issuer of JWT-SVIDs.
+pub(crate) const PATH: &str = "/introspect";
+
+/// Answers the form of a request (§2.1).
+pub(crate) fn answer(state: &StateHandle, form: &[u8]) -> (StatusCode, Value) {
+    let error =
+        |status, code: &str, why: &str| (status, json!({"error": code, "error_description": why}));
+    let Some(token) = token_of(form) else {
+        let why = "the form must have exactly one field `token`";
+        return error(StatusCode::BAD_REQUEST, "invalid_request", why);
+    };
+    // A revocation returns after this time at the latest, so an older state may lack one.
+    if state.age().is_none_or(|age| age >= LEASE) || state.ensure_still_fresh().is_err() {
+        let why = "this node has no quorum, or its clock or state is wrong; try another node";
+        return error(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "temporarily_unavailable",
+            why,
+        );
+    }
+    let inactive = || json!({"active": false});
+    (
+        StatusCode::OK,
+        active(state, &token).unwrap_or_else(inactive),
+    )
+}
+
+/// The field `token` of a form, without the line ending of a file that it was read from.
+pub(crate) fn token_of(form: &[u8]) -> Option<String> {
+    let mut tokens = url::form_urlencoded::parse(form).filter(|(name, _)| name == "token");
+    let (_, token) = tokens.next()?;
+    tokens.next().is_none().then(|| token.trim().to_owned())
+}
+
+/// The answer for a token of a swarm that is valid and not revoked (§2.2).
+fn active(state: &StateHandle, token: &str) -> Option<Value> {
+    let token = Unverified::parse(token).ok()?;
+    let kind = match token.typ() {
+        wit_svid::TYPE => AuthorityKind::Wit,
+        wag::TYPE => AuthorityKind::Wag,
+        _ => AuthorityKind::Jwt,
+    };
+    let (key, trust_domain) = {
+        let directory = state.local();
+        let (key, _) = own_key(&directory, kind, token.kid())?;
+        (key, TrustDomain::parse(&directory.cluster().trust_domain))
+    };
+    let trust_domain = trust_domain.ok()?;
+    let now = state.consensus().clock().now_unix_ms().div_euclid(1000);
+    let mut answer = match kind {
+        AuthorityKind::Wit => of_wit(&token, &key, &trust_domain, now)?,
+        AuthorityKind::Wag => json!(wag::validate(&token, &key, now).ok()?),
+        _ => of_jwt(&token, &key, now)?,
+    };
+
+    let id = SpiffeId::parse(answer["sub"].as_str()?).ok()?;
+    let reached = state.earlier_clock();
+    let directory = state.local();
+    let swarm = directory.swarms().of_path(id.path())?;
+    let lineage = Lineage::of(&swarm.prefix, id.path())?;
+    let revocation = directory.swarms().revocation_of(id.path(), reached);
+    if swarm.revoked || revocation.is_some() || !id.is_member_of(&trust_domain) {
+        return None;
+    }
+    answer["active"] = true.into();
+    answer["kind"] = kind.as_str().into();
+    answer["swarm"] = swarm.name.clone().into();
+    answer["task"] = lineage.task.into();
+    answer.as_object_mut()?.retain(|_, value| !value.is_null());
+    Some(answer)
+}
+
+fn of_wit(
+    token: &Unverified<'_>,
+    key: &PublicKey,
+    trust_domain: &TrustDomain,
+    now: i64,
+) -> Option<Value> {
+    let claims = wit_svid::validate(token, key, trust_domain, now).ok()?;
+    let membership = claims.swarm.as_ref()?;
+    Some(json!({
+        "sub": claims.subject.as_str(),
+        "iss": claims.issuer,
+        "iat": claims.issued_at,
+        "exp": claims.expires_at,
+        "jti": claims.token_id,
+        "cnf": claims.confirmation_json(),
+        "scope": membership.scopes.join(" "),
+        "resource": membership.resources,
+        "minter": membership.minter,
+    }))
+}
+
+fn of_jwt(token: &Unverified<'_>, key: &PublicKey, now: i64) -> Option<Value> {
+    #[derive(Deserialize)]
+    struct Claims {
+        sub: String,
+        aud: Value,
+        exp: i64,
+        iat: Option<i64>,
+        iss: Option<String>,
+        jti: Option<String>,
+    }
+    let claims: Claims = token.verify("JWT", key).ok()?;
+    (now < claims.exp).then(|| {
+        json!({
+            "sub": claims.sub,
+            "aud": claims.aud,
+            "iss": claims.iss,
+            "iat": claims.iat,
+            "exp": claims.exp,
+            "jti": claims.jti,
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn token_of_needs_exactly_one_token() {
+        let token = token_of(b"token_type_hint=access_token&token=a.b%2Ec%0D%0A");
+        assert_eq!(token.as_deref(), Some("a.b.c"));
+        assert_eq!(token_of(b"token=a&token=b"), None);
+        assert_eq!(token_of(b"{\"token\":\"a\"}"), None);
+    }
+
+    proptest! {
+        #[test]
+        fn token_of_encoded_text_returns_it(token in "\\PC{0,40}", other in "\\PC{0,10}") {
+            let mut form = url::form_urlencoded::Serializer::new(String::new());
+            let form = form.append_pair("x", &other).append_pair("token", &token).finish();
+            prop_assert_eq!(token_of(form.as_bytes()), Some(token.trim().to_owned()));
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Swarms: templates, the nodes' quotas, and revocations. Their identities have no records.
+
+use prost::Message;
+
+use super::AuthorityKind;
+
+/// The template of a swarm.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Swarm {
+    /// Unique.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// Insertion sequence. It distinguishes the swarm from a deleted one of the same name.
+    #[prost(uint64, tag = "2")]
+    pub instance: u64,
+    /// Starts at 1 and grows by one with each update.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// Unix seconds by the cluster clock.
+    #[prost(int64, tag = "4")]
+    pub created_at: i64,
+    /// The whole swarm was revoked and never mints again.
+    #[prost(bool, tag = "5")]
+    pub revoked: bool,
+    /// Path that its identities begin with. It never changes, and overlaps no other swarm's.
+    #[prost(string, tag = "6")]
+    pub prefix: String,
+    /// SPIFFE IDs that may mint.
+    #[prost(string, repeated, tag = "7")]
+    pub minters: Vec<String>,
+    /// Kinds of credentials.
+    #[prost(enumeration = "AuthorityKind", repeated, tag = "8")]
+    pub kinds: Vec<i32>,
+    /// Longest lifetime of a credential, in seconds.
+    #[prost(uint32, tag = "9")]
+    pub ttl: u32,
+    /// Longest lifetime of an identity, in seconds.
+    #[prost(uint32, tag = "10")]
+    pub lifetime: u32,
+    /// Most identities whose lifetime has not ended.
+    #[prost(uint32, tag = "11")]
+    pub max_live: u32,
+    /// Most identities that are minted or renewed per second.
+    #[prost(uint32, tag = "12")]
+    pub rate: u32,
+    /// Most generations.
+    #[prost(uint32, tag = "13")]
+    pub depth: u32,
+    /// Allowed `aud` claims.
+    #[prost(string, repeated, tag = "14")]
+    pub audiences: Vec<String>,
+    /// Allowed resources.
+    #[prost(string, repeated, tag = "15")]
+    pub resources: Vec<String>,
+    /// Allowed scopes.
+    #[prost(string, repeated, tag = "16")]
+    pub scopes: Vec<String>,
+}
+
+impl Swarm {
+    /// Most swarms of a cluster.
+    pub const COUNT_MAX: usize = 1_000;
+}
+
+/// How a swarm's limits are divided among the nodes; see [`crate::quota`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SwarmQuota {
+    /// Thousandths of permits that no node holds. A permit allows to mint or renew one identity.
+    #[prost(sint64, tag = "1")]
+    pub milli_permits: i64,
+    /// Cluster clock up to which permits were added, Unix milliseconds.
+    #[prost(int64, tag = "2")]
+    pub refilled_at_ms: i64,
+    /// At most one for each start of a node.
+    #[prost(message, repeated, tag = "3")]
+    pub shares: Vec<Share>,
+}
+
+/// What one start of a node holds of a swarm's limits.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Share {
+    /// The node.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// Random number of its process.
+    #[prost(fixed64, tag = "2")]
+    pub holder: u64,
+    /// Number of its latest claim.
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    /// It has at most this many live identities.
+    #[prost(uint32, tag = "4")]
+    pub live: u32,
+    /// All of them end at this Unix second or earlier.
+    #[prost(int64, tag = "5")]
+    pub until: i64,
+    /// It has at most this many unused permits.
+    #[prost(uint32, tag = "6")]
+    pub permits: u32,
+    /// It has stopped minting by this time, unless it claims again. Unix milliseconds.
+    #[prost(int64, tag = "7")]
+    pub lease_until_ms: i64,
+}
+
+/// A revoked agent, task or swarm: `path` and all paths below it.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Revocation {
+    /// Path of a SPIFFE ID.
+    #[prost(string, tag = "1")]
+    pub path: String,
+    /// Insertion sequence.
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    /// Unix seconds by the cluster clock.
+    #[prost(int64, tag = "3")]
+    pub revoked_at: i64,
+    /// Unix second by which no verifier accepts a credential of these identities anyway.
+    #[prost(int64, tag = "4")]
+    pub until: i64,
+}
+
+impl Revocation {
+    /// Most revocations of agents and tasks. A whole swarm can always be revoked.
+    pub const COUNT_MAX: u64 = 100_000;
+
+    /// Seconds that it outlasts the identities: verifiers tolerate 60 s, and clocks differ.
+    pub const MARGIN: i64 = 90;
+}

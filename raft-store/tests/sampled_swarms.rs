@@ -1,0 +1,124 @@
+//! The commands and records of feature level 10, as their stored samples have them.
+
+use chancery_raft_store::command::{
+    ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SetSwarm,
+};
+use chancery_raft_store::model::{
+    AuthorityKind, BundleJwtKey, Entry, FederatedBundle, Revocation, Share, Swarm, SwarmQuota,
+};
+use chancery_raft_store::{Command, Outcome};
+
+use crate::samples::{Sample, message};
+
+pub(crate) fn swarm() -> Swarm {
+    Swarm {
+        name: "research".into(),
+        instance: 7,
+        revision: 2,
+        created_at: 1_800_000_000,
+        revoked: true,
+        prefix: "/swarm/research".into(),
+        minters: vec!["spiffe://example.org/supervisor".into()],
+        kinds: AuthorityKind::ALL.map(i32::from).into(),
+        ttl: 60,
+        lifetime: 600,
+        max_live: 100,
+        rate: 40,
+        depth: 3,
+        audiences: vec!["https://as.example".into()],
+        resources: vec!["https://tools.example".into()],
+        scopes: vec!["read".into(), "write".into()],
+    }
+}
+
+pub(crate) fn commands() -> Vec<Command> {
+    let (name, swarm) = (swarm().name, Some(swarm()));
+    vec![
+        Command::CreateSwarm(SetSwarm {
+            swarm: swarm.clone(),
+        }),
+        Command::UpdateSwarm(SetSwarm { swarm }),
+        Command::DeleteSwarm(DeleteSwarm { name: name.clone() }),
+        Command::RevokeInSwarm(RevokeInSwarm {
+            name: name.clone(),
+            instance: 7,
+            path: "/swarm/research/t1".into(),
+        }),
+        Command::ClaimQuota(ClaimQuota {
+            name,
+            instance: 7,
+            node_id: 2,
+            holder: 0x0102_0304_0506_0708,
+            number: 3,
+            keep_live: 4,
+            keep_permits: 5,
+            need_live: 6,
+            need_permits: 8,
+            reserve: 64,
+            until: 1_800_000_610,
+        }),
+    ]
+}
+
+pub(crate) fn records() -> Vec<(String, Sample)> {
+    let revocation = Revocation {
+        path: "/swarm/research/t1".into(),
+        sequence: 9,
+        revoked_at: 1_800_000_000,
+        until: 1_800_000_690,
+    };
+    let quota = SwarmQuota {
+        milli_permits: -1_500,
+        refilled_at_ms: 1_800_000_000_123,
+        shares: vec![Share {
+            node_id: 2,
+            holder: 0x0102_0304_0506_0708,
+            number: 3,
+            live: 20,
+            until: 1_800_000_610,
+            permits: 10,
+            lease_until_ms: 1_800_000_006_373,
+        }],
+    };
+    let outcome = Outcome {
+        grant: Some(Grant {
+            live: 20,
+            permits: 10,
+            revision: 2,
+            exceeded: Exceeded::Rate.into(),
+            retry_after_ms: 50,
+        }),
+        revoked: Some(Revoked {
+            revocation: Some(revocation.clone()),
+            leases: vec![Lease {
+                node_id: 2,
+                left_ms: 6_250,
+            }],
+        }),
+        ..Outcome::default()
+    };
+    let entry = Entry {
+        id: "e".into(),
+        wit_svid_ttl: 90,
+        ..Entry::default()
+    };
+    let bundle = FederatedBundle {
+        trust_domain: "other.org".into(),
+        wit_authorities: vec![BundleJwtKey {
+            public_key: vec![0x30, 1],
+            key_id: "w".into(),
+            expires_at: 1_900_000_000,
+        }],
+        ..FederatedBundle::default()
+    };
+    [
+        ("record-swarm", message(swarm())),
+        ("record-swarm-quota", message(quota)),
+        ("record-revocation", message(revocation)),
+        ("record-entry-with-wit-ttl", message(entry)),
+        ("record-federated-bundle-with-wit", message(bundle)),
+        ("outcome-of-swarms", message(outcome)),
+    ]
+    .map(|(name, sample)| (name.to_owned(), sample))
+    .into()
+}
