@@ -1,7 +1,7 @@
 # Every target first installs missing tools and libraries (scripts/setup), which takes a
 # fraction of a second when nothing is missing.
 
-.PHONY: help setup setup-build setup-demo build servers dist bin-dir demo demo-nested test test-long faults reliability sim planted bench cluster-bench token-rate scaling lint fmt clean
+.PHONY: help setup setup-build setup-demo setup-demo-swarm build servers dist bin-dir demo demo-nested demo-swarm test test-long faults reliability sim planted bench cluster-bench token-rate scaling lint fmt clean
 
 # One feature set for every development build: cargo then builds nothing twice.
 # `faults` is among them, and never part of `make build`.
@@ -34,6 +34,9 @@ setup-build:
 setup-demo:
 	@scripts/setup demo
 
+setup-demo-swarm:
+	@scripts/setup demo-swarm
+
 build: setup-build ## every program, release mode
 	@scripts/progress $(CARGO) build --release --bins $(RELEASE)
 	@cd "$$(scripts/bin-dir)" && $(SPLIT_DEBUG) $(PROGRAMS)
@@ -55,6 +58,9 @@ demo: servers ## three nodes, a workload, a killed leader
 
 demo-nested: servers ## nested clusters: a root and two downstream clusters; the root is stopped, a leader killed
 	@CHANCERY_BIN_DIR="$${CHANCERY_BIN_DIR:-$$(scripts/bin-dir debug)}" scripts/demo-nested
+
+demo-swarm: setup-demo-swarm servers ## 1,000 AI agents call a tool server; the leader is killed, a task revoked
+	@CHANCERY_BIN_DIR="$${CHANCERY_BIN_DIR:-$$(scripts/bin-dir debug)}" scripts/demo-swarm
 
 test: setup ## every test, small counts (ONLY=text: those with it in their name)
 	@scripts/progress $(CARGO) build $(TESTED)
