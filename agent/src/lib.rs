@@ -12,6 +12,7 @@
 //! | `entry` | registration entries |
 //! | `manager` | follows the registry, renews SVIDs and publishes snapshots |
 //! | `snapshot` | what the manager publishes, and which SVIDs workloads want |
+//! | `revocations` | follows the revoked identities of swarms |
 //! | `workload` | workload attestation, the Workload API, SDS, and the APIs for delegates and brokers |
 //! | `svid_store` | writes SVIDs to files, Kubernetes Secrets or Vault |
 //! | `admin`, `telemetry`, `running` | the Debug and Logger APIs, metrics and health, and what they show |
@@ -38,6 +39,7 @@ mod log_fields;
 mod manager;
 pub mod parsers;
 mod plugins;
+mod revocations;
 mod running;
 mod snapshot;
 mod svid_store;

@@ -23,6 +23,7 @@ pub(crate) struct Counts {
     /// For workloads.
     pub(crate) x509_svids: usize,
     pub(crate) jwt_svids: usize,
+    pub(crate) wit_svids: usize,
     /// For SVID stores.
     pub(crate) stored_svids: usize,
     /// See [`Snapshot::missing_svids`].
@@ -47,6 +48,7 @@ impl Running {
             entries: snapshot.identities.len(),
             x509_svids: signed(false),
             jwt_svids: self.workloads.cached_jwt_svids(),
+            wit_svids: self.workloads.cached_wit_svids(),
             stored_svids: signed(true),
             missing_svids: snapshot.missing_svids(environment::now()),
         }

@@ -149,6 +149,11 @@ impl Demand {
         self.wanted().contains_key(id)
     }
 
+    /// The entries that workloads want.
+    pub(crate) fn ids(&self) -> BTreeSet<String> {
+        self.wanted().keys().cloned().collect()
+    }
+
     /// Waits until a new entry is wanted. Returns at once if that happened since the last call.
     pub(crate) async fn more(&self) {
         self.inner.more.notified().await;

@@ -7,6 +7,10 @@ use std::pin::Pin;
 use std::str::FromStr;
 use std::time::Duration;
 
+use chancery_api::chancery::swarm::v1::{WatchRevocationsRequest, WatchRevocationsResponse};
+use chancery_api::chancery::workload::v1::proof_tokens_client::ProofTokensClient;
+use chancery_api::chancery::workload::v1::revocations_client::RevocationsClient;
+use chancery_api::chancery::workload::v1::{CreateProofTokenRequest, CreateProofTokenResponse};
 use chancery_api::workload as api;
 use chancery_api::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
 use chancery_identity::DerError;
@@ -126,6 +130,11 @@ impl ClientError {
     pub fn is_final(&self) -> bool {
         matches!(self, Self::Refused(status) if status.code() == Code::InvalidArgument)
     }
+
+    /// Whether the agent does not have the method, or has it disabled.
+    pub fn is_unimplemented(&self) -> bool {
+        matches!(self, Self::Refused(status) if status.code() == Code::Unimplemented)
+    }
 }
 
 impl From<Status> for ClientError {
@@ -183,11 +192,11 @@ async fn first<T>(answer: Result<Response<Streaming<T>>, Status>) -> Result<T, C
 }
 
 /// A connection to the Workload API.
-pub struct Client(SpiffeWorkloadApiClient<Channel>);
+pub struct Client(SpiffeWorkloadApiClient<Channel>, Channel);
 
 impl From<Channel> for Client {
     fn from(channel: Channel) -> Self {
-        Self(SpiffeWorkloadApiClient::new(channel))
+        Self(SpiffeWorkloadApiClient::new(channel.clone()), channel)
     }
 }
 
@@ -226,6 +235,30 @@ impl Client {
         message: api::JwtsvidRequest,
     ) -> Result<api::JwtsvidResponse, ClientError> {
         Ok(self.0.fetch_jwtsvid(request(message)).await?.into_inner())
+    }
+
+    /// The WIT-SVIDs of this process, with their keys.
+    pub async fn wit_svids(
+        &mut self,
+        message: api::WitsvidRequest,
+    ) -> Result<api::WitsvidResponse, ClientError> {
+        first(self.0.fetch_witsvid(request(message)).await).await
+    }
+
+    /// The trust bundles for WIT-SVIDs.
+    pub async fn wit_bundles(&mut self) -> Result<api::WitBundlesResponse, ClientError> {
+        let message = request(api::WitBundlesRequest {});
+        first(self.0.fetch_wit_bundles(message).await).await
+    }
+
+    /// A WIT-SVID of this process with a new proof token.
+    pub async fn proof_token(
+        &mut self,
+        message: CreateProofTokenRequest,
+    ) -> Result<CreateProofTokenResponse, ClientError> {
+        let mut client = ProofTokensClient::new(self.1.clone());
+        let response = client.create_proof_token(request(message)).await?;
+        Ok(response.into_inner())
     }
 
     /// Validates a JWT-SVID and returns its claims.
@@ -269,6 +302,16 @@ impl Updates<api::JwtBundlesResponse> {
         Self::of(socket, |mut client| {
             let message = request(api::JwtBundlesRequest {});
             Box::pin(async move { client.0.fetch_jwt_bundles(message).await })
+        })
+    }
+}
+
+impl Updates<WatchRevocationsResponse> {
+    /// Follows the revoked identities of swarms. After an error the list starts again.
+    pub fn revocations(socket: Socket) -> Self {
+        Self::of(socket, |client| {
+            let message = request(WatchRevocationsRequest {});
+            Box::pin(async move { RevocationsClient::new(client.1).watch(message).await })
         })
     }
 }

@@ -8,6 +8,7 @@ use chancery_agent::parsers;
 use chancery_agent::workload::attest::container;
 use chancery_agent::workload::attest::status::Ids;
 use chancery_agent::workload::http2_authority::Frames;
+use chancery_agent::workload::proof_tokens::check_audience;
 use chancery_agent::workload::validate::validate;
 use chancery_api::envoy::service::discovery::v3::DiscoveryRequest;
 use chancery_api::workload::ValidateJwtsvidRequest;
@@ -99,11 +100,20 @@ pub fn process_status(data: &[u8]) {
 }
 
 /// A request to validate a JWT-SVID: fails with `InvalidArgument`, or succeeds for the requested
-/// audience.
+/// audience. Its audience is accepted for a proof token only if it is a plain URL.
 pub fn workload_request(data: &[u8]) {
     let Ok(request) = ValidateJwtsvidRequest::decode(data) else {
         return;
     };
+    for audience in [
+        request.audience.clone(),
+        format!("https://{}", request.audience),
+    ] {
+        if check_audience(&audience).is_ok() {
+            assert!(audience.is_ascii() && audience.contains("://"));
+            assert!(!audience.contains(['?', '#', ' ', '\n']));
+        }
+    }
     let bundles = std::iter::once(&*BUNDLE);
     match validate(&request.svid, &request.audience, bundles, &[], NOW) {
         Ok(answer) => {

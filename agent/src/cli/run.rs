@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use chancery_base::environment::Stopwatch;
@@ -19,10 +20,14 @@ use crate::config::{Config, Overrides};
 use crate::log::{self, LogLevels};
 use crate::manager::Manager;
 use crate::plugins::AgentPlugins;
+use crate::revocations::Revocations;
 use crate::running::Running;
 use crate::telemetry::Endpoints;
 use crate::workload::{self, Workloads, broker};
 use crate::{admin, svid_store};
+
+/// How long the agent waits for the list of revocations before it serves workloads without it.
+const REVOCATIONS_WAIT: Duration = Duration::from_secs(3);
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  \
@@ -123,10 +128,14 @@ async fn serve(
     service.status("Waiting for a server to send the registration entries of this host");
     let (snapshots, demand) = (manager.subscribe(), manager.demand());
     let settings = workload::Settings::of(&config, &plugins.all);
+    let revocations = config.watch_revocations.then(Revocations::default);
+    let follower = revocations.clone().map(|all| all.follow(manager.servers()));
+    let _follower: JoinSet<()> = follower.into_iter().collect();
     let workloads = Workloads::new(
         snapshots.clone(),
         demand.clone(),
         manager.servers(),
+        revocations.clone(),
         settings,
     );
     let running = Running {
@@ -147,6 +156,9 @@ async fn serve(
         // The socket appears when there is something to serve.
         if snapshots.clone().wait_for(Option::is_some).await.is_err() {
             return Ok(());
+        }
+        if let Some(revocations) = &revocations {
+            let _ = tokio::time::timeout(REVOCATIONS_WAIT, revocations.first_attempt()).await;
         }
         let socket = config.socket_path.display();
         let listener = workload::listen(&config.socket_path);

@@ -82,6 +82,12 @@ pub(crate) struct Config {
     pub(crate) allow_unauthenticated_verifiers: bool,
     /// Claims of other trust domains' tokens that are returned besides `sub`, `exp` and `aud`.
     pub(crate) allowed_foreign_jwt_claims: Vec<String>,
+    /// Whether the Workload API serves WIT-SVIDs.
+    pub(crate) enable_wit_svids: bool,
+    /// Whether the agent creates proof tokens for workloads.
+    pub(crate) enable_proof_tokens: bool,
+    /// Whether the agent follows the revocations of swarms.
+    pub(crate) watch_revocations: bool,
     /// Limits for callers of the Workload API.
     pub(crate) limits: Limits,
     /// Sizes of the caches.
@@ -137,6 +143,7 @@ pub(crate) enum RebootstrapMode {
 pub(crate) struct Cache {
     pub(crate) x509_svids: usize,
     pub(crate) jwt_svids: usize,
+    pub(crate) wit_svids: usize,
 }
 
 /// Values from the command line that replace those of the file.

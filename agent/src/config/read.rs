@@ -83,6 +83,15 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         "Whether processes without an identity can fetch the bundles of this trust domain.");
     let allowed_foreign_jwt_claims = file.or("allowed_foreign_jwt_claims", other("list of strings", texts), "[]",
         "Claims that ValidateJWTSVID returns for tokens of other trust domains, besides `sub`, `exp` and `aud`.");
+    let enable_wit_svids = file.or("enable_wit_svids", boolean(), "false",
+        "Whether the Workload API serves [WIT-SVIDs](agent/wit.md). The servers need `issuance.enable_wit_svids`.");
+    let enable_proof_tokens = file.or("enable_proof_tokens", boolean(), "false",
+        "Whether the agent creates [proof tokens](agent/wit.md#proof-tokens) for workloads. Needs `enable_wit_svids`.");
+    if enable_proof_tokens && !enable_wit_svids && !file.has_problem("enable_wit_svids") {
+        file.report("enable_proof_tokens", "needs enable_wit_svids = true");
+    }
+    let watch_revocations = file.or("watch_revocations", boolean(), "false",
+        "Whether the agent receives the [revocations of swarms](agent/revocations.md), sends them to workloads, and refuses revoked JWT-SVIDs.");
     let log_format = file.or("log_format", one_of(&["text", "json"]), "\"text\"",
         "Format of the log. `json`: one object for each line.");
     let log_file = file.optional("log_file", absolute_path(), "standard error",
@@ -92,6 +101,8 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
             "X.509-SVIDs in the cache. Those in use always stay."),
         jwt_svids: file.or("cache.jwt_svids", integer(0, 1_000_000), "1000",
             "JWT-SVIDs in the cache."),
+        wit_svids: file.or("cache.wit_svids", integer(0, 1_000_000), "1000",
+            "WIT-SVIDs in the cache. Those in use always stay."),
     };
     let limits = limits(file);
     Some(Config {
@@ -120,6 +131,9 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         telemetry,
         allow_unauthenticated_verifiers,
         allowed_foreign_jwt_claims,
+        enable_wit_svids,
+        enable_proof_tokens,
+        watch_revocations,
         limits,
         cache,
         log_format,
@@ -188,6 +202,14 @@ fn limits(file: &mut ConfigFile) -> Limits {
             fetch_jwt_svid: file.or("limits.calls_per_second.fetch_jwt_svid", rate(), "0",
                 "The same."),
             fetch_jwt_bundles: file.or("limits.calls_per_second.fetch_jwt_bundles", rate(), "0",
+                "The same."),
+            fetch_wit_svid: file.or("limits.calls_per_second.fetch_wit_svid", rate(), "0",
+                "The same."),
+            fetch_wit_bundles: file.or("limits.calls_per_second.fetch_wit_bundles", rate(), "0",
+                "The same."),
+            create_proof_token: file.or("limits.calls_per_second.create_proof_token", rate(), "0",
+                "The same."),
+            watch_revocations: file.or("limits.calls_per_second.watch_revocations", rate(), "0",
                 "The same."),
             stream_secrets: file.or("limits.calls_per_second.stream_secrets", rate(), "0",
                 "The same."),

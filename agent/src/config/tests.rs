@@ -88,6 +88,10 @@ fn parse_with_unsafe_or_incomplete_integrations_names_the_key() {
             "admin_socket_path = '/a/s'\nauthorized_delegates = ['spiffe://other.org/a']".into(),
             "authorized_delegates: ",
         ),
+        (
+            "enable_proof_tokens = true".into(),
+            "enable_proof_tokens: needs enable_wit_svids",
+        ),
         ("[sds]\ndefault_svid_name = 'ALL'".into(), "must differ"),
         (
             "[broker]\nsocket_path = '/s/b'".to_owned(),

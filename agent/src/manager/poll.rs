@@ -34,6 +34,7 @@ const ENTRY_MASK: types::EntryMask = types::EntryMask {
     revision_number: true,
     store_svid: true,
     jwt_svid_ttl: false,
+    wit_svid_ttl: false,
     hint: true,
     created_at: true,
     additional_attributes: true,

@@ -13,19 +13,21 @@ struct Api {
     path: &'static str,
     /// The label `api`, and the beginning of SPIRE's metrics of connections.
     name: &'static str,
-    /// Its part of SPIRE's metrics of calls.
-    spire_name: &'static str,
+    /// Its part of SPIRE's metrics of calls, if SPIRE has the service.
+    spire_name: Option<&'static str>,
 }
 
 #[rustfmt::skip]
-const APIS: [Api; 7] = [
-    Api { path: "/SpiffeWorkloadAPI/", name: "workload_api", spire_name: "workload_api" },
-    Api { path: "/envoy.service.secret.v3.SecretDiscoveryService/", name: "sds_api", spire_name: "sds_v3" },
-    Api { path: "/spire.api.agent.delegatedidentity.v1.DelegatedIdentity/", name: "delegated_identity_api", spire_name: "delegated_identity" },
-    Api { path: "/spire.agent.debug.v1.Debug/", name: "debug_api", spire_name: "debug" },
-    Api { path: "/spire.api.agent.logger.v1.Logger/", name: "logger_api", spire_name: "logger" },
-    Api { path: "/spiffe.broker.API/", name: "broker_api", spire_name: "spiffe_broker_api" },
-    Api { path: "/grpc.health.v1.Health/", name: "health_api", spire_name: "health" },
+const APIS: [Api; 9] = [
+    Api { path: "/SpiffeWorkloadAPI/", name: "workload_api", spire_name: Some("workload_api") },
+    Api { path: "/envoy.service.secret.v3.SecretDiscoveryService/", name: "sds_api", spire_name: Some("sds_v3") },
+    Api { path: "/spire.api.agent.delegatedidentity.v1.DelegatedIdentity/", name: "delegated_identity_api", spire_name: Some("delegated_identity") },
+    Api { path: "/spire.agent.debug.v1.Debug/", name: "debug_api", spire_name: Some("debug") },
+    Api { path: "/spire.api.agent.logger.v1.Logger/", name: "logger_api", spire_name: Some("logger") },
+    Api { path: "/spiffe.broker.API/", name: "broker_api", spire_name: Some("spiffe_broker_api") },
+    Api { path: "/grpc.health.v1.Health/", name: "health_api", spire_name: Some("health") },
+    Api { path: "/chancery.workload.v1.ProofTokens/", name: "proof_tokens_api", spire_name: None },
+    Api { path: "/chancery.workload.v1.Revocations/", name: "revocations_api", spire_name: None },
 ];
 
 /// A call, from its request to the end of its response. It is counted when this value is dropped.
@@ -44,7 +46,9 @@ impl Call {
         let method = method.filter(|_| super::is_enabled());
         if let Some((api, _)) = method {
             gauge!(names::RPC_OPEN, "api" => api.name).increment(1);
-            spire::call_opened(api.name);
+            if api.spire_name.is_some() {
+                spire::call_opened(api.name);
+            }
         }
         Self {
             method,
@@ -77,9 +81,12 @@ impl Drop for Call {
         };
         gauge!(names::RPC_OPEN, "api" => api.name).decrement(1);
         counter!(names::RPC, "method" => method, "code" => code_name(self.code)).increment(1);
+        let Some(spire_name) = api.spire_name else {
+            return;
+        };
         spire::call_closed(api.name);
         let method = spire::method_key(&method[api.path.len()..]);
-        let key = format!("rpc_{}_{method}", api.spire_name);
+        let key = format!("rpc_{spire_name}_{method}");
         spire::timed(&key, None, self.code, self.began.elapsed());
     }
 }

@@ -38,16 +38,24 @@ pub(crate) enum ServerCall {
     Sign,
     /// Renews the agent's SVID.
     Renew,
+    /// Requests WIT-SVIDs.
+    SignWit,
+    /// Opens the stream of revocations.
+    Revocations,
 }
 
 pub(crate) fn server_call(call: ServerCall, code: Code, elapsed: Duration) {
     let (name, spire_name) = match call {
-        ServerCall::Sync => ("sync", "manager_sync_fetch_entries_updates"),
-        ServerCall::Sign => ("sign", "manager_sync_fetch_svids_updates"),
-        ServerCall::Renew => ("renew", "agent_svid_rotate"),
+        ServerCall::Sync => ("sync", Some("manager_sync_fetch_entries_updates")),
+        ServerCall::Sign => ("sign", Some("manager_sync_fetch_svids_updates")),
+        ServerCall::Renew => ("renew", Some("agent_svid_rotate")),
+        ServerCall::SignWit => ("sign_wit", None),
+        ServerCall::Revocations => ("revocations", None),
     };
     counter!(names::SERVER_CALLS, "call" => name, "code" => code_name(code)).increment(1);
-    spire::timed(spire_name, None, code, elapsed);
+    if let Some(spire_name) = spire_name {
+        spire::timed(spire_name, None, code, elapsed);
+    }
 }
 
 /// Records a workload attestation with its number of selectors; `None` if it failed.

@@ -26,12 +26,14 @@ declare! {
     SDS_REJECTIONS: Counter "sds_rejections_total" "" "Responses that Envoy rejected (NACK).";
     ATTESTATIONS: Counter "workload_attestations_total" "attestor result" "Calls of each workload attestor.";
     ATTESTATION_SECONDS: Histogram "workload_attestation_seconds" "attestor" "Their time.";
-    SERVER_CALLS: Counter "server_calls_total" "call code" "Calls to the cluster: sync of entries, sign X.509-SVIDs, renew the agent's SVID.";
+    SERVER_CALLS: Counter "server_calls_total" "call code" "Calls to the cluster: sync of entries, sign X.509-SVIDs, sign_wit for WIT-SVIDs, renew the agent's SVID, open the stream of revocations.";
     LAST_SYNC: Gauge "last_sync_timestamp_seconds" "" "Time until which the entries are known to be current.";
     OWN_EXPIRY: Gauge "svid_expiry_timestamp_seconds" "" "Expiry of the agent's own SVID.";
     ENTRIES: Gauge "entries" "" "Registration entries of this agent.";
-    SVIDS: Gauge "cached_svids" "type" "Cached SVIDs: x509, jwt, or store for those of SVID stores.";
+    SVIDS: Gauge "cached_svids" "type" "Cached SVIDs: x509, jwt, wit, or store for those of SVID stores.";
     MISSING: Gauge "missing_svids" "" "Identities of workloads without a valid SVID that no server signs now.";
+    REVOCATIONS: Gauge "revocations" "" "Known revocations of swarms that have not ended. Only with watch_revocations.";
+    REVOCATIONS_UP: Gauge "revocations_stream_up" "" "Whether a node sends revocations now. Only with watch_revocations.";
     STORE_OPERATIONS: Counter "svid_store_operations_total" "store operation result" "Writes to and deletions from SVID stores.";
     STORE_PROBLEMS: Gauge "svid_store_problems" "store" "Secrets that are not current because a request failed or their entry is invalid.";
     PLUGIN_UP: Gauge "plugin_up" "type name" "Whether an external plugin runs.";

@@ -45,6 +45,10 @@ pub(crate) struct Rates {
     pub(crate) fetch_x509_bundles: u32,
     pub(crate) fetch_jwt_svid: u32,
     pub(crate) fetch_jwt_bundles: u32,
+    pub(crate) fetch_wit_svid: u32,
+    pub(crate) fetch_wit_bundles: u32,
+    pub(crate) create_proof_token: u32,
+    pub(crate) watch_revocations: u32,
     pub(crate) stream_secrets: u32,
     pub(crate) fetch_secrets: u32,
 }

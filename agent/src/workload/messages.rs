@@ -29,6 +29,10 @@ pub(super) enum StreamKind {
     X509Bundles,
     /// FetchJWTBundles: keys that verify JWT-SVIDs.
     JwtBundles,
+    /// FetchWITSVID: WIT-SVIDs with their keys, of this SPIFFE ID or of all if it is empty.
+    WitSvids(String),
+    /// FetchWITBundles: keys that verify WIT-SVIDs.
+    WitBundles,
     /// SDS: the requested SVIDs and bundles.
     Secrets(Arc<SecretNames>),
     /// X.509-SVIDs for a delegate; possibly none.
@@ -74,6 +78,9 @@ impl StreamKind {
         if matches!(self, Self::DelegatedSvids | Self::BrokerSvids) {
             identities.retain(|identity| identity.entry.is_delegable);
         }
+        if let Self::WitSvids(id) = self {
+            identities.retain(|identity| id.is_empty() || identity.entry.spiffe_id == *id);
+        }
         identities
     }
 
@@ -99,7 +106,9 @@ impl StreamKind {
     ) -> Result<Option<EncodedMessage>, Refusal> {
         let needs_identity = match self {
             Self::X509Svids => true,
-            Self::X509Bundles | Self::JwtBundles => !allow_unauthenticated_verifiers,
+            Self::X509Bundles | Self::JwtBundles | Self::WitBundles => {
+                !allow_unauthenticated_verifiers
+            }
             _ => false,
         };
         if needs_identity && identities.is_empty() {
@@ -132,6 +141,12 @@ impl StreamKind {
                 EncodedMessage::new(&delegated::SubscribeToX509BundlesResponse { ca_certificates })
             }
             Self::JwtBundles => jwt_bundles(by_id(of_workload(), jwt_bundle)),
+            Self::WitBundles => {
+                let bundles = by_id(of_workload(), Bundle::to_wit_jwks);
+                EncodedMessage::new(&api::WitBundlesResponse { bundles })
+            }
+            // They are not in the snapshot; see `wit::message`.
+            Self::WitSvids(_) => return Ok(None),
             Self::AllJwtBundles => jwt_bundles(by_id(snapshot.bundles(), jwt_bundle)),
         };
         Ok(Some(message))
@@ -205,10 +220,10 @@ pub(super) fn domain_id(bundle: &Bundle) -> String {
     format!("spiffe://{}", bundle.trust_domain)
 }
 
-fn by_id<'a>(
+fn by_id<'a, T>(
     bundles: impl Iterator<Item = &'a Bundle>,
-    form: fn(&Bundle) -> Vec<u8>,
-) -> BTreeMap<String, Vec<u8>> {
+    form: fn(&Bundle) -> T,
+) -> BTreeMap<String, T> {
     let pairs = bundles.map(|bundle| (domain_id(bundle), form(bundle)));
     pairs.collect()
 }

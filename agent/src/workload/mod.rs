@@ -10,6 +10,8 @@
 //! | `index` | finds the identities that match these selectors |
 //! | `topics`, `messages` | streams updates, encoded once per set of selectors |
 //! | `jwt_svids`, `unverified_jwt`, `validate` | JWT-SVIDs: requests, cache, validation |
+//! | `wit`, `proof_tokens` | WIT-SVIDs: cache and renewal; proof tokens for them |
+//! | `revocations` | streams the revoked identities of swarms |
 //! | `workloads` | what all services share |
 //! | `service`, `health` | the Workload API and gRPC health |
 //! | `sds` | Envoy's Secret Discovery Service, on the same socket |
@@ -29,8 +31,10 @@ mod index;
 mod jwt_svids;
 mod limits;
 mod messages;
+pub mod proof_tokens;
 mod rate_limiter;
 mod request_body;
+mod revocations;
 pub mod sds;
 mod service;
 mod socket;
@@ -41,6 +45,7 @@ mod tests;
 mod topics;
 pub mod unverified_jwt;
 pub mod validate;
+mod wit;
 mod workloads;
 
 use std::sync::Arc;
@@ -52,6 +57,7 @@ use tokio::net::UnixListener;
 use tonic::service::Routes;
 
 use crate::config::Config;
+use crate::revocations::Revocations;
 use crate::snapshot::{Demand, Snapshots};
 use attest::External;
 use attest::{Attestor, Docker, K8s, Systemd};
@@ -64,10 +70,14 @@ use health::HealthService;
 use jwt_svids::JwtSvids;
 pub(crate) use limits::{Limits, Rates};
 pub(crate) use messages::id_message;
+use proof_tokens::ProofTokens;
+use revocations::RevocationsApi;
 use sds::Sds;
 pub(crate) use sds::SdsSettings;
 use service::WorkloadApi;
 pub(crate) use socket::{check_path, check_unused, listen, listen_for_group};
+use wit::WitRenewer;
+use workloads::Sources;
 pub(crate) use workloads::Workloads;
 
 /// Settings of the services.
@@ -77,6 +87,10 @@ pub(crate) struct Settings {
     pub(crate) limits: Limits,
     /// Cached JWT-SVIDs at most.
     pub(crate) jwt_svids_max: usize,
+    /// Cached WIT-SVIDs at most; `None` if they are disabled.
+    pub(crate) wit_svids_max: Option<usize>,
+    /// Whether workloads may request proof tokens.
+    pub(crate) enable_proof_tokens: bool,
     /// Whether workloads without an identity receive the bundles of the agent's trust domain.
     pub(crate) allow_unauthenticated_verifiers: bool,
     /// Claims of other trust domains' tokens that ValidateJWTSVID returns besides `sub`, `exp` and
@@ -106,6 +120,8 @@ impl Settings {
             authorized_delegates: config.authorized_delegates.clone(),
             limits: config.limits.clone(),
             jwt_svids_max: config.cache.jwt_svids,
+            wit_svids_max: config.enable_wit_svids.then_some(config.cache.wit_svids),
+            enable_proof_tokens: config.enable_proof_tokens,
             allow_unauthenticated_verifiers: config.allow_unauthenticated_verifiers,
             allowed_foreign_jwt_claims: config.allowed_foreign_jwt_claims.clone(),
         }
@@ -113,15 +129,22 @@ impl Settings {
 }
 
 impl Workloads {
-    /// Serves from `snapshots`, and requests JWT-SVIDs from `servers`.
+    /// Serves from `snapshots`, and requests JWT-SVIDs and WIT-SVIDs from `servers`.
     pub(crate) fn new(
         snapshots: Snapshots,
         demand: Demand,
         servers: Arc<Servers>,
+        revocations: Option<Revocations>,
         settings: Settings,
     ) -> Arc<Self> {
-        let jwt_svids = JwtSvids::new(servers, settings.jwt_svids_max);
-        Self::with_jwt_svids(snapshots, demand, jwt_svids, settings)
+        let sources = Sources {
+            jwt_svids: JwtSvids::new(Arc::clone(&servers), settings.jwt_svids_max),
+            wit_renewer: settings
+                .wit_svids_max
+                .map(|max| WitRenewer::new(servers, max)),
+            revocations,
+        };
+        Self::with_sources(snapshots, demand, sources, settings)
     }
 
     /// Serves the Workload API and SDS, and updates the streams of all services, until the manager
@@ -129,14 +152,29 @@ impl Workloads {
     pub(crate) async fn serve(self: Arc<Self>, listener: UnixListener) {
         let snapshots = self.latest.snapshots();
         let mut routes = Routes::new(Server::new(WorkloadApi(Arc::clone(&self))))
+            .add_service(Server::new(ProofTokens(Arc::clone(&self))))
+            .add_service(Server::new(RevocationsApi(Arc::clone(&self))))
             .add_service(HealthServer::new(HealthService { snapshots }));
         let mut names = vec!["SpiffeWorkloadAPI", "grpc.health.v1.Health"];
+        names.extend(
+            self.settings
+                .enable_proof_tokens
+                .then_some(proof_tokens::SERVICE),
+        );
+        names.extend(self.revocations.as_ref().map(|_| revocations::SERVICE));
         if let Some(settings) = self.settings.sds.clone() {
             routes = routes.add_service(Server::new(Sds::new(Arc::clone(&self), settings)));
             names.push(sds::SERVICE);
         }
         let routes = with_reflection(routes, &names);
+        let renew_wit_svids = async {
+            match &self.wit_renewer {
+                Some(renewer) => renewer.run(&self.wit_svids, self.latest.snapshots()).await,
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
+            () = renew_wit_svids => {}
             () = connections::serve(listener, routes, &self.settings.limits) => {}
             () = self.topics.run() => {}
         }

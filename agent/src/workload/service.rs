@@ -10,7 +10,7 @@ use tonic::body::Body;
 use super::grpc::{self, Methods};
 use super::messages::{StreamKind, workload_bundles};
 use super::validate::validate;
-use super::workloads::{JwtRequest, Workload, Workloads};
+use super::workloads::{JwtRequest, Workload, Workloads, check_requested_id};
 
 pub(super) const FETCH_X509_SVID: &str = "/SpiffeWorkloadAPI/FetchX509SVID";
 pub(super) const FETCH_X509_BUNDLES: &str = "/SpiffeWorkloadAPI/FetchX509Bundles";
@@ -20,8 +20,6 @@ pub(super) const VALIDATE_JWT_SVID: &str = "/SpiffeWorkloadAPI/ValidateJWTSVID";
 const FETCH_WIT_SVID: &str = "/SpiffeWorkloadAPI/FetchWITSVID";
 const FETCH_WIT_BUNDLES: &str = "/SpiffeWorkloadAPI/FetchWITBundles";
 
-const SECURITY_HEADER: &str = "workload.spiffe.io";
-
 /// The service `SpiffeWorkloadAPI`.
 pub(super) struct WorkloadApi(pub(super) Arc<Workloads>);
 
@@ -30,6 +28,7 @@ impl Methods for WorkloadApi {
 
     async fn call(self: Arc<Self>, request: Request) -> Result<Response, Status> {
         let rates = self.0.settings.limits.rates;
+        let has_wit = self.0.wit_renewer.is_some();
         match request.uri().path() {
             FETCH_X509_SVID => {
                 let limit = (FETCH_X509_SVID, rates.fetch_x509_svid);
@@ -45,6 +44,11 @@ impl Methods for WorkloadApi {
             }
             FETCH_JWT_SVID => self.fetch_jwt_svid(request).await,
             VALIDATE_JWT_SVID => self.validate_jwt_svid(request).await,
+            FETCH_WIT_SVID if has_wit => self.fetch_wit_svid(request).await,
+            FETCH_WIT_BUNDLES if has_wit => {
+                let limit = (FETCH_WIT_BUNDLES, rates.fetch_wit_bundles);
+                self.stream(request, StreamKind::WitBundles, limit).await
+            }
             FETCH_WIT_SVID => Err(Status::unimplemented("method FetchWITSVID not implemented")),
             FETCH_WIT_BUNDLES => Err(Status::unimplemented(
                 "method FetchWITBundles not implemented",
@@ -58,26 +62,25 @@ type Request = http::Request<Body>;
 type Response = http::Response<Body>;
 
 impl WorkloadApi {
-    /// Reads a request, checks its security header and attests the caller.
-    async fn read<M>(&self, request: Request) -> Result<(Workload, M), Status>
-    where
-        M: prost::Message + Default + 'static,
-    {
-        let (metadata, extensions, message) = grpc::decode(request).await?.into_parts();
-        grpc::check_security_header(metadata.as_ref(), SECURITY_HEADER)?;
-        Ok((self.0.attest_caller(&extensions).await?, message))
-    }
-
-    /// Streams the current message for a workload and each later one. Fails when the workload loses
-    /// its last identity or its process ends.
+    /// Serves a stream whose request is empty.
     async fn stream(
         &self,
         request: Request,
         kind: StreamKind,
+        limit: (&'static str, u32),
+    ) -> Result<Response, Status> {
+        let (workload, ()) = self.0.read(request).await?;
+        self.stream_to(workload, kind, limit)
+    }
+
+    /// Streams the current message for a workload and each later one. Fails when the workload loses
+    /// its last identity or its process ends.
+    fn stream_to(
+        &self,
+        workload: Workload,
+        kind: StreamKind,
         (method, rate): (&'static str, u32),
     ) -> Result<Response, Status> {
-        // The requests of all streams are empty.
-        let (workload, ()) = self.read(request).await?;
         let Workload {
             caller,
             slot,
@@ -88,8 +91,15 @@ impl WorkloadApi {
             .stream(kind, selectors, &slot, move || Workload::check(&caller))
     }
 
+    async fn fetch_wit_svid(&self, request: Request) -> Result<Response, Status> {
+        let (workload, request) = self.0.read::<api::WitsvidRequest>(request).await?;
+        check_requested_id(&request.spiffe_id)?;
+        let limit = (FETCH_WIT_SVID, self.0.settings.limits.rates.fetch_wit_svid);
+        self.stream_to(workload, StreamKind::WitSvids(request.spiffe_id), limit)
+    }
+
     async fn fetch_jwt_svid(&self, request: Request) -> Result<Response, Status> {
-        let (workload, request) = self.read::<api::JwtsvidRequest>(request).await?;
+        let (workload, request) = self.0.read::<api::JwtsvidRequest>(request).await?;
         let rate = self.0.settings.limits.rates.fetch_jwt_svid;
         let selectors = &workload.selectors;
         self.0.rate_limiter.check(FETCH_JWT_SVID, rate, selectors)?;
@@ -111,7 +121,7 @@ impl WorkloadApi {
     }
 
     async fn validate_jwt_svid(&self, request: Request) -> Result<Response, Status> {
-        let (workload, request) = self.read::<api::ValidateJwtsvidRequest>(request).await?;
+        let (workload, request) = self.0.read::<api::ValidateJwtsvidRequest>(request).await?;
         if request.audience.is_empty() {
             return Err(Status::invalid_argument("audience must be specified"));
         }
@@ -124,6 +134,10 @@ impl WorkloadApi {
         let claims = &self.0.settings.allowed_foreign_jwt_claims;
         let (token, audience) = (&request.svid, &request.audience);
         let claims = validate(token, audience, bundles, claims, environment::now())?;
+        let (id, revocations) = (&claims.spiffe_id, self.0.revocations.as_ref());
+        if revocations.is_some_and(|revocations| revocations.is_revoked(id)) {
+            return Err(Status::invalid_argument(format!("{id} is revoked")));
+        }
         Ok(grpc::unary_response(&claims))
     }
 }

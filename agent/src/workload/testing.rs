@@ -20,9 +20,12 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use zeroize::Zeroizing;
 
 use crate::entry::Entry;
+use crate::revocations::Revocations;
 use crate::snapshot::{Demand, Identity, Snapshot};
 use crate::workload::attest::{Attestor, Unix};
 use crate::workload::jwt_svids::{JwtSvid, JwtSvids};
+use crate::workload::wit::WitRenewer;
+use crate::workload::workloads::Sources;
 use crate::workload::{Limits, SdsSettings, Settings, Workloads, listen};
 
 impl Default for Settings {
@@ -31,6 +34,8 @@ impl Default for Settings {
             attestors: vec![Attestor::Unix(Unix::default())],
             limits: Limits::default(),
             jwt_svids_max: 1_000,
+            wit_svids_max: None,
+            enable_proof_tokens: false,
             allow_unauthenticated_verifiers: false,
             allowed_foreign_jwt_claims: Vec::new(),
             sds: Some(SdsSettings {
@@ -79,6 +84,15 @@ impl Server {
     }
 
     pub(crate) fn start(settings: Settings, demand: Demand) -> Self {
+        Self::start_with(settings, demand, None, None)
+    }
+
+    pub(super) fn start_with(
+        settings: Settings,
+        demand: Demand,
+        wit_renewer: Option<WitRenewer>,
+        revocations: Option<Revocations>,
+    ) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let listener = listen(&dir.path().join("s")).expect("listens");
         let published = watch::Sender::new(None);
@@ -89,7 +103,12 @@ impl Server {
             }),
             1_000,
         );
-        let workloads = Workloads::with_jwt_svids(published.subscribe(), demand, tokens, settings);
+        let sources = Sources {
+            jwt_svids: tokens,
+            wit_renewer,
+            revocations,
+        };
+        let workloads = Workloads::with_sources(published.subscribe(), demand, sources, settings);
         Self {
             dir,
             published,
@@ -204,6 +223,24 @@ impl Host {
         self.snapshot.federated.insert(name.clone(), bundle.into());
         let identity = self.snapshot.identities.get_mut(id).expect("an entry");
         Arc::make_mut(&mut identity.entry).federates_with.push(name);
+        self
+    }
+
+    /// Changes an entry, as an update on the server does.
+    pub fn revised(mut self, id: &str) -> Self {
+        let identity = self.snapshot.identities.get_mut(id).expect("an entry");
+        Arc::make_mut(&mut identity.entry).revision += 1;
+        self
+    }
+
+    /// Replaces the WIT authorities. Each has an id, and may be tainted.
+    pub fn wit_authorities(mut self, authorities: &[(&str, bool)]) -> Self {
+        let bundle = Arc::make_mut(&mut self.snapshot.bundle);
+        let key = bundle.jwt_authorities[0].public_key().spki_der();
+        let authorities = authorities.iter().map(|(id, is_tainted)| {
+            JwtAuthority::new(key, (*id).into(), i64::MAX, *is_tainted).expect("an authority")
+        });
+        bundle.wit_authorities = authorities.collect();
         self
     }
 

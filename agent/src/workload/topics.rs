@@ -15,7 +15,8 @@ use tonic::Status;
 use super::grpc::EncodedMessage;
 use super::index::{IdentityIndex, LatestIndex};
 use super::messages::{Refusal, StreamKind};
-use crate::snapshot::{Demand, DemandGuard, Identity};
+use super::wit::{self, WitSvids};
+use crate::snapshot::{Demand, DemandGuard, Identity, Snapshot};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum TopicState {
@@ -73,12 +74,24 @@ struct TopicDemand {
 }
 
 impl Topic {
-    fn update(&self, index: &IdentityIndex, demand: &Demand) {
+    fn update(&self, index: &IdentityIndex, topics: &Topics) {
         let identities = self.kind.identities(index, &self.selectors);
-        let is_complete = self.request_svids(&self.kind.with_svid(&identities), index, demand);
-        let message = self
-            .kind
-            .message(&index.snapshot, &identities, self.allows_unauthenticated);
+        let snapshot = &index.snapshot;
+        let (message, complete_until) = if self.has_wit_svids() {
+            self.hold(&identities, &topics.wit_svids.demand);
+            let wit = wit::message(&topics.wit_svids, &identities, &snapshot.bundle);
+            (wit.message, wit.complete_until)
+        } else {
+            let with_svid = self.kind.with_svid(&identities);
+            self.hold(&with_svid, &topics.demand);
+            let complete_until = x509_complete_until(&with_svid, snapshot);
+            let message = self
+                .kind
+                .message(snapshot, &identities, self.allows_unauthenticated);
+            (message, complete_until)
+        };
+        self.topic_demand().complete_until = complete_until.unwrap_or(i64::MIN);
+        let is_complete = complete_until.is_some();
         let next = match message {
             Ok(Some(message)) => TopicState::Message {
                 message,
@@ -94,31 +107,17 @@ impl Topic {
         });
     }
 
-    /// Keeps the SVIDs of these identities current. Returns whether all are there that can be
-    /// signed soon.
-    fn request_svids(
-        &self,
-        identities: &[&Identity],
-        index: &IdentityIndex,
-        demand: &Demand,
-    ) -> bool {
+    fn has_wit_svids(&self) -> bool {
+        matches!(self.kind, StreamKind::WitSvids(_))
+    }
+
+    /// Keeps the SVIDs of these identities current.
+    fn hold(&self, identities: &[&Identity], demand: &Demand) {
         let ids: BTreeSet<_> = identities.iter().map(|i| i.entry.id.clone()).collect();
-        let now = environment::now();
-        let valid = identities.iter().map(|identity| identity.valid_svid(now));
-        let first_end = valid.clone().flatten().map(|svid| svid.expires_at).min();
-        let is_complete = identities
-            .iter()
-            .zip(valid)
-            .all(|(identity, valid)| valid.is_some() || index.snapshot.is_delayed(identity));
         let mut topic_demand = self.topic_demand();
-        topic_demand.complete_until = match is_complete {
-            true => first_end.unwrap_or(i64::MAX),
-            false => i64::MIN,
-        };
         if *topic_demand.guard.ids() != ids {
             topic_demand.guard = demand.hold(ids);
         }
-        is_complete
     }
 
     fn topic_demand(&self) -> MutexGuard<'_, TopicDemand> {
@@ -128,10 +127,22 @@ impl Topic {
     }
 }
 
+/// Unix second at which the first X.509-SVID of these identities expires. `None` while one is
+/// missing that can be signed soon.
+fn x509_complete_until(identities: &[&Identity], snapshot: &Snapshot) -> Option<i64> {
+    let now = environment::now();
+    let mut identities = identities.iter();
+    identities.try_fold(i64::MAX, |until, identity| match identity.valid_svid(now) {
+        Some(svid) => Some(until.min(svid.expires_at)),
+        None => snapshot.is_delayed(identity).then_some(until),
+    })
+}
+
 /// All topics with subscribers.
 pub(super) struct Topics {
     latest: LatestIndex,
     demand: Demand,
+    wit_svids: WitSvids,
     all: Mutex<HashMap<Key, Weak<Topic>>>,
     allow_unauthenticated_verifiers: bool,
 }
@@ -140,11 +151,13 @@ impl Topics {
     pub(super) fn new(
         latest: LatestIndex,
         demand: Demand,
+        wit_svids: WitSvids,
         allow_unauthenticated_verifiers: bool,
     ) -> Self {
         Self {
             latest,
             demand,
+            wit_svids,
             all: Mutex::default(),
             allow_unauthenticated_verifiers,
         }
@@ -154,12 +167,19 @@ impl Topics {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Updates the topics with each snapshot, until the manager stops publishing.
+    /// Updates the topics with each snapshot and each new WIT-SVID, until the manager stops publishing.
     pub(super) async fn run(&self) {
         let mut snapshots = self.latest.snapshots();
         snapshots.mark_changed();
-        while snapshots.changed().await.is_ok() {
-            snapshots.mark_unchanged();
+        let mut wit_changes = self.wit_svids.changes();
+        loop {
+            let is_wit_only = tokio::select! {
+                changed = snapshots.changed() => match changed {
+                    Ok(()) => false,
+                    Err(_) => return,
+                },
+                Ok(()) = wit_changes.changed() => true,
+            };
             // Locked during the whole update: new subscribers start with this snapshot.
             let mut all = self.all();
             let Some(index) = self.latest.get() else {
@@ -167,8 +187,10 @@ impl Topics {
             };
             all.retain(|_, topic| {
                 let topic = topic.upgrade();
-                if let Some(topic) = &topic {
-                    topic.update(&index, &self.demand);
+                if let Some(topic) = &topic
+                    && (!is_wit_only || topic.has_wit_svids())
+                {
+                    topic.update(&index, self);
                 }
                 topic.is_some()
             });
@@ -193,7 +215,7 @@ impl Topics {
         if (known.is_none() || !is_current(&topic))
             && let Some(index) = self.latest.get()
         {
-            topic.update(&index, &self.demand);
+            topic.update(&index, self);
         }
         let mut states = topic.state.subscribe();
         if let TopicState::Refused(refusal) = &*states.borrow() {
@@ -276,6 +298,7 @@ mod tests {
         let topics = Topics::new(
             LatestIndex::of(published.subscribe()),
             Demand::default(),
+            WitSvids::default(),
             false,
         );
         let subscribe = |uid: &str| topics.subscribe(StreamKind::X509Svids, selectors(&[uid]));
@@ -314,6 +337,7 @@ mod tests {
         let topics = Topics::new(
             LatestIndex::of(published.subscribe()),
             Demand::default(),
+            WitSvids::default(),
             false,
         );
         let subscribe = || topics.subscribe(StreamKind::X509Svids, selectors(&["unix:uid:1"]));
@@ -347,6 +371,7 @@ mod tests {
         let topics = Topics::new(
             LatestIndex::of(published.subscribe()),
             Demand::default(),
+            WitSvids::default(),
             false,
         );
         let subscribe = || topics.subscribe(StreamKind::X509Svids, selectors(&["unix:uid:1"]));
@@ -378,6 +403,7 @@ mod tests {
         let topics = Topics::new(
             LatestIndex::of(published.subscribe()),
             Demand::default(),
+            WitSvids::default(),
             false,
         );
         let subscribe = || topics.subscribe(StreamKind::X509Svids, selectors(&["unix:uid:1"]));

@@ -19,11 +19,15 @@ use super::jwt_svids::{JwtSvid, JwtSvids};
 use super::messages::{Refusal, StreamKind};
 use super::rate_limiter::RateLimiter;
 use super::topics::Topics;
+use super::wit::{WitRenewer, WitSvids};
 use crate::entry::Entry;
+use crate::revocations::Revocations;
 use crate::snapshot::{Demand, Identity, Snapshots};
 
 /// Largest audience of a JWT-SVID, all values together. The servers have the same limit.
 const AUDIENCE_BYTES_MAX: usize = 16 << 10;
+
+const SECURITY_HEADER: &str = "workload.spiffe.io";
 
 /// Shared by the Workload API, SDS, the Delegated Identity API and the Broker API.
 pub(crate) struct Workloads {
@@ -32,7 +36,19 @@ pub(crate) struct Workloads {
     pub(super) attestors: Attestors,
     pub(super) rate_limiter: RateLimiter,
     pub(super) settings: Settings,
+    pub(super) wit_svids: WitSvids,
+    /// `None` if WIT-SVIDs are disabled.
+    pub(super) wit_renewer: Option<WitRenewer>,
+    /// `None` unless the agent watches them.
+    pub(crate) revocations: Option<Revocations>,
     jwt_svids: JwtSvids,
+}
+
+/// Where the data comes from that is not in snapshots.
+pub(super) struct Sources {
+    pub(super) jwt_svids: JwtSvids,
+    pub(super) wit_renewer: Option<WitRenewer>,
+    pub(super) revocations: Option<Revocations>,
 }
 
 /// An attested caller.
@@ -53,6 +69,16 @@ impl Workload {
 /// SPIRE's error for a caller without selectors.
 pub(super) fn attestation_failed() -> Status {
     Status::unavailable("workload attestation failed")
+}
+
+/// Checks the SPIFFE ID in a request, which may be empty.
+pub(super) fn check_requested_id(spiffe_id: &str) -> Result<(), Status> {
+    if !spiffe_id.is_empty() {
+        SpiffeId::parse(spiffe_id).map_err(|error| {
+            Status::invalid_argument(format!("invalid requested SPIFFE ID: {error}"))
+        })?;
+    }
+    Ok(())
 }
 
 /// A valid request for JWT-SVIDs.
@@ -76,11 +102,7 @@ impl JwtRequest {
                 "the audience has more than {AUDIENCES_MAX} values or {AUDIENCE_BYTES_MAX} bytes"
             )));
         }
-        if !spiffe_id.is_empty() {
-            SpiffeId::parse(&spiffe_id).map_err(|error| {
-                Status::invalid_argument(format!("invalid requested SPIFFE ID: {error}"))
-            })?;
-        }
+        check_requested_id(&spiffe_id)?;
         Ok(Self {
             audience,
             spiffe_id,
@@ -89,27 +111,54 @@ impl JwtRequest {
 }
 
 impl Workloads {
-    pub(super) fn with_jwt_svids(
+    pub(super) fn with_sources(
         snapshots: Snapshots,
         demand: Demand,
-        jwt_svids: JwtSvids,
+        sources: Sources,
         settings: Settings,
     ) -> Arc<Self> {
         let latest = LatestIndex::of(snapshots);
         let allow_unauthenticated = settings.allow_unauthenticated_verifiers;
+        let wit_svids = WitSvids::default();
         Arc::new(Self {
-            topics: Topics::new(latest.clone(), demand, allow_unauthenticated),
+            topics: Topics::new(
+                latest.clone(),
+                demand,
+                wit_svids.clone(),
+                allow_unauthenticated,
+            ),
             latest,
             attestors: Attestors::new(settings.attestors.clone()),
             rate_limiter: RateLimiter::new(),
             settings,
-            jwt_svids,
+            wit_svids,
+            wit_renewer: sources.wit_renewer,
+            revocations: sources.revocations,
+            jwt_svids: sources.jwt_svids,
         })
     }
 
     /// Number of cached JWT-SVIDs.
     pub(crate) fn cached_jwt_svids(&self) -> usize {
         self.jwt_svids.count()
+    }
+
+    /// Number of cached WIT-SVIDs.
+    pub(crate) fn cached_wit_svids(&self) -> usize {
+        self.wit_svids.count()
+    }
+
+    /// Reads a request to the Workload API, checks its security header and attests the caller.
+    pub(super) async fn read<M>(
+        &self,
+        request: http::Request<Body>,
+    ) -> Result<(Workload, M), Status>
+    where
+        M: prost::Message + Default + 'static,
+    {
+        let (metadata, extensions, message) = grpc::decode(request).await?.into_parts();
+        grpc::check_security_header(metadata.as_ref(), SECURITY_HEADER)?;
+        Ok((self.attest_caller(&extensions).await?, message))
     }
 
     /// Attests the process that sent a request over a Unix socket.

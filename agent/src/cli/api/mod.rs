@@ -2,8 +2,11 @@
 
 mod bundles;
 mod jwt;
+mod revocations;
 mod text;
 mod watch;
+mod wit;
+mod wpt;
 mod x509;
 
 use chancery_base::duration::parse_duration;
@@ -27,7 +30,7 @@ pub(super) enum Api {
         after_help = "Example:\n  chancery-agent api validate jwt -audience db -svid \"$TOKEN\""
     )]
     Validate(Validate),
-    /// Prints X.509-SVIDs now and whenever they change
+    /// Prints X.509-SVIDs now and whenever they change, or revocations
     Watch(watch::Watch),
 }
 
@@ -52,6 +55,10 @@ enum What {
     X509(x509::X509),
     /// JWT-SVIDs for an audience, and the keys that verify them
     Jwt(jwt::Fetch),
+    /// WIT-SVIDs, and the keys that verify them
+    Wit(wit::Fetch),
+    /// A WIT-SVID and a proof token for one request, as HTTP headers
+    Wpt(wpt::Fetch),
     /// The bundles of this trust domain and of those that it federates with
     Bundles(bundles::Bundles),
 }
@@ -69,6 +76,8 @@ impl Api {
                 None => fetch.x509.run().await,
                 Some(What::X509(x509)) => x509.run().await,
                 Some(What::Jwt(jwt)) => jwt.run().await,
+                Some(What::Wit(wit)) => wit.run().await,
+                Some(What::Wpt(wpt)) => wpt.run().await,
                 Some(What::Bundles(bundles)) => bundles.run().await,
             },
             Self::Validate(Validate::Jwt(jwt)) => jwt.run().await,

@@ -59,7 +59,7 @@ fn validity(name: &str, der: &[u8]) -> Result<String, DerError> {
 }
 
 /// A time in Go's default format.
-fn date(unix_s: i64) -> String {
+pub(super) fn date(unix_s: i64) -> String {
     match OffsetDateTime::from_unix_timestamp(unix_s) {
         Ok(at) => {
             let (hour, minute, second) = at.to_hms();

@@ -3,23 +3,39 @@ use std::path::PathBuf;
 
 use chancery_base::environment::Stopwatch;
 use chancery_client::workload::Updates;
-use clap::Args;
+use clap::{Args, Subcommand};
 
-use super::{text, x509};
+use super::{revocations, text, x509};
 use crate::cli::print;
 use crate::cli::socket;
 
 #[derive(Args)]
-#[command(after_help = "Example:\n  chancery-agent api watch")]
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "Examples:\n  \
+        chancery-agent api watch\n  \
+        chancery-agent api watch revocations"
+)]
 pub(in crate::cli) struct Watch {
+    #[command(subcommand)]
+    what: Option<What>,
     /// Socket of the Workload API (default: SPIFFE_ENDPOINT_SOCKET)
     #[arg(long = "socketPath", value_name = "PATH")]
     socket_path: Option<PathBuf>,
 }
 
+#[derive(Subcommand)]
+enum What {
+    /// The revoked identities of swarms, then each new one
+    Revocations(revocations::Watch),
+}
+
 impl Watch {
     /// Runs until it is interrupted, also while no agent answers.
     pub(super) async fn run(self) -> anyhow::Result<()> {
+        if let Some(What::Revocations(revocations)) = self.what {
+            return revocations.run().await;
+        }
         let mut updates = Updates::new(socket::find(self.socket_path)?);
         let mut since = Stopwatch::start();
         loop {

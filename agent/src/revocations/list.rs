@@ -1,0 +1,185 @@
+//! The revocations in the order of their arrival, by SPIFFE ID and by their end.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use chancery_api::chancery::swarm::v1::Revocation;
+use chancery_identity::id::SpiffeId;
+use chancery_identity::jwt_svid::LEEWAY_SECONDS;
+use chancery_identity::swarm::ancestors;
+
+/// Twice as many as a cluster keeps.
+const REVOCATIONS_MAX: usize = 200_000;
+
+pub(super) struct RevocationList {
+    /// By position, which starts at 1 and is never used again.
+    by_position: BTreeMap<u64, Revocation>,
+    positions: HashMap<String, u64>,
+    /// `until` and position.
+    ends: BTreeSet<(i64, u64)>,
+    last_position: u64,
+    max: usize,
+}
+
+impl Default for RevocationList {
+    fn default() -> Self {
+        Self {
+            by_position: BTreeMap::new(),
+            positions: HashMap::new(),
+            ends: BTreeSet::new(),
+            last_position: 0,
+            max: REVOCATIONS_MAX,
+        }
+    }
+}
+
+impl RevocationList {
+    /// Adds revocations, and forgets those that have ended. If the list is full, it drops those
+    /// that end first.
+    pub(super) fn extend(&mut self, revocations: Vec<Revocation>, now: i64) {
+        let mut ignored = 0_usize;
+        for revocation in revocations {
+            match SpiffeId::parse(&revocation.id) {
+                Ok(_) => self.insert(revocation),
+                Err(_) => ignored += 1,
+            }
+        }
+        if ignored > 0 {
+            tracing::warn!(ignored, "ignoring revocations with an invalid SPIFFE ID");
+        }
+        let mut dropped = 0_usize;
+        while let Some(&(until, position)) = self.ends.first()
+            && (!applies(until, now) || self.ends.len() > self.max)
+        {
+            dropped += usize::from(applies(until, now));
+            self.remove(position);
+        }
+        if dropped > 0 {
+            let max = self.max;
+            tracing::error!(
+                dropped,
+                max,
+                "too many revocations; dropped those that end first"
+            );
+        }
+    }
+
+    /// Whether tokens of this SPIFFE ID must be refused.
+    pub(super) fn is_revoked(&self, id: &str, now: i64) -> bool {
+        let positions = ancestors(id).filter_map(|id| self.positions.get(id));
+        let mut found = positions.filter_map(|position| self.by_position.get(position));
+        found.any(|revocation| applies(revocation.until, now))
+    }
+
+    /// Number of revocations that have not ended.
+    pub(super) fn count(&self, now: i64) -> usize {
+        self.ends.len() - self.ends.range(..=(now, u64::MAX)).count()
+    }
+
+    /// The revocations after a position that have not ended, with their positions.
+    pub(super) fn after(
+        &self,
+        position: u64,
+        now: i64,
+    ) -> impl Iterator<Item = (u64, &Revocation)> {
+        let rest = self.by_position.range(position + 1..);
+        let rest = rest.map(|(position, revocation)| (*position, revocation));
+        rest.filter(move |(_, revocation)| now < revocation.until)
+    }
+
+    /// For the same ID the latest `until` counts. Each new stream repeats all revocations.
+    fn insert(&mut self, revocation: Revocation) {
+        if let Some(&position) = self.positions.get(&revocation.id) {
+            if self.by_position[&position].until >= revocation.until {
+                return;
+            }
+            self.remove(position);
+        }
+        self.last_position += 1;
+        let position = self.last_position;
+        self.positions.insert(revocation.id.clone(), position);
+        self.ends.insert((revocation.until, position));
+        self.by_position.insert(position, revocation);
+    }
+
+    fn remove(&mut self, position: u64) {
+        if let Some(revocation) = self.by_position.remove(&position) {
+            self.positions.remove(&revocation.id);
+            self.ends.remove(&(revocation.until, position));
+        }
+    }
+}
+
+/// Validation accepts a JWT-SVID for a while after its expiry, so its revocation lasts as long.
+fn applies(until: i64, now: i64) -> bool {
+    now <= until.saturating_add(LEEWAY_SECONDS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(path: &str) -> String {
+        format!("spiffe://example.org/{path}")
+    }
+
+    fn revocation(path: &str, until: i64) -> Revocation {
+        Revocation {
+            id: id(path),
+            revoked_at: 0,
+            until,
+        }
+    }
+
+    fn ends_after(list: &RevocationList, position: u64, now: i64) -> Vec<i64> {
+        list.after(position, now).map(|(_, r)| r.until).collect()
+    }
+
+    #[test]
+    fn is_revoked_covers_descendants_but_not_parents_or_siblings() {
+        let mut list = RevocationList::default();
+        list.extend(vec![revocation("s/t1", 10), revocation("/invalid", 10)], 0);
+        assert_eq!(list.count(0), 1);
+        for (path, expected) in [
+            ("s/t1", true),
+            ("s/t1/a/b", true),
+            ("s/t10", false),
+            ("s", false),
+        ] {
+            assert_eq!(list.is_revoked(&id(path), 0), expected, "{path}");
+        }
+        assert!(!list.is_revoked("spiffe://other.org/s/t1", 0));
+    }
+
+    #[test]
+    fn extend_with_a_known_id_keeps_the_latest_end() {
+        let mut list = RevocationList::default();
+        list.extend(vec![revocation("a", 10)], 0);
+        list.extend(vec![revocation("a", 10), revocation("a", 5)], 0);
+        assert!(ends_after(&list, 1, 0).is_empty());
+        list.extend(vec![revocation("a", 20)], 0);
+        assert_eq!(ends_after(&list, 1, 0), [20]);
+        assert_eq!(list.count(0), 1);
+    }
+
+    #[test]
+    fn revocation_that_has_ended_applies_during_the_leeway_and_is_then_forgotten() {
+        let mut list = RevocationList::default();
+        list.extend(vec![revocation("a", 10)], 0);
+        assert!(list.count(10) == 0 && ends_after(&list, 0, 10).is_empty());
+        assert!(list.is_revoked(&id("a"), 10 + LEEWAY_SECONDS));
+        assert!(!list.is_revoked(&id("a"), 11 + LEEWAY_SECONDS));
+        list.extend(Vec::new(), 11 + LEEWAY_SECONDS);
+        assert!(list.by_position.is_empty() && list.positions.is_empty() && list.ends.is_empty());
+    }
+
+    #[test]
+    fn extend_when_full_drops_those_that_end_first() {
+        let mut list = RevocationList {
+            max: 2,
+            ..RevocationList::default()
+        };
+        let three = [("a", 30), ("b", 10), ("c", 20)];
+        list.extend(three.map(|(id, until)| revocation(id, until)).into(), 0);
+        assert_eq!(ends_after(&list, 0, 0), [30, 20]);
+    }
+}

@@ -1,0 +1,189 @@
+//! The revoked identities of swarms.
+//!
+//! [`follow`] receives them from a node and adds them to the [`list`]. The Workload API reads it.
+//!
+//! Promises: a revocation is kept until it ends, whatever happens to the servers. Readers wake as
+//! soon as it arrives.
+
+mod follow;
+mod list;
+
+use std::sync::Arc;
+
+use chancery_api::chancery::swarm::v1::WatchRevocationsResponse;
+use chancery_base::environment;
+use chancery_client::servers::Servers;
+use tokio::sync::watch;
+
+use list::RevocationList;
+
+/// Revocations in one message to a workload. Few, since a slow reader leaves it in memory.
+const PAGE_MAX: usize = 250;
+
+/// The revocations that the agent knows. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Revocations(watch::Sender<State>);
+
+#[derive(Default)]
+struct State {
+    list: RevocationList,
+    /// How often a node has said that the list is complete.
+    confirmations: u64,
+    /// A stream is open and has sent the complete list.
+    is_watching: bool,
+    /// A stream has failed since the agent started.
+    has_failed: bool,
+}
+
+impl Revocations {
+    /// Receives revocations from `servers` until the future is dropped.
+    pub(crate) async fn follow(self, servers: Arc<Servers>) {
+        follow::run(&self, &servers).await;
+    }
+
+    /// Waits until the first stream has sent the complete list or has failed.
+    pub(crate) async fn first_attempt(&self) {
+        let has_result = |state: &State| state.confirmations > 0 || state.has_failed;
+        // `self` is a sender, so this cannot fail.
+        let _ = self.0.subscribe().wait_for(has_result).await;
+    }
+
+    /// Whether a SPIFFE ID, or one that it is within, is revoked.
+    pub(crate) fn is_revoked(&self, id: &str) -> bool {
+        self.0.borrow().list.is_revoked(id, environment::now())
+    }
+
+    /// Number of revocations that have not ended.
+    pub(crate) fn count(&self) -> usize {
+        self.0.borrow().list.count(environment::now())
+    }
+
+    /// Whether new revocations arrive now.
+    pub(crate) fn is_watching(&self) -> bool {
+        self.0.borrow().is_watching
+    }
+
+    /// A reader that starts with all revocations.
+    pub(crate) fn reader(&self) -> Reader {
+        Reader {
+            states: self.0.subscribe(),
+            position: 0,
+            confirmations: 0,
+        }
+    }
+
+    /// Adds a message from a node.
+    pub(crate) fn apply(&self, message: WatchRevocationsResponse) {
+        self.0.send_modify(|state| {
+            state.list.extend(message.revocations, environment::now());
+            state.confirmations += u64::from(message.current);
+            state.is_watching |= message.current;
+        });
+    }
+
+    /// Records the end of a stream. Returns whether it had sent the complete list.
+    fn stop_watching(&self) -> bool {
+        let mut was_watching = false;
+        self.0.send_modify(|state| {
+            was_watching = std::mem::take(&mut state.is_watching);
+            state.has_failed = true;
+        });
+        was_watching
+    }
+}
+
+/// A position in the list. It has no queue, so a slow reader takes no memory.
+pub(crate) struct Reader {
+    states: watch::Receiver<State>,
+    position: u64,
+    /// [`State::confirmations`] at the last message that was `current`.
+    confirmations: u64,
+}
+
+impl Reader {
+    /// Waits for revocations that this reader has not returned, or for a node to confirm the list.
+    /// `None` if the agent is stopping. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Option<WatchRevocationsResponse> {
+        loop {
+            if let Some(message) = self.read() {
+                return Some(message);
+            }
+            self.states.changed().await.ok()?;
+        }
+    }
+
+    fn read(&mut self) -> Option<WatchRevocationsResponse> {
+        let state = self.states.borrow_and_update();
+        let mut rest = state.list.after(self.position, environment::now());
+        let mut revocations = Vec::new();
+        for (position, revocation) in rest.by_ref().take(PAGE_MAX) {
+            self.position = position;
+            revocations.push(revocation.clone());
+        }
+        if revocations.is_empty() && self.confirmations == state.confirmations {
+            return None;
+        }
+        let current = state.confirmations > 0 && rest.next().is_none();
+        if current {
+            self.confirmations = state.confirmations;
+        }
+        Some(WatchRevocationsResponse {
+            revocations,
+            current,
+        })
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use chancery_api::chancery::swarm::v1::Revocation;
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    /// A node's message that revokes these paths for an hour.
+    pub(crate) fn message(paths: &[&str], current: bool) -> WatchRevocationsResponse {
+        let revocations = paths.iter().map(|path| Revocation {
+            id: format!("spiffe://example.org/{path}"),
+            revoked_at: 1,
+            until: environment::now() + 3_600,
+        });
+        WatchRevocationsResponse {
+            revocations: revocations.collect(),
+            current,
+        }
+    }
+
+    /// Size and `current` of each message that is ready.
+    fn drain(reader: &mut Reader) -> Vec<(usize, bool)> {
+        let messages = std::iter::from_fn(|| reader.next().now_or_never().flatten());
+        messages.map(|m| (m.revocations.len(), m.current)).collect()
+    }
+
+    #[test]
+    fn next_before_the_first_complete_list_is_not_current() {
+        let revocations = Revocations::default();
+        let mut reader = revocations.reader();
+        assert_eq!(drain(&mut reader), []);
+        revocations.apply(message(&["a"], false));
+        assert_eq!(drain(&mut reader), [(1, false)]);
+        assert!(revocations.first_attempt().now_or_never().is_none());
+        revocations.apply(message(&[], true));
+        assert_eq!(drain(&mut reader), [(0, true)]);
+        assert!(revocations.first_attempt().now_or_never().is_some());
+        assert!(revocations.stop_watching() && !revocations.is_watching());
+        assert_eq!(drain(&mut reader), []);
+        assert_eq!(drain(&mut revocations.reader()), [(1, true)]);
+    }
+
+    #[test]
+    fn next_of_a_slow_reader_returns_each_revocation_once_in_pages() {
+        let revocations = Revocations::default();
+        let mut reader = revocations.reader();
+        for number in 0..=2 * PAGE_MAX {
+            revocations.apply(message(&[&number.to_string()], true));
+        }
+        let pages = [(PAGE_MAX, false), (PAGE_MAX, false), (1, true)];
+        assert_eq!(drain(&mut reader), pages);
+    }
+}

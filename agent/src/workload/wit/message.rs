@@ -1,0 +1,58 @@
+//! The response of `FetchWITSVID`.
+
+use chancery_api::workload as api;
+use chancery_base::environment;
+use chancery_identity::bundle::Bundle;
+use zeroize::Zeroize as _;
+
+use super::cache::{Lookup, WitSvids};
+use crate::snapshot::Identity;
+use crate::workload::grpc::EncodedMessage;
+use crate::workload::messages::Refusal;
+
+/// The valid WIT-SVIDs of a workload.
+pub(in crate::workload) struct WitMessage {
+    /// `None` while no WIT-SVID is valid, but one may arrive soon.
+    pub(in crate::workload) message: Result<Option<EncodedMessage>, Refusal>,
+    /// Unix second at which the first one expires; `None` while one is pending.
+    pub(in crate::workload) complete_until: Option<i64>,
+}
+
+/// The message for a workload with these identities. Those without a valid WIT-SVID are left out.
+/// It is an error if the requests for all of them failed.
+pub(in crate::workload) fn message(
+    cache: &WitSvids,
+    identities: &[&Identity],
+    bundle: &Bundle,
+) -> WitMessage {
+    let now = environment::now();
+    let mut response = api::WitsvidResponse::default();
+    let (mut complete_until, mut failure) = (Some(i64::MAX), None);
+    for Identity { entry, .. } in identities {
+        match cache.get(entry, bundle, now) {
+            Lookup::Valid(svid) => {
+                complete_until = complete_until.map(|until| until.min(svid.expires_at));
+                response.svids.push(api::Witsvid {
+                    spiffe_id: entry.spiffe_id.clone(),
+                    wit_svid: svid.token.clone(),
+                    wit_svid_key: svid.jwk.to_string(),
+                    hint: entry.hint.clone(),
+                });
+            }
+            Lookup::Pending => complete_until = None,
+            Lookup::Failed(refusal) => failure = Some(refusal),
+        }
+    }
+    let message = match (response.svids.is_empty(), complete_until) {
+        (false, _) => Ok(Some(EncodedMessage::new(&response))),
+        (true, None) => Ok(None),
+        (true, Some(_)) => Err(failure.unwrap_or_else(Refusal::no_identity)),
+    };
+    for svid in &mut response.svids {
+        svid.wit_svid_key.zeroize();
+    }
+    WitMessage {
+        message,
+        complete_until,
+    }
+}

@@ -1,0 +1,132 @@
+//! A WIT-SVID with its key, and the request that signs it.
+
+use std::sync::Arc;
+
+use chancery_api::spire::api::server::svid::v1 as api;
+use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
+use chancery_base::environment::{self, Stopwatch};
+use chancery_client::servers::{self, Servers};
+use chancery_client::wire;
+use chancery_client::wit::{WitKey, WitKeyError, WitKeyType};
+use chancery_identity::bundle::{Bundle, JwtAuthority};
+use chancery_identity::jws::Unverified;
+use tonic::{Code, Status};
+use zeroize::Zeroizing;
+
+use crate::entry::Entry;
+use crate::telemetry::{self, ServerCall};
+
+/// A signed WIT-SVID.
+pub(in crate::workload) struct WitSvid {
+    pub(in crate::workload) token: String,
+    pub(in crate::workload) key: WitKey,
+    /// Unix seconds.
+    pub(in crate::workload) expires_at: i64,
+    /// `key` as a JSON Web Key.
+    pub(super) jwk: Zeroizing<String>,
+    /// The entry at the time of the request.
+    entry: Arc<Entry>,
+    /// `kid` of the signing key.
+    authority_id: String,
+    renew_at: i64,
+}
+
+/// The result for one entry of a request.
+pub(super) type Signed = Result<WitSvid, Status>;
+
+impl WitSvid {
+    /// Reads the server's result for `entry` and `key`, which arrived at `now`.
+    pub(super) fn read(
+        result: api::batch_new_witsvid_response::Result,
+        entry: Arc<Entry>,
+        key: WitKey,
+        now: i64,
+    ) -> Signed {
+        let Some(svid) = result.svid else {
+            let status = result.status.unwrap_or_default();
+            return Err(Status::new(status.code.into(), status.message));
+        };
+        let token = Unverified::parse(&svid.token);
+        let token = token.map_err(|_| Status::internal("the server returned an invalid token"))?;
+        if wire::id(svid.id.as_ref()) != entry.spiffe_id {
+            return Err(Status::aborted("the entry changed during the request"));
+        }
+        if svid.expires_at <= now {
+            let why = "it expired before it arrived; check the clock of this host";
+            return Err(Status::unavailable(why));
+        }
+        let share = 0.4 + 0.1 * environment::fraction();
+        #[allow(clippy::cast_possible_truncation, reason = "a part of a lifetime")]
+        let renew_after = (svid.expires_at.saturating_sub(now) as f64 * share) as i64;
+        Ok(Self {
+            authority_id: token.kid().to_owned(),
+            renew_at: now.saturating_add(renew_after),
+            expires_at: svid.expires_at,
+            jwk: key.to_jwk().map_err(key_failed)?,
+            token: svid.token,
+            key,
+            entry,
+        })
+    }
+
+    /// Whether workloads of `entry` may receive it.
+    pub(super) fn is_valid(&self, entry: &Entry, bundle: &Bundle, now: i64) -> bool {
+        // A deleted entry can be created again with the same id.
+        (&self.entry.spiffe_id, self.entry.created_at) == (&entry.spiffe_id, entry.created_at)
+            && now < self.expires_at
+            && self.authority(bundle).is_some()
+    }
+
+    /// Whether it must be replaced. Every change of an entry, such as its TTL, is a new revision.
+    pub(super) fn is_due(&self, entry: &Entry, bundle: &Bundle, now: i64) -> bool {
+        now >= self.renew_at
+            || self.entry.revision != entry.revision
+            || !self.is_valid(entry, bundle, now)
+            || self.authority(bundle).is_some_and(JwtAuthority::is_tainted)
+    }
+
+    pub(super) fn authority<'a>(&self, bundle: &'a Bundle) -> Option<&'a JwtAuthority> {
+        let mut authorities = bundle.wit_authorities.iter();
+        authorities.find(|authority| authority.kid() == self.authority_id)
+    }
+}
+
+/// Requests a WIT-SVID with a new key for each entry. The results are in the same order.
+pub(super) async fn request(
+    servers: &Servers,
+    entries: Vec<Arc<Entry>>,
+) -> Result<Vec<Signed>, Status> {
+    let keys = entries.iter().map(|_| WitKey::generate(WitKeyType::EcP256));
+    let keys: Vec<_> = keys.collect::<Result<_, _>>().map_err(key_failed)?;
+    let params = entries.iter().zip(&keys);
+    let params = params.map(|(entry, key)| api::NewWitsvidParams {
+        entry_id: entry.id.clone(),
+        public_key: key.public_key().spki_der().to_vec(),
+        signing_algorithm: key.algorithm().name().to_owned(),
+    });
+    let request = api::BatchNewWitsvidRequest {
+        params: params.collect(),
+    };
+    let began = Stopwatch::start();
+    let response = servers.call(|channel| {
+        let request = servers::request(request.clone());
+        async move { SvidClient::new(channel).batch_new_witsvid(request).await }
+    });
+    let response = response.await;
+    let code = response.as_ref().err().map_or(Code::Ok, Status::code);
+    telemetry::server_call(ServerCall::SignWit, code, began.elapsed());
+    let results = response?.into_inner().results;
+    if results.len() != entries.len() {
+        return Err(Status::internal(
+            "the server returned the wrong number of results",
+        ));
+    }
+    let now = environment::now();
+    let signed = results.into_iter().zip(entries).zip(keys);
+    let signed = signed.map(|((result, entry), key)| WitSvid::read(result, entry, key, now));
+    Ok(signed.collect())
+}
+
+fn key_failed(error: WitKeyError) -> Status {
+    Status::internal(error.to_string())
+}
