@@ -69,6 +69,29 @@ impl WitKey {
         key.ok_or(WitKeyError("generated"))
     }
 
+    /// Reads a key from PKCS#8 DER.
+    ///
+    /// # Errors
+    /// It is not an ECDSA key on P-256 or P-384, or an RSA key.
+    pub fn from_pkcs8(der: &[u8]) -> Result<Self, WitKeyError> {
+        let ecdsa = |curve, algorithm| {
+            let pair = EcdsaKeyPair::from_pkcs8(curve, der).ok()?;
+            let spki = pair.public_key().as_der().ok()?;
+            Self::new(Pair::Ecdsa(pair, algorithm), spki.as_ref())
+        };
+        let rsa = || {
+            let pair = RsaKeyPair::from_pkcs8(der).ok()?;
+            let spki = pair.public_key().as_der().ok()?;
+            Self::new(Pair::Rsa(pair), spki.as_ref())
+        };
+        let p256 = &signature::ECDSA_P256_SHA256_FIXED_SIGNING;
+        let p384 = &signature::ECDSA_P384_SHA384_FIXED_SIGNING;
+        ecdsa(p256, JwtAlgorithm::Es256)
+            .or_else(|| ecdsa(p384, JwtAlgorithm::Es384))
+            .or_else(rsa)
+            .ok_or(WitKeyError("read"))
+    }
+
     fn new(pair: Pair, spki_der: &[u8]) -> Option<Self> {
         let public_key = PublicKey::from_spki_der(spki_der).ok()?;
         Some(Self { pair, public_key })
@@ -134,5 +157,41 @@ impl WitKey {
 impl std::fmt::Debug for WitKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("WitKey").field(&self.public_key).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chancery_identity::wit_svid::Confirmation;
+
+    use super::*;
+
+    #[test]
+    fn from_pkcs8_key_of_each_type_signs_valid_proofs() {
+        for (key_type, algorithm) in [
+            (WitKeyType::EcP256, JwtAlgorithm::Es256),
+            (WitKeyType::EcP384, JwtAlgorithm::Es384),
+            (WitKeyType::Rsa2048, JwtAlgorithm::Rs256),
+        ] {
+            let generated = WitKey::generate(key_type).unwrap();
+            let key = WitKey::from_pkcs8(&generated.to_pkcs8().unwrap()).unwrap();
+            assert_eq!(key.algorithm(), algorithm);
+            assert_eq!(key.to_jwk().unwrap(), generated.to_jwk().unwrap());
+            let confirmation = Confirmation::of(generated.public_key().clone()).unwrap();
+            let proof = key.prove("wit", "https://tool.example", 60).unwrap();
+            wpt::validate(&proof, "wit", &confirmation, "https://tool.example", 0).unwrap();
+        }
+    }
+
+    #[test]
+    fn from_pkcs8_other_bytes_fail() {
+        let ed25519 = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+        for der in [&[][..], b"key", &ed25519.serialize_der()] {
+            let error = WitKey::from_pkcs8(der).unwrap_err();
+            assert_eq!(
+                error.to_string(),
+                "the key of the WIT-SVID could not be read"
+            );
+        }
     }
 }

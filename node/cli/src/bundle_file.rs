@@ -2,7 +2,7 @@
 //!
 //! `chancery_identity::bundle` has the rules. This module adds the errors of SPIRE's command.
 
-use chancery_api::spire::api::types::{self, JwtKey, X509Certificate};
+use chancery_api::spire::api::types::{self, JwtKey, WitKey, X509Certificate};
 use chancery_identity::bundle::{
     Bundle, JwtAuthority, KEYS_MAX, X509Authority, pem_certificate, split_certificates, subject,
 };
@@ -119,13 +119,19 @@ fn message(bundle: &Bundle) -> types::Bundle {
         expires_at: authority.expires_at(),
         tainted: false,
     };
+    let wit_key = |authority: &JwtAuthority| WitKey {
+        public_key: authority.spki_der().to_vec(),
+        key_id: authority.kid().to_owned(),
+        expires_at: authority.expires_at(),
+        tainted: false,
+    };
     types::Bundle {
         trust_domain: bundle.trust_domain.as_str().to_owned(),
         x509_authorities: bundle.x509_authorities.iter().map(certificate).collect(),
         jwt_authorities: bundle.jwt_authorities.iter().map(jwt_key).collect(),
+        wit_authorities: bundle.wit_authorities.iter().map(wit_key).collect(),
         refresh_hint: bundle.refresh_hint,
         sequence_number: bundle.sequence,
-        ..types::Bundle::default()
     }
 }
 
@@ -160,6 +166,12 @@ fn spiffe(bundle: &types::Bundle) -> Result<String, CliError> {
         let authority = JwtAuthority::new(&key.public_key, kid, key.expires_at, key.tainted)
             .map_err(|error| unusable(&error))?;
         document.jwt_authorities.push(authority);
+    }
+    for key in &bundle.wit_authorities {
+        let kid = key.key_id.clone();
+        let authority = JwtAuthority::new(&key.public_key, kid, key.expires_at, key.tainted)
+            .map_err(|error| unusable(&error))?;
+        document.wit_authorities.push(authority);
     }
     document.sequence = bundle.sequence_number;
     document.refresh_hint = bundle.refresh_hint;
@@ -233,6 +245,12 @@ mod tests {
         let mut bundle = read(root().as_bytes(), Form::Pem, "other.org").unwrap();
         bundle.sequence_number = 7;
         bundle.refresh_hint = 60;
+        let key = rcgen::KeyPair::generate().unwrap();
+        bundle.wit_authorities.push(WitKey {
+            public_key: rcgen::PublicKeyData::subject_public_key_info(&key),
+            key_id: "wit-1".into(),
+            ..WitKey::default()
+        });
         let document = written(&bundle, Form::Spiffe).unwrap();
         let again = read(document.as_bytes(), Form::Spiffe, "spiffe://other.org").unwrap();
         assert_eq!(again, bundle);

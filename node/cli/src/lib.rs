@@ -1,7 +1,7 @@
 //! The `chancery` command line.
 //!
 //! Verbs, flags, output and exit codes are those of SPIRE's server command, so that people and
-//! scripts can switch without a change. What SPIRE has no verb for (`cluster`, `hsm`, `backup`)
+//! scripts can switch without a change. What SPIRE has no verb for (`cluster`, `hsm`, `swarm`)
 //! follows the same conventions.
 //!
 //! A command line passes through these modules:
@@ -34,6 +34,7 @@ mod local_verb;
 mod notices;
 pub mod output;
 mod paint;
+mod progress;
 mod session;
 pub mod text;
 mod verbs;
@@ -59,7 +60,7 @@ pub use local_verb::{
 pub use session::Format;
 use verbs::{
     agent, backup, bundle, cluster, completion, debug, entry, federation, healthcheck, hsm,
-    issuance, k8s, localauthority, logger, man, migrate, mint, oidc, server, token,
+    issuance, k8s, localauthority, logger, man, migrate, mint, oidc, server, swarm, token,
     upstreamauthority,
 };
 
@@ -86,6 +87,7 @@ pub fn read_as_every_input(bytes: &[u8]) {
     federation::read_as_input(bytes);
     bundle_file::read_as_every_input(bytes);
     mint::read_as_token(bytes);
+    swarm::read_as_every_input(bytes);
 }
 
 /// The process's exit code.
@@ -168,6 +170,22 @@ enum Noun {
         after_help = "Example:\n  chancery jwt mint -spiffeID spiffe://example.org/web -audience db"
     )]
     Jwt(mint::JwtVerb),
+    /// Mints WIT-SVIDs
+    #[command(
+        subcommand,
+        after_help = "Example:\n  chancery wit mint -spiffeID spiffe://example.org/web -write ."
+    )]
+    Wit(mint::WitVerb),
+    /// Swarms: many short-lived identities from one template, for AI agents
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  \
+            chancery swarm create research -minter spiffe://example.org/supervisor\n  \
+            chancery swarm mint research -task survey -count 10 -write agents\n  \
+            chancery swarm tree research\n  \
+            chancery swarm revoke research -task survey"
+    )]
+    Swarm(swarm::Verb),
     /// Identities of pods in Kubernetes
     #[command(subcommand, after_help = "Example:\n  chancery k8s check shop/web-0")]
     K8s(k8s::Verb),
@@ -279,6 +297,8 @@ fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<
         Noun::Federation(verb) => verb.run(host),
         Noun::X509(verb) => verb.run(host),
         Noun::Jwt(verb) => verb.run(host),
+        Noun::Wit(verb) => verb.run(host),
+        Noun::Swarm(verb) => verb.run(host),
         Noun::K8s(verb) => verb.run(host),
         Noun::Oidc(verb) => verb.run(host),
         Noun::Localauthority(kind) => kind.run(host),

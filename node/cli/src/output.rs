@@ -119,7 +119,7 @@ mod tests {
             "{\"admin\":false,\"created_at\":\"0\",\"dns_names\":[],\"downstream\":false,\
              \"expires_at\":\"0\",\"federates_with\":[],\"hint\":\"\",\"id\":\"\",\
              \"jwt_svid_ttl\":0,\"revision_number\":\"0\",\"selectors\":[],\"store_svid\":false,\
-             \"x509_svid_ttl\":0}\n"
+             \"wit_svid_ttl\":0,\"x509_svid_ttl\":0}\n"
         );
     }
 

@@ -5,8 +5,9 @@ use chancery_api::chancery::ledger::v1::{AuthorityHolders, GetHoldersRequest, Ge
 use chancery_api::spire::api::server::localauthority::v1::{
     ActivateJwtAuthorityRequest, ActivateJwtAuthorityResponse, ActivateX509AuthorityRequest,
     ActivateX509AuthorityResponse, AuthorityState, GetJwtAuthorityStateResponse,
-    GetX509AuthorityStateResponse, PrepareJwtAuthorityResponse, PrepareX509AuthorityResponse,
-    RevokeJwtAuthorityResponse, RevokeX509AuthorityResponse, RevokeX509UpstreamAuthorityRequest,
+    GetWitAuthorityStateResponse, GetX509AuthorityStateResponse, PrepareJwtAuthorityResponse,
+    PrepareWitAuthorityResponse, PrepareX509AuthorityResponse, RevokeJwtAuthorityResponse,
+    RevokeX509AuthorityResponse, RevokeX509UpstreamAuthorityRequest,
     RevokeX509UpstreamAuthorityResponse, TaintJwtAuthorityResponse, TaintX509AuthorityResponse,
     TaintX509UpstreamAuthorityRequest, TaintX509UpstreamAuthorityResponse,
 };
@@ -687,4 +688,50 @@ fn localauthority_migrate_prints_scope_and_steps_left() {
     let unknown = run("own");
     assert!(!unknown.success);
     assert!(unknown.err.contains("per-node"), "{}", unknown.err);
+}
+
+#[test]
+fn localauthority_wit_and_wag_use_their_own_methods_and_holders() {
+    for (kind, name, signed, get, prepare) in [
+        (
+            "wit",
+            "WIT",
+            "SVIDs",
+            method!("GetWITAuthorityState"),
+            method!("PrepareWITAuthority"),
+        ),
+        (
+            "wag",
+            "WAG",
+            "WAGs",
+            "/chancery.swarm.v1.WagAuthority/GetState",
+            "/chancery.swarm.v1.WagAuthority/Prepare",
+        ),
+    ] {
+        let states = GetWitAuthorityStateResponse {
+            active: state("k1", 1_001, ""),
+            ..GetWitAuthorityStateResponse::default()
+        };
+        let prepared = PrepareWitAuthorityResponse {
+            prepared_authority: state("k2", 1_002, ""),
+        };
+        let server = FakeServer::start([
+            Answer::ok(get, &states),
+            holders(vec![held("k1", 0, false, &[])], &[]),
+            Answer::ok(prepare, &prepared),
+            Answer::refusal(prepare, 9, "off"),
+            holders(vec![held("k1", 2, false, &[])], &[]),
+        ]);
+        let run = |verb: &str| server.run(&format!("localauthority {kind} {verb}"));
+        let shown = run("show").out;
+        let active = format!("Active {name} authority:\n  Authority ID: k1\n");
+        assert!(shown.starts_with(&active), "{shown}");
+        let json = run("prepare -output json").out;
+        assert!(json.starts_with(r#"{"prepared_authority":{"authority_id":"k2""#));
+        let failed = format!("Error: could not prepare {name} authority: rpc error");
+        assert!(run("prepare").err.starts_with(&failed));
+        let held = format!("Error: 2 holders still have {signed} of authority k1");
+        assert!(run("revoke -authorityID k1").err.starts_with(&held));
+        assert_eq!(server.request::<GetHoldersRequest>(1).kind, kind);
+    }
 }

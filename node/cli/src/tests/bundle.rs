@@ -392,3 +392,26 @@ fn bundle_wrong_flags_return_spire_s_errors() {
         "{missing}"
     );
 }
+
+#[test]
+fn bundle_append_spiffe_format_sends_wit_keys() {
+    let (mut with_key, _) = bundle("example.org");
+    let before = with_key.clone();
+    let key = rcgen::KeyPair::generate().unwrap();
+    with_key.wit_authorities = vec![chancery_api::spire::api::types::WitKey {
+        public_key: rcgen::PublicKeyData::subject_public_key_info(&key),
+        key_id: "wit-1".into(),
+        ..Default::default()
+    }];
+    let server = FakeServer::start([
+        Answer::ok(BUNDLE, &with_key),
+        Answer::ok(BUNDLE, &before),
+        Answer::ok(APPEND, &with_key),
+    ]);
+    let shown = server.run("bundle show -format spiffe").out;
+    assert!(shown.contains("\"use\": \"wit-svid\""), "{shown}");
+    let outcome = server.run_with_input("bundle append -format spiffe", &shown);
+    assert_eq!(outcome.out, "Authorities added to the bundle: 1\n");
+    let request: AppendBundleRequest = server.request(2);
+    assert_eq!(request.wit_authorities, with_key.wit_authorities);
+}

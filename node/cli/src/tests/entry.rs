@@ -41,7 +41,7 @@ fn entry_create_sends_every_flag() {
     let outcome = server.run(
         "entry create -entryID web -parentID spiffe://example.org/node \
          -spiffeID=spiffe://example.org/web --selector unix:uid:1000 -selector -odd:one \
-         -x509SVIDTTL 60 -jwtSVIDTTL 30 -dns web -dns www -hint external -admin -downstream=true \
+         -x509SVIDTTL 60 -jwtSVIDTTL 30 -witSVIDTTL 90 -dns web -dns www -hint external -admin -downstream=true \
          -storeSVID=false -entryExpiry 1552410266 -federatesWith spiffe://other.org \
          -jwtSVIDIncludeJTI -disableX509SVIDPrefetch=false",
     );
@@ -56,6 +56,7 @@ fn entry_create_sends_every_flag() {
         selectors: vec![selector("unix", "uid:1000"), selector("-odd", "one")],
         x509_svid_ttl: 60,
         jwt_svid_ttl: 30,
+        wit_svid_ttl: 90,
         dns_names: vec!["web".into(), "www".into()],
         hint: "external".into(),
         admin: true,
@@ -238,6 +239,10 @@ fn entry_create_wrong_flags_return_spire_s_errors() {
             "a positive JWT-SVID TTL is required",
         ),
         (
+            "-selector unix -parentID x -spiffeID y -witSVIDTTL -10",
+            "a positive WIT-SVID TTL is required",
+        ),
+        (
             "-selector unix -node -federatesWith z",
             "node entries can not federate",
         ),
@@ -274,7 +279,7 @@ fn updated(code: i32, message: &str) -> Answer {
 fn entry_update_replaces_the_whole_entry() {
     let server = FakeServer::start([updated(0, "OK")]);
     let outcome = server.run(&format!(
-        "{UPDATE_LINE} -x509SVIDTTL 60 -jwtSVIDTTL 30 -dns web -hint external -admin -downstream \
+        "{UPDATE_LINE} -x509SVIDTTL 60 -jwtSVIDTTL 30 -witSVIDTTL 90 -dns web -hint external -admin -downstream \
          -storeSVID -entryExpiry 1552410266 -federatesWith spiffe://other.org"
     ));
     assert!(outcome.success, "{}", outcome.err);
@@ -291,6 +296,7 @@ fn entry_update_replaces_the_whole_entry() {
     let sent = Entry {
         x509_svid_ttl: 60,
         jwt_svid_ttl: 30,
+        wit_svid_ttl: 90,
         dns_names: vec!["web".into()],
         hint: "external".into(),
         admin: true,
@@ -517,7 +523,7 @@ fn entry_show_json_is_one_line() {
          \"revision_number\":\"0\",\
          \"selectors\":[{\"type\":\"unix\",\"value\":\"uid:1000\"}],\
          \"spiffe_id\":{\"path\":\"/web\",\"trust_domain\":\"example.org\"},\
-         \"store_svid\":false,\"x509_svid_ttl\":0}],\"next_page_token\":\"\"}\n"
+         \"store_svid\":false,\"wit_svid_ttl\":0,\"x509_svid_ttl\":0}],\"next_page_token\":\"\"}\n"
     );
 }
 

@@ -107,13 +107,12 @@ fn run_unknown_noun_exits_with_127() {
     };
     assert_eq!(code(&[]), 127);
     assert_eq!(code(&["entyr"]), 127);
-    assert_eq!(code(&["wit", "mint"]), 127);
     assert_eq!(code(&["-nosuchflag"]), 127);
     for words in [
         ["entry"].as_slice(),
         &["entry", "shwo"],
         &["localauthority", "x509"],
-        &["localauthority", "wit", "show"],
+        &["localauthority", "saml", "show"],
         &["entry", "show", "-nosuchflag"],
     ] {
         assert_eq!(code(words), 1, "{words:?}");
@@ -167,6 +166,7 @@ fn command_line_has_every_verb_of_spire() {
         "upstreamauthority revoke",
         "upstreamauthority taint",
         "validate",
+        "wit mint",
         "x509 mint",
     ] {
         let mut command = &root;

@@ -15,7 +15,7 @@ use chancery_api::spire::api::server::trustdomain::v1::{
     batch_create_federation_relationship_response,
 };
 use chancery_api::spire::api::types::{
-    Agent, Bundle, Entry, FederationRelationship, JwtKey, Status, X509Certificate,
+    Agent, Bundle, Entry, FederationRelationship, JwtKey, Status, WitKey, X509Certificate,
 };
 use prost::Message;
 
@@ -85,6 +85,11 @@ fn federated(name: &str, sequence_number: u64) -> Bundle {
             public_key: vec![1],
             key_id: "k".into(),
             ..JwtKey::default()
+        }],
+        wit_authorities: vec![WitKey {
+            public_key: vec![2],
+            key_id: "w".into(),
+            ..WitKey::default()
         }],
         sequence_number,
         ..Bundle::default()
@@ -186,6 +191,7 @@ fn sent<M: Message + Default>(server: &FakeServer, at: usize) -> M {
 fn migrate_data_copies_bans_then_bundles_then_entries() {
     let federating = Entry {
         federates_with: vec!["partner.test".into()],
+        wit_svid_ttl: 90,
         ..entry("one")
     };
     let source = FakeServer::start([
@@ -254,6 +260,9 @@ fn migrate_data_copies_bans_then_bundles_then_entries() {
     assert_eq!(ban.id, banned("a").id);
     assert_eq!(ban.selectors, banned("a").selectors);
     assert!(ban.can_reattest);
+    let copied: chancery_api::spire::api::server::bundle::v1::BatchCreateFederatedBundleRequest =
+        sent(&target, 4);
+    assert_eq!(copied.bundle, [federated("partner.test", 7)]);
     let first: chancery_api::spire::api::server::entry::v1::BatchCreateEntryRequest =
         sent(&target, 8);
     let expected = Entry {

@@ -1,13 +1,14 @@
-//! `x509 mint` and `jwt mint` against a scripted server.
+//! `x509 mint`, `jwt mint` and `wit mint` against a scripted server.
 
 use std::os::unix::fs::PermissionsExt as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use chancery_api::spire::api::server::svid::v1::{
-    MintJwtsvidRequest, MintJwtsvidResponse, MintX509svidRequest, MintX509svidResponse,
+    MintJwtsvidRequest, MintJwtsvidResponse, MintWitsvidRequest, MintWitsvidResponse,
+    MintX509svidRequest, MintX509svidResponse,
 };
-use chancery_api::spire::api::types::{Bundle, Jwtsvid, X509Certificate, X509svid};
+use chancery_api::spire::api::types::{Bundle, Jwtsvid, Witsvid, X509Certificate, X509svid};
 use chancery_identity::bundle::pem;
 use chancery_identity::csr::Csr;
 
@@ -16,6 +17,7 @@ use crate::testing::{Answer, FakeServer};
 
 const X509: &str = "/spire.api.server.svid.v1.SVID/MintX509SVID";
 const JWT: &str = "/spire.api.server.svid.v1.SVID/MintJWTSVID";
+const WIT: &str = "/spire.api.server.svid.v1.SVID/MintWITSVID";
 const BUNDLE: &str = "/spire.api.server.bundle.v1.Bundle/GetBundle";
 
 /// The time of the tests' clock.
@@ -309,4 +311,97 @@ fn jwt_mint_failures_return_spire_s_errors() {
             format!("Error: {error}\n")
         );
     }
+}
+
+fn wit(token: &str) -> Answer {
+    let svid = Witsvid {
+        token: token.into(),
+        id: id("/web"),
+        expires_at: 1_628_600_000,
+        ..Witsvid::default()
+    };
+    Answer::ok(WIT, &MintWitsvidResponse { svid: Some(svid) })
+}
+
+const WIT_LINE: &str = "wit mint -spiffeID spiffe://example.org/web";
+
+#[test]
+fn wit_mint_prints_the_token_and_the_key_that_it_confirms() {
+    let token = token(&format!("{{\"exp\":{}}}", NOW + 60));
+    let server = FakeServer::start([wit(&token), wit(&token)]);
+    let outcome = server.run(&format!("{WIT_LINE} -ttl 1m"));
+    assert_eq!(outcome.err, "");
+    let (printed, key) = outcome.out.split_once('\n').unwrap();
+    assert_eq!(printed, token);
+    let key: serde_json::Value = serde_json::from_str(key).unwrap();
+    assert!(key["d"].is_string() && key["crv"] == "P-256", "{key}");
+
+    let flags = "-keyType rsa-2048 -signingAlgorithm PS384 -output json";
+    let json = server.run(&format!("{WIT_LINE} {flags}")).out;
+    assert!(json.starts_with(r#"{"private_key":"{\""#), "{json}");
+    let svid = format!(
+        r#","svid":{{"token":"{token}","id":{{"trust_domain":"example.org","path":"/web"}},"expires_at":1628600000}}}}"#
+    );
+    assert!(json.trim_end().ends_with(&svid), "{json}");
+
+    let requests: Vec<MintWitsvidRequest> = server.requests();
+    assert_eq!((&requests[0].id, requests[0].ttl), (&id("/web"), 60));
+    let y = URL_SAFE_NO_PAD.decode(key["y"].as_str().unwrap()).unwrap();
+    assert!(requests[0].public_key.ends_with(&y));
+    assert_eq!(requests[0].signing_algorithm, "ES256");
+    assert_eq!(requests[1].signing_algorithm, "PS384");
+}
+
+#[test]
+fn wit_mint_write_creates_private_files_and_warns_of_a_shorter_lifetime() {
+    let token = token(&format!("{{\"exp\":{}}}", NOW + 60));
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().display();
+    let server = FakeServer::start([wit(&token)]);
+    let outcome = server.run(&format!("{WIT_LINE} -ttl 1h -write {path}"));
+    assert_eq!(
+        outcome.out,
+        format!("WIT-SVID written to {path}/token\nPrivate key written to {path}/key\n")
+    );
+    assert_eq!(
+        outcome.err,
+        "WIT-SVID lifetime was capped shorter than specified ttl; expires \"2019-03-12T17:05:26Z\"\n"
+    );
+    for name in ["token", "key"] {
+        let mode = folder.path().join(name).metadata().unwrap().permissions();
+        assert_eq!(mode.mode() & 0o777, 0o600, "{name}");
+    }
+    let written = std::fs::read_to_string(folder.path().join("token")).unwrap();
+    assert_eq!(written, token);
+}
+
+#[test]
+fn wit_mint_failures_return_spire_s_errors() {
+    assert_eq!(refused("wit mint"), "Error: spiffeID must be specified\n");
+    for (flags, error) in [
+        (
+            "-signingAlgorithm ES123",
+            "unsupported signing algorithm: ES123",
+        ),
+        (
+            "-signingAlgorithm RS256",
+            "unsupported key type 'ec-p256' for signing algorithm 'RS256'",
+        ),
+        (
+            "-keyType ec-p384",
+            "unsupported key type 'ec-p384' for 'ES256' signing algorithm",
+        ),
+    ] {
+        let line = format!("{WIT_LINE} {flags}");
+        assert_eq!(refused(&line), format!("Error: {error}\n"));
+    }
+    let server = FakeServer::start([Answer::refusal(WIT, 12, "off"), wit("")]);
+    assert_eq!(
+        server.run(WIT_LINE).err,
+        "Error: unable to mint SVID: rpc error: code = Unimplemented desc = off\n"
+    );
+    assert_eq!(
+        server.run(WIT_LINE).err,
+        "Error: server response missing token\n"
+    );
 }

@@ -15,6 +15,9 @@ mod migrate;
 mod mint;
 mod oidc;
 mod server;
+mod swarm;
+mod swarm_mint;
+mod swarm_tree;
 mod terminal;
 
 use chancery_api::spire::api::types::{Selector, Spiffeid, Status};

@@ -256,12 +256,16 @@ impl Append {
         let call = client.append_bundle(request(AppendBundleRequest {
             x509_authorities: added.x509_authorities,
             jwt_authorities: added.jwt_authorities,
-            ..AppendBundleRequest::default()
+            wit_authorities: added.wit_authorities,
+            output_mask: None,
         }));
         let bundle = session.call(call).await?;
         session.print("spire.api.types.Bundle", &bundle, || {
-            let count =
-                |bundle: &Bundle| bundle.x509_authorities.len() + bundle.jwt_authorities.len();
+            let count = |bundle: &Bundle| {
+                bundle.x509_authorities.len()
+                    + bundle.jwt_authorities.len()
+                    + bundle.wit_authorities.len()
+            };
             let added = count(&bundle).saturating_sub(count(&before));
             Ok(format!("Authorities added to the bundle: {added}\n"))
         })

@@ -1,24 +1,18 @@
-//! `localauthority`: the authorities that sign for this trust domain, for X.509 and for JWT.
+//! `localauthority`: the authorities that sign for this trust domain, for each kind of credential.
 
+mod calls;
 mod holders;
 mod migrate;
 
-use chancery_api::spire::api::server::localauthority::v1::local_authority_client::LocalAuthorityClient;
-use chancery_api::spire::api::server::localauthority::v1::{
-    ActivateJwtAuthorityRequest, ActivateX509AuthorityRequest, AuthorityState,
-    GetJwtAuthorityStateRequest, GetX509AuthorityStateRequest, PrepareJwtAuthorityRequest,
-    PrepareX509AuthorityRequest, RevokeJwtAuthorityRequest, RevokeX509AuthorityRequest,
-    TaintJwtAuthorityRequest, TaintX509AuthorityRequest,
-};
-use clap::{Args, Subcommand};
+use chancery_api::spire::api::server::localauthority::v1::AuthorityState;
+use clap::{Args, Command, Subcommand};
 use prost::Message;
-use tonic::transport::Channel;
 
 use self::holders::Holders;
 use self::migrate::Migrate;
 use crate::error::CliError;
 use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use crate::session::{Common, Session};
 use crate::text;
 
 /// The subcommands of `localauthority`.
@@ -27,15 +21,31 @@ pub(crate) enum Kind {
     /// Authorities that sign X.509-SVIDs
     #[command(
         subcommand,
+        mut_subcommands = with_examples(&WORDS_X509),
         after_help = "Example:\n  chancery localauthority x509 show"
     )]
-    X509(X509),
+    X509(Verb),
     /// Authorities that sign JWT-SVIDs
     #[command(
         subcommand,
+        mut_subcommands = with_examples(&WORDS_JWT),
         after_help = "Example:\n  chancery localauthority jwt show"
     )]
-    Jwt(Jwt),
+    Jwt(Verb),
+    /// Authorities that sign WIT-SVIDs
+    #[command(
+        subcommand,
+        mut_subcommands = with_examples(&WORDS_WIT),
+        after_help = "Example:\n  chancery localauthority wit show"
+    )]
+    Wit(Verb),
+    /// Authorities that sign the Workload Authorization Grants of swarms
+    #[command(
+        subcommand,
+        mut_subcommands = with_examples(&WORDS_WAG),
+        after_help = "Example:\n  chancery localauthority wag show"
+    )]
+    Wag(Verb),
     /// Shows or sets whether nodes share authorities or have their own
     ///
     /// shared: all nodes sign with the same keys, in a token that each of them can use. per-node:
@@ -45,56 +55,39 @@ pub(crate) enum Kind {
     Migrate(Migrate),
 }
 
-/// The verbs of `localauthority x509`.
+/// The verbs of each kind.
 #[derive(Debug, Subcommand)]
-pub(crate) enum X509 {
+pub(crate) enum Verb {
     /// Shows the active, the prepared and the old authority
-    #[command(after_help = "Examples:\n  \
-        chancery localauthority x509 show\n  \
-        chancery localauthority x509 show -output json")]
     Show(All),
-    /// Prepares a new authority: creates its key and adds its certificate to the bundle
-    #[command(after_help = "Example:\n  chancery localauthority x509 prepare")]
+    /// Prepares a new authority: creates its key and publishes it
     Prepare(All),
     /// Activates the prepared authority: it signs from then on
-    #[command(after_help = "Example:\n  \
-        chancery localauthority x509 activate -authorityID 1a2b3c")]
     Activate(One),
-    /// Taints the old authority: SVIDs that it signed are replaced
-    #[command(after_help = "Example:\n  \
-        chancery localauthority x509 taint -authorityID 1a2b3c")]
+    /// Taints the old authority: what it signed is to be replaced
     Taint(One),
-    /// Revokes the old, tainted authority, if it has no holders: removes it from the bundle
-    #[command(after_help = "Examples:\n  \
-        chancery localauthority x509 revoke -authorityID 1a2b3c\n  \
-        chancery localauthority x509 revoke -authorityID 1a2b3c -force")]
+    /// Revokes the old, tainted authority, if it has no holders: it is no longer published
     Revoke(Revoke),
 }
 
-/// The verbs of `localauthority jwt`.
-#[derive(Debug, Subcommand)]
-pub(crate) enum Jwt {
-    /// Shows the active, the prepared and the old authority
-    #[command(after_help = "Examples:\n  \
-        chancery localauthority jwt show\n  \
-        chancery localauthority jwt show -output json")]
-    Show(All),
-    /// Prepares a new authority: creates its key and adds it to the bundle
-    #[command(after_help = "Example:\n  chancery localauthority jwt prepare")]
-    Prepare(All),
-    /// Activates the prepared authority: it signs from then on
-    #[command(after_help = "Example:\n  \
-        chancery localauthority jwt activate -authorityID 1a2b3c")]
-    Activate(One),
-    /// Taints the old authority: SVIDs that it signed are replaced
-    #[command(after_help = "Example:\n  \
-        chancery localauthority jwt taint -authorityID 1a2b3c")]
-    Taint(One),
-    /// Revokes the old, tainted authority, if it has no holders: removes it from the bundle
-    #[command(after_help = "Examples:\n  \
-        chancery localauthority jwt revoke -authorityID 1a2b3c\n  \
-        chancery localauthority jwt revoke -authorityID 1a2b3c -force")]
-    Revoke(Revoke),
+/// Adds examples to the help of a [`Verb`].
+fn with_examples(words: &Words) -> impl Fn(Command) -> Command {
+    move |verb| {
+        let line = format!(
+            "\n  chancery localauthority {} {}",
+            words.kind,
+            verb.get_name()
+        );
+        let examples = match verb.get_name() {
+            "show" => format!("Examples:{line}{line} -output json"),
+            "prepare" => format!("Example:{line}"),
+            "revoke" => {
+                format!("Examples:{line} -authorityID 1a2b3c{line} -authorityID 1a2b3c -force")
+            }
+            _ => format!("Example:{line} -authorityID 1a2b3c"),
+        };
+        verb.after_help(examples)
+    }
 }
 
 /// All authorities of a kind.
@@ -166,164 +159,36 @@ impl Kind {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
         let common = match &self {
             Kind::Migrate(verb) => &verb.common,
-            Kind::X509(X509::Show(verb) | X509::Prepare(verb)) => &verb.common,
-            Kind::X509(X509::Activate(verb) | X509::Taint(verb)) => &verb.common,
-            Kind::X509(X509::Revoke(verb)) | Kind::Jwt(Jwt::Revoke(verb)) => &verb.one.common,
-            Kind::Jwt(Jwt::Show(verb) | Jwt::Prepare(verb)) => &verb.common,
-            Kind::Jwt(Jwt::Activate(verb) | Jwt::Taint(verb)) => &verb.common,
+            Kind::X509(verb) | Kind::Jwt(verb) | Kind::Wit(verb) | Kind::Wag(verb) => match verb {
+                Verb::Show(verb) | Verb::Prepare(verb) => &verb.common,
+                Verb::Activate(verb) | Verb::Taint(verb) => &verb.common,
+                Verb::Revoke(verb) => &verb.one.common,
+            },
         };
         Session::run(common, host, async |session| match &self {
             Kind::Migrate(verb) => verb.run(session).await,
-            Kind::X509(verb) => verb.run(session).await,
-            Kind::Jwt(verb) => verb.run(session).await,
+            Kind::X509(verb) => calls::x509(verb, session, &WORDS_X509).await,
+            Kind::Jwt(verb) => calls::jwt(verb, session, &WORDS_JWT).await,
+            Kind::Wit(verb) => calls::wit(verb, session, &WORDS_WIT).await,
+            Kind::Wag(verb) => calls::wag(verb, session, &WORDS_WAG).await,
         })
     }
 }
 
-async fn client(session: &Session<'_, '_>) -> Result<LocalAuthorityClient<Channel>, CliError> {
-    let channel = session.channel().await?;
-    Ok(LocalAuthorityClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX))
-}
-
 const PACKAGE: &str = "spire.api.server.localauthority.v1";
 
-impl X509 {
-    async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        match self {
-            X509::Show(_) => {
-                let message = GetX509AuthorityStateRequest {};
-                let mut client = client(session).await?;
-                let call = client.get_x509_authority_state(request(message));
-                let answer = session
-                    .call(call)
-                    .await
-                    .map_err(CliError::during("could not get X.509 authorities"))?;
-                let name = format!("{PACKAGE}.GetX509AuthorityStateResponse");
-                let states = [&answer.active, &answer.prepared, &answer.old];
-                show(session, &WORDS_X509, &name, &answer, states).await
-            }
-            X509::Prepare(_) => {
-                let message = PrepareX509AuthorityRequest {};
-                let mut client = client(session).await?;
-                let call = client.prepare_x509_authority(request(message));
-                let answer = session
-                    .call(call)
-                    .await
-                    .map_err(CliError::during("could not prepare X.509 authority"))?;
-                let state = answer.prepared_authority.as_ref();
-                print(session, &WORDS_X509, "Prepare", &answer, state)
-            }
-            X509::Activate(verb) => {
-                let authority_id = verb.id()?;
-                let mut client = client(session).await?;
-                let message = ActivateX509AuthorityRequest { authority_id };
-                let call = client.activate_x509_authority(request(message));
-                let answer = session
-                    .call(call)
-                    .await
-                    .map_err(CliError::during("could not activate X.509 authority"))?;
-                let state = answer.activated_authority.as_ref();
-                print(session, &WORDS_X509, "Activate", &answer, state)
-            }
-            X509::Taint(verb) => {
-                let authority_id = verb.id()?;
-                let mut client = client(session).await?;
-                let message = TaintX509AuthorityRequest { authority_id };
-                let call = client.taint_x509_authority(request(message));
-                let answer = session
-                    .call(call)
-                    .await
-                    .map_err(CliError::during("could not taint X.509 authority"))?;
-                let state = answer.tainted_authority.as_ref();
-                print(session, &WORDS_X509, "Taint", &answer, state)
-            }
-            X509::Revoke(verb) => {
-                let authority_id = verb.id(session, &WORDS_X509).await?;
-                let mut client = client(session).await?;
-                let message = RevokeX509AuthorityRequest { authority_id };
-                let call = client.revoke_x509_authority(request(message));
-                let answer = session
-                    .call(call)
-                    .await
-                    .map_err(CliError::during("could not revoke X.509 authority"))?;
-                let state = answer.revoked_authority.as_ref();
-                print(session, &WORDS_X509, "Revoke", &answer, state)
-            }
-        }
-    }
-}
-
-impl Jwt {
-    async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        match self {
-            Jwt::Show(_) => {
-                let message = GetJwtAuthorityStateRequest {};
-                let mut client = client(session).await?;
-                let call = client.get_jwt_authority_state(request(message));
-                let answer = session.call(call).await?;
-                let name = format!("{PACKAGE}.GetJWTAuthorityStateResponse");
-                let states = [&answer.active, &answer.prepared, &answer.old];
-                show(session, &WORDS_JWT, &name, &answer, states).await
-            }
-            Jwt::Prepare(_) => {
-                let message = PrepareJwtAuthorityRequest {};
-                let mut client = client(session).await?;
-                let call = client.prepare_jwt_authority(request(message));
-                let answer = session
-                    .call(call)
-                    .await
-                    .map_err(CliError::during("could not prepare JWT authority"))?;
-                let state = answer.prepared_authority.as_ref();
-                print(session, &WORDS_JWT, "Prepare", &answer, state)
-            }
-            Jwt::Activate(verb) => {
-                let authority_id = verb.id()?;
-                let mut client = client(session).await?;
-                let message = ActivateJwtAuthorityRequest { authority_id };
-                let call = client.activate_jwt_authority(request(message));
-                let answer = session
-                    .call(call)
-                    .await
-                    .map_err(CliError::during("could not activate JWT authority"))?;
-                let state = answer.activated_authority.as_ref();
-                print(session, &WORDS_JWT, "Activate", &answer, state)
-            }
-            Jwt::Taint(verb) => {
-                let authority_id = verb.id()?;
-                let mut client = client(session).await?;
-                let message = TaintJwtAuthorityRequest { authority_id };
-                let call = client.taint_jwt_authority(request(message));
-                let answer = session
-                    .call(call)
-                    .await
-                    .map_err(CliError::during("could not taint JWT authority"))?;
-                let state = answer.tainted_authority.as_ref();
-                print(session, &WORDS_JWT, "Taint", &answer, state)
-            }
-            Jwt::Revoke(verb) => {
-                let authority_id = verb.id(session, &WORDS_JWT).await?;
-                let mut client = client(session).await?;
-                let message = RevokeJwtAuthorityRequest { authority_id };
-                let call = client.revoke_jwt_authority(request(message));
-                let answer = session
-                    .call(call)
-                    .await
-                    .map_err(CliError::during("could not revoke JWT authority"))?;
-                let state = answer.revoked_authority.as_ref();
-                print(session, &WORDS_JWT, "Revoke", &answer, state)
-            }
-        }
-    }
-}
-
-/// The names of a kind of authority, X.509 or JWT.
+/// The names of a kind of authority.
 struct Words {
-    /// On the command line.
+    /// On the command line and in the ledger.
     kind: &'static str,
     /// In text for people.
     prose: &'static str,
     /// In names of messages.
     message: &'static str,
+    /// What it signs.
+    credentials: &'static str,
+    /// Start of the error of `show`, if SPIRE's command has one.
+    show_failed: Option<&'static str>,
     /// Whether an upstream CA may have signed it.
     has_upstream: bool,
 }
@@ -332,6 +197,8 @@ const WORDS_X509: Words = Words {
     kind: "x509",
     prose: "X.509",
     message: "X509",
+    credentials: "SVIDs",
+    show_failed: Some("could not get X.509 authorities"),
     has_upstream: true,
 };
 
@@ -339,7 +206,24 @@ const WORDS_JWT: Words = Words {
     kind: "jwt",
     prose: "JWT",
     message: "JWT",
+    credentials: "SVIDs",
+    show_failed: None,
     has_upstream: false,
+};
+
+const WORDS_WIT: Words = Words {
+    kind: "wit",
+    prose: "WIT",
+    message: "WIT",
+    ..WORDS_JWT
+};
+
+/// The service for WAG authorities has the messages for WIT authorities.
+const WORDS_WAG: Words = Words {
+    kind: "wag",
+    prose: "WAG",
+    credentials: "WAGs",
+    ..WORDS_WIT
 };
 
 /// Prints the response to a change. `did` is `Prepare`, `Activate`, `Taint` or `Revoke`.
@@ -370,13 +254,13 @@ fn changed(words: &Words, did: &str, state: Option<&AuthorityState>) -> Result<S
 async fn show(
     session: &mut Session<'_, '_>,
     words: &Words,
-    name: &str,
     answer: &impl Message,
     states: [&Option<AuthorityState>; 3],
 ) -> Result<(), CliError> {
     let shown = Holders::of(session, words).await?;
     let text = if session.is_json() {
-        shown.json(name, answer)?
+        let name = format!("{PACKAGE}.Get{}AuthorityStateResponse", words.message);
+        shown.json(&name, answer)?
     } else {
         all(words, states, &shown)
     };

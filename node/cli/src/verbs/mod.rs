@@ -19,5 +19,6 @@ pub(crate) mod migrate;
 pub(crate) mod mint;
 pub(crate) mod oidc;
 pub(crate) mod server;
+pub(crate) mod swarm;
 pub(crate) mod token;
 pub(crate) mod upstreamauthority;

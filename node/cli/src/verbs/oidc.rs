@@ -11,6 +11,9 @@ use crate::error::CliError;
 use crate::host::Host;
 use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 
+/// The discovery document, below the issuer's URL (OpenID Connect Discovery §4).
+pub(super) const CONFIGURATION_PATH: &str = ".well-known/openid-configuration";
+
 /// The verbs of `oidc`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
@@ -53,20 +56,11 @@ impl Export {
         let call = client.get_discovery(request(GetDiscoveryRequest {}));
         let found = session.call(call).await?;
         let folder = Path::new(&self.write);
-        let configuration = folder.join(".well-known/openid-configuration");
         let keys = folder.join("keys");
-        let parent = folder.join(".well-known");
-        std::fs::create_dir_all(&parent).map_err(|source| CliError::Write {
-            path: parent,
-            source,
-        })?;
         // The keys first: the document leads to them.
-        write(&keys, found.keys.as_bytes(), Readers::Everyone)?;
-        write(
-            &configuration,
-            found.configuration.as_bytes(),
-            Readers::Everyone,
-        )?;
+        publish(&keys, &found.keys)?;
+        let configuration = folder.join(CONFIGURATION_PATH);
+        publish(&configuration, &found.configuration)?;
         session.print("chancery.oidc.v1.GetDiscoveryResponse", &found, || {
             Ok(format!(
                 "Discovery document of {} written to {}\nKeys written to {}\n",
@@ -76,4 +70,15 @@ impl Export {
             ))
         })
     }
+}
+
+/// Writes a file for a web host, and creates its folder if it is missing.
+pub(super) fn publish(path: &Path, content: &str) -> Result<(), CliError> {
+    if let Some(folder) = path.parent() {
+        std::fs::create_dir_all(folder).map_err(|source| CliError::Write {
+            path: folder.to_owned(),
+            source,
+        })?;
+    }
+    write(path, content.as_bytes(), Readers::Everyone)
 }

@@ -18,12 +18,13 @@ use crate::input::UnknownFields;
 use crate::{filter, input};
 
 /// Fields of an entry in SPIRE's struct.
-const FIELDS: [&str; 16] = [
+const FIELDS: [&str; 17] = [
     "selectors",
     "parent_id",
     "spiffe_id",
     "x509_svid_ttl",
     "jwt_svid_ttl",
+    "wit_svid_ttl",
     "federates_with",
     "entry_id",
     "admin",
@@ -68,6 +69,7 @@ struct Record {
     spiffe_id: String,
     x509_svid_ttl: i32,
     jwt_svid_ttl: i32,
+    wit_svid_ttl: i32,
     federates_with: Vec<String>,
     entry_id: String,
     admin: bool,
@@ -237,6 +239,7 @@ fn entry(mut value: Value) -> Result<Entry, CliError> {
         revision_number: record.revision_number,
         store_svid: record.store_svid,
         jwt_svid_ttl: record.jwt_svid_ttl,
+        wit_svid_ttl: record.wit_svid_ttl,
         hint: record.hint,
         created_at: record.created_at,
         additional_attributes: record.additional_attributes.map(|attributes| {
@@ -272,7 +275,8 @@ mod tests {
         let json = r#"{"entries": [{
             "selectors": [{"type": "unix", "value": "uid:1111"}],
             "spiffe_id": "spiffe://example.org/Blog", "parent_id": "spiffe://example.org/node",
-            "x509_svid_ttl": 200, "jwt_svid_ttl": 30, "entry_id": "blog", "admin": true,
+            "x509_svid_ttl": 200, "jwt_svid_ttl": 30, "wit_svid_ttl": 90,
+            "entry_id": "blog", "admin": true,
             "downstream": true, "entryExpiry": 1552410266, "store_svid": true, "hint": "external",
             "dns_names": ["blog", "www"], "created_at": null,
             "federates_with": ["spiffe://other.org", "third.org"],
@@ -301,6 +305,7 @@ mod tests {
             revision_number: 0,
             store_svid: true,
             jwt_svid_ttl: 30,
+            wit_svid_ttl: 90,
             hint: "external".into(),
             created_at: 0,
             additional_attributes: Some(AdditionalAttributes {

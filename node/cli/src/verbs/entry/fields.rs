@@ -41,6 +41,9 @@ pub(super) struct Fields {
     /// Lifetime of JWT-SVIDs in seconds; 0 takes the server's default
     #[arg(long = "jwtSVIDTTL", value_name = "SECONDS", default_value_t = 0)]
     jwt_svid_ttl: i64,
+    /// Lifetime of WIT-SVIDs in seconds; 0 takes the server's default
+    #[arg(long = "witSVIDTTL", value_name = "SECONDS", default_value_t = 0)]
+    wit_svid_ttl: i64,
     /// File with registration JSON, in place of the other flags; - reads standard input
     #[arg(
         long,
@@ -101,6 +104,9 @@ impl Fields {
         if self.jwt_svid_ttl < 0 {
             return Err(CliError::Flags("a positive JWT-SVID TTL is required"));
         }
+        if self.wit_svid_ttl < 0 {
+            return Err(CliError::Flags("a positive WIT-SVID TTL is required"));
+        }
         Ok(())
     }
 
@@ -114,6 +120,7 @@ impl Fields {
         let ttl = |what, value| i32::try_from(value).map_err(|_| CliError::Range { what, value });
         let x509_svid_ttl = ttl("X509 SVID TTL", self.x509_svid_ttl)?;
         let jwt_svid_ttl = ttl("JWT SVID TTL", self.jwt_svid_ttl)?;
+        let wit_svid_ttl = ttl("WIT SVID TTL", self.wit_svid_ttl)?;
         Ok(Entry {
             id: self.entry_id.clone(),
             spiffe_id: Some(spiffe_id),
@@ -128,6 +135,7 @@ impl Fields {
             revision_number: 0,
             store_svid: self.store_svid,
             jwt_svid_ttl,
+            wit_svid_ttl,
             hint: self.hint.clone(),
             created_at: 0,
             additional_attributes: attributes,

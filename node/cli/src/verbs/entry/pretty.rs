@@ -100,6 +100,9 @@ fn entry_text(entry: &Entry, paint: Paint) -> String {
     }
     line("X509-SVID TTL", &ttl(entry.x509_svid_ttl));
     line("JWT-SVID TTL", &ttl(entry.jwt_svid_ttl));
+    if entry.wit_svid_ttl != 0 {
+        line("WIT-SVID TTL", &ttl(entry.wit_svid_ttl));
+    }
     if entry.expires_at != 0 {
         line("Expiration time", &text::date(entry.expires_at));
     }
@@ -201,6 +204,7 @@ Selector                : unix:uid:1000
             id: String::new(),
             x509_svid_ttl: 60,
             jwt_svid_ttl: 30,
+            wit_svid_ttl: 90,
             federates_with: vec!["other.org".into()],
             admin: true,
             downstream: true,
@@ -223,6 +227,7 @@ Revision                : 3
 Downstream              : true
 X509-SVID TTL           : 60
 JWT-SVID TTL            : 30
+WIT-SVID TTL            : 90
 Expiration time         : 2019-03-12 17:04:26 +0000 UTC
 Selector                : unix:uid:1000
 FederatesWith           : other.org

@@ -240,6 +240,8 @@ fn table(keys: &[Key]) -> String {
 fn authority_of(key: &Key) -> String {
     let kind = match key.authority_kind.as_str() {
         "jwt" => "JWT",
+        "wit" => "WIT",
+        "wag" => "WAG",
         _ => "X.509",
     };
     format!(

@@ -123,7 +123,8 @@ pub(super) async fn left(
         let verb = if found.holders == 1 && !found.unnamed { "has" } else { "have" };
         Some(Left {
             who: format!(
-                "{count}{names} still {verb} SVIDs of authority {authority_id}, until {}",
+                "{count}{names} still {verb} {} of authority {authority_id}, until {}",
+                words.credentials,
                 text::date(found.until)
             ),
             advice: format!(

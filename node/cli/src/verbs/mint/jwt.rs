@@ -102,18 +102,7 @@ impl Mint {
             Some(svid) if !svid.token.is_empty() => svid.token.clone(),
             _ => return Err(CliError::Flags("server response missing token")),
         };
-        match expiry(&token) {
-            Err(why) => {
-                session.err(&format!("Unable to determine JWT-SVID lifetime: {why}\n"))?;
-            }
-            Ok(ends) if is_capped(ends, self.ttl, session.now_unix_s()) => {
-                let ends = text::rfc3339(ends);
-                session.err(&format!(
-                    "JWT-SVID lifetime was capped shorter than specified ttl; expires {ends:?}\n"
-                ))?;
-            }
-            Ok(_) => {}
-        }
+        warn_if_capped("JWT-SVID", &token, self.ttl, session)?;
         if self.write.is_empty() {
             let name = "spire.api.server.svid.v1.MintJWTSVIDResponse";
             return session.print(name, &answer, || Ok(token + "\n"));
@@ -122,6 +111,25 @@ impl Mint {
         write(&path, token.as_bytes(), Readers::Owner)
             .map_err(CliError::during("unable to write token"))?;
         session.out(&format!("JWT-SVID written to {}\n", path.display()))
+    }
+}
+
+/// Warns if a token of this kind expires earlier than requested.
+pub(super) fn warn_if_capped(
+    kind: &str,
+    token: &str,
+    ttl: Duration,
+    session: &mut Session<'_, '_>,
+) -> Result<(), CliError> {
+    match expiry(token) {
+        Err(why) => session.err(&format!("Unable to determine {kind} lifetime: {why}\n")),
+        Ok(ends) if is_capped(ends, ttl, session.now_unix_s()) => {
+            let ends = text::rfc3339(ends);
+            session.err(&format!(
+                "{kind} lifetime was capped shorter than specified ttl; expires {ends:?}\n"
+            ))
+        }
+        Ok(_) => Ok(()),
     }
 }
 

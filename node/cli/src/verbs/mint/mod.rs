@@ -1,9 +1,10 @@
-//! `x509 mint` and `jwt mint`: SVIDs for workloads that cannot attest.
+//! `x509 mint`, `jwt mint` and `wit mint`: SVIDs for workloads that cannot attest.
 //!
-//! This module has what both share: lifetimes, and files with restricted permissions.
+//! This module has what they share: lifetimes, and files with restricted permissions.
 
 mod inspect;
 mod jwt;
+mod wit;
 mod x509;
 
 use std::fs::{self, File, OpenOptions};
@@ -13,6 +14,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 pub(crate) use jwt::{Verb as JwtVerb, read_as_token};
+pub(crate) use wit::Verb as WitVerb;
 pub(crate) use x509::Verb as X509Verb;
 
 use chancery_base::environment::random;
@@ -43,14 +45,20 @@ pub(super) enum Readers {
     Everyone,
 }
 
+impl Readers {
+    /// The permissions of a new file.
+    pub(super) fn mode(self) -> u32 {
+        match self {
+            Readers::Owner => 0o600,
+            Readers::Everyone => 0o644,
+        }
+    }
+}
+
 /// Replaces a file atomically. The new content goes to a temporary file first, so a secret is never
 /// in a file that others can read or have open. A path that is not a regular file, such as a
 /// terminal, is written to directly.
 pub(super) fn write(path: &Path, bytes: &[u8], readers: Readers) -> Result<(), CliError> {
-    let mode = match readers {
-        Readers::Owner => 0o600,
-        Readers::Everyone => 0o644,
-    };
     let write = || {
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
             return OpenOptions::new().write(true).open(path)?.write_all(bytes);
@@ -64,7 +72,7 @@ pub(super) fn write(path: &Path, bytes: &[u8], readers: Readers) -> Result<(), C
             let mut file = OpenOptions::new()
                 .write(true)
                 .create_new(true)
-                .mode(mode)
+                .mode(readers.mode())
                 .open(&temporary)?;
             file.write_all(bytes)?;
             file.sync_all()?;

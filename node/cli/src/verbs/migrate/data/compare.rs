@@ -3,6 +3,8 @@
 //! Fields that servers set themselves are ignored: revisions, creation times, and taint marks of
 //! federated bundles, which no call can write.
 
+use std::collections::BTreeSet;
+
 use aws_lc_rs::digest::{SHA256, digest};
 use chancery_api::spire::api::types::federation_relationship::BundleEndpointProfile;
 use chancery_api::spire::api::types::{Bundle, Entry, FederationRelationship};
@@ -76,6 +78,7 @@ pub(super) fn entry_fields(one: &Entry, other: &Entry) -> Vec<&'static str> {
     differ("selectors", one.selectors != other.selectors);
     differ("x509_svid_ttl", one.x509_svid_ttl != other.x509_svid_ttl);
     differ("jwt_svid_ttl", one.jwt_svid_ttl != other.jwt_svid_ttl);
+    differ("wit_svid_ttl", one.wit_svid_ttl != other.wit_svid_ttl);
     differ("federates_with", one.federates_with != other.federates_with);
     differ("admin", one.admin != other.admin);
     differ("downstream", one.downstream != other.downstream);
@@ -98,6 +101,9 @@ pub(super) fn bundle_fields(one: &Bundle, other: &Bundle) -> Vec<&'static str> {
     }
     if jwt_authorities(one) != jwt_authorities(other) {
         fields.push("jwt_authorities");
+    }
+    if wit_authorities(one) != wit_authorities(other) {
+        fields.push("wit_authorities");
     }
     if one.refresh_hint != other.refresh_hint {
         fields.push("refresh_hint");
@@ -122,15 +128,16 @@ fn x509_authorities(bundle: &Bundle) -> Vec<Vec<u8>> {
     certificates
 }
 
-fn jwt_authorities(bundle: &Bundle) -> Vec<(&str, &[u8], i64)> {
-    let mut keys: Vec<_> = bundle
-        .jwt_authorities
-        .iter()
-        .map(|key| (&*key.key_id, &*key.public_key, key.expires_at))
-        .collect();
-    keys.sort_unstable();
-    keys.dedup();
-    keys
+fn jwt_authorities(bundle: &Bundle) -> BTreeSet<(&str, &[u8], i64)> {
+    let keys = bundle.jwt_authorities.iter();
+    keys.map(|key| (&*key.key_id, &*key.public_key, key.expires_at))
+        .collect()
+}
+
+fn wit_authorities(bundle: &Bundle) -> BTreeSet<(&str, &[u8], i64)> {
+    let keys = bundle.wit_authorities.iter();
+    keys.map(|key| (&*key.key_id, &*key.public_key, key.expires_at))
+        .collect()
 }
 
 /// The names of fields that differ between two relationships, without their bundles.
@@ -167,7 +174,7 @@ pub(super) fn entry_name(entry: &Entry) -> String {
 mod tests {
     use chancery_api::spire::api::types::entry::AdditionalAttributes;
     use chancery_api::spire::api::types::{
-        HttpsWebProfile, HttpsspiffeProfile, JwtKey, Selector, Spiffeid, X509Certificate,
+        HttpsWebProfile, HttpsspiffeProfile, JwtKey, Selector, Spiffeid, WitKey, X509Certificate,
     };
 
     use super::*;
@@ -219,12 +226,13 @@ mod tests {
     fn entry_fields_names_every_field_that_differs() {
         let one = canonical(entry());
         type Change = fn(&mut Entry);
-        let changes: [(&str, Change); 13] = [
+        let changes: [(&str, Change); 14] = [
             ("spiffe_id", |e| e.spiffe_id = None),
             ("parent_id", |e| e.parent_id = Some(Spiffeid::default())),
             ("selectors", |e| drop(e.selectors.pop())),
             ("x509_svid_ttl", |e| e.x509_svid_ttl = 1),
             ("jwt_svid_ttl", |e| e.jwt_svid_ttl = 1),
+            ("wit_svid_ttl", |e| e.wit_svid_ttl = 1),
             ("federates_with", |e| drop(e.federates_with.pop())),
             ("admin", |e| e.admin = true),
             ("downstream", |e| e.downstream = true),
@@ -275,6 +283,7 @@ mod tests {
         let other = Bundle {
             x509_authorities: vec![certificate(b"a", false)],
             jwt_authorities: vec![key("1", 6, false), key("2", 0, false)],
+            wit_authorities: vec![WitKey::default()],
             refresh_hint: 1,
             sequence_number: 1,
             ..Bundle::default()
@@ -284,6 +293,7 @@ mod tests {
             [
                 "x509_authorities",
                 "jwt_authorities",
+                "wit_authorities",
                 "refresh_hint",
                 "sequence_number"
             ]

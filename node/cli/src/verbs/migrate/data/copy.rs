@@ -6,10 +6,10 @@ use chancery_api::spire::api::types::{Agent, Bundle, FederationRelationship, Spi
 
 use super::super::server::{Answer, Server, item_error};
 use super::compare;
-use super::progress::Progress;
 use super::report::{Fate, Report, What};
 use crate::error::CliError;
 use crate::output;
+use crate::progress::Progress;
 use crate::session::Session;
 use crate::text::{self, code_name};
 
@@ -154,8 +154,6 @@ impl Copy {
             let (bundles, next) = self.source.bundles(session, &token).await?;
             let count = bundles.len();
             let plan = self.plan(What::Bundles, bundles, |bundle| {
-                // SPIRE has no call that writes these to a federated bundle.
-                bundle.wit_authorities.clear();
                 let name = bundle.trust_domain.clone();
                 let fields = at_target
                     .remove(&name)

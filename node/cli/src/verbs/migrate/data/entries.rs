@@ -7,9 +7,9 @@ use prost::Message;
 
 use super::compare::{self, Digest};
 use super::copy::{ALREADY_EXISTS, Copy, failure};
-use super::progress::Progress;
 use super::report::{Fate, What};
 use crate::error::CliError;
+use crate::progress::Progress;
 use crate::session::Session;
 
 /// Most entries in one request.

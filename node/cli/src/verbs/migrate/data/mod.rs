@@ -11,7 +11,6 @@
 mod compare;
 mod copy;
 mod entries;
-mod progress;
 mod report;
 
 use std::path::PathBuf;

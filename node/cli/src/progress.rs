@@ -10,7 +10,7 @@ const LINE_EVERY: u64 = 5_000;
 const BAR_WIDTH: u64 = 30;
 
 /// The progress of one kind of items.
-pub(super) struct Progress {
+pub(crate) struct Progress {
     what: &'static str,
     total: u64,
     done: u64,
@@ -19,8 +19,8 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// `total` is the source's count before the run; more items may follow.
-    pub(super) fn start(what: &'static str, total: u64, session: &Session<'_, '_>) -> Self {
+    /// `total` is the expected count; more items may follow.
+    pub(crate) fn start(what: &'static str, total: u64, session: &Session<'_, '_>) -> Self {
         Self {
             what,
             total,
@@ -31,7 +31,7 @@ impl Progress {
     }
 
     /// `count` more are done.
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         count: usize,
         session: &mut Session<'_, '_>,
@@ -48,7 +48,7 @@ impl Progress {
     }
 
     /// All items are done.
-    pub(super) fn finish(mut self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+    pub(crate) fn finish(mut self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         self.total = self.total.max(self.done);
         if self.terminal {
             session.err(&format!("\r{}\n", self.bar()))

@@ -1,0 +1,150 @@
+//! The live identities of a swarm, merged from the server and from audit logs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chancery_api::chancery::swarm::v1::{ListIdentitiesRequest, LiveIdentity};
+use chancery_identity::id::SpiffeId;
+use chancery_identity::swarm::{Lineage, ancestors};
+
+use super::{Name, client, get_swarm, template_of};
+use crate::error::CliError;
+use crate::session::{Session, request};
+
+/// Most identities, and most revocations, that are kept in memory.
+const ITEMS_MAX: usize = 1_000_000;
+
+/// Live identities, and the revocations that are in force.
+#[derive(Default)]
+pub(super) struct Identities {
+    by_id: BTreeMap<String, Member>,
+    revoked: BTreeSet<String>,
+    incomplete_nodes: BTreeSet<u64>,
+}
+
+/// An identity and its position in the swarm.
+pub(super) struct Member {
+    /// Its `node_id` is 0 if only a log has it.
+    pub(super) identity: LiveIdentity,
+    /// Length of its task's SPIFFE ID, which its own begins with.
+    task_bytes: usize,
+}
+
+impl Member {
+    /// `None` unless the identity has an ID of the swarm with this path prefix.
+    fn with_prefix(identity: LiveIdentity, prefix: &str) -> Option<Self> {
+        let id = SpiffeId::parse(&identity.spiffe_id).ok()?;
+        let lineage = Lineage::of(prefix, id.path())?;
+        let path_start = identity.spiffe_id.len() - id.path().len();
+        Some(Self {
+            task_bytes: path_start + prefix.len() + 1 + lineage.task.len(),
+            identity,
+        })
+    }
+
+    /// `None` unless the identity has an ID of this task, in a swarm with any prefix.
+    pub(super) fn with_task(identity: LiveIdentity, task: &str) -> Option<Self> {
+        let id = SpiffeId::parse(&identity.spiffe_id).ok()?;
+        // The prefix may contain the task's name too; the random segments after it do not.
+        let (prefix, _) = id.path().rsplit_once(&format!("/{task}/"))?;
+        Self::with_prefix(identity, prefix)
+    }
+
+    /// The SPIFFE ID of its task.
+    pub(super) fn task_id(&self) -> &str {
+        &self.identity.spiffe_id[..self.task_bytes]
+    }
+
+    /// The SPIFFE IDs from its first ancestor down to itself.
+    pub(super) fn lineage(&self) -> Vec<&str> {
+        let ids = ancestors(&self.identity.spiffe_id);
+        let mut ids: Vec<_> = ids.take_while(|id| id.len() > self.task_bytes).collect();
+        ids.reverse();
+        ids
+    }
+}
+
+impl Identities {
+    /// Adds what the server knows of a swarm or one of its tasks, page by page.
+    pub(super) async fn add_listed(
+        &mut self,
+        session: &mut Session<'_, '_>,
+        name: &Name,
+        task: Option<&str>,
+    ) -> Result<(), CliError> {
+        let mut client = client(session).await?;
+        let swarm = get_swarm(session, &mut client, name).await?;
+        let prefix = &template_of(&swarm)?.prefix;
+        for revocation in &swarm.revocations {
+            self.revoke(revocation.id.clone())?;
+        }
+        let mut page_token = String::new();
+        loop {
+            let call = client.list_identities(request(ListIdentitiesRequest {
+                swarm: name.get(),
+                task: task.unwrap_or_default().to_owned(),
+                page_token,
+                page_size: 0,
+            }));
+            let page = session.call(call).await?;
+            self.incomplete_nodes.extend(page.incomplete_nodes);
+            for identity in page.identities {
+                let foreign = || CliError::Answer(format!("an identity is not below {prefix}"));
+                self.add(Member::with_prefix(identity, prefix).ok_or_else(foreign)?)?;
+            }
+            if page.next_page_token.is_empty() {
+                return Ok(());
+            }
+            page_token = page.next_page_token;
+        }
+    }
+
+    /// Adds an identity. If it is known already, only a missing time of minting is added.
+    pub(super) fn add(&mut self, member: Member) -> Result<(), CliError> {
+        if let Some(known) = self.by_id.get_mut(&member.identity.spiffe_id) {
+            if known.identity.minted_at == 0 {
+                known.identity.minted_at = member.identity.minted_at;
+            }
+            return Ok(());
+        }
+        check_room(self.by_id.len(), "live identities; use -task")?;
+        self.by_id.insert(member.identity.spiffe_id.clone(), member);
+        Ok(())
+    }
+
+    /// Adds a revocation of `id` and all IDs below it.
+    pub(super) fn revoke(&mut self, id: String) -> Result<(), CliError> {
+        check_room(self.revoked.len(), "revocations; use fewer logs")?;
+        self.revoked.insert(id);
+        Ok(())
+    }
+
+    /// Whether an identity or a task is revoked.
+    pub(super) fn is_revoked(&self, id: &str) -> bool {
+        let is_marked = |member: &Member| member.identity.revoked;
+        self.by_id.get(id).is_some_and(is_marked)
+            || ancestors(id).any(|ancestor| self.revoked.contains(ancestor))
+    }
+
+    /// The SPIFFE ID of the identity or ancestor whose last segment is `segment`.
+    pub(super) fn find(&self, segment: &str) -> Option<&str> {
+        let mut ids = self.members().flat_map(Member::lineage);
+        ids.find(|id| id.rsplit('/').next() == Some(segment))
+    }
+
+    /// Nodes whose identities the server may not have listed.
+    pub(super) fn incomplete_nodes(&self) -> Vec<u64> {
+        self.incomplete_nodes.iter().copied().collect()
+    }
+
+    /// All identities, ordered by SPIFFE ID.
+    pub(super) fn members(&self) -> impl Iterator<Item = &Member> {
+        self.by_id.values()
+    }
+}
+
+fn check_room(count: usize, what: &str) -> Result<(), CliError> {
+    if count >= ITEMS_MAX {
+        return Err(CliError::Message(format!("more than {ITEMS_MAX} {what}")));
+    }
+    Ok(())
+}

@@ -1,0 +1,99 @@
+//! `swarm renew`. An identity keeps its key, so that its files always fit together.
+
+use std::path::{Path, PathBuf};
+
+use chancery_api::chancery::swarm::v1::RenewRequest;
+use chancery_api::chancery::swarm::v1::minter_client::MinterClient;
+use clap::Args;
+use tonic::transport::Channel;
+
+use super::folder::{self, Agent, Credentials};
+use super::mint::{Minted, minter};
+use super::retry::Retry;
+use super::{Kind, pretty, seconds};
+use crate::error::CliError;
+use crate::session::{Common, Session, request};
+
+/// `swarm renew`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    chancery swarm renew agents/*\n  \
+    chancery swarm renew agents/SEGMENT -tokenAudience https://as.example\n\n\
+    An identity needs a WIT-SVID that has not expired, and can be renewed until its lifetime ends.")]
+pub(crate) struct Renew {
+    /// Folder of one identity
+    #[arg(value_name = "DIR", required = true)]
+    folders: Vec<PathBuf>,
+    /// Lifetime of the credentials, such as 1m; by default the longest allowed
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    ttl: Option<u32>,
+    /// Audience of the JWT-SVID and WAG; by default their current one
+    #[arg(long = "tokenAudience", value_name = "NAME")]
+    token_audience: Option<String>,
+    #[command(flatten)]
+    retry: Retry,
+    #[command(flatten)]
+    pub(super) common: Common,
+}
+
+impl Renew {
+    pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        let mut client = minter(session).await?;
+        let mut renewed = Minted::default();
+        for folder in &self.folders {
+            let error = match self.renew(session, &mut client, folder).await {
+                Ok(credentials) => {
+                    renewed.identities.push(credentials);
+                    continue;
+                }
+                Err(error) if self.folders.len() == 1 => return Err(error),
+                Err(error) => error,
+            };
+            let is_server_gone = matches!(error, CliError::Lost { .. } | CliError::NoAnswer { .. });
+            let error = CliError::While {
+                doing: format!("Failed to renew {}", folder.display()),
+                source: Box::new(error),
+            };
+            session.err(&format!("{}\n", error.with_causes()))?;
+            if is_server_gone {
+                break;
+            }
+        }
+        if !renewed.identities.is_empty() {
+            renewed.print("Renewed", session)?;
+        }
+        match self.folders.len() - renewed.identities.len() {
+            0 => Ok(()),
+            failed => Err(CliError::Message(format!(
+                "failed to renew {}",
+                pretty::identities(failed)
+            ))),
+        }
+    }
+
+    async fn renew(
+        &self,
+        session: &mut Session<'_, '_>,
+        client: &mut MinterClient<Channel>,
+        folder: &Path,
+    ) -> Result<Credentials, CliError> {
+        let agent = Agent::read(folder)?;
+        let kinds = agent.kinds();
+        let bundle_pem = folder::bundle_pem(session, &kinds).await?;
+        let audience = self.token_audience.clone();
+        let audience = audience.or_else(|| agent.token_audience());
+        let message = || {
+            Ok(RenewRequest {
+                proof: Some(agent.proof()?),
+                kinds: Kind::numbers(&kinds),
+                public_key: Vec::new(),
+                ttl: self.ttl.unwrap_or(0),
+                token_audience: audience.clone().unwrap_or_default(),
+            })
+        };
+        let send = async |message| client.renew(request(message)).await;
+        let mut renewed = self.retry.call(session, message, send).await?;
+        let identity = renewed.identities.pop().ok_or_else(CliError::no_result)?;
+        Credentials::new(identity, None)?.replace_in(folder, &bundle_pem)
+    }
+}

@@ -1,0 +1,187 @@
+//! `swarm revoke` and `swarm delete`.
+
+use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
+use chancery_api::chancery::swarm::v1::{
+    DeleteSwarmRequest, ListIdentitiesRequest, RevokeRequest, RevokeResponse,
+};
+use chancery_base::printable;
+use clap::{ArgGroup, Args};
+use tonic::transport::Channel;
+
+use super::identities::Identities;
+use super::{Name, client, get_swarm, pretty, template_of};
+use crate::error::CliError;
+use crate::output;
+use crate::session::{Common, Session, request};
+
+/// `swarm revoke`.
+#[derive(Debug, Args)]
+#[command(
+    group = ArgGroup::new("target").required(true),
+    after_help = "Examples:\n  \
+    chancery swarm revoke research -task survey -reason \"prompt injection\"\n  \
+    chancery swarm revoke research -agent \"$(cat agent/id)\"\n  \
+    chancery swarm revoke research -all -yes\n\n\
+    When the command returns, no node mints or renews for these identities. A verifier that checks only signatures \
+    accepts their credentials until they expire. A revocation cannot be undone."
+)]
+pub(crate) struct Revoke {
+    #[command(flatten)]
+    name: Name,
+    /// Revokes this task with all its agents
+    #[arg(long, value_name = "TASK", group = "target")]
+    task: Option<String>,
+    /// Revokes an agent with its children: its SPIFFE ID, or the last segment as `swarm tree` shows it
+    #[arg(long, value_name = "ID", group = "target")]
+    agent: Option<String>,
+    /// Revokes the whole swarm, which never mints again; needs -yes
+    #[arg(long, group = "target")]
+    all: bool,
+    /// With -all: revokes it; without -yes the command only prints what it would do
+    #[arg(long)]
+    yes: bool,
+    /// Reason for the audit log
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    #[command(flatten)]
+    pub(super) common: Common,
+}
+
+/// `swarm delete`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    chancery swarm delete research\n  \
+    chancery swarm delete research -yes\n\n\
+    A new swarm with the same prefix cannot mint until the revoked identities have ended.")]
+pub(crate) struct Delete {
+    #[command(flatten)]
+    name: Name,
+    /// Deletes it; without -yes the command only prints what it would do
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    pub(super) common: Common,
+}
+
+impl Revoke {
+    pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        if self.all && !self.yes {
+            return dry_run(session, &self.name, "stop the swarm for good").await;
+        }
+        let agent = self.agent_id(session).await?;
+        let mut client = client(session).await?;
+        let call = client.revoke(request(RevokeRequest {
+            swarm: self.name.get(),
+            task: self.task.clone().unwrap_or_default(),
+            agent,
+            all: self.all,
+            reason: self.reason.clone().unwrap_or_default(),
+        }));
+        let revoked = session.call(call).await?;
+        let done = match self.all {
+            true => format!("Swarm {} mints no more identities.\n", self.name.get()),
+            false => String::new(),
+        };
+        print(session, &revoked, &done)?;
+        match &self.task {
+            Some(task) if revoked.unreachable_nodes.is_empty() => {
+                self.warn_if_empty(session, &mut client, task).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The SPIFFE ID of `-agent`; empty without the flag.
+    async fn agent_id(&self, session: &mut Session<'_, '_>) -> Result<String, CliError> {
+        let agent = self.agent.clone().unwrap_or_default();
+        if agent.is_empty() || agent.contains('/') {
+            return Ok(agent);
+        }
+        let mut identities = Identities::default();
+        identities.add_listed(session, &self.name, None).await?;
+        identities.find(&agent).map(str::to_owned).ok_or_else(|| {
+            CliError::Message(format!(
+                "no node lists an agent {agent:?}; give its whole SPIFFE ID"
+            ))
+        })
+    }
+
+    /// The server revokes any task, also one whose name is mistyped.
+    async fn warn_if_empty(
+        &self,
+        session: &mut Session<'_, '_>,
+        client: &mut SwarmsClient<Channel>,
+        task: &str,
+    ) -> Result<(), CliError> {
+        let call = client.list_identities(request(ListIdentitiesRequest {
+            swarm: self.name.get(),
+            task: task.to_owned(),
+            page_token: String::new(),
+            page_size: 1,
+        }));
+        match session.call(call).await {
+            Ok(page) if page.identities.is_empty() => session.err(&format!(
+                "warning: no node lists a live identity of task {task:?}; check its name with `chancery swarm tree`\n"
+            )),
+            // The revocation has succeeded, even if this call fails.
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Delete {
+    pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        if !self.yes {
+            return dry_run(session, &self.name, "delete the swarm").await;
+        }
+        let name = self.name.get();
+        let done = format!("Deleted swarm {name}.\n");
+        let mut client = client(session).await?;
+        let call = client.delete_swarm(request(DeleteSwarmRequest { name }));
+        let revoked = session.call(call).await?;
+        print(session, &revoked, &done)
+    }
+}
+
+/// Prints what `-yes` would do: revoke all identities, and `then`.
+async fn dry_run(session: &mut Session<'_, '_>, name: &Name, then: &str) -> Result<(), CliError> {
+    let mut client = client(session).await?;
+    let swarm = get_swarm(session, &mut client, name).await?;
+    let template = template_of(&swarm)?;
+    let advice = format!(
+        "Would revoke all identities of {} and {then}. Nothing was changed; repeat with -yes.\n",
+        printable(&template.name)
+    );
+    if !session.is_json() {
+        return session.out(&advice);
+    }
+    session.err(&advice)?;
+    let value = serde_json::json!({"dry_run": true, "swarm": template.name});
+    session.out(&output::value_json(&value)?)
+}
+
+/// Prints the revocation, and then `done`.
+fn print(
+    session: &mut Session<'_, '_>,
+    revoked: &RevokeResponse,
+    done: &str,
+) -> Result<(), CliError> {
+    let now = session.now_unix_s();
+    session.print("chancery.swarm.v1.RevokeResponse", revoked, || {
+        Ok(match &revoked.revocation {
+            Some(revocation) => format!(
+                "Revoked {} and all IDs below it until {}.\n{done}",
+                printable(&revocation.id),
+                pretty::moment(revocation.until, now)
+            ),
+            None => done.to_owned(),
+        })
+    })?;
+    if revoked.unreachable_nodes.is_empty() {
+        return Ok(());
+    }
+    session.err(&format!(
+        "warning: {} did not confirm the revocation; an unreachable node mints nothing until it has applied it\n",
+        pretty::nodes(&revoked.unreachable_nodes)
+    ))
+}
