@@ -202,7 +202,7 @@ proptest! {
 
     #[test]
     fn segment_depends_on_every_random_bit(random: u128, bit in 0..128) {
-        let [one, other] = [random, random ^ 1 << bit].map(|r| swarm::segment(r.to_be_bytes()));
+        let [one, other] = [random, random ^ (1_u128 << bit)].map(|r| swarm::segment(r.to_be_bytes()));
         prop_assert_ne!(one, other);
     }
 }

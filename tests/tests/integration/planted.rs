@@ -1,6 +1,6 @@
 //! Checks that each planted bug of `tests/planted` is caught by the test that its patch names.
 //!
-//! `make test` plants two of them, `make test-long` and `make planted` all; `make planted
+//! `make test` plants three of them, `make test-long` and `make planted` all; `make planted
 //! ONLY=name,name` plants the named ones.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,9 +11,13 @@ use anyhow::{Context as _, ensure};
 use chancery_tests::cluster::{long, root};
 use chancery_tests::planted::{Copy, Plant, Test, Trials, fits};
 
-/// The bugs that `make test` plants: one that the simulation catches with its first seeds, which
-/// needs the server, and one that needs only the store.
-const QUICK: [&str; 2] = ["node-id-reused", "read-without-barrier"];
+/// The bugs that `make test` plants: those that a simulation catches with its first seeds, and one
+/// that needs only the store.
+const QUICK: [&str; 3] = [
+    "node-id-reused",
+    "quota-of-silent-node-freed",
+    "read-without-barrier",
+];
 
 /// Seeds that the copy must pass without a bug; the simulation's own test runs more.
 const SOUND_SEEDS: u64 = 20;
@@ -61,7 +65,7 @@ async fn planted_bugs_are_caught() -> anyhow::Result<()> {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent();
     let folder = target.context("a target folder")?.join("planted");
     let trials = Trials::new(Copy::of(&root(), &folder)?);
-    // `make test` already runs these two tests without a bug.
+    // `make test` already runs these tests without a bug.
     if wanted.is_none_or(|names| names != QUICK) {
         for (test, (seeds, limit)) in tests(&plants) {
             trials.passes(test, seeds, limit * 2).await?;

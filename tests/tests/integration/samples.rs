@@ -24,6 +24,8 @@ struct Sample {
     entries: &'static [&'static str],
     /// Entries that the server created itself, for join tokens with a SPIFFE ID.
     aliases: usize,
+    /// Trust domain of its federated bundle, if it has a backup.
+    federated: &'static str,
     /// Time of writing, in Unix seconds; its certificates were valid then.
     written: u64,
     keys: &'static str,
@@ -37,6 +39,7 @@ const LEVEL_0: Sample = Sample {
     applied: 17,
     entries: &["stored-1", "stored-2", "stored-4", "stored-5"],
     aliases: 1,
+    federated: "",
     written: 1_795_697_400,
     keys: "backend = \"memory\"",
 };
@@ -49,6 +52,7 @@ const LEVEL_6: Sample = Sample {
     applied: 21,
     entries: &["db", "fed", "web"],
     aliases: 1,
+    federated: "partner.example",
     written: 1_797_904_700,
     keys: "backend = \"disk\"\n[keys.disk]\ndirectory = \"@/keys\"\npassphrase_file = \"@/passphrase\"",
 };
@@ -61,6 +65,7 @@ const LEVEL_7: Sample = Sample {
     applied: 18,
     entries: &["db", "fed", "web"],
     aliases: 1,
+    federated: "partner.example",
     written: 1_797_929_728,
     keys: LEVEL_6.keys,
 };
@@ -73,6 +78,7 @@ const LEVEL_8: Sample = Sample {
     applied: 18,
     entries: &["db", "fed", "web"],
     aliases: 1,
+    federated: "partner.example",
     written: 1_797_946_363,
     keys: LEVEL_6.keys,
 };
@@ -85,8 +91,23 @@ const LEVEL_9: Sample = Sample {
     applied: 18,
     entries: &["db", "fed", "web"],
     aliases: 1,
+    federated: "partner.example",
     written: 1_798_229_658,
     keys: LEVEL_6.keys,
+};
+
+/// Like [`LEVEL_6`], with feature level 10, WIT and WAG authorities, and a swarm with a revoked task.
+const LEVEL_10: Sample = Sample {
+    archive: "level-10.tar.gz",
+    peer: "127.0.0.1:19749",
+    cluster: "a26966fd-344b-447d-8215-f719d90ee44c",
+    applied: 32,
+    entries: &["db", "fed", "web"],
+    aliases: 1,
+    federated: "other.org",
+    written: 1_798_238_972,
+    keys: "backend = \"disk\"\n[keys.disk]\ndirectory = \"@/keys\"\npassphrase_file = \"@/passphrase\"\n\
+           [issuance]\nenable_wit_svids = true\nenable_wags = true\njwt_issuer = \"https://oidc.example.org\"",
 };
 
 /// A process that is killed on drop.
@@ -194,6 +215,18 @@ impl<'a> Opened<'a> {
         Ok((server, status))
     }
 
+    /// Replaces the data directory with the content of the backup.
+    fn restore(&self) -> anyhow::Result<()> {
+        std::fs::remove_dir_all(self.path("data"))?;
+        let mut restore = self.program("chancery")?;
+        restore
+            .args(["backup", "restore", "-config"])
+            .arg(self.path("chancery.toml"))
+            .arg("-file")
+            .arg(self.path("backup"));
+        run(&mut restore).map(drop)
+    }
+
     /// Checks that exactly the sample's entries exist.
     fn check_entries(&self) -> anyhow::Result<()> {
         let shown = self.cli(&["entry", "show"])?;
@@ -257,21 +290,40 @@ async fn server_run_level_9_data_serves_all_entries() -> anyhow::Result<()> {
     serves_all(&LEVEL_9).await
 }
 
+#[tokio::test]
+async fn server_run_level_10_data_serves_all_entries() -> anyhow::Result<()> {
+    serves_all(&LEVEL_10).await
+}
+
+#[tokio::test]
+async fn swarm_show_level_10_data_and_backup_keep_template_and_revocation() -> anyhow::Result<()> {
+    for from_backup in [false, true] {
+        let opened = Opened::unpack(&LEVEL_10)?;
+        if from_backup {
+            opened.restore()?;
+        }
+        let (_server, _) = opened.serve().await?;
+        let swarm = opened.cli(&["swarm", "show", "research"])?;
+        ensure!(swarm["template"]["scopes"][1] == "write", "{swarm}");
+        let revoked = &swarm["revocations"][0]["id"];
+        ensure!(
+            revoked == "spiffe://example.org/swarm/research/t1",
+            "{swarm}"
+        );
+        let keys = opened.cli(&["swarm", "jwks", "research"])?.to_string();
+        ensure!(keys.contains("lqhkY5dBAGMOC4KO1Aave6MNpsiEWRth"), "{keys}");
+    }
+    Ok(())
+}
+
 async fn restores_all(sample: &Sample) -> anyhow::Result<()> {
     let opened = Opened::unpack(sample)?;
-    std::fs::remove_dir_all(opened.path("data"))?;
-    let mut restore = opened.program("chancery")?;
-    restore
-        .args(["backup", "restore", "-config"])
-        .arg(opened.path("chancery.toml"))
-        .arg("-file")
-        .arg(opened.path("backup"));
-    run(&mut restore)?;
+    opened.restore()?;
     let (_server, status) = opened.serve().await?;
     ensure!(status["cluster_id"] != sample.cluster, "{status}");
     opened.check_entries()?;
     let bundles = opened.cli(&["bundle", "list"])?.to_string();
-    ensure!(bundles.contains("partner.example"), "{bundles}");
+    ensure!(bundles.contains(sample.federated), "{bundles}");
     Ok(())
 }
 
@@ -293,6 +345,11 @@ async fn backup_restore_level_8_file_restores_all_entries() -> anyhow::Result<()
 #[tokio::test]
 async fn backup_restore_level_9_file_restores_all_entries() -> anyhow::Result<()> {
     restores_all(&LEVEL_9).await
+}
+
+#[tokio::test]
+async fn backup_restore_level_10_file_restores_all_entries() -> anyhow::Result<()> {
+    restores_all(&LEVEL_10).await
 }
 
 async fn agent_keeps_its_identity(sample: &Sample) -> anyhow::Result<()> {
@@ -351,6 +408,11 @@ async fn agent_run_level_9_state_keeps_identity() -> anyhow::Result<()> {
     agent_keeps_its_identity(&LEVEL_9).await
 }
 
+#[tokio::test]
+async fn agent_run_level_10_state_keeps_identity() -> anyhow::Result<()> {
+    agent_keeps_its_identity(&LEVEL_10).await
+}
+
 #[test]
 fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
     let mut archives = Vec::new();
@@ -362,6 +424,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
         archives
             == [
                 LEVEL_0.archive,
+                LEVEL_10.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,

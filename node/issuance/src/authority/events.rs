@@ -1,7 +1,9 @@
 //! Log messages about authorities, with SPIRE's text and fields.
 
+use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::bundle::X509Authority;
 use chancery_raft_store::model::{Authority, AuthorityKind, BundleAuthority};
+use chancery_telemetry::rfc3339;
 
 /// Logs that an expired authority was removed from the trust bundle.
 pub fn pruned_authority(pruned: &BundleAuthority) {
@@ -18,6 +20,38 @@ pub fn pruned_authority(pruned: &BundleAuthority) {
             expiration,
             "Pruning CA certificate due to expiration"
         ),
+    }
+}
+
+/// SPIRE's message and fields, which operators may search for.
+pub(super) fn log_prepared(authority: &Authority) {
+    let (slot, id) = (&authority.slot, &authority.id);
+    let issued_at = rfc3339(authority.issued_at);
+    let expiration = rfc3339(authority.expires_at);
+    if authority.kind().signs_tokens() {
+        tracing::info!(slot, issued_at, expiration, local_authority_id = %id, "{} key prepared", authority.kind().title());
+    } else {
+        let upstream_authority_id = signed_by(authority);
+        let self_signed = !authority.has_upstream_root();
+        tracing::info!(slot, issued_at, expiration, self_signed, local_authority_id = %id, upstream_authority_id, "X509 CA prepared");
+    }
+}
+
+/// The same for an authority that becomes active.
+pub(super) fn log_activated(state: &StateHandle, authority: &Authority) {
+    let (slot, id) = (&authority.slot, &authority.id);
+    let issued_at = rfc3339(authority.issued_at);
+    let expiration = rfc3339(authority.expires_at);
+    chancery_telemetry::spire::activated(authority.kind().as_str());
+    if authority.kind().signs_tokens() {
+        tracing::info!(slot, issued_at, expiration, local_authority_id = %id, "{} key activated", authority.kind().title());
+    } else {
+        let upstream_authority_id = signed_by(authority);
+        tracing::info!(slot, issued_at, expiration, local_authority_id = %id, upstream_authority_id, "X509 CA activated");
+        let now = state.consensus().clock().now_unix_ms().div_euclid(1000);
+        let ttl = authority.expires_at.saturating_sub(now);
+        let trust_domain_id = format!("spiffe://{}", state.local().cluster().trust_domain);
+        tracing::debug!(trust_domain_id, ttl, "Successfully rotated X.509 CA");
     }
 }
 

@@ -20,7 +20,8 @@ use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, KeyI
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 
-use super::driver::{begin_key, log_activated};
+use super::driver::begin_key;
+use super::events::log_activated;
 use super::{CaKeys, nodes, plan};
 
 /// How often a waiting step checks again. Members' status changes without a change of the state.

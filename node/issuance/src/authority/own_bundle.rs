@@ -111,13 +111,19 @@ fn keys(directory: &Directory, kind: AuthorityKind) -> Vec<JwtAuthority> {
         let key = JwtAuthority::new(der, id.to_owned(), expires_at, tainted);
         key.map_err(|error| unreadable(id, &error)).ok()
     };
-    let own = directory.authorities(kind);
-    let own = own.iter().filter(|a| a.is_in_bundle()).map(|a| {
+    let all_own = directory.authorities(kind);
+    let own = all_own.iter().filter(|a| a.is_in_bundle()).map(|a| {
         let key = key(&a.public_key, &a.id, a.expires_at, a.tainted);
         (a.sequence, key)
     });
     let foreign = directory.federation().authorities_of(kind);
-    let foreign = foreign.iter().map(|a| {
+    // A new key is published upstream first, so it can come back before it is recorded as an
+    // authority. The authority's own state counts.
+    let is_own = |a: &BundleAuthority| {
+        let mut own = all_own.iter();
+        a.upstream && own.any(|own| own.id == a.id && own.public_key == a.der)
+    };
+    let foreign = foreign.iter().filter(|a| !is_own(a)).map(|a| {
         let key = key(&a.der, &a.id, a.expires_at, a.tainted);
         (a.sequence, key)
     });
@@ -246,6 +252,30 @@ mod tests {
         };
         put(&mut directory, Table::Meta, meta::CLUSTER, &cluster);
         assert_eq!(told(&directory).sequence, 5);
+    }
+
+    #[test]
+    fn own_bundle_own_key_also_received_from_upstream_lists_it_once() {
+        let (mut directory, der) = (Directory::default(), key());
+        let copy = BundleAuthority {
+            kind: AuthorityKind::Jwt.into(),
+            id: "k".into(),
+            sequence: 1,
+            der: der.clone(),
+            expires_at: 8,
+            upstream: true,
+            ..BundleAuthority::default()
+        };
+        put(
+            &mut directory,
+            Table::BundleAuthorities,
+            &1u64.to_be_bytes(),
+            &copy,
+        );
+        own(&mut directory, AuthorityKind::Jwt, "k", 2, &der);
+        let bundle = own_bundle(&TrustDomain::parse("example.org").unwrap(), &directory);
+        let expiries = bundle.jwt_authorities.iter().map(JwtAuthority::expires_at);
+        assert_eq!(expiries.collect::<Vec<_>>(), [7]);
     }
 
     #[test]

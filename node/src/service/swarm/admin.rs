@@ -1,6 +1,7 @@
 //! `chancery.swarm.v1.Swarms`: what administrators do with swarms.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use chancery_api::chancery::swarm::v1 as api;
 use chancery_api::chancery::swarm::v1::swarms_server::Swarms;
@@ -8,16 +9,20 @@ use chancery_cluster::state_handle::Freshness;
 use chancery_identity::swarm::is_within;
 use chancery_raft_store::command::SetSwarm;
 use chancery_raft_store::model::{AuthorityKind, Swarm};
+use chancery_raft_store::quota::LEASE;
 use chancery_raft_store::{Command, Refusal};
 use chancery_web::Document;
 use tonic::{Request, Response, Status};
 
 use super::{audit, find, not_found, revocation_message, revoke, rights, template};
 use crate::service::audit::who;
-use crate::service::{Context, permit, propagation, status};
+use crate::service::{Context, permit, status};
 
 /// Most revocations that are shown with a swarm.
 const REVOCATIONS_MAX: usize = 1_000;
+
+/// Longest wait for the other members to apply a template.
+const MEMBERS_WAIT: Duration = Duration::from_secs(1);
 
 pub(in crate::service) struct SwarmsService {
     context: Context,
@@ -63,8 +68,13 @@ impl SwarmsService {
         })?;
         audit::template(event, caller, &draft);
         let swarm = find(&self.context.state.local(), &draft.name)?;
-        let response = Response::new(self.details(&swarm));
-        Ok(propagation::wait(&self.context, response).await)
+        // A member that does not confirm it needs a new lease soon, and has the template then.
+        let (members, index) = (
+            &self.context.members,
+            self.context.state.registry().applied_index(),
+        );
+        members.applied_everywhere(index, MEMBERS_WAIT, LEASE).await;
+        Ok(Response::new(self.details(&swarm)))
     }
 
     fn message(&self, swarm: &Swarm) -> api::Swarm {

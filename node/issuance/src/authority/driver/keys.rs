@@ -1,0 +1,282 @@
+//! The steps that use a key: creating it with its authority, proving it, and deleting an unused one.
+
+use chancery_base::environment::random;
+use chancery_hsm::{KeyId, KeyRef, KeySpec, PublicKeyInfo, SignerError};
+use chancery_identity::bundle::JwtAuthority;
+use chancery_identity::id::SpiffeId;
+use chancery_identity::key::PublicKey;
+use chancery_identity::x509_svid::Profile;
+use chancery_raft_store::command::{
+    AuthorityName, Command, ProveAuthority, RecordAuthority, Refusal,
+};
+use chancery_raft_store::model::{Authority, AuthorityKind, KeyIntent};
+
+use super::{Driver, StepError};
+use crate::authority::events::log_prepared;
+use crate::authority::key_ref;
+use crate::authority::upstream_tasks::{KeyToCertify, UpstreamTasks};
+use crate::issue::{CertificateRequest, Draw, IssueError, IssuedCertificate, prepare_self_signed};
+
+/// Bytes that a new key signs as a test.
+const TRIAL_BYTES: usize = 32;
+
+impl Driver {
+    /// Deletes the key of a cancelled intent of this node. Otherwise an upstream CA that refuses
+    /// would fill the token with unused keys.
+    pub(super) async fn destroy(&self, intent: &KeyIntent) {
+        let Ok(id) = <[u8; KeyId::BYTES]>::try_from(intent.key_id.as_slice()) else {
+            return;
+        };
+        if intent.node_id != self.state.consensus().me() {
+            return;
+        }
+        let key = KeyRef {
+            id: KeyId::new(id),
+            label: intent.key_label.clone(),
+        };
+        match self.ca_keys.signer().delete(&key).await {
+            Ok(()) => {
+                tracing::info!(%key, "deleted the unused key of an authority that was not created")
+            }
+            Err(SignerError::NotFound { .. } | SignerError::PluginLacks { .. }) => {}
+            Err(why) => {
+                tracing::warn!(%key, %why, "unused CA key could not be deleted; run `chancery hsm keys -sweep -yes`")
+            }
+        }
+    }
+
+    /// Creates the key that the log has announced, or uses the one of an interrupted try. Tests it,
+    /// has the certificate signed, and records the authority.
+    pub(super) async fn make(
+        &self,
+        kind: AuthorityKind,
+        intent: &KeyIntent,
+    ) -> Result<(), StepError> {
+        let signer = self.ca_keys.signer();
+        let id: [u8; KeyId::BYTES] = intent
+            .key_id
+            .as_slice()
+            .try_into()
+            .map_err(|_| StepError::NoKeyId)?;
+        let key = KeyRef {
+            id: KeyId::new(id),
+            label: intent.key_label.clone(),
+        };
+        let spec = KeySpec {
+            key: key.clone(),
+            key_type: match kind {
+                AuthorityKind::Jwt | AuthorityKind::Wag => self.settings.jwt_key_type,
+                AuthorityKind::Wit => self.settings.wit_key_type,
+                AuthorityKind::X509 | AuthorityKind::Unspecified => self.settings.key_type,
+            },
+        };
+        if signer.kind().is_plugin() {
+            self.ensure_open(intent).await?;
+        }
+        let public = match signer.generate(&spec).await {
+            Err(SignerError::AlreadyExists { .. }) => signer.public_key(&key).await?,
+            generated => generated?,
+        };
+        self.try_key(&key, &public).await?;
+        let now = self
+            .state
+            .consensus()
+            .clock()
+            .now_unix_ms()
+            .div_euclid(1000);
+        let mut authority = Authority {
+            kind: kind.into(),
+            slot: intent.slot.clone(),
+            epoch: intent.epoch,
+            key_id: intent.key_id.clone(),
+            key_label: intent.key_label.clone(),
+            key_type: public.key_type.as_str().into(),
+            backend: signer.kind().as_str().into(),
+            token_serials: signer.token_serials(),
+            node_id: if KeyIntent::is_of_one_node(&intent.slot) {
+                self.state.consensus().me()
+            } else {
+                0
+            },
+            public_key: public.spki_der.clone(),
+            issued_at: now,
+            expires_at: now + self.settings.ttl,
+            ..Authority::default()
+        };
+        match kind {
+            AuthorityKind::Jwt | AuthorityKind::Wit | AuthorityKind::Wag => {
+                authority.id = jwt_key_id(intent);
+                // The same expiry at each try, unless that costs much of its lifetime.
+                if now - intent.recorded_at <= self.settings.ttl / 4 {
+                    authority.expires_at = intent.recorded_at + self.settings.ttl;
+                }
+                if let Some(upstream_tasks) = self.upstream_tasks() {
+                    publish(upstream_tasks, &authority).await?;
+                }
+            }
+            AuthorityKind::X509 | AuthorityKind::Unspecified => match self.upstream_tasks() {
+                Some(upstream_tasks) => {
+                    self.certified(upstream_tasks, &key, &mut authority).await?
+                }
+                None => {
+                    let made = self.certificate(&key, &public).await?;
+                    authority.id = made.authority_id;
+                    authority.issued_at = made.facts.not_before;
+                    authority.expires_at = made.facts.not_after;
+                    authority.certificate = made.certificate_der;
+                }
+            },
+        }
+        self.write(Command::RecordAuthority(RecordAuthority {
+            authority: Some(authority.clone()),
+        }))
+        .await?;
+        self.ca_keys.set_usable(&authority.id, true);
+        log_prepared(&authority);
+        Ok(())
+    }
+
+    /// Checks with a quorum that an intent is still open. A plugin replaces a key when it generates
+    /// one, and after the intent has closed, that key may belong to an authority.
+    async fn ensure_open(&self, intent: &KeyIntent) -> Result<(), StepError> {
+        let latest = self.state.ensure_latest().await;
+        latest.map_err(|why| StepError::NoQuorum(why.message().to_owned()))?;
+        match self.state.local().intent(&intent.slot) == Some(intent) {
+            true => Ok(()),
+            false => Err(StepError::Refused(Refusal::Conflict)),
+        }
+    }
+
+    /// Gets the certificate of a new X.509 authority from the upstream CA.
+    async fn certified(
+        &self,
+        upstream_tasks: &UpstreamTasks,
+        key: &KeyRef,
+        authority: &mut Authority,
+    ) -> Result<(), StepError> {
+        let public_key =
+            PublicKey::from_spki_der(&authority.public_key).map_err(IssueError::AuthorityKey)?;
+        let asked = KeyToCertify {
+            state: &self.state,
+            trust_domain: &self.settings.trust_domain,
+            signer: &**self.ca_keys.signer(),
+            composers: &self.composers,
+            key,
+            public_key: &public_key,
+            subject: self.settings.subject.clone(),
+            ttl: self.settings.ttl,
+        };
+        let certified = upstream_tasks.certify(&asked).await?;
+        authority.id = certified.id;
+        authority.issued_at = certified.not_before;
+        authority.expires_at = certified.not_after;
+        authority.certificate = certified.certificate;
+        authority.upstream_chain = certified.chain;
+        authority.upstream_root = certified.root;
+        Ok(())
+    }
+
+    /// The self-signed certificate of a new X.509 authority.
+    async fn certificate(
+        &self,
+        key: &KeyRef,
+        public: &PublicKeyInfo,
+    ) -> Result<IssuedCertificate, StepError> {
+        let id = SpiffeId::of_trust_domain(&self.settings.trust_domain);
+        let public_key =
+            PublicKey::from_spki_der(&public.spki_der).map_err(IssueError::AuthorityKey)?;
+        let request = CertificateRequest {
+            profile: Profile::SelfSignedCa,
+            id: &id,
+            public_key: &public_key,
+            subject: self.settings.subject.clone(),
+            ttl_seconds: self.settings.ttl,
+        };
+        let draw = Draw::new(&**self.state.consensus().clock());
+        let prepared = prepare_self_signed(key.clone(), request, &draw)?;
+        let prepared = self.composers.certificate(prepared).await?;
+        Ok(prepared.sign(&**self.ca_keys.signer()).await?)
+    }
+
+    pub(super) async fn prove(&self, kind: AuthorityKind, id: &str) -> Result<(), StepError> {
+        let me = self.state.consensus().me();
+        let authorities = self.state.local().authorities(kind);
+        let Some(authority) = authorities.iter().find(|a| a.id == id) else {
+            return Ok(());
+        };
+        if !self.ca_keys.asks_others(authority) {
+            let key = key_ref(authority).ok_or(StepError::NoKeyId)?;
+            let public = self.ca_keys.signer().public_key(&key).await?;
+            if public.spki_der != authority.public_key {
+                return Err(StepError::OtherKey);
+            }
+            self.try_key(&key, &public).await?;
+            self.ca_keys.set_usable(id, true);
+        }
+        // The proof must be for what will sign: the intermediate, if intermediates sign.
+        let mode = self.ca_keys.mode(self.state.local().cluster());
+        let now = self
+            .state
+            .consensus()
+            .clock()
+            .now_unix_ms()
+            .div_euclid(1000);
+        if !self.ca_keys.can_sign(authority, mode, now) {
+            self.ca_keys
+                .intermediates()
+                .certify(&self.ca_keys, &self.state, authority)
+                .await
+                .map_err(StepError::Intermediate)?;
+        }
+        if !authority.proved_by.contains(&me) {
+            let name = AuthorityName {
+                kind: kind.into(),
+                id: id.to_owned(),
+            };
+            self.write(Command::ProveAuthority(ProveAuthority {
+                authority: Some(name),
+                node_id: me,
+                with_intermediate: self.ca_keys.intermediates().of(id, now).is_some(),
+            }))
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn try_key(&self, key: &KeyRef, public: &PublicKeyInfo) -> Result<(), StepError> {
+        let algorithm = public.key_type.algorithm();
+        let message = random::<TRIAL_BYTES>();
+        let signature = self.ca_keys.signer().sign(key, algorithm, &message).await?;
+        if chancery_hsm::verify(&public.spki_der, algorithm, &message, &signature) {
+            Ok(())
+        } else {
+            Err(StepError::BadSignature)
+        }
+    }
+}
+
+/// Publishes a key upstream before it signs anything.
+async fn publish(upstream_tasks: &UpstreamTasks, authority: &Authority) -> Result<(), StepError> {
+    let (id, end) = (authority.id.clone(), authority.expires_at);
+    let key = JwtAuthority::new(&authority.public_key, id, end, false)?;
+    Ok(upstream_tasks.publish(authority.kind(), &key).await?)
+}
+
+/// A key id in SPIRE's form: 32 alphanumeric characters. It is derived from the random id of the
+/// key, so a repeated try publishes the same id upstream.
+pub(in crate::authority) fn jwt_key_id(intent: &KeyIntent) -> String {
+    const ALPHABET: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &intent.key_id);
+    let (halves, _) = digest.as_ref().as_chunks::<16>();
+    // 62^16 is less than 2^96, so the bias is not measurable.
+    let characters = halves.iter().flat_map(|half| {
+        let mut left = u128::from_be_bytes(*half);
+        std::iter::repeat_with(move || {
+            let character = ALPHABET[(left % 62) as usize];
+            left /= 62;
+            char::from(character)
+        })
+        .take(16)
+    });
+    characters.collect()
+}
