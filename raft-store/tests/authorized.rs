@@ -149,7 +149,7 @@ proptest! {
 #[derive(Clone, Debug)]
 enum Step {
     /// Replaces one of the entries.
-    Entry(usize, Entry),
+    Entry(usize, Box<Entry>),
     Removal(usize),
     Agent(Option<Vec<String>>),
 }
@@ -157,7 +157,7 @@ enum Step {
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let entry = graph().prop_filter_map("an entry", |entries| entries.into_iter().next());
     let step = prop_oneof![
-        3 => (0usize..14, entry).prop_map(|(place, entry)| Step::Entry(place, entry)),
+        3 => (0usize..14, entry).prop_map(|(place, entry)| Step::Entry(place, Box::new(entry))),
         2 => (0usize..14).prop_map(Step::Removal),
         1 => prop::option::of(some_selectors(4)).prop_map(Step::Agent),
     ];
@@ -172,7 +172,7 @@ fn take(directory: &mut Directory, step: Step) {
             let entry = Entry {
                 id,
                 sequence,
-                ..entry
+                ..*entry
             };
             (row(place), Some(entry.encode_to_vec()))
         }

@@ -67,7 +67,7 @@ pub enum ProposeError {
 
 /// Result of one attempt.
 pub(super) enum Attempt {
-    Done(Outcome, u64),
+    Done(Box<Outcome>, u64),
     /// Not in the log.
     Refused,
     /// Not in the log, because a disk has too little free space.
@@ -220,7 +220,7 @@ impl Proposer {
             match attempt {
                 Attempt::Done(outcome, index) => {
                     self.consensus.note_quorum();
-                    return Ok((outcome, index));
+                    return Ok((*outcome, index));
                 }
                 Attempt::Refused => no_room = None,
                 // Another leader may have free space.
@@ -302,7 +302,7 @@ impl Consensus {
         let _slot = self.inner.group_commit.enter().await;
         self.stamp(&mut proposal).await;
         match self.inner.raft.client_write(proposal).await {
-            Ok(done) => Ok(Attempt::Done(done.data, done.log_id.index)),
+            Ok(done) => Ok(Attempt::Done(Box::new(done.data), done.log_id.index)),
             Err(RaftError::Fatal(fatal)) => Err(ProposeError::Stopped(fatal.to_string())),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Ok(Attempt::Refused),
             Err(RaftError::APIError(_)) => Ok(Attempt::Unknown),
@@ -439,7 +439,7 @@ async fn forward_batch(consensus: &Consensus, batch: Vec<Forward>) {
         // failed with the proposal in its log.
         let attempt = match results.next().map(|r| (r.result, r.log_index)) {
             Some((Some(Answer::Outcome(bytes)), index)) => match codec::decode_outcome(&bytes) {
-                Ok(outcome) => Attempt::Done(outcome, index),
+                Ok(outcome) => Attempt::Done(Box::new(outcome), index),
                 Err(_) => Attempt::Unknown,
             },
             Some((Some(Answer::Refused(_)), _)) => Attempt::Refused,

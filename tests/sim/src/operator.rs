@@ -25,7 +25,7 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(25);
 
 /// Result of one attempt.
 enum Attempt {
-    Done(Outcome),
+    Done(Box<Outcome>),
     /// Not in the log.
     NotWritten,
     /// It may be in the log now or later.
@@ -210,7 +210,7 @@ impl Operator {
             match self.attempt(command.clone()).await {
                 // Refused until a majority of the clocks agrees.
                 Attempt::Done(outcome) if outcome.refusal() == Refusal::ClockStep => {}
-                Attempt::Done(outcome) => return Some(outcome),
+                Attempt::Done(outcome) => return Some(*outcome),
                 Attempt::NotWritten | Attempt::Unknown => {}
             }
             // The faults have ended by then.
@@ -235,7 +235,7 @@ impl Operator {
             })
             .await;
         match proposed {
-            Some(Ok(outcome)) => Attempt::Done(outcome),
+            Some(Ok(outcome)) => Attempt::Done(Box::new(outcome)),
             Some(Err(
                 ProposeError::NoLeader
                 | ProposeError::Busy
