@@ -150,7 +150,7 @@ pub enum CliError {
         seconds: u64,
     },
     /// The server returned an error.
-    #[error("rpc error: code = {} desc = {}", code_name(.0.code() as i32), .0.message())]
+    #[error("rpc error: code = {} desc = {}{}", code_name(.0.code() as i32), .0.message(), remedy(.0))]
     Refused(Box<tonic::Status>),
     /// The response violates the API.
     #[error("the server's answer cannot be used: {0}")]
@@ -176,6 +176,17 @@ pub enum CliError {
     /// Standard output or standard error cannot be written.
     #[error("cannot write the output")]
     Output(#[source] io::Error),
+}
+
+/// What to do about a disabled feature. The server's messages are SPIRE's, which do not say it.
+fn remedy(status: &tonic::Status) -> &'static str {
+    match status.message() {
+        "WIT functionality is disabled" | "WIT-SVID functionality is not yet implemented" => {
+            "\nTo use WIT-SVIDs, set issuance.enable_wit_svids on every node"
+        }
+        "WAG functionality is disabled" => "\nTo use WAGs, set issuance.enable_wags on every node",
+        _ => "",
+    }
 }
 
 impl CliError {

@@ -405,3 +405,10 @@ fn wit_mint_failures_return_spire_s_errors() {
         "Error: server response missing token\n"
     );
 }
+
+#[test]
+fn wit_mint_disabled_on_server_names_setting() {
+    let server = FakeServer::start([Answer::refusal(WIT, 12, "WIT functionality is disabled")]);
+    let error = server.run(WIT_LINE).err;
+    assert!(error.contains("set issuance.enable_wit_svids"), "{error}");
+}
