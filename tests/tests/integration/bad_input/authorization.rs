@@ -7,6 +7,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, ensure};
 use chancery_api::chancery::nested::v1::AttachRequest;
 use chancery_api::chancery::nested::v1::nested_client::NestedClient;
+use chancery_api::chancery::swarm::v1 as swarm_api;
+use chancery_api::chancery::swarm::v1::minter_client::MinterClient;
+use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
 use chancery_api::chancery::watch::v1::SubscribeRequest;
 use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::spire::api::server::agent::v1 as agent_api;
@@ -214,6 +217,42 @@ fn has_missed(status: &Status) -> bool {
     status.code() == Code::Unimplemented
 }
 
+/// Checks that the caller on `channel` can do nothing in a swarm of another minter.
+async fn swarm_of_other_minter_is_refused(node: &Running, channel: Channel) -> anyhow::Result<()> {
+    let (swarm, task) = ("theirs".to_owned(), "t".to_owned());
+    let template = Some(swarm_api::Template {
+        name: swarm.clone(),
+        minters: vec!["spiffe://example.org/theirs".to_owned()],
+        ..Default::default()
+    });
+    let mut admin = SwarmsClient::new(node.admin().await?);
+    admin
+        .create_swarm(swarm_api::CreateSwarmRequest { template })
+        .await?;
+    let mint = swarm_api::MintRequest {
+        swarm: swarm.clone(),
+        task: task.clone(),
+        ..Default::default()
+    };
+    let revoke = swarm_api::RevokeRequest {
+        swarm,
+        task,
+        ..Default::default()
+    };
+    let mut caller = MinterClient::new(channel);
+    let refusals = [
+        caller.mint(mint).await.err(),
+        caller.revoke(revoke).await.err(),
+        caller.renew(swarm_api::RenewRequest::default()).await.err(),
+    ];
+    let denied = Code::PermissionDenied;
+    assert_eq!(
+        refusals.map(|status| status.map(|status| status.code())),
+        [denied, denied, Code::Unauthenticated].map(Some)
+    );
+    Ok(())
+}
+
 #[tokio::test]
 async fn authorized_caller_reaches_only_its_own_resources() -> anyhow::Result<()> {
     const AGENT: &str = "/spire.api.server.agent.v1.Agent";
@@ -347,7 +386,10 @@ async fn authorized_caller_reaches_only_its_own_resources() -> anyhow::Result<()
         ..Default::default()
     }];
     let request = svid_api::BatchNewWitsvidRequest { params };
-    match SvidClient::new(channel).batch_new_witsvid(request).await {
+    match SvidClient::new(channel.clone())
+        .batch_new_witsvid(request)
+        .await
+    {
         Err(status) => ensure!(has_missed(&status), "{status:?}"),
         Ok(signed) => ensure!(
             signed.get_ref().results.iter().all(|r| r.svid.is_none()),
@@ -355,6 +397,12 @@ async fn authorized_caller_reaches_only_its_own_resources() -> anyhow::Result<()
         ),
     }
     is(format!("{SVID}/BatchNewWITSVID"));
+
+    // proved: a minter that the template names, or the agent of a WIT-SVID and its proof.
+    swarm_of_other_minter_is_refused(&node, channel).await?;
+    for method in ["Mint", "Renew", "Revoke"] {
+        is(format!("/chancery.swarm.v1.Minter/{method}"));
+    }
 
     let wanted: BTreeSet<String> = golden()?
         .into_iter()

@@ -26,7 +26,8 @@ const OPEN: [&str; 2] = [
 ];
 
 /// Methods that an agent calls for itself.
-const AGENTS: [&str; 9] = [
+const AGENTS: [&str; 10] = [
+    "/chancery.swarm.v1.Revocations/Watch",
     "/chancery.watch.v1.Watch/Subscribe",
     "/spire.api.server.agent.v1.Agent/PostStatus",
     "/spire.api.server.agent.v1.Agent/RenewAgent",
@@ -38,13 +39,20 @@ const AGENTS: [&str; 9] = [
     "/spire.api.server.svid.v1.SVID/NewJWTSVID",
 ];
 
+/// The service whose callers a swarm's template authorizes.
+const MINTER: &str = "/chancery.swarm.v1.Minter/";
+
 /// Services on the agent port.
-const ON_THE_NETWORK: [&str; 12] = [
+const ON_THE_NETWORK: [&str; 16] = [
     "/chancery.cluster.v1.Cluster/",
     "/chancery.federation.v1.Federation/",
     "/chancery.ledger.v1.Ledger/",
     "/chancery.migrate.v1.Migration/",
     "/chancery.nested.v1.Nested/",
+    MINTER,
+    "/chancery.swarm.v1.Revocations/",
+    "/chancery.swarm.v1.Swarms/",
+    "/chancery.swarm.v1.WagAuthority/",
     "/chancery.watch.v1.Watch/",
     "/spire.api.server.agent.v1.Agent/",
     "/spire.api.server.bundle.v1.Bundle/",
@@ -107,7 +115,11 @@ async fn every_method_denied(channel: &Channel, except: &[&str]) -> anyhow::Resu
     let mut count = 0;
     for method in METHODS.iter().filter(|m| !except.contains(m)) {
         let status = refusal(method, call(channel, method).await)?;
-        if is_of(method, &ON_THE_NETWORK) && *method != LOCAL_ONLY {
+        if method.starts_with(MINTER) {
+            // An empty request has no proof and names no swarm.
+            let codes = [Code::Unauthenticated, Code::InvalidArgument];
+            ensure!(codes.contains(&status.code()), "{method}: {status:?}");
+        } else if is_of(method, &ON_THE_NETWORK) && *method != LOCAL_ONLY {
             denied(method, &status, None)?;
             count += 1;
         } else {
@@ -314,6 +326,7 @@ async fn every_method_with_empty_request_answers_without_internal_error() -> any
             // Methods that SPIRE does not implement either return SPIRE's message.
             Code::Unimplemented
                 if [
+                    "WAG functionality is disabled",
                     "WIT functionality is disabled",
                     "WIT-SVID functionality is not yet implemented",
                     "method List not implemented",
@@ -332,6 +345,8 @@ async fn every_method_with_empty_request_answers_without_internal_error() -> any
                         .starts_with("issuance.jwt_issuer is not set") => {}
             // The method is not for administrators, or not on this socket.
             Code::PermissionDenied => denied(method, &status, None)?,
+            // Only an agent of a swarm can renew.
+            Code::Unauthenticated if *method == format!("{MINTER}Renew") => {}
             // The method requires fields.
             Code::InvalidArgument | Code::NotFound => {}
             code => anyhow::bail!("{method}: {code:?} {}", status.message()),
