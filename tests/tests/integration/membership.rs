@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, Node, Options, count, eventually, text};
+use chancery_tests::cluster::{Cluster, Node, Options, Ports, count, eventually, text};
 use chancery_tests::load::{Load, nothing_is_lost};
 
 const KILL: i32 = 9;
@@ -432,11 +432,15 @@ fn configuration_in(like: &Node, dir: &Path) -> anyhow::Result<PathBuf> {
     let home = like.config.parent().context("a folder")?;
     let text = std::fs::read_to_string(&like.config)?;
     let text = text.replace(&home.display().to_string(), &dir.display().to_string());
+    // Open until all ports are chosen, so that they differ.
+    let mut listeners = Vec::new();
     let lines = text.lines().map(|line| {
         if !line.starts_with("address = ") {
             return Ok(line.to_owned());
         }
-        let free = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+        let free = listener.local_addr()?;
+        listeners.push(listener);
         Ok(format!("address = \"{free}\""))
     });
     let lines: Vec<String> = lines.collect::<anyhow::Result<_>>()?;
@@ -571,8 +575,9 @@ async fn rolling_restart_fails_no_call() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_status_while_forming_names_missing_peers() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let free = || Ok::<_, anyhow::Error>(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?);
-    let (api, own, missing, other) = (free()?, free()?, free()?, free()?);
+    let ports = Ports::reserve()?;
+    let [api, own, missing, other] =
+        [0, 1, 2, 3].map(|n| format!("127.0.0.1:{}", ports.first() + n));
     let home = dir.path().display();
     let config = dir.path().join("chancery.toml");
     let secret = dir.path().join("secret");
