@@ -8,6 +8,8 @@ use anyhow::Context as _;
 use chancery_api::chancery::swarm::v1 as swarm;
 use chancery_api::chancery::swarm::v1::minter_client::MinterClient;
 use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
+use chancery_api::chancery::workload::v1::CreateProofTokenRequest;
+use chancery_api::chancery::workload::v1::proof_tokens_client::ProofTokensClient;
 use chancery_api::chancery::workload::v1::revocations_client::RevocationsClient;
 use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
@@ -21,7 +23,7 @@ use chancery_tests::host::{Host, Setup};
 use chancery_tests::tls::connect_admin;
 use chancery_tests::workload::request;
 use serde_json::Value;
-use tonic::Streaming;
+use tonic::{Code, Request, Streaming};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const SERVER: &str = "[issuance]\nenable_wit_svids = true\n";
@@ -116,6 +118,87 @@ async fn fetch_with_features_disabled_names_the_setting() -> anyhow::Result<()> 
 }
 
 #[tokio::test]
+async fn calls_above_their_configured_rate_fail_as_unavailable() -> anyhow::Result<()> {
+    let rates =
+        "fetch_wit_svid = 1\nfetch_wit_bundles = 1\ncreate_proof_token = 1\nwatch_revocations = 1";
+    let agent = format!("{AGENT}[limits.calls_per_second]\n{rates}\n");
+    let (_cluster, host, _) = start(1, SERVER, &agent).await?;
+    let channel = host.serves().await?;
+    let call = async |method| {
+        let mut client = SpiffeWorkloadApiClient::new(channel.clone());
+        match method {
+            "FetchWITSVID" => client.fetch_witsvid(empty()).await.map(drop),
+            "FetchWITBundles" => client.fetch_wit_bundles(empty()).await.map(drop),
+            "CreateProofToken" => {
+                let message = request(CreateProofTokenRequest {
+                    audience: URL.into(),
+                    ..CreateProofTokenRequest::default()
+                });
+                let mut client = ProofTokensClient::new(channel.clone());
+                client.create_proof_token(message).await.map(drop)
+            }
+            _ => {
+                let mut client = RevocationsClient::new(channel.clone());
+                client.watch(empty()).await.map(drop)
+            }
+        }
+    };
+    for method in [
+        "FetchWITSVID",
+        "FetchWITBundles",
+        "CreateProofToken",
+        "Watch",
+    ] {
+        // Each method has a limit of its own.
+        call(method).await.context(method)?;
+        let status = eventually(method, LIMIT, || async { Ok(call(method).await.err()) }).await?;
+        assert_eq!(status.code(), Code::Unavailable);
+        let limited = status.message().strip_prefix("rate limit exceeded for /");
+        assert!(
+            limited.is_some_and(|path| path.ends_with(method)),
+            "{status}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn fetch_wit_bundles_after_bundle_set_has_the_federated_keys() -> anyhow::Result<()> {
+    let (cluster, host, _) = start(1, SERVER, AGENT).await?;
+    let other = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        trust_domain: "other.test",
+        extra: SERVER,
+        ..Options::default()
+    })?;
+    let (node, other_node) = (&cluster.nodes()[0], &other.nodes()[0]);
+    let key_id = eventually("a WIT authority", LIMIT, || async {
+        let shown = other.json(other_node, &["localauthority", "wit", "show"])?;
+        Ok(shown["active"]["authority_id"].as_str().map(str::to_owned))
+    })
+    .await?;
+    let bundle = other.cli(other_node, &["bundle", "show", "-format", "spiffe"])?;
+    let path = host.dir().join("other.json").display().to_string();
+    std::fs::write(&path, bundle.stdout)?;
+    let set = ["bundle", "set", "-format", "spiffe", "-path", &path];
+    cluster.json(node, &[&set[..], &["-id", "spiffe://other.test"]].concat())?;
+
+    let mut client = SpiffeWorkloadApiClient::new(host.serves().await?);
+    let mut stream = client.fetch_wit_bundles(empty()).await?.into_inner();
+    assert_eq!(next(&mut stream).await?.bundles.len(), 1);
+    let mut entry = host.entry(&cluster, "/b", rustix::process::geteuid().as_raw());
+    entry.federates_with = vec!["other.test".into()];
+    cluster.create(node, vec![entry]).await?;
+    let bundles = next(&mut stream).await?.bundles;
+    let keys = bundles.get("spiffe://other.test").context("its bundle")?;
+    let keys: Value = serde_json::from_str(keys)?;
+    assert_eq!(keys["keys"].as_array().map(Vec::len), Some(1), "{keys}");
+    assert_eq!(keys["keys"][0]["kid"], key_id);
+    Ok(())
+}
+
+#[tokio::test]
 async fn revoke_reaches_watchers_and_validation_refuses_the_task() -> anyhow::Result<()> {
     let ports = Ports::reserve()?;
     let metrics = format!("127.0.0.1:{}", ports.first());
@@ -181,7 +264,7 @@ async fn agent_survives_a_hanging_node_and_the_loss_of_the_quorum() -> anyhow::R
     host.kill()?;
     host.run_agent(&[])?;
     let mut client = SpiffeWorkloadApiClient::new(host.serves().await?);
-    let bundles = client.fetch_wit_bundles(request(api::WitBundlesRequest {}));
+    let bundles = client.fetch_wit_bundles(empty());
     let bundles = next(&mut bundles.await?.into_inner()).await?.bundles;
     assert!(bundles["spiffe://example.org"].contains(&authority(&wit.svids[0].wit_svid)?));
     Ok(())
@@ -209,6 +292,11 @@ async fn start(nodes: usize, server: &str, agent: &str) -> anyhow::Result<(Clust
     Ok((cluster, host, entry.id))
 }
 
+/// A request without arguments.
+fn empty<T: Default>() -> Request<T> {
+    request(T::default())
+}
+
 async fn next<T>(stream: &mut Streaming<T>) -> anyhow::Result<T> {
     let message = tokio::time::timeout(LIMIT, stream.message()).await??;
     message.context("the stream ended")
@@ -216,7 +304,7 @@ async fn next<T>(stream: &mut Streaming<T>) -> anyhow::Result<T> {
 
 async fn wit_svids(host: &Host) -> anyhow::Result<Streaming<api::WitsvidResponse>> {
     let mut client = SpiffeWorkloadApiClient::new(host.serves().await?);
-    let stream = client.fetch_witsvid(request(api::WitsvidRequest::default()));
+    let stream = client.fetch_witsvid(empty());
     Ok(stream.await?.into_inner())
 }
 
@@ -280,7 +368,7 @@ type RevocationStream = Streaming<swarm::WatchRevocationsResponse>;
 
 async fn revocations(host: &Host) -> anyhow::Result<RevocationStream> {
     let mut client = RevocationsClient::new(host.serves().await?);
-    let stream = client.watch(request(swarm::WatchRevocationsRequest {}));
+    let stream = client.watch(empty());
     Ok(stream.await?.into_inner())
 }
 
