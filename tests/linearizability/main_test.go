@@ -111,6 +111,24 @@ func TestHistories(t *testing.T) {
 			3-4 prepare()=b
 			5-8 activate(b)=done
 			5-8 activate(b)=done`},
+		{"activation refused after an unanswered prepare replaced the authority", "authority", "legal", `
+			1-2 read()=a|b|
+			3- prepare()=?
+			5-6 activate(b)=refused
+			7-8 read()=a|c|
+			9-10 activate(c)=done`},
+		{"activation refused while an unanswered prepare may replace the authority", "authority", "legal", `
+			1-2 read()=a||
+			3- prepare()=?
+			4- prepare()=?
+			5-6 read()=a|b|
+			7-12 activate(b)=refused
+			8-9 read()=a|b|`},
+		{"activation refused although the authority stays prepared", "authority", "illegal", `
+			1-2 read()=a|b|
+			3- prepare()=?
+			5-6 activate(b)=refused
+			7-8 read()=a|b|`},
 		{"a state that was left", "authority", "illegal", `
 			1-2 read()=a|b|
 			5-6 activate(b)=done

@@ -108,6 +108,8 @@ type authority struct {
 	active, prepared, old string
 	tainted               bool
 	revoked               string
+	// The last known authority that a later prepare replaced.
+	replaced string
 }
 
 const nobodyKnows = "*"
@@ -117,7 +119,7 @@ func (a authority) told() string { return strings.Join([]string{a.active, a.prep
 
 // isNew says whether an id is none of those that were told.
 func (a authority) isNew(id string) bool {
-	return id != a.active && id != a.prepared && id != a.old && id != a.revoked
+	return id != a.active && id != a.prepared && id != a.old && id != a.revoked && id != a.replaced
 }
 
 func stepAuthority(a authority, op Operation) (bool, authority) {
@@ -143,13 +145,17 @@ func stepAuthority(a authority, op Operation) (bool, authority) {
 		if op.Result == "refused" {
 			return true, a
 		}
+		if a.prepared != nobodyKnows {
+			a.replaced = a.prepared
+		}
 		a.prepared = nobodyKnows
 		if op.Result != unknown {
 			a.prepared = op.Result
 		}
 		return true, a
 	case "activate":
-		if a.prepared == nobodyKnows && a.isNew(op.Arg) {
+		// A refusal does not name the prepared authority.
+		if a.prepared == nobodyKnows && a.isNew(op.Arg) && op.Result != "refused" {
 			a.prepared = op.Arg
 		}
 		if a.prepared != op.Arg {
