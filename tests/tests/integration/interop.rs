@@ -42,8 +42,9 @@ fn interop_go_module_passes_gofmt_vet_and_tests() -> anyhow::Result<()> {
     go::check(MODULE)
 }
 
-/// A cluster for the Go program, and the folder of its x509pop CA.
-fn cluster() -> anyhow::Result<(Cluster, tempfile::TempDir)> {
+/// A cluster for the Go program, and the folder of its x509pop CA. `issuance` has more lines for
+/// that section.
+fn cluster(issuance: &str) -> anyhow::Result<(Cluster, tempfile::TempDir)> {
     let dir = tempfile::tempdir()?;
     let made = Command::new(program()?)
         .args(["make-ca", "-dir"])
@@ -51,7 +52,7 @@ fn cluster() -> anyhow::Result<(Cluster, tempfile::TempDir)> {
         .output()?;
     ensure!(made.status.success(), "make-ca: {}", text(&made));
     let extra = format!(
-        "[issuance]\nca_ttl = \"24h\"\nserver_svid_ttl = \"1h\"\n\n[ratelimit]\nattestation = false\n\n\
+        "[issuance]\nca_ttl = \"24h\"\nserver_svid_ttl = \"1h\"\n{issuance}\n[ratelimit]\nattestation = false\n\n\
          [node_attestors.x509pop]\nca_bundle_path = \"{}\"\n",
         dir.path().join("ca.pem").display()
     );
@@ -114,7 +115,7 @@ async fn check_consistent(cluster: &Cluster) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[allow(clippy::print_stdout, reason = "tests print what they measured")]
 async fn every_method_matches_recorded_spire_answers() -> anyhow::Result<()> {
-    let (cluster, ca) = cluster()?;
+    let (cluster, ca) = cluster("")?;
     let vectors = root().join("tests/vectors");
     let answers = vectors.join("spire-answers.json").display().to_string();
     let accepted = vectors
@@ -137,7 +138,7 @@ async fn every_method_matches_recorded_spire_answers() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[allow(clippy::print_stdout, reason = "tests print what they measured")]
 async fn agent_protocol_across_three_nodes_returns_valid_svids() -> anyhow::Result<()> {
-    let (cluster, ca) = cluster()?;
+    let (cluster, ca) = cluster("")?;
     let command = bin_dir()?.join("chancery").display().to_string();
     let (entries, rounds) = (count(20, 1_200).to_string(), count(3, 20).to_string());
     let args = [
@@ -150,7 +151,13 @@ async fn agent_protocol_across_three_nodes_returns_valid_svids() -> anyhow::Resu
 #[tokio::test(flavor = "multi_thread")]
 #[allow(clippy::print_stdout, reason = "tests print what they measured")]
 async fn bad_input_returns_expected_error_and_keeps_state() -> anyhow::Result<()> {
-    let (cluster, ca) = cluster()?;
+    let (cluster, ca) = cluster("enable_wit_svids = true\n")?;
+    // The program compares the state before and after each method.
+    eventually("a WIT authority", Duration::from_secs(60), || async {
+        let shown = cluster.json(&cluster.nodes()[0], &["localauthority", "wit", "show"])?;
+        Ok(shown["active"]["authority_id"].is_string().then_some(()))
+    })
+    .await?;
     let inputs = count(45, 10_000).to_string();
     // The short run always uses the same seed, a long run a new one; set the seed to repeat a run.
     let fresh = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;

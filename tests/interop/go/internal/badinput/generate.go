@@ -86,7 +86,7 @@ func decodes(method call.Method, wire []byte) bool {
 // preparing says that every message of the method does something that cannot be
 // taken back: only what is no message is sent there.
 func preparing(method call.Method) bool {
-	return strings.HasSuffix(method.Name, "/PrepareX509Authority") || strings.HasSuffix(method.Name, "/PrepareJWTAuthority")
+	return strings.Contains(method.Name, "LocalAuthority/Prepare")
 }
 
 func (g *generator) wire(method call.Method) []byte {
@@ -192,11 +192,11 @@ func (g *generator) text(name string) string {
 }
 
 func (g *generator) content(name string) []byte {
-	appends := strings.HasSuffix(g.method, "/AppendBundle") || strings.HasSuffix(g.method, "/PublishJWTAuthority")
+	appends := strings.HasSuffix(g.method, "/AppendBundle") || strings.Contains(g.method, "Bundle/Publish")
 	switch {
 	case name == "csr":
 		return g.bytesOf(g.materials.CSRs)
-	// What these two add to the own bundle cannot be taken back: nothing readable.
+	// What these methods add to the own bundle cannot be taken back: nothing readable.
 	case name == "asn1" && !appends:
 		return g.bytesOf(g.materials.Certificates)
 	case name == "public_key" && !appends:

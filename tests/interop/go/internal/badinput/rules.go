@@ -19,19 +19,13 @@ var anywhere = []codes.Code{codes.OK, codes.InvalidArgument, codes.NotFound, cod
 
 // Further codes of single methods.
 var further = map[string][]codes.Code{
-	"Agent/AttestAgent":                   {codes.PermissionDenied},
-	"Bundle/GetBundle":                    {codes.OutOfRange},        // more than 4 KiB of mask
-	"SVID/BatchNewX509SVID":               {codes.ResourceExhausted}, // more than the limiter's burst in one call
-	"SVID/BatchNewWITSVID":                {codes.Unimplemented, codes.ResourceExhausted},
-	"SVID/MintWITSVID":                    {codes.Unimplemented},
-	"Bundle/PublishWITAuthority":          {codes.Unimplemented},
-	"LocalAuthority/GetWITAuthorityState": {codes.Unimplemented},
-	"LocalAuthority/PrepareWITAuthority":  {codes.Unimplemented},
-	"LocalAuthority/ActivateWITAuthority": {codes.Unimplemented},
-	"LocalAuthority/TaintWITAuthority":    {codes.Unimplemented},
-	"LocalAuthority/RevokeWITAuthority":   {codes.Unimplemented},
-	"Health/List":                         {codes.Unimplemented},
-	"Health/Watch":                        {codes.Unimplemented},
+	"Agent/AttestAgent":        {codes.PermissionDenied},
+	"Bundle/GetBundle":         {codes.OutOfRange},        // more than 4 KiB of mask
+	"SVID/BatchNewX509SVID":    {codes.ResourceExhausted}, // more than the limiter's burst in one call
+	"SVID/BatchNewWITSVID":     {codes.ResourceExhausted}, // the same
+	"SVID/NewDownstreamX509CA": {codes.ResourceExhausted}, // too many valid CA certificates for one SPIFFE ID
+	"Health/List":              {codes.Unimplemented},
+	"Health/Watch":             {codes.Unimplemented},
 }
 
 // Texts that SPIRE says with code Internal to what is the caller's mistake; clients
@@ -44,7 +38,6 @@ var internal = regexp.MustCompile(strings.Join([]string{
 	`failed to create token`,
 	`invalid JWT-SVID audience`,
 	`failed to (create|update) federation relationship`,
-	`WIT key is not available`,
 }, "|"))
 
 // undecodable is what gRPC servers say of bytes that are no message, with code

@@ -99,6 +99,12 @@ func read(ctx context.Context, conn *grpc.ClientConn) (*state, error) {
 	} else if jwt != nil {
 		s.rest = append(s.rest, jwt)
 	}
+	wit, err := authorities.GetWITAuthorityState(ctx, &localauthorityv1.GetWITAuthorityStateRequest{})
+	if err := present(err); err != nil {
+		return nil, err
+	} else if wit != nil {
+		s.rest = append(s.rest, wit)
+	}
 	return s, nil
 }
 
