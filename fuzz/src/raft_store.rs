@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use chancery_raft_store::apply::{Applied, apply as apply_proposal};
+use chancery_raft_store::command::FEATURE_LEVEL;
 use chancery_raft_store::high_water::HighWater;
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::snapshot::{self, Encoder, Header};
 use chancery_raft_store::store::{Row, StoreError};
 use chancery_raft_store::view::{Table, View, Writes};
-use chancery_raft_store::{Directory, Proposal, codec};
+use chancery_raft_store::{Command, Directory, Proposal, codec};
 use prost::Message as _;
 
 /// The targets of this module.
@@ -83,6 +84,13 @@ pub fn apply(data: &[u8]) {
         let Ok(proposal) = codec::decode_proposal(proposal) else {
             continue;
         };
+        // The leader proposes only a level that every member knows. Any other stops a node on
+        // purpose.
+        if let Some(Command::RaiseFeatureLevel(raise)) = &proposal.command
+            && raise.level > FEATURE_LEVEL
+        {
+            continue;
+        }
         let applied = state.rule(index, &proposal);
         let again = state.rule(index, &proposal);
         assert_eq!(applied.writes, again.writes);
