@@ -207,8 +207,10 @@ fn unsettled(world: &World) -> Option<String> {
             (false, Some(running)) if may_hear(running, &members) => {
                 return Some(format!("node {id} was not told that it was removed"));
             }
+            // A node with a damaged disk may start, and end when it reads the damaged part.
+            (false, None) if machine.disk.is_damaged() => {}
             // A node that must catch up may know only former members.
-            (false, None) if !(machine.told_removed || machine.lost || machine.behind) => {
+            (false, None) if !(machine.told_removed || machine.behind) => {
                 return Some(format!("node {id} ended before it was told why"));
             }
             _ => {}
