@@ -49,7 +49,7 @@ pub async fn faults(world: &Arc<World>, mut random: Random, until: Duration, mut
             74..81 => step_clock(world, id, &mut random),
             81..88 => transfer(world, leader),
             88..92 => fail_write(world, id, &mut random),
-            92..94 if may_damage => {
+            92..94 if may_damage && !other_disk_is_old(world, id) => {
                 may_damage = false;
                 damage(world, id, &mut random);
             }
@@ -226,11 +226,18 @@ fn fail_write(world: &Arc<World>, id: u64, random: &mut Random) {
         on.kill(id);
         if let Some(machine) = on.machines().get_mut(&id) {
             machine.disk.break_writes(false);
-            machine.may_end = machine.lost;
+            machine.may_end = machine.disk.is_damaged();
         }
         sleep(Duration::from_millis(down)).await;
         on.start(id, false).await;
     });
+}
+
+/// Whether another node has an older copy of its disk and has not caught up. A second lost disk
+/// could then destroy every copy of a committed log entry.
+fn other_disk_is_old(world: &World, id: u64) -> bool {
+    let machines = world.machines();
+    machines.values().any(|m| m.id != id && m.put_back)
 }
 
 /// Damages the disk permanently. The node must not start from it.
