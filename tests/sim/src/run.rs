@@ -9,7 +9,7 @@ use chancery_raft_store::view::{Table, meta};
 
 use crate::coverage::Coverage;
 use crate::executor::{Executor, Trace};
-use crate::machine::Running;
+use crate::machine::{Machine, Running};
 use crate::nemesis;
 use crate::observer::state_column;
 use crate::operator::Operator;
@@ -227,6 +227,22 @@ fn may_hear(running: &Running, members: &BTreeSet<u64>) -> bool {
         .any(|member| members.contains(&member.node_id))
 }
 
+/// A member that must catch up, but whose old disk names only removed members. It has no address or
+/// key of the current ones, so the operator must replace it.
+fn stranded(world: &World) -> Option<u64> {
+    let members = members(world);
+    let machines = world.machines();
+    let knows = |machine: &Machine, id: u64| {
+        let disk = &machine.disk.content().visible;
+        let record = disk.value(state_column(disk), &Table::Members.key(&id.to_be_bytes()));
+        record.is_some() || machine.pins.iter().any(|pin| pin.node_id == id)
+    };
+    let knows_none = |m: &&Machine| !members.iter().any(|id| *id != m.id && knows(m, *id));
+    let behind = machines.values().filter(|m| m.behind);
+    let mut behind = behind.filter(|m| members.contains(&m.id));
+    behind.find(knows_none).map(|machine| machine.id)
+}
+
 /// Checks that the cluster heals in time: a lost node is replaced, the members are the intended
 /// ones, every node writes, and all have the state that the log produces.
 async fn healed(world: &Arc<World>, random: Random) -> Result<(), Stuck> {
@@ -239,9 +255,14 @@ async fn healed(world: &Arc<World>, random: Random) -> Result<(), Stuck> {
         let lost = damaged.find(|m| members.contains(&m.id));
         lost.map(|machine| machine.id)
     };
+    let mut operator = Operator::new(Arc::clone(world), random, true);
     if let Some(lost) = lost {
-        let mut operator = Operator::new(Arc::clone(world), random, true);
         operator.join(true, lost).await;
+    }
+    let is_waiting = || unsettled(world).filter(|_| stranded(world).is_none());
+    world.until_none(HEALED_WITHIN, is_waiting).await?;
+    if let Some(stranded) = stranded(world) {
+        operator.join(true, stranded).await;
     }
     world.until_none(HEALED_WITHIN, || unsettled(world)).await?;
     let members = members(world);
