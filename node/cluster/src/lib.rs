@@ -65,7 +65,7 @@ use departed::Contacts;
 use group_commit::GroupCommit;
 use peers::{PeerError, PeerTransport};
 use rollback::RollbackGuard;
-use time::VoterTime;
+use time::{ClockError, VoterTime};
 use timers::Timers;
 
 /// How long a hand-over waits for another node to become leader.
@@ -468,6 +468,14 @@ impl Consensus {
     /// until it is known.
     pub fn clock_offset_ms(&self) -> Option<i64> {
         self.inner.voter_time.offset_ms(&**self.clock())
+    }
+
+    /// This node's clock in Unix milliseconds.
+    ///
+    /// # Errors
+    /// [`ClockError`] unless it is within ten seconds of the voters' clocks.
+    pub fn checked_now_ms(&self) -> Result<i64, ClockError> {
+        self.inner.voter_time.checked_now_ms(&**self.clock())
     }
 
     /// Hands leadership to a voter with a correct clock while this node's clock is wrong. Voters

@@ -18,7 +18,7 @@ use super::Consensus;
 use super::agreement::{Agreement, judge};
 use super::peer_keys::PeerKeys;
 use super::peers::PeerError;
-use super::time::SIGNS_WITHIN_MS;
+use super::time::ClockError;
 
 /// A member that answered within this time is reachable.
 pub(super) const SEEN_WITHIN: Duration = Duration::from_secs(2);
@@ -196,14 +196,8 @@ impl Members {
     /// Why this node must not sign although it has keys and a fresh state: its clock or its state
     /// is wrong.
     pub fn integrity_error(&self) -> Option<String> {
-        if let Some(offset) = self.consensus.clock_offset_ms()
-            && offset.unsigned_abs() > SIGNS_WITHIN_MS
-        {
-            let way = if offset > 0 { "behind" } else { "ahead of" };
-            return Some(format!(
-                "its clock is {} s {way} those of the majority: correct its time source",
-                offset.unsigned_abs() / 1000
-            ));
+        if let Err(wrong @ ClockError::Wrong { .. }) = self.consensus.checked_now_ms() {
+            return Some(wrong.to_string());
         }
         match self.agreement() {
             Agreement::None => None,

@@ -3,7 +3,8 @@
 //! The leader gives each command its time. It uses its own clock only while that agrees with the
 //! median clock of a majority of the voters. Otherwise commands get the time of the command before
 //! them, and the leader hands leadership over. A node whose clock is far off does not sign: its
-//! SVIDs would not be valid yet for others, or would have expired.
+//! SVIDs would not be valid yet for others, or would have expired. It does not rotate authorities
+//! either.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -17,11 +18,29 @@ use chancery_base::environment::Clock;
 
 /// A node whose clock is further off does not sign. Certificates are backdated by the same ten
 /// seconds.
-pub const SIGNS_WITHIN_MS: u64 = 10_000;
+const SIGNS_WITHIN_MS: u64 = 10_000;
 /// How long a new leader waits for the voters' clocks.
 const OPINION_LIMIT: Duration = Duration::from_secs(1);
 /// No majority has reported its clocks since this node started.
 const UNKNOWN: i64 = i64::MIN;
+
+/// Why this node's clock cannot be trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClockError {
+    /// No majority has reported its clocks since this node started.
+    #[error("its clock was not compared with those of a majority yet")]
+    NotCompared,
+    /// It is more than ten seconds off.
+    #[error(
+        "its clock is {} s {} those of the majority: correct its time source",
+        offset_ms.unsigned_abs() / 1000,
+        if *offset_ms > 0 { "behind" } else { "ahead of" }
+    )]
+    Wrong {
+        /// Median clock minus this clock.
+        offset_ms: i64,
+    },
+}
 
 /// The voters' time.
 ///
@@ -58,13 +77,26 @@ impl VoterTime {
 
     /// Median clock minus this clock, in milliseconds; `None` until a majority has reported.
     pub(super) fn offset_ms(&self, clock: &dyn Clock) -> Option<i64> {
+        Some(self.median_ms(clock)?.saturating_sub(clock.now_unix_ms()))
+    }
+
+    fn median_ms(&self, clock: &dyn Clock) -> Option<i64> {
         match self.median_less_boot.load(Ordering::Acquire) {
             UNKNOWN => None,
-            median => {
-                let median_now = median.saturating_add(boot_ms(clock));
-                Some(median_now.saturating_sub(clock.now_unix_ms()))
-            }
+            median => Some(median.saturating_add(boot_ms(clock))),
         }
+    }
+
+    /// This clock in Unix milliseconds, if it is close to the median. It reads the clock once, so a
+    /// step of the clock cannot fall between the check and the result.
+    pub(super) fn checked_now_ms(&self, clock: &dyn Clock) -> Result<i64, ClockError> {
+        let median = self.median_ms(clock).ok_or(ClockError::NotCompared)?;
+        let now = clock.now_unix_ms();
+        let offset_ms = median.saturating_sub(now);
+        if offset_ms.unsigned_abs() > SIGNS_WITHIN_MS {
+            return Err(ClockError::Wrong { offset_ms });
+        }
+        Ok(now)
     }
 
     /// Whether commands may get their time from this clock. Waits briefly for the first comparison.
@@ -152,6 +184,23 @@ mod tests {
 
         fn boottime(&self) -> Duration {
             Duration::from_millis(500)
+        }
+    }
+
+    #[test]
+    fn checked_now_ms_beyond_ten_seconds_is_an_error() {
+        let (voter_time, wall) = (VoterTime::default(), Wall::default());
+        let at = |now| {
+            wall.0.store(now, Ordering::Relaxed);
+            voter_time.checked_now_ms(&wall)
+        };
+        assert_eq!(at(100_000), Err(ClockError::NotCompared));
+        voter_time.note(Some(100_000 - 500));
+        assert_eq!(at(90_000), Ok(90_000));
+        assert_eq!(at(110_000), Ok(110_000));
+        for (now, message) in [(89_999, "10 s behind"), (110_001, "10 s ahead of")] {
+            let error = at(now).unwrap_err().to_string();
+            assert!(error.contains(message), "{error}");
         }
     }
 

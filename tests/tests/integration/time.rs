@@ -133,6 +133,42 @@ async fn node_with_wrong_clock_stops_signing_and_others_continue() -> anyhow::Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_clock_year_ahead_keeps_its_authorities() -> anyhow::Result<()> {
+    let (clocks, cluster) = Clocks::start()?;
+    let leader = cluster.leader(&cluster.nodes()[0]).await?;
+    let wrong = cluster.nodes().iter().find(|n| n.id != leader);
+    let wrong = wrong.context("a follower")?;
+    let show = |kind| -> anyhow::Result<[Value; 3]> {
+        let shown = cluster.json(wrong, &["localauthority", kind, "show"])?;
+        ensure!(shown["active"].is_object(), "{shown}");
+        Ok(["active", "prepared", "old"].map(|status| shown[status].clone()))
+    };
+    let before = [show("x509")?, show("jwt")?];
+    // With keys on disk, each node rotates its own authorities. To this clock they have expired.
+    clocks.set(wrong, 365 * 24 * HOUR_MS)?;
+    eventually("a plan with the wrong clock", LIMIT, || async {
+        let log = std::fs::read_to_string(&wrong.log)?;
+        Ok(log.contains("does not rotate authorities").then_some(()))
+    })
+    .await?;
+    let refused = cluster.cli(wrong, &["localauthority", "jwt", "prepare"])?;
+    let error = text(&refused);
+    ensure!(!refused.status.success(), "{error}");
+    ensure!(error.contains("code = Unavailable"), "{error}");
+    ensure!(error.contains("ahead of those of the majority"), "{error}");
+    // Each change of an authority makes every node plan again.
+    for kind in ["x509", "jwt"] {
+        cluster.authority(cluster.node(&leader)?, kind, "prepare", "")?;
+    }
+    clocks.set(wrong, 0)?;
+    until_issuing(&cluster, wrong, None).await?;
+    let after = [show("x509")?, show("jwt")?];
+    ensure!(after == before, "{before:?} became {after:?}");
+    cluster.authority(wrong, "jwt", "prepare", "")?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_clock_year_ahead_transfers_leadership() -> anyhow::Result<()> {
     let (clocks, cluster) = Clocks::start()?;
     let leader = cluster.leader(&cluster.nodes()[0]).await?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use chancery_base::environment::{self, Stopwatch, random};
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
+use chancery_cluster::time::ClockError;
 use chancery_hsm::{BackendKind, KeyId, KeyRef, KeyType, SignerError};
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::ChangeKind;
@@ -31,11 +32,14 @@ use crate::upstream::UpstreamError;
 
 /// Longest interval between two plans.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The same interval while the keys cannot be used, because agents wait for them.
-const INTERVAL_WITHOUT_KEYS: Duration = Duration::from_millis(100);
+/// The same interval until the keys can be used and the clock was compared, because agents wait.
+const INTERVAL_AT_START: Duration = Duration::from_millis(100);
 /// A problem that lasts this long is a warning. At a start there is no leader and no token for some
 /// seconds, and two nodes may take the same step.
 const PROBLEM_LASTS: Duration = Duration::from_secs(10);
+const WRONG_CLOCK: &str =
+    "this node's clock is wrong, so it does not rotate authorities; correct its time source";
+
 /// Settings for new authorities.
 #[derive(Clone)]
 pub struct AuthoritySettings {
@@ -75,6 +79,8 @@ enum StepError {
     Write(#[from] chancery_cluster::ProposeError),
     #[error("the key was not generated: {0}")]
     NoQuorum(String),
+    #[error("this node does not create authorities now: {0}")]
+    Clock(#[from] ClockError),
     #[error("another node was first: {0:?}")]
     Refused(Refusal),
     #[error("the recorded key id of the authority is invalid")]
@@ -127,14 +133,15 @@ impl Driver {
             if scope.0 != self.scope() {
                 scope = (self.scope(), self.state.consensus().clock().boottime());
             }
-            let input = self.input(started, scope.1).await;
+            let (input, clock_error) = self.input(started, scope.1).await;
             log_tainted_root(&input, &mut replaced);
-            let overdue: Vec<_> = input
-                .kinds
-                .iter()
-                .filter_map(|k| measure(&input, *k))
-                .collect();
-            let warning = overdue.join("; ");
+            let warning = match clock_error {
+                Some(ClockError::Wrong { .. }) => WRONG_CLOCK.to_owned(),
+                None | Some(ClockError::NotCompared) => {
+                    let overdue = input.kinds.iter().filter_map(|k| measure(&input, *k));
+                    overdue.collect::<Vec<_>>().join("; ")
+                }
+            };
             if warning != warned && !warning.is_empty() {
                 tracing::warn!("{warning}");
             }
@@ -143,6 +150,9 @@ impl Driver {
             let mut problems = Vec::new();
             let usable = self.ca_keys.signer().health().usable;
             for step in plan::plan(&input) {
+                if clock_error.is_some_and(|error| waits_for_clock(&step, error)) {
+                    continue;
+                }
                 // If this node began, other nodes would wait for its key.
                 if !usable && matches!(step, Step::Begin { .. }) {
                     continue;
@@ -187,10 +197,10 @@ impl Driver {
                     logged = problem;
                 }
             }
-            let interval = if usable {
+            let interval = if usable && clock_error != Some(ClockError::NotCompared) {
                 INTERVAL
             } else {
-                INTERVAL_WITHOUT_KEYS
+                INTERVAL_AT_START
             };
             let pause = environment::until_next(&**self.state.consensus().clock(), interval);
             let task = async {
@@ -283,7 +293,8 @@ impl Driver {
         self.state.local().cluster().authority_scope()
     }
 
-    async fn input(&self, started: Duration, moved: Duration) -> PlanInput {
+    /// The planner's input, and why its time cannot be trusted.
+    async fn input(&self, started: Duration, moved: Duration) -> (PlanInput, Option<ClockError>) {
         let authorities: Vec<Authority> = {
             let directory = self.state.local();
             let all = AuthorityKind::ALL
@@ -295,7 +306,9 @@ impl Driver {
         let consensus = self.state.consensus();
         let me = consensus.me();
         let clock = consensus.clock();
-        let now = clock.now_unix_ms().div_euclid(1000);
+        let checked = consensus.checked_now_ms();
+        let now = checked.unwrap_or_else(|_| clock.now_unix_ms());
+        let now = now.div_euclid(1000);
         let directory = self.state.local();
         let mode = self.ca_keys.mode(directory.cluster());
         let can_sign = |a: &&Authority| self.ca_keys.can_sign(a, mode, now);
@@ -309,7 +322,7 @@ impl Driver {
         if directory.cluster().feature_level < SWARMS_LEVEL {
             kinds.retain(|kind| !matches!(kind, AuthorityKind::Wit | AuthorityKind::Wag));
         }
-        PlanInput {
+        let input = PlanInput {
             me,
             leader: consensus.is_leader(),
             scope: directory.cluster().authority_scope(),
@@ -339,7 +352,8 @@ impl Driver {
                 .map(|(id, ago)| (id, whole_seconds(ago)))
                 .collect(),
             usable,
-        }
+        };
+        (input, checked.err())
     }
 
     async fn write(&self, command: Command) -> Result<(), StepError> {
@@ -438,6 +452,21 @@ impl Driver {
     async fn begin(&self, slot: &str, epoch: u64) -> Result<(), StepError> {
         self.write(begin_key(&self.state, &self.ca_keys, slot, epoch))
             .await
+    }
+}
+
+/// Whether a step must wait for a correct clock. To a wrong clock, valid authorities look expired
+/// and successors look due.
+fn waits_for_clock(step: &Step, error: ClockError) -> bool {
+    match step {
+        Step::Prove { .. } => false,
+        // With a wrong clock it fails at once, and an administrator who waits receives the cause.
+        Step::Make { .. } => error == ClockError::NotCompared,
+        Step::Begin { .. }
+        | Step::Abandon { .. }
+        | Step::Activate { .. }
+        | Step::Retire { .. }
+        | Step::Prune { .. } => true,
     }
 }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 use chancery_cluster::ProposeError;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
+use chancery_cluster::time::ClockError;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{AbandonKey, AuthorityName, Command};
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, KeyIntent};
@@ -89,6 +90,9 @@ pub enum StepFailed {
     /// The keys are in a shared token that this node does not have.
     #[error("nodes share the keys, in a token that this node does not have; ask another node")]
     NoToken,
+    /// This node would give the authority wrong dates.
+    #[error("this node does not create authorities now: {0}; ask another node")]
+    Clock(ClockError),
     /// This node could not create the key.
     #[error("{0}")]
     Making(String),
@@ -197,6 +201,9 @@ impl ManualRotation {
         let (slot, _) = self.slot_name(kind);
         if !KeyIntent::is_of_one_node(&slot) && !self.ca_keys.has_token() {
             return Err(StepFailed::NoToken);
+        }
+        if let Err(wrong @ ClockError::Wrong { .. }) = self.state.consensus().checked_now_ms() {
+            return Err(StepFailed::Clock(wrong));
         }
         let epoch = loop {
             let intent = self.state.local().intent(&slot).cloned();

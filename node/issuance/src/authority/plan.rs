@@ -69,7 +69,7 @@ pub struct PlanInput {
     pub upstream_away: bool,
     /// Whether every member knows the command that removes authorities.
     pub prunes: bool,
-    /// Cluster clock, Unix seconds.
+    /// This node's clock, Unix seconds.
     pub now: i64,
     /// Seconds since this node began to collect the members' status.
     pub up_for: i64,

@@ -149,6 +149,7 @@ pub(super) fn failed(kind: AuthorityKind, what: &str, error: &StepFailed) -> Sta
             internal("no ca found with provided subject key ID")
         }
         StepFailed::Refused(_) => Status::aborted(format!("{what}: {error}; try again")),
+        StepFailed::Clock(_) => Status::unavailable(format!("{what}: {error}")),
         StepFailed::Making(_) | StepFailed::NoKey => internal(&error.to_string()),
         StepFailed::NoToken
         | StepFailed::OthersKey(_)

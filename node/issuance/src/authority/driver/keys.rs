@@ -52,6 +52,8 @@ impl Driver {
         kind: AuthorityKind,
         intent: &KeyIntent,
     ) -> Result<(), StepError> {
+        let consensus = self.state.consensus();
+        consensus.checked_now_ms()?;
         let signer = self.ca_keys.signer();
         let id: [u8; KeyId::BYTES] = intent
             .key_id
@@ -78,12 +80,8 @@ impl Driver {
             generated => generated?,
         };
         self.try_key(&key, &public).await?;
-        let now = self
-            .state
-            .consensus()
-            .clock()
-            .now_unix_ms()
-            .div_euclid(1000);
+        // The clock may have changed while the key was generated.
+        let now = consensus.checked_now_ms()?.div_euclid(1000);
         let mut authority = Authority {
             kind: kind.into(),
             slot: intent.slot.clone(),
@@ -94,7 +92,7 @@ impl Driver {
             backend: signer.kind().as_str().into(),
             token_serials: signer.token_serials(),
             node_id: if KeyIntent::is_of_one_node(&intent.slot) {
-                self.state.consensus().me()
+                consensus.me()
             } else {
                 0
             },
@@ -116,10 +114,12 @@ impl Driver {
             }
             AuthorityKind::X509 | AuthorityKind::Unspecified => match self.upstream_tasks() {
                 Some(upstream_tasks) => {
-                    self.certified(upstream_tasks, &key, &mut authority).await?
+                    self.certified(upstream_tasks, &key, &mut authority).await?;
+                    // An upstream CA in a file takes its dates from this node's clock.
+                    consensus.checked_now_ms()?;
                 }
                 None => {
-                    let made = self.certificate(&key, &public).await?;
+                    let made = self.certificate(&key, &public, now).await?;
                     authority.id = made.authority_id;
                     authority.issued_at = made.facts.not_before;
                     authority.expires_at = made.facts.not_after;
@@ -181,6 +181,7 @@ impl Driver {
         &self,
         key: &KeyRef,
         public: &PublicKeyInfo,
+        now: i64,
     ) -> Result<IssuedCertificate, StepError> {
         let id = SpiffeId::of_trust_domain(&self.settings.trust_domain);
         let public_key =
@@ -192,7 +193,10 @@ impl Driver {
             subject: self.settings.subject.clone(),
             ttl_seconds: self.settings.ttl,
         };
-        let draw = Draw::new(&**self.state.consensus().clock());
+        let draw = Draw {
+            now,
+            ..Draw::new(&**self.state.consensus().clock())
+        };
         let prepared = prepare_self_signed(key.clone(), request, &draw)?;
         let prepared = self.composers.certificate(prepared).await?;
         Ok(prepared.sign(&**self.ca_keys.signer()).await?)
