@@ -3,6 +3,9 @@
 //! A command carries everything that `apply` must not decide for itself: ids, serials, random
 //! values, facts about signed certificates, and the time.
 
+mod agent;
+mod authority;
+mod entry;
 mod federation;
 mod housekeeping;
 mod issuance;
@@ -11,12 +14,22 @@ mod ledger;
 mod login;
 mod membership;
 mod nested;
+mod outcome;
 mod swarm;
 
 use std::fmt;
 
-use prost::{Enumeration, Message, Oneof};
+use prost::{Message, Oneof};
 
+pub use self::agent::{
+    ActivateAgents, Activation, AgentPath, AttestAgent, CreateJoinToken, ImportBan, RenewAgent,
+    SetAgentVersion,
+};
+pub use self::authority::{
+    AbandonKey, AuthorityName, BeginKey, ProveAuthority, RecordAuthority, RecordDownstreamCa,
+    RecordServerSvid,
+};
+pub use self::entry::{CreateEntries, DeleteEntries};
 pub use self::federation::{
     AppendBundle, BundleFields, DeleteFederatedBundles, DeleteMode, FederatedBundleResult,
     FederatedBundles, PruneBundle, RelationshipDraft, RelationshipFields, RelationshipResult,
@@ -28,22 +41,19 @@ pub use self::housekeeping::{
 };
 pub use self::issuance::{RetireAuthorities, SetAuthorityScope, SetIssuanceMode};
 pub use self::keys::AdoptKeys;
-
 pub use self::ledger::{HolderNote, NoteHolders, PruneHolders, Renewal, ReportRenewals};
 pub use self::login::{ClaimLogin, LoginEnd, SettleLogin};
 pub use self::membership::{
     AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken, FEATURE_LEVEL, Found,
     RaiseFeatureLevel, RemoveMember, SWARMS_LEVEL, SetClock, VoterClock,
 };
-
 pub use self::nested::{NoteChild, PruneChildren, RetireChild, SyncUpstream};
+pub use self::outcome::{EntryResult, Outcome, Refusal};
 pub use self::swarm::{
     ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SetSwarm,
 };
 
-use crate::model::{
-    Authority, AuthorityKind, BundleAuthority, DownstreamCa, Entry, JoinToken, Selector,
-};
+use crate::model::{Authority, AuthorityKind};
 
 /// Identifies a request for ever: a retry with the same id is applied once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
@@ -268,383 +278,6 @@ pub enum Command {
     /// A node claims its share of a swarm's limits, or returns it.
     #[prost(message, tag = "104")]
     ClaimQuota(ClaimQuota),
-}
-
-/// See [`Command::CreateEntries`].
-#[derive(Clone, PartialEq, Message)]
-pub struct CreateEntries {
-    /// Without sequence, revision and creation time, which `apply` sets.
-    #[prost(message, repeated, tag = "1")]
-    pub entries: Vec<Entry>,
-}
-
-/// See [`Command::DeleteEntries`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct DeleteEntries {
-    /// Entry ids.
-    #[prost(string, repeated, tag = "1")]
-    pub ids: Vec<String>,
-}
-
-/// See [`Command::CreateJoinToken`].
-#[derive(Clone, PartialEq, Message)]
-pub struct CreateJoinToken {
-    /// The record to store. `apply` sets its `expires_at` from `ttl`.
-    #[prost(message, optional, tag = "1")]
-    pub token: Option<JoinToken>,
-    /// Lifetime in seconds by the cluster clock, at least 1.
-    #[prost(int32, tag = "2")]
-    pub ttl: i32,
-    /// Entry that gives the agent an alias.
-    #[prost(message, optional, tag = "3")]
-    pub alias: Option<Entry>,
-    /// An existing similar entry is accepted as the alias.
-    #[prost(bool, tag = "4")]
-    pub accept_similar_alias: bool,
-}
-
-/// See [`Command::AttestAgent`].
-#[derive(Clone, PartialEq, Message)]
-pub struct AttestAgent {
-    /// Path of the agent's SPIFFE ID.
-    #[prost(string, tag = "1")]
-    pub path: String,
-    /// Name of the attestor.
-    #[prost(string, tag = "2")]
-    pub attestation_type: String,
-    /// Selectors that attestation found.
-    #[prost(message, repeated, tag = "3")]
-    pub selectors: Vec<Selector>,
-    /// Decimal serial of the SVID that was signed.
-    #[prost(string, tag = "4")]
-    pub serial: String,
-    /// Unix seconds.
-    #[prost(int64, tag = "5")]
-    pub expires_at: i64,
-    /// The agent may attest again.
-    #[prost(bool, tag = "6")]
-    pub can_reattest: bool,
-    /// SHA-256 of the join token to consume; empty for other attestors.
-    #[prost(bytes = "vec", tag = "7")]
-    pub token_sha256: Vec<u8>,
-    /// Records the agent as holder of this SVID, unless the ledger has it already.
-    #[prost(message, optional, tag = "8")]
-    pub holder: Option<NoteHolders>,
-}
-
-/// See [`Command::RenewAgent`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct RenewAgent {
-    /// Path of the agent's SPIFFE ID.
-    #[prost(string, tag = "1")]
-    pub path: String,
-    /// Decimal serial of the SVID that was signed.
-    #[prost(string, tag = "2")]
-    pub serial: String,
-    /// Unix seconds.
-    #[prost(int64, tag = "3")]
-    pub expires_at: i64,
-    /// Records the agent as holder of this SVID, unless the ledger has it already.
-    #[prost(message, optional, tag = "4")]
-    pub holder: Option<NoteHolders>,
-}
-
-/// One SVID that was used for the first time.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
-pub struct Activation {
-    /// Path of the agent's SPIFFE ID.
-    #[prost(string, tag = "1")]
-    pub path: String,
-    /// Decimal serial.
-    #[prost(string, tag = "2")]
-    pub serial: String,
-}
-
-/// See [`Command::ActivateAgents`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct ActivateAgents {
-    /// What a node observed within a tenth of a second.
-    #[prost(message, repeated, tag = "1")]
-    pub activations: Vec<Activation>,
-}
-
-/// Names an agent.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct AgentPath {
-    /// Path of the agent's SPIFFE ID.
-    #[prost(string, tag = "1")]
-    pub path: String,
-}
-
-/// See [`Command::SetAgentVersion`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct SetAgentVersion {
-    /// Path of the agent's SPIFFE ID.
-    #[prost(string, tag = "1")]
-    pub path: String,
-    /// At most 255 characters.
-    #[prost(string, tag = "2")]
-    pub version: String,
-}
-
-/// See [`Command::BeginKey`]: compare-and-set on (slot, epoch).
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct BeginKey {
-    /// Slot to fill.
-    #[prost(string, tag = "1")]
-    pub slot: String,
-    /// Epoch that the proposer saw, plus one; any other is refused.
-    #[prost(uint64, tag = "2")]
-    pub epoch: u64,
-    /// Node that will generate the key.
-    #[prost(uint64, tag = "3")]
-    pub node_id: u64,
-    /// 16 random bytes.
-    #[prost(bytes = "vec", tag = "4")]
-    pub key_id: Vec<u8>,
-    /// `chancery/<cluster id>/<slot>/<epoch>`.
-    #[prost(string, tag = "5")]
-    pub key_label: String,
-}
-
-/// See [`Command::AbandonKey`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct AbandonKey {
-    /// Slot.
-    #[prost(string, tag = "1")]
-    pub slot: String,
-    /// Epoch of the intent.
-    #[prost(uint64, tag = "2")]
-    pub epoch: u64,
-}
-
-/// See [`Command::RecordAuthority`].
-#[derive(Clone, PartialEq, Message)]
-pub struct RecordAuthority {
-    /// Without sequence and status. Slot, epoch and key id must be those of the intent.
-    #[prost(message, optional, tag = "1")]
-    pub authority: Option<Authority>,
-}
-
-/// See [`Command::ProveAuthority`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct ProveAuthority {
-    /// Authority that is proved.
-    #[prost(message, optional, tag = "1")]
-    pub authority: Option<AuthorityName>,
-    /// Node that proved it.
-    #[prost(uint64, tag = "2")]
-    pub node_id: u64,
-    /// The authority certified an intermediate key that the node holds. In issuance mode
-    /// `intermediate`, nothing else counts as a proof of an X.509 authority.
-    #[prost(bool, tag = "3")]
-    pub with_intermediate: bool,
-}
-
-/// Names an authority.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
-pub struct AuthorityName {
-    /// `AuthorityKind`.
-    #[prost(int32, tag = "1")]
-    pub kind: i32,
-    /// Authority id.
-    #[prost(string, tag = "2")]
-    pub id: String,
-}
-
-/// See [`Command::RecordServerSvid`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct RecordServerSvid {
-    /// Node that serves it.
-    #[prost(uint64, tag = "1")]
-    pub node_id: u64,
-    /// Issuing authority.
-    #[prost(string, tag = "2")]
-    pub authority_id: String,
-}
-
-/// See [`Command::RecordDownstreamCa`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct RecordDownstreamCa {
-    /// The signed certificate. Its entry must still make the caller a downstream server, and its
-    /// authority must not be tainted.
-    #[prost(message, optional, tag = "1")]
-    pub ca: Option<DownstreamCa>,
-}
-
-/// See [`Command::ImportBan`].
-#[derive(Clone, PartialEq, Message)]
-pub struct ImportBan {
-    /// Path of the agent's SPIFFE ID.
-    #[prost(string, tag = "1")]
-    pub path: String,
-    /// Name of the attestor.
-    #[prost(string, tag = "2")]
-    pub attestation_type: String,
-    /// Selectors that attestation found there.
-    #[prost(message, repeated, tag = "3")]
-    pub selectors: Vec<Selector>,
-    /// The agent could attest again if it were not banned.
-    #[prost(bool, tag = "4")]
-    pub can_reattest: bool,
-    /// Unix seconds at which its last SVID expired.
-    #[prost(int64, tag = "5")]
-    pub expires_at: i64,
-}
-
-/// Why a command changed nothing. Replicated, so it is the same on every node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
-#[repr(i32)]
-pub enum Refusal {
-    /// Not refused.
-    None = 0,
-    /// A record with that name, or a similar entry, exists already.
-    AlreadyExists = 1,
-    /// No record has that name.
-    NotFound = 2,
-    /// The join token is unknown or used.
-    TokenUnknown = 3,
-    /// The join token has expired; it is deleted now.
-    TokenExpired = 4,
-    /// The agent is banned.
-    AgentBanned = 5,
-    /// The agent must attest again and may not renew.
-    AgentMustReattest = 6,
-    /// The compare-and-set failed: the state has changed since the proposer read it.
-    Conflict = 7,
-    /// The retry is too old to be remembered: whether the request was applied is unknown.
-    OutcomeUnknown = 8,
-    /// The command is invalid: a bug in the proposing node.
-    Malformed = 9,
-    /// The authority is active or prepared: only an old one can be tainted or revoked.
-    AuthorityInUse = 20,
-    /// The authority is already tainted.
-    AlreadyTainted = 21,
-    /// The authority must be tainted first.
-    NotTainted = 22,
-    /// An entry for SVID stores would have selectors of several types.
-    EntryMixedSelectors = 28,
-    /// The entry would be larger than [`Entry::BYTES_MAX`].
-    EntryTooLarge = 29,
-    /// Entries federate with the bundle that is to be deleted.
-    FederatedWith = 40,
-    /// An entry federates with a trust domain whose bundle is missing.
-    NoFederatedBundle = 41,
-    /// The trust bundle has as many foreign authorities as it may have.
-    BundleFull = 42,
-    /// The trust bundle would be left without a root, or would lose its last JWT key.
-    LastAuthority = 43,
-    /// A downstream server, or all of them together, published as many authorities as they may.
-    PublishedTooMuch = 44,
-    /// The cluster would have an even number of voters.
-    EvenVoters = 61,
-    /// The cluster would have no voter, or more than it may have.
-    VoterCount = 62,
-    /// The cluster clock would step forward by more than an hour, and the clocks of a majority of
-    /// the voters do not confirm it.
-    ClockStep = 63,
-    /// The token refused a PIN: an administrator has to order the next attempt.
-    LoginRefused = 70,
-    /// Another login on the token is open.
-    LoginUnderWay = 71,
-    /// Too many tokens have open or refused logins.
-    TooManyTokens = 72,
-    /// Too many downstream clusters are known.
-    TooManyChildren = 90,
-    /// The downstream server has too many valid CA certificates.
-    TooManyCas = 92,
-    /// A registration entry still makes it a downstream server.
-    StillDownstream = 91,
-    /// The signing authority is no longer in the bundle: the SVID must not be handed out.
-    AuthorityGone = 100,
-    /// The prefix overlaps that of another swarm.
-    PrefixInUse = 110,
-    /// The cluster has as many swarms as it may have.
-    TooManySwarms = 111,
-    /// As many revocations are in force as the cluster may have.
-    TooManyRevocations = 112,
-}
-
-/// Result of one item of a batch.
-#[derive(Clone, PartialEq, Message)]
-pub struct EntryResult {
-    /// Why it failed; [`Refusal::None`] if it did not.
-    #[prost(enumeration = "Refusal", tag = "1")]
-    pub refusal: i32,
-    /// The entry as it is now; if it was refused as similar, the existing entry. Of a deleted entry
-    /// only its id and paths.
-    #[prost(message, optional, tag = "2")]
-    pub entry: Option<Entry>,
-    /// Id of the entry, if the entry was left out because the outcome already holds
-    /// [`Outcome::ENTRIES_BYTES_MAX`] of entries.
-    #[prost(string, tag = "3")]
-    pub entry_id: String,
-    /// With [`Refusal::NoFederatedBundle`]: name of the trust domain.
-    #[prost(string, tag = "40")]
-    pub unknown_bundle: String,
-}
-
-/// The result of `apply`: the same on every node.
-#[derive(Clone, PartialEq, Message)]
-pub struct Outcome {
-    /// Why the command was refused; [`Refusal::None`] if it was not.
-    #[prost(enumeration = "Refusal", tag = "1")]
-    pub refusal: i32,
-    /// Results of a batch, by position. For pruned agents: the entries that were deleted with them,
-    /// as many as fit.
-    #[prost(message, repeated, tag = "2")]
-    pub entries: Vec<EntryResult>,
-    /// Node id that was assigned.
-    #[prost(uint64, tag = "3")]
-    pub node_id: u64,
-    /// Expiry of a join token in Unix seconds.
-    #[prost(int64, tag = "4")]
-    pub expires_at: i64,
-    /// Number of pruned records, without entries that were deleted with an agent.
-    #[prost(uint64, tag = "28")]
-    pub removed: u64,
-    /// Results of a batch of federated bundles, by position.
-    #[prost(message, repeated, tag = "40")]
-    pub federated_bundles: Vec<FederatedBundleResult>,
-    /// Results of a batch of federation relationships, by position.
-    #[prost(message, repeated, tag = "41")]
-    pub relationships: Vec<RelationshipResult>,
-    /// Pruned authorities, without DER and publisher.
-    #[prost(message, repeated, tag = "42")]
-    pub pruned: Vec<BundleAuthority>,
-    /// Results of a batch of holders, by position: `Refusal`. SVIDs of a refused holder must not be
-    /// handed out.
-    #[prost(enumeration = "Refusal", repeated, tag = "80")]
-    pub holders: Vec<i32>,
-    /// Answer to the claim of a quota.
-    #[prost(message, optional, tag = "100")]
-    pub grant: Option<Grant>,
-    /// Result of a revocation in a swarm.
-    #[prost(message, optional, tag = "101")]
-    pub revoked: Option<Revoked>,
-}
-
-impl Outcome {
-    /// Bytes of entries that an outcome holds at most: outcomes are remembered, sent between nodes
-    /// and part of snapshots, and a small command may concern many large entries. The new entries
-    /// of a batch that a service proposes always fit.
-    pub const ENTRIES_BYTES_MAX: usize = 1 << 20;
-
-    /// An outcome that reports only a refusal.
-    pub fn refused(refusal: Refusal) -> Self {
-        Self {
-            refusal: refusal.into(),
-            ..Self::default()
-        }
-    }
-
-    /// `Ok` unless the whole command was refused.
-    pub fn accepted(self) -> Result<Self, Refusal> {
-        match self.refusal() {
-            Refusal::None => Ok(self),
-            refusal => Err(refusal),
-        }
-    }
 }
 
 impl Proposal {

@@ -1,0 +1,119 @@
+//! Agents and join tokens.
+
+use std::ops::RangeInclusive;
+
+use prost::Message;
+
+use super::Selector;
+
+/// A renewed agent SVID that has not been used yet. In a restored state it may also stand for all
+/// SVIDs that the agent may have received after the backup, whose serial numbers are unknown.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct PendingSvid {
+    /// Decimal serial number. For unrecorded SVIDs, the Unix seconds between which they were
+    /// signed, `1800000000..1800003600`.
+    #[prost(string, tag = "1")]
+    pub serial: String,
+    /// Unix seconds.
+    #[prost(int64, tag = "2")]
+    pub expires_at: i64,
+}
+
+impl PendingSvid {
+    /// Stands for unrecorded SVIDs that were signed between these Unix seconds.
+    pub fn of_unrecorded(signed: RangeInclusive<i64>) -> Self {
+        Self {
+            serial: format!("{}..{}", signed.start(), signed.end()),
+            expires_at: *signed.end(),
+        }
+    }
+
+    /// Unix seconds between which the unrecorded SVIDs were signed; `None` if it has a serial
+    /// number.
+    pub fn unrecorded(&self) -> Option<RangeInclusive<i64>> {
+        let (from, to) = self.serial.split_once("..")?;
+        Some(from.parse().ok()?..=to.parse().ok()?)
+    }
+}
+
+/// An attested agent.
+#[derive(Clone, PartialEq, Message)]
+pub struct Agent {
+    /// Path of its SPIFFE ID, below `/spire/agent/`.
+    #[prost(string, tag = "1")]
+    pub path: String,
+    /// Insertion sequence: order and page token.
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    /// Name of the attestor.
+    #[prost(string, tag = "3")]
+    pub attestation_type: String,
+    /// Selectors that attestation found, without duplicates.
+    #[prost(message, repeated, tag = "4")]
+    pub selectors: Vec<Selector>,
+    /// Decimal serial of the current SVID; empty if the agent is banned.
+    #[prost(string, tag = "5")]
+    pub serial: String,
+    /// Unix seconds at which the current SVID expires.
+    #[prost(int64, tag = "6")]
+    pub expires_at: i64,
+    /// Newest last, at most [`Agent::PENDING_MAX`].
+    #[prost(message, repeated, tag = "7")]
+    pub pending: Vec<PendingSvid>,
+    /// May attest again instead of renewing.
+    #[prost(bool, tag = "8")]
+    pub can_reattest: bool,
+    /// As the agent reported with PostStatus; at most 255 characters.
+    #[prost(string, tag = "9")]
+    pub agent_version: String,
+}
+
+impl Agent {
+    /// Renewed SVIDs that may be pending at a time.
+    pub const PENDING_MAX: usize = 4;
+
+    /// Attestor name of agents that attested with a join token.
+    pub const JOIN_TOKEN: &str = "join_token";
+
+    /// Whether an agent's SVID with this serial is the current one or pending.
+    pub fn may_use(&self, serial: &str) -> bool {
+        self.serial == serial || self.pending.iter().any(|pending| pending.serial == serial)
+    }
+
+    /// A banned agent keeps its record and loses all serials.
+    pub fn is_banned(&self) -> bool {
+        self.serial.is_empty()
+    }
+
+    /// Whether the agent may hold an SVID, signed at this Unix second, that a restored state has no
+    /// record of. Ends when the agent uses an SVID that was signed after the restore, or attests
+    /// again.
+    pub fn may_hold_unrecorded(&self, signed_at: i64) -> bool {
+        let mut unrecorded = self.pending.iter().filter_map(PendingSvid::unrecorded);
+        unrecorded.any(|signed| signed.contains(&signed_at))
+    }
+
+    /// Adds a pending SVID. With more than [`Agent::PENDING_MAX`] the oldest is dropped. Unrecorded
+    /// ones, of which one may be in use, are counted separately.
+    pub fn add_pending(&mut self, svid: PendingSvid) {
+        let is_recorded = svid.unrecorded().is_none();
+        self.pending.push(svid);
+        let alike = |svid: &PendingSvid| svid.unrecorded().is_none() == is_recorded;
+        if self.pending.iter().filter(|svid| alike(svid)).count() > Self::PENDING_MAX
+            && let Some(oldest) = self.pending.iter().position(alike)
+        {
+            self.pending.remove(oldest);
+        }
+    }
+}
+
+/// An unused join token. The token itself is not stored.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct JoinToken {
+    /// SHA-256 of the token's text.
+    #[prost(bytes = "vec", tag = "1")]
+    pub sha256: Vec<u8>,
+    /// Unix seconds.
+    #[prost(int64, tag = "2")]
+    pub expires_at: i64,
+}

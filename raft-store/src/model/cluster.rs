@@ -1,0 +1,188 @@
+//! The cluster, its members and its past epochs.
+
+use prost::{Enumeration, Message};
+
+use super::{AuthorityScope, IssuanceMode, UpstreamSeen};
+
+/// A node of the cluster: a voter or a learner.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Member {
+    /// Never used twice.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// host:port for peers.
+    #[prost(string, tag = "2")]
+    pub peer_address: String,
+    /// host:port for agents.
+    #[prost(string, tag = "3")]
+    pub api_address: String,
+    /// SHA-256 of the SubjectPublicKeyInfo of its peer key, which identifies it.
+    #[prost(bytes = "vec", tag = "4")]
+    pub spki_sha256: Vec<u8>,
+    /// Version that it reported last.
+    #[prost(string, tag = "5")]
+    pub version: String,
+    /// Number of its starts.
+    #[prost(uint64, tag = "6")]
+    pub boot: u64,
+    /// Authority that issued its server SVID.
+    #[prost(string, tag = "7")]
+    pub server_svid_issuer: String,
+    /// Role that the operator wants it to have; the leader changes Raft's membership accordingly.
+    #[prost(enumeration = "MemberRole", tag = "8")]
+    pub wanted: i32,
+    /// Becomes a voter automatically once it has caught up.
+    #[prost(bool, tag = "9")]
+    pub auto_promote: bool,
+    /// Member that it replaces when it becomes a voter; 0 for none.
+    #[prost(uint64, tag = "10")]
+    pub replaces: u64,
+}
+
+/// The role that a member is to have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum MemberRole {
+    /// As in the founding list: a voter if its address is on the list, once all nodes of the list
+    /// have joined.
+    Founding = 0,
+    /// Has the state, serves agents and signs, but does not vote.
+    Learner = 1,
+    /// Votes.
+    Voter = 2,
+    /// Is being removed.
+    Leaving = 3,
+}
+
+/// A token with which one node may join. The token itself is not stored.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct NodeToken {
+    /// SHA-256 of the token's secret.
+    #[prost(bytes = "vec", tag = "1")]
+    pub sha256: Vec<u8>,
+    /// Unix seconds.
+    #[prost(int64, tag = "2")]
+    pub expires_at: i64,
+    /// See [`Member::auto_promote`].
+    #[prost(bool, tag = "3")]
+    pub auto_promote: bool,
+    /// See [`Member::replaces`].
+    #[prost(uint64, tag = "4")]
+    pub replaces: u64,
+}
+
+/// State of the cluster as a whole.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Cluster {
+    /// UUID chosen when the cluster was founded.
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// Trust domain name.
+    #[prost(string, tag = "2")]
+    pub trust_domain: String,
+    /// Last node id that was assigned.
+    #[prost(uint64, tag = "3")]
+    pub last_node_id: u64,
+    /// Last insertion sequence that was assigned.
+    #[prost(uint64, tag = "4")]
+    pub last_sequence: u64,
+    /// Sequence number of the cluster's trust bundle.
+    #[prost(uint64, tag = "5")]
+    pub bundle_sequence: u64,
+    /// Cluster clock in Unix milliseconds: the latest time that any command carried.
+    #[prost(int64, tag = "6")]
+    pub clock_ms: i64,
+    /// Addresses of the static peer list that the cluster was founded from.
+    #[prost(string, repeated, tag = "7")]
+    pub founding_peers: Vec<String>,
+    /// Feature level: every member knows its commands and encodings; see
+    /// [`crate::command::FEATURE_LEVEL`].
+    #[prost(uint32, tag = "8")]
+    pub feature_level: u32,
+    /// Past epochs, which ended with a restore or a recovery, the oldest first; the last
+    /// [`PastEpoch::KEPT`] of them.
+    #[prost(message, repeated, tag = "20")]
+    pub past_epochs: Vec<PastEpoch>,
+    /// Lowest revision number of an entry after its next change: agents may have seen higher ones
+    /// than the state has, of changes that were lost.
+    #[prost(int64, tag = "21")]
+    pub revision_floor: i64,
+    /// Issuance mode: which key signs X.509-SVIDs. Since feature level 3.
+    #[prost(enumeration = "IssuanceMode", tag = "75")]
+    pub issuance_mode: i32,
+    /// Whether all nodes share the keys of authorities. Since feature level 4.
+    #[prost(enumeration = "AuthorityScope", tag = "76")]
+    pub authority_scope: i32,
+    /// Authorities up to this insertion sequence may have holders that the ledger does not know: it
+    /// came into force later, or records were lost with an epoch.
+    #[prost(uint64, tag = "30")]
+    pub ledger_from: u64,
+    /// Number of rows in the ledger; see [`super::Holder::ROWS_MAX`].
+    #[prost(uint64, tag = "31")]
+    pub holder_rows: u64,
+    /// The last bundle that was taken over from the upstream. Since feature level 5.
+    #[prost(message, optional, tag = "86")]
+    pub upstream: Option<UpstreamSeen>,
+    /// Number of [`super::Revocation`]s. Since feature level 10.
+    #[prost(uint64, tag = "100")]
+    pub revocations: u64,
+}
+
+/// How an epoch of a cluster ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum EpochEnd {
+    /// Never stored.
+    Unspecified = 0,
+    /// A backup was restored.
+    Restored = 1,
+    /// One surviving node continued alone.
+    Recovered = 2,
+}
+
+/// A past epoch: when and how it ended, and what the next one took over.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct PastEpoch {
+    /// Id of the cluster in that epoch.
+    #[prost(string, tag = "1")]
+    pub cluster_id: String,
+    /// Last log entry of that epoch that was taken over.
+    #[prost(uint64, tag = "2")]
+    pub log_index: u64,
+    /// Unix milliseconds at which the state was current: when the backup was made, or the cluster
+    /// clock at a recovery.
+    #[prost(int64, tag = "3")]
+    pub state_at_ms: i64,
+    /// How it ended.
+    #[prost(enumeration = "EpochEnd", tag = "4")]
+    pub end: i32,
+    /// Unix milliseconds by the clock of the machine where it ended.
+    #[prost(int64, tag = "5")]
+    pub ended_at_ms: i64,
+    /// User who ended it, as known to that machine.
+    #[prost(string, tag = "6")]
+    pub ended_by: String,
+    /// First node of the next epoch.
+    #[prost(uint64, tag = "7")]
+    pub successor: u64,
+    /// An administrator declared that its keys belong to this cluster now, because the old cluster
+    /// is gone for good.
+    #[prost(bool, tag = "8")]
+    pub keys_adopted: bool,
+}
+
+impl PastEpoch {
+    /// Past epochs that are remembered.
+    pub const KEPT: usize = 16;
+}
+
+/// Outcome of a request, kept so that a retry gets the same answer and is not applied again.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct RequestMemory {
+    /// Log index at which it was applied.
+    #[prost(uint64, tag = "1")]
+    pub log_index: u64,
+    /// Encoded outcome.
+    #[prost(bytes = "vec", tag = "2")]
+    pub outcome: Vec<u8>,
+}
