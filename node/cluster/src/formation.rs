@@ -5,13 +5,15 @@
 //! that finds a member joins it. Until a node's key is recorded, both sides prove that they know
 //! the shared secret; see [`chancery_transport::peer_tls`]. The secret is not used later.
 
+mod admission;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_api::chancery::peer::v1::bootstrap_client::BootstrapClient;
-use chancery_api::chancery::peer::v1::bootstrap_server::{Bootstrap, BootstrapServer};
-use chancery_raft_store::command::{AdmitMember, Command, FEATURE_LEVEL, Found, Refusal};
+use chancery_api::chancery::peer::v1::bootstrap_server::BootstrapServer;
+use chancery_raft_store::command::{AdmitMember, Command, FEATURE_LEVEL, Found};
 use chancery_raft_store::identity_record::Pin;
 use chancery_raft_store::model::{AuthorityScope, IssuanceMode};
 use chancery_transport::{
@@ -19,25 +21,26 @@ use chancery_transport::{
     serve_peers, verify_proof,
 };
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 use zeroize::Zeroizing;
 
-use super::peer_keys::{ADDRESS_BYTES_MAX, is_address};
+pub use self::admission::Admission;
+use self::admission::Pristine;
 use super::progress::{Progress, Waiting, list};
-use super::stateful_set::PodMembership;
 use super::token::NodeToken;
-use super::{Barriers, Consensus, Proposer};
 
 /// Largest message of formation.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 10;
+
 /// Pause between two passes over the list.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
+
 /// Time limit of a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// A waiting node logs the reason once in this many passes.
 const TELL_EVERY: u32 = 20;
-/// Time limit of the write that admits a node.
-const ADMIT_LIMIT: Duration = Duration::from_secs(5);
+
 /// What an administrator can do if the token is left over and every listed peer is new.
 const FOUND_INSTEAD: &str =
     "; the listed peers are all new: to form a cluster with them, remove [cluster] join_token_file";
@@ -512,272 +515,6 @@ async fn present(
     Ok(formed(answer))
 }
 
-fn connection_of<T>(request: &Request<T>) -> Result<PeerConnection, Status> {
-    request
-        .extensions()
-        .get::<PeerConnection>()
-        .copied()
-        .ok_or_else(|| Status::unauthenticated("not a peer connection"))
-}
-
-/// Checks the caller's proof and returns this node's proof.
-fn prove(plan: &Plan, connection: &PeerConnection, presented: &[u8]) -> Result<Vec<u8>, Status> {
-    if plan.secret.is_empty() || !verify_proof(&plan.secret, Role::Client, connection, presented) {
-        return Err(Status::unauthenticated(
-            "the proof of the shared secret is wrong",
-        ));
-    }
-    Ok(proof(&plan.secret, Role::Server, connection).to_vec())
-}
-
-/// Answers while this node has no identity.
-struct Pristine {
-    plan: Plan,
-}
-
-#[tonic::async_trait]
-impl Bootstrap for Pristine {
-    async fn hello(
-        &self,
-        request: Request<wire::HelloRequest>,
-    ) -> Result<Response<wire::HelloResponse>, Status> {
-        let connection = connection_of(&request)?;
-        let proof = prove(&self.plan, &connection, &request.get_ref().proof)?;
-        Ok(Response::new(wire::HelloResponse {
-            proof,
-            state: wire::hello_response::State::Pristine.into(),
-            cluster_id: String::new(),
-            trust_domain: self.plan.trust_domain.clone(),
-            past_cluster_ids: Vec::new(),
-        }))
-    }
-
-    async fn join(
-        &self,
-        _: Request<wire::JoinRequest>,
-    ) -> Result<Response<wire::JoinResponse>, Status> {
-        Err(Status::unavailable(
-            "this node is not a member of a cluster yet",
-        ))
-    }
-
-    async fn leave(
-        &self,
-        _: Request<wire::LeaveRequest>,
-    ) -> Result<Response<wire::LeaveResponse>, Status> {
-        Err(Status::unavailable(
-            "this node is not a member of a cluster yet",
-        ))
-    }
-}
-
-/// Node tokens that are checked at the same time.
-const TOKENS_AT_ONCE: usize = 8;
-
-/// Answers when this node is a member.
-pub struct Admission {
-    plan: Plan,
-    consensus: Consensus,
-    proposer: Proposer,
-    barriers: Barriers,
-    looked_at: tokio::sync::Semaphore,
-    pods: Option<PodMembership>,
-}
-
-impl Admission {
-    /// Admits nodes in the static list, nodes with a token and `pods` into the cluster of `consensus`.
-    pub fn new(
-        plan: Plan,
-        consensus: Consensus,
-        proposer: Proposer,
-        barriers: Barriers,
-        pods: Option<PodMembership>,
-    ) -> Self {
-        Self {
-            plan,
-            consensus,
-            proposer,
-            barriers,
-            looked_at: tokio::sync::Semaphore::new(TOKENS_AT_ONCE),
-            pods,
-        }
-    }
-
-    /// Checks a token before it is written to the log: anybody who reaches the port can send one,
-    /// and each write costs every node. Few are checked at a time, so that they do not delay other
-    /// callers of barriers.
-    async fn check_token(&self, connection: &PeerConnection, token: &[u8]) -> Result<(), Status> {
-        let looked_at = self.looked_at.try_acquire();
-        let _looked_at = looked_at.map_err(|_| {
-            Status::unavailable("too many nodes are joining with tokens now; try again")
-        })?;
-        let sha256 = NodeToken::sha256(token);
-        let known = || {
-            let state = self.consensus.registry().read();
-            let mut members = state.members();
-            // The second try of a node that did not receive the first answer.
-            state.has_node_token(&sha256)
-                || members.any(|m| m.spki_sha256 == connection.remote_spki_sha256())
-        };
-        if known() {
-            return Ok(());
-        }
-        let passed = self.barriers.pass(ADMIT_LIMIT).await;
-        passed.map_err(|e| Status::unavailable(e.to_string()))?;
-        if known() {
-            Ok(())
-        } else {
-            Err(unknown_token())
-        }
-    }
-}
-
-/// Checks the text that every member will store and show of the joining node.
-fn check_words(asked: &wire::JoinRequest) -> Result<(), Status> {
-    let words = [
-        ("peer address", &asked.peer_address),
-        ("API address", &asked.api_address),
-        ("version", &asked.version),
-    ];
-    for (name, word) in words {
-        if !is_address(word) {
-            return Err(Status::invalid_argument(format!(
-                "the {name} of a joining node is at most {ADDRESS_BYTES_MAX} printable characters without a space"
-            )));
-        }
-    }
-    Ok(())
-}
-
-fn unknown_token() -> Status {
-    Status::permission_denied(
-        "the node token is unknown or was used already; create another with chancery cluster token",
-    )
-}
-
-impl Admission {
-    fn past_cluster_ids(&self) -> Vec<String> {
-        let registry = self.consensus.registry().read();
-        let past = registry.cluster().past_epochs.iter();
-        past.map(|epoch| epoch.cluster_id.clone()).collect()
-    }
-}
-
-#[tonic::async_trait]
-impl Bootstrap for Admission {
-    async fn hello(
-        &self,
-        request: Request<wire::HelloRequest>,
-    ) -> Result<Response<wire::HelloResponse>, Status> {
-        let connection = connection_of(&request)?;
-        let proof = prove(&self.plan, &connection, &request.get_ref().proof)?;
-        Ok(Response::new(wire::HelloResponse {
-            proof,
-            state: wire::hello_response::State::Member.into(),
-            cluster_id: self.consensus.cluster_id().to_owned(),
-            trust_domain: self.plan.trust_domain.clone(),
-            past_cluster_ids: self.past_cluster_ids(),
-        }))
-    }
-
-    async fn join(
-        &self,
-        request: Request<wire::JoinRequest>,
-    ) -> Result<Response<wire::JoinResponse>, Status> {
-        let connection = connection_of(&request)?;
-        let asked = request.get_ref();
-        // A valid token replaces the proof of the shared secret.
-        let by_token = !asked.token.is_empty();
-        let proof = if by_token {
-            Vec::new()
-        } else {
-            prove(&self.plan, &connection, &asked.proof)?
-        };
-        let asked = request.into_inner();
-        if by_token {
-            self.check_token(&connection, &asked.token).await?;
-        }
-        check_words(&asked)?;
-        if asked.trust_domain != self.plan.trust_domain {
-            return Err(Status::failed_precondition(format!(
-                "this cluster serves trust domain {}, the joining node is configured for {}",
-                self.plan.trust_domain, asked.trust_domain
-            )));
-        }
-        let level = self.consensus.registry().read().cluster().feature_level;
-        if asked.feature_level < level {
-            return Err(Status::failed_precondition(format!(
-                "this cluster is at feature level {level}, version {} of the joining node knows {} at most: \
-                 upgrade it first",
-                asked.version, asked.feature_level
-            )));
-        }
-        if by_token && level < FEATURE_LEVEL {
-            return Err(Status::unavailable(
-                "not every member knows node tokens yet: the upgrade of the cluster is not complete",
-            ));
-        }
-        let address = &asked.peer_address;
-        let token_sha256 = match &self.pods {
-            _ if by_token => NodeToken::sha256(&asked.token),
-            Some(pods) if pods.addresses.ordinal(address).is_some() => {
-                pods.prepare_join(address, connection.remote_spki_sha256().as_slice())
-                    .await?
-            }
-            _ if self.plan.peers.contains(address) => Vec::new(),
-            _ => {
-                return Err(Status::permission_denied(format!(
-                    "{address} is not in this cluster's list of peers"
-                )));
-            }
-        };
-        let admit = Command::AdmitMember(AdmitMember {
-            peer_address: asked.peer_address.clone(),
-            api_address: asked.api_address,
-            spki_sha256: connection.remote_spki_sha256().to_vec(),
-            version: asked.version,
-            token_sha256,
-            stay_learner: level > 0 && asked.stay_learner,
-        });
-        let outcome = self.proposer.propose(admit, ADMIT_LIMIT).await;
-        let outcome = outcome.map_err(|e| Status::unavailable(e.to_string()))?;
-        let outcome = outcome.accepted().map_err(|refusal| match refusal {
-            Refusal::AlreadyExists => Status::already_exists(format!(
-                "a member with another key has the address {}; remove that member first (chancery cluster remove), \
-                 or start this node with a token that replaces it (chancery cluster token -replaces ID)",
-                asked.peer_address
-            )),
-            Refusal::TokenUnknown => unknown_token(),
-            Refusal::TokenExpired => Status::permission_denied(
-                "the node token has expired; create another with chancery cluster token",
-            ),
-            // The first command of the log is not applied yet.
-            Refusal::Conflict => Status::unavailable("the cluster is not founded yet"),
-            other => Status::failed_precondition(format!("the cluster refused: {other:?}")),
-        })?;
-        Ok(Response::new(wire::JoinResponse {
-            proof,
-            cluster_id: self.consensus.cluster_id().to_owned(),
-            node_id: outcome.node_id,
-            members: self.consensus.pins(),
-        }))
-    }
-
-    async fn leave(
-        &self,
-        request: Request<wire::LeaveRequest>,
-    ) -> Result<Response<wire::LeaveResponse>, Status> {
-        let connection = connection_of(&request)?;
-        let key = connection.remote_spki_sha256();
-        let removed = self.consensus.registry().read().removed_member(key);
-        let node = removed.ok_or_else(|| {
-            Status::permission_denied("the calling key is not that of a removed member")
-        })?;
-        self.consensus.note_stopped(node);
-        Ok(Response::new(wire::LeaveResponse {}))
-    }
-}
-
 /// The first command of the log. Repeating it after a crash has no effect.
 pub fn found(
     plan: &Plan,
@@ -801,28 +538,4 @@ pub fn found(
         issuance_mode: mode.into(),
         authority_scope: scope.into(),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn check_words_unprintable_address_is_refused() {
-        let good = wire::JoinRequest {
-            peer_address: "node-4.example.org:8082".into(),
-            api_address: "[2001:db8::4]:8081".into(),
-            version: VERSION.into(),
-            ..wire::JoinRequest::default()
-        };
-        check_words(&good).unwrap();
-        for bad in ["a b:1", "\u{1b}[2J:1", "\u{e4}:1", &"a".repeat(260)] {
-            let asked = wire::JoinRequest {
-                api_address: bad.into(),
-                ..good.clone()
-            };
-            let refused = check_words(&asked).unwrap_err();
-            assert!(refused.message().starts_with("the API address"), "{bad:?}");
-        }
-    }
 }
