@@ -119,16 +119,16 @@ async fn node_with_wrong_clock_stops_signing_and_others_continue() -> anyhow::Re
         let signed = agent.sign(agent.connect(&correct.api).await?, &ids).await;
         let signed = signed.context("at the leader")?;
         ensure!(signed.iter().all(Result::is_ok), "the leader signs");
+        clocks.set(wrong, 0)?;
+        until_issuing(&cluster, wrong, None).await?;
+        // The node checks twice a second whether its SVID is valid. Without one, its port is closed.
+        let channel = eventually("a valid server SVID", Duration::from_secs(3), || async {
+            agent.connect(&wrong.api).await.map(Some)
+        });
+        let signed = agent.sign(channel.await?, &ids).await;
+        let signed = signed.context("at the node with the corrected clock")?;
+        ensure!(signed.iter().all(Result::is_ok), "it signs again");
     }
-    clocks.set(wrong, 0)?;
-    until_issuing(&cluster, wrong, None).await?;
-    // The node checks twice a second whether its SVID is from a time when its clock was ahead.
-    let channel = eventually("a valid server SVID", Duration::from_secs(3), || async {
-        agent.connect(&wrong.api).await.map(Some)
-    });
-    let signed = agent.sign(channel.await?, &ids).await;
-    let signed = signed.context("at the node with the corrected clock")?;
-    ensure!(signed.iter().all(Result::is_ok), "it signs again");
     Ok(())
 }
 
