@@ -33,7 +33,7 @@ mod wire;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chancery_api::chancery::peer::v1::{
@@ -41,7 +41,6 @@ use chancery_api::chancery::peer::v1::{
     HoldersResponse, Pin, ReachRequest, ReachResponse,
 };
 use chancery_base::environment::Clock;
-use chancery_raft_store::apply::clock::AGREE_WITHIN_MS;
 use chancery_raft_store::command::RequestId;
 use chancery_raft_store::high_water::{HighWaterError, Owner};
 use chancery_raft_store::log::LogStore;
@@ -65,7 +64,7 @@ use departed::Contacts;
 use group_commit::GroupCommit;
 use peers::{PeerError, PeerTransport};
 use rollback::RollbackGuard;
-use time::{ClockError, VoterTime};
+use time::VoterTime;
 use timers::Timers;
 
 /// How long a hand-over waits for another node to become leader.
@@ -442,70 +441,6 @@ impl Consensus {
             membership.voter_ids().collect(),
             membership.learner_ids().collect(),
         )
-    }
-
-    fn voters_clocks(&self) -> MutexGuard<'_, BTreeMap<u64, i64>> {
-        self.inner
-            .voters_clocks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Records the members' clocks, each minus boot time, in milliseconds.
-    fn note_clocks(&self, members: BTreeMap<u64, i64>) {
-        let (voters, _) = self.voters_and_learners();
-        let clock = self.clock();
-        let mut clocks = members;
-        let own = clock.now_unix_ms().saturating_sub(time::boot_ms(&**clock));
-        clocks.insert(self.me(), own);
-        clocks.retain(|id, _| voters.contains(id));
-        let median = time::median(clocks.values().copied().collect(), voters.len());
-        self.inner.voter_time.note(median);
-        *self.voters_clocks() = clocks;
-    }
-
-    /// Median clock of a majority of the voters minus this node's clock, in milliseconds; `None`
-    /// until it is known.
-    pub fn clock_offset_ms(&self) -> Option<i64> {
-        self.inner.voter_time.offset_ms(&**self.clock())
-    }
-
-    /// This node's clock in Unix milliseconds.
-    ///
-    /// # Errors
-    /// [`ClockError`] unless it is within ten seconds of the voters' clocks.
-    pub fn checked_now_ms(&self) -> Result<i64, ClockError> {
-        self.inner.voter_time.checked_now_ms(&**self.clock())
-    }
-
-    /// Hands leadership to a voter with a correct clock while this node's clock is wrong. Voters
-    /// that are about to lose their vote are left out: they would hand it back, and the change of
-    /// members would never finish.
-    async fn yield_to_a_better_clock(&self) {
-        let Some(offset) = self
-            .clock_offset_ms()
-            .filter(|ms| ms.unsigned_abs() > AGREE_WITHIN_MS)
-        else {
-            return;
-        };
-        let now_boot = time::boot_ms(&**self.clock());
-        let now = self.clock().now_unix_ms();
-        let median_less_boot = now.saturating_add(offset).saturating_sub(now_boot);
-        let heirs = {
-            let state = self.registry().read();
-            let founding = &state.cluster().founding_peers;
-            let stay = state.members().filter(|m| m.should_vote(founding));
-            let stay = stay.map(|m| m.node_id).filter(|id| *id != self.me());
-            time::agreeing(&self.voters_clocks(), median_less_boot, stay)
-        };
-        if heirs.is_empty() {
-            return;
-        }
-        tracing::warn!(
-            offset_ms = offset,
-            "this node's clock is wrong; handing leadership to another voter"
-        );
-        self.hand_over_to_any(&heirs).await;
     }
 
     /// The members, as peers receive them.

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chancery_raft_store::apply::clock::{AGREE_WITHIN_MS, STEP_MAX_MS};
@@ -15,6 +16,8 @@ use chancery_raft_store::command::VoterClock;
 use tokio::sync::Notify;
 
 use chancery_base::environment::Clock;
+
+use super::Consensus;
 
 /// A node whose clock is further off does not sign. Certificates are backdated by the same ten
 /// seconds.
@@ -113,6 +116,72 @@ impl VoterTime {
         tokio::time::timeout(OPINION_LIMIT, first)
             .await
             .unwrap_or(false)
+    }
+}
+
+impl Consensus {
+    pub(super) fn voters_clocks(&self) -> MutexGuard<'_, BTreeMap<u64, i64>> {
+        self.inner
+            .voters_clocks
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the members' clocks, each minus boot time, in milliseconds.
+    pub(super) fn note_clocks(&self, members: BTreeMap<u64, i64>) {
+        let (voters, _) = self.voters_and_learners();
+        let clock = self.clock();
+        let mut clocks = members;
+        let own = clock.now_unix_ms().saturating_sub(boot_ms(&**clock));
+        clocks.insert(self.me(), own);
+        clocks.retain(|id, _| voters.contains(id));
+        let median = median(clocks.values().copied().collect(), voters.len());
+        self.inner.voter_time.note(median);
+        *self.voters_clocks() = clocks;
+    }
+
+    /// Median clock of a majority of the voters minus this node's clock, in milliseconds; `None`
+    /// until it is known.
+    pub fn clock_offset_ms(&self) -> Option<i64> {
+        self.inner.voter_time.offset_ms(&**self.clock())
+    }
+
+    /// This node's clock in Unix milliseconds.
+    ///
+    /// # Errors
+    /// [`ClockError`] unless it is within ten seconds of the voters' clocks.
+    pub fn checked_now_ms(&self) -> Result<i64, ClockError> {
+        self.inner.voter_time.checked_now_ms(&**self.clock())
+    }
+
+    /// Hands leadership to a voter with a correct clock while this node's clock is wrong. Voters
+    /// that are about to lose their vote are left out: they would hand it back, and the change of
+    /// members would never finish.
+    pub(super) async fn yield_to_a_better_clock(&self) {
+        let Some(offset) = self
+            .clock_offset_ms()
+            .filter(|ms| ms.unsigned_abs() > AGREE_WITHIN_MS)
+        else {
+            return;
+        };
+        let now_boot = boot_ms(&**self.clock());
+        let now = self.clock().now_unix_ms();
+        let median_less_boot = now.saturating_add(offset).saturating_sub(now_boot);
+        let heirs = {
+            let state = self.registry().read();
+            let founding = &state.cluster().founding_peers;
+            let stay = state.members().filter(|m| m.should_vote(founding));
+            let stay = stay.map(|m| m.node_id).filter(|id| *id != self.me());
+            agreeing(&self.voters_clocks(), median_less_boot, stay)
+        };
+        if heirs.is_empty() {
+            return;
+        }
+        tracing::warn!(
+            offset_ms = offset,
+            "this node's clock is wrong; handing leadership to another voter"
+        );
+        self.hand_over_to_any(&heirs).await;
     }
 }
 
