@@ -84,7 +84,7 @@ fn says_what_it_was_made_from(registry: &Registry, begun: Begun, last: u64) {
     assert_eq!(status("own"), AuthorityStatus::Old, "trusted, and no more");
     assert_eq!(status("prepared"), AuthorityStatus::Revoked);
     let intent = directory.intent("jwt").unwrap();
-    assert_eq!((intent.node_id, intent.epoch), (0, 1), "nobody finishes it");
+    assert_eq!((intent.node_id, intent.epoch), (0, 1), "intent is closed");
     assert_eq!(directory.token_login("open"), None);
     let refused = directory.token_login("refused").unwrap();
     assert!(refused.attempt.is_none() && refused.refusal.is_some());

@@ -32,8 +32,8 @@ use crate::upstream::UpstreamError;
 
 /// Longest interval between two plans.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The same interval until the keys can be used and the clock was compared, because agents wait.
-const INTERVAL_AT_START: Duration = Duration::from_millis(100);
+/// The interval while the keys are unusable or the clock is not compared yet. Agents wait for both.
+const INTERVAL_NOT_READY: Duration = Duration::from_millis(100);
 /// A problem that lasts this long is a warning. At a start there is no leader and no token for some
 /// seconds, and two nodes may take the same step.
 const PROBLEM_LASTS: Duration = Duration::from_secs(10);
@@ -200,7 +200,7 @@ impl Driver {
             let interval = if usable && clock_error != Some(ClockError::NotCompared) {
                 INTERVAL
             } else {
-                INTERVAL_AT_START
+                INTERVAL_NOT_READY
             };
             let pause = environment::until_next(&**self.state.consensus().clock(), interval);
             let task = async {
@@ -293,7 +293,7 @@ impl Driver {
         self.state.local().cluster().authority_scope()
     }
 
-    /// The planner's input, and why its time cannot be trusted.
+    /// The planner's input, with an error if this node's clock cannot be trusted.
     async fn input(&self, started: Duration, moved: Duration) -> (PlanInput, Option<ClockError>) {
         let authorities: Vec<Authority> = {
             let directory = self.state.local();
@@ -460,7 +460,7 @@ impl Driver {
 fn waits_for_clock(step: &Step, error: ClockError) -> bool {
     match step {
         Step::Prove { .. } => false,
-        // With a wrong clock it fails at once, and an administrator who waits receives the cause.
+        // `make` checks the clock itself, so that a manual prepare fails at once with the cause.
         Step::Make { .. } => error == ClockError::NotCompared,
         Step::Begin { .. }
         | Step::Abandon { .. }
