@@ -381,6 +381,7 @@ pub fn cluster_status() -> StatusResponse {
             authority("jwt", "kid-1", "prepared", "memory", "2"),
         ],
         advice: Vec::new(),
+        conditions: Vec::new(),
         ready: true,
         outage_budget_seconds: 599,
         issuance_mode: "direct".into(),

@@ -153,6 +153,7 @@ impl MemberFinder {
         let request = wire::NodeStatusRequest {
             target: Some(network.target(node)),
             peer_address: self.peers.own_address(),
+            with_conditions: false,
         };
         let client = ControlClient::new(channel);
         let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);

@@ -186,6 +186,7 @@ async fn learn(
         let request = wire::NodeStatusRequest {
             target: Some(network.target(*member)),
             peer_address: peer_keys.own_address(),
+            with_conditions: false,
         };
         let status = network.peers.node_status(*member, request, STATUS_TIMEOUT);
         (*member, status.await)

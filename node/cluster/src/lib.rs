@@ -8,6 +8,7 @@ pub mod addresses;
 pub mod agreement;
 pub mod barrier;
 pub mod catch_up;
+pub mod conditions;
 mod departed;
 pub mod disk;
 pub mod formation;

@@ -203,6 +203,7 @@ impl Members {
             authority_scope: registry.cluster().authority_scope().as_str().to_owned(),
             scope_left: Vec::new(),
             upstream: None,
+            conditions: super::conditions::own(consensus.me(), consensus.clock().now_unix_ms()),
         }
     }
 }

@@ -151,6 +151,7 @@ impl Members {
         let request = wire::NodeStatusRequest {
             target: Some(network.target(id)),
             peer_address: self.pins.own_address(),
+            with_conditions: false,
         };
         let (sent, sent_wall) = (clock.boottime(), clock.now_unix_ms());
         let answer = network.peers.node_status(id, request, ASK_AGAIN).await;

@@ -16,6 +16,8 @@ mod bundles;
 mod ca_plugins;
 mod children;
 mod cluster;
+mod conditions;
+mod confirmed_writes;
 mod custody;
 mod disk_keys;
 mod disks;

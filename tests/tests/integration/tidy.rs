@@ -73,6 +73,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
     let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
         ("chancery-api", &[][..]),
         ("chancery-base", &[]),
+        ("chancery-conditions", &["chancery-base"]),
         ("chancery-identity", &[]),
         ("chancery-cli", &[]),
         ("chancery-http2", &[]),
@@ -295,8 +296,10 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         })?;
         for dependency in package["dependencies"].as_array().context("dependencies")? {
             let to = dependency["name"].as_str().context("a name")?;
+            // Every crate that may read the clock may also report conditions.
+            let reports = to == "chancery-conditions" && targets.contains(&"chancery-base");
             ensure!(
-                !to.starts_with("chancery-") || targets.contains(&to),
+                !to.starts_with("chancery-") || targets.contains(&to) || reports,
                 "{name} must not depend on {to}"
             );
         }

@@ -1,0 +1,3 @@
+//! Conditions of `chancery-agent`.
+
+kinds! {}

@@ -1,0 +1,3 @@
+//! Conditions of authorities, their keys, and upstream and downstream clusters.
+
+kinds! {}

@@ -1,0 +1,3 @@
+//! Conditions of a node's log, disk and links to other nodes.
+
+kinds! {}

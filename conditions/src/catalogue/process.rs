@@ -1,0 +1,3 @@
+//! Conditions that both servers and agents can have.
+
+kinds! {}

@@ -1,0 +1,3 @@
+//! Conditions of a server's ports, federation, attestors and background tasks.
+
+kinds! {}

@@ -1,0 +1,3 @@
+//! Conditions of swarms.
+
+kinds! {}

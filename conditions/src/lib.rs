@@ -1,0 +1,21 @@
+//! Conditions: what is wrong with this process, since when, why, and what to do.
+//!
+//! Each process has one list. `chancery cluster status`, `chancery-agent healthcheck` and the
+//! gauges read it with [`current`]. The [`catalogue`] declares every [`Kind`] of condition; the
+//! table in the docs and the chart's alerts are generated from it.
+//!
+//! | the code knows | call |
+//! | --- | --- |
+//! | when a problem begins and when it ends | [`Kind::raise`] and [`Kind::clear`], or [`Kind::set`] |
+//! | all current problems of a kind, at each pass | [`Kind::replace`] |
+//! | only that something failed once more | [`Kind::note`] |
+//!
+//! The list belongs to the process, as its metrics do. It is only for reports: no decision may
+//! depend on it.
+
+pub mod catalogue;
+mod kind;
+mod list;
+
+pub use kind::{Kind, Severity};
+pub use list::{Condition, NOTED_FOR, current};

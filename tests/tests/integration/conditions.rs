@@ -1,0 +1,1 @@
+//! Conditions in `cluster status`, `healthcheck` and the metrics.

@@ -1,0 +1,1 @@
+//! Confirmed writes survive old disks and repeated restores.
