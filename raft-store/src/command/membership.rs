@@ -20,7 +20,8 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 8: members report their peer address at each start.
 /// * 9: attestations that succeed only for a new agent (trust on first use).
 /// * 10: swarms; authorities for WIT-SVIDs and WAGs.
-pub const FEATURE_LEVEL: u32 = 10;
+/// * 11: see `docs/releases.md`.
+pub const FEATURE_LEVEL: u32 = 11;
 
 /// Feature level of swarms, WIT-SVIDs and WAGs.
 pub const SWARMS_LEVEL: u32 = 10;
