@@ -107,6 +107,12 @@ impl Snapshot {
     }
 }
 
+/// Whether a bundle belongs in a response about X.509. Envoy and SPIFFE libraries reject a whole
+/// response if one of its trust domains has no root certificate.
+pub(crate) fn has_roots(bundle: &Bundle) -> bool {
+    !bundle.x509_authorities.is_empty()
+}
+
 /// Receives snapshots; `None` before the first sync.
 pub(crate) type Snapshots = watch::Receiver<Option<Arc<Snapshot>>>;
 

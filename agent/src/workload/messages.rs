@@ -17,7 +17,7 @@ use zeroize::Zeroize as _;
 use super::grpc::EncodedMessage;
 use super::index::IdentityIndex;
 use super::sds::SecretNames;
-use crate::snapshot::{Identity, Snapshot};
+use crate::snapshot::{Identity, Snapshot, has_roots};
 
 /// The method of a stream. Responses of the Broker API have the same fields as those of the
 /// Workload API.
@@ -134,10 +134,10 @@ impl StreamKind {
             }
             Self::DelegatedSvids => return Ok(delegated_svids(snapshot, identities)),
             Self::Secrets(names) => return names.message(snapshot, identities),
-            Self::X509Bundles => x509_bundles(by_id(of_workload(), x509_bundle)),
-            Self::BrokerX509Bundles => x509_bundles(by_id(snapshot.bundles(), x509_bundle)),
+            Self::X509Bundles => x509_bundles(x509_by_id(of_workload())),
+            Self::BrokerX509Bundles => x509_bundles(x509_by_id(snapshot.bundles())),
             Self::DelegatedX509Bundles => {
-                let ca_certificates = by_id(snapshot.bundles(), x509_bundle);
+                let ca_certificates = x509_by_id(snapshot.bundles());
                 EncodedMessage::new(&delegated::SubscribeToX509BundlesResponse { ca_certificates })
             }
             Self::JwtBundles => jwt_bundles(by_id(of_workload(), jwt_bundle)),
@@ -167,7 +167,7 @@ fn delegated_svids(snapshot: &Snapshot, identities: &[&Identity]) -> Option<Enco
             x509_svid_key: svid.key.to_vec(),
         })
     });
-    let federated = snapshot.federated_with(identities);
+    let federated = snapshot.federated_with(identities).filter(|b| has_roots(b));
     let mut response = delegated::SubscribeToX509sviDsResponse {
         x509_svids: svids.collect(),
         federates_with: federated.map(domain_id).collect(),
@@ -203,7 +203,7 @@ fn x509_svids(snapshot: &Snapshot, identities: &[&Identity]) -> api::X509svidRes
     api::X509svidResponse {
         svids: svids.collect(),
         crl: Vec::new(),
-        federated_bundles: by_id(snapshot.federated_with(identities), x509_bundle),
+        federated_bundles: x509_by_id(snapshot.federated_with(identities)),
     }
 }
 
@@ -218,6 +218,10 @@ fn jwt_bundle(bundle: &Bundle) -> Vec<u8> {
 /// `spiffe://` and the name of the bundle's trust domain.
 pub(super) fn domain_id(bundle: &Bundle) -> String {
     format!("spiffe://{}", bundle.trust_domain)
+}
+
+fn x509_by_id<'a>(bundles: impl Iterator<Item = &'a Bundle>) -> BTreeMap<String, Vec<u8>> {
+    by_id(bundles.filter(|bundle| has_roots(bundle)), x509_bundle)
 }
 
 fn by_id<'a, T>(

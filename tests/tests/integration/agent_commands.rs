@@ -193,3 +193,53 @@ async fn agent_exec_after_agent_restart_renews_svid_files() -> anyhow::Result<()
     ensure!(exec.wait()?.code() == Some(143));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn api_fetch_partner_with_only_jwt_keys_is_left_out_of_x509() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        ..Options::default()
+    })?;
+    let node = &cluster.nodes()[0];
+    let host = Host::start(&cluster).await?;
+    let own = cluster.cli(node, &["bundle", "show", "-format", "spiffe"])?;
+    let mut bundle: serde_json::Value = serde_json::from_slice(&own.stdout)?;
+    if let Some(keys) = bundle["keys"].as_array_mut() {
+        keys.retain(|key| key["use"] == "jwt-svid");
+    }
+    let path = host.dir().join("partner.json").display().to_string();
+    std::fs::write(&path, bundle.to_string())?;
+    let set = [
+        "bundle",
+        "set",
+        "-id",
+        "spiffe://partner.test",
+        "-format",
+        "spiffe",
+        "-path",
+        &path,
+    ];
+    cluster.json(node, &set)?;
+    let mut entry = host.entry(&cluster, "/web", rustix::process::geteuid().as_raw());
+    entry.federates_with = vec!["partner.test".into()];
+    chancery_tests::cluster::create(node, vec![entry]).await?;
+    host.serves().await?;
+    let fetch = || async {
+        host.run(&["api", "fetch", "x509", "-output", "json"])
+            .map(Some)
+    };
+    let x509 =
+        chancery_tests::cluster::eventually("an SVID", std::time::Duration::from_secs(30), fetch)
+            .await?;
+    ensure!(!x509.contains("partner.test"), "{x509}");
+    let bundles = host.run(&["api", "fetch", "bundles", "-output", "json"])?;
+    let bundles: serde_json::Value = serde_json::from_str(&bundles)?;
+    let has_partner = |kind: usize| {
+        bundles[kind]["bundles"]
+            .get("spiffe://partner.test")
+            .is_some()
+    };
+    ensure!(!has_partner(0) && has_partner(1), "{bundles}");
+    Ok(())
+}

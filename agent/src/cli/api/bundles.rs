@@ -29,7 +29,7 @@ impl Bundles {
         let x509 = self.common.within(client.x509_bundles()).await?.bundles;
         let jwt = self.common.within(client.jwt_bundles()).await?.bundles;
         let mut output = String::new();
-        for (id, der) in &x509 {
+        for (id, der) in x509.iter().filter(|(_, der)| !der.is_empty()) {
             let roots = split_certificates(der).with_context(|| format!("the bundle of {id}"))?;
             output.push_str(&text::roots(&format!("[{id}] "), &roots)?);
             if let Some(path) = self.file(id, "pem")? {

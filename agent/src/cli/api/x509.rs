@@ -62,7 +62,12 @@ type Federated = BTreeMap<String, Vec<Vec<u8>>>;
 /// A part cannot be read or verified.
 pub(super) fn read(answer: &X509svidResponse) -> Result<(Vec<Svid>, Federated), ClientError> {
     let svids = answer.svids.iter().map(Svid::read);
-    let federated = answer.federated_bundles.iter().map(|(id, der)| {
+    // Other agents also send trust domains that have only JWT keys.
+    let federated = answer
+        .federated_bundles
+        .iter()
+        .filter(|(_, der)| !der.is_empty());
+    let federated = federated.map(|(id, der)| {
         let roots = split_certificates(der).map_err(|source| ClientError::Unreadable {
             id: id.clone(),
             what: "bundle",

@@ -17,7 +17,7 @@ use zeroize::Zeroize as _;
 use super::SdsSettings;
 use super::request::Proxy;
 use crate::files::{certificates_pem, key_pem};
-use crate::snapshot::{Identity, Snapshot};
+use crate::snapshot::{Identity, Snapshot, has_roots};
 use crate::workload::grpc::EncodedMessage;
 use crate::workload::messages::{Refusal, domain_id, workload_bundles};
 
@@ -55,8 +55,8 @@ impl SecretNames {
         named.map(|(_, identity)| identity).collect()
     }
 
-    /// A `DiscoveryResponse` with only the resources. SVIDs that are missing or expired are left
-    /// out; `None` if no secret remains.
+    /// A `DiscoveryResponse` with only the resources. SVIDs that are missing or expired, and trust
+    /// domains without root certificates, are left out; `None` if no secret remains.
     ///
     /// # Errors
     /// The workload has no secret of a requested name. The messages are SPIRE's.
@@ -65,12 +65,16 @@ impl SecretNames {
         snapshot: &Snapshot,
         identities: &[&Identity],
     ) -> Result<Option<EncodedMessage>, Refusal> {
-        let bundles: Vec<_> = workload_bundles(snapshot, identities).collect();
+        let (bundles, without_roots): (Vec<_>, Vec<_>) =
+            workload_bundles(snapshot, identities).partition(|bundle| has_roots(bundle));
         let mut secrets = self.validation_contexts(&bundles)?;
         let named = self.identities(identities);
         let is_known = |name: &&String| {
             secrets.iter().any(|secret| secret.name == **name)
                 || named.iter().any(|(known, _)| known == *name)
+                || without_roots
+                    .iter()
+                    .any(|bundle| domain_id(bundle) == **name)
         };
         let unknown = self.names.iter().filter(|name| !is_known(name));
         let unknown: Vec<_> = unknown.map(|name| format!("{name:?}")).collect();

@@ -84,6 +84,16 @@ fn summary(response: &DiscoveryResponse) -> Vec<String> {
 }
 
 #[tokio::test]
+async fn fetch_secrets_partner_without_roots_is_left_out() {
+    let server = Server::with_default_settings();
+    server.publish(&host().federated_with_roots("b", "jwt-only.test", Vec::new()));
+    let mut client = connect(&server).await;
+    let request = request(&["ALL", "spiffe://jwt-only.test"]);
+    let response = client.fetch_secrets(request).await.unwrap().into_inner();
+    assert_eq!(summary(&response), ["ALL=a.test+example.org"]);
+}
+
+#[tokio::test]
 async fn fetch_secrets_returns_each_kind_of_name_and_refuses_those_of_others() {
     let server = Server::with_default_settings();
     server.publish(&host());
