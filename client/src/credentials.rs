@@ -4,6 +4,7 @@ use chancery_identity::x509_svid::issuer_id;
 use zeroize::Zeroizing;
 
 /// A new key and its CSR: P-256 without names, as SPIRE's agent sends it.
+#[derive(Clone)]
 pub struct KeyAndCsr {
     /// PKCS#8 DER; empty if a key manager has the key.
     pub key: Zeroizing<Vec<u8>>,

@@ -375,6 +375,9 @@ impl Command {
             | Self::RevokeInSwarm(_)
             | Self::ClaimQuota(_) => SWARMS_LEVEL,
             _ if self.has_wit_or_wag() => SWARMS_LEVEL,
+            Self::AttestAgent(command) if !command.key_sha256.is_empty() => {
+                AttestAgent::WITH_KEY_LEVEL
+            }
             Self::CreateNodeToken(_)
             | Self::ChangeMembers(_)
             | Self::RemoveMember(_)

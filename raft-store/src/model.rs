@@ -14,7 +14,7 @@ mod login;
 mod nested;
 mod swarm;
 
-pub use self::agent::{Agent, JoinToken, PendingSvid};
+pub use self::agent::{Agent, JoinToken, PendingSvid, TokenUse};
 pub use self::authority::{
     Authority, AuthorityKind, AuthorityScope, AuthorityStatus, DownstreamCa, Holder, IssuanceMode,
     KeyIntent,

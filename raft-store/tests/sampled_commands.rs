@@ -101,6 +101,7 @@ pub(crate) fn registering() -> [Command; 11] {
             accept_similar_alias: false,
         }),
         Command::AttestAgent(AttestAgent {
+            key_sha256: Vec::new(),
             path: path.clone(),
             attestation_type: "x509pop".into(),
             selectors: vec![selector("x509pop", "subject:cn:a")],

@@ -189,6 +189,7 @@ pub(crate) fn child() -> Child {
 
 pub(crate) fn records() -> Vec<(String, Sample)> {
     let agent = Agent {
+        token_use: None,
         path: agent_path().path,
         sequence: 3,
         attestation_type: "x509pop".into(),

@@ -264,7 +264,7 @@ fn is_refused(error: &protocol::AttestError) -> bool {
     )
 }
 
-/// Attests once, with a new key. Trusts the servers with certificates of `roots` (DER); without
+/// Attests once, with a new key unless a join token is tried again. Trusts the servers with certificates of `roots` (DER); without
 /// `roots`, of the configured trust bundle.
 ///
 /// # Errors
@@ -293,8 +293,15 @@ pub(crate) async fn attest(
         }),
     };
     let servers = servers.as_nobody(trust.clone())?;
-    let key = plugins.generate_key().await.map_err(AttestError::Key)?;
-    let attested = protocol::attest(&servers, &proof, key, &config.trust_domain).await;
+    let failed_key = used.failed_key().take();
+    let key = match failed_key {
+        Some(key) => key,
+        None => plugins.generate_key().await.map_err(AttestError::Key)?,
+    };
+    let attested = protocol::attest(&servers, &proof, key.clone(), &config.trust_domain).await;
+    if context.token.is_some() && attested.as_ref().is_err_and(|error| !is_refused(error)) {
+        *used.failed_key() = Some(key);
+    }
     if let Proof::JoinToken(token) = proof
         && attested.as_ref().map_or_else(is_refused, |_| true)
     {

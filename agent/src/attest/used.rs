@@ -12,6 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use chancery_client::credentials::KeyAndCsr;
 use chancery_client::state;
 use serde::{Deserialize, Serialize};
 
@@ -26,12 +27,13 @@ struct Digests {
 }
 
 /// The credentials that an agent has used.
-#[derive(Debug)]
 pub(crate) struct Used {
     path: PathBuf,
     digests: Mutex<Digests>,
     /// Modification time of the state at the start of this process.
     state_changed: Option<SystemTime>,
+    /// The key of the last attestation with a join token, if that failed. Only in memory.
+    failed_key: Mutex<Option<KeyAndCsr>>,
 }
 
 impl Used {
@@ -50,6 +52,7 @@ impl Used {
             path,
             digests: Mutex::new(digests),
             state_changed: changed(&data_dir.join(state::NAME)),
+            failed_key: Mutex::default(),
         }
     }
 
@@ -85,6 +88,13 @@ impl Used {
     pub(super) fn note_token(&self, token: &str) {
         let digest = Some(hex(token.as_bytes()));
         self.note(|digests| digests.join_token = digest);
+    }
+
+    /// The key with which a join token must be tried again: a server may have used the token for
+    /// this key, and its response was lost.
+    pub(super) fn failed_key(&self) -> MutexGuard<'_, Option<KeyAndCsr>> {
+        let key = self.failed_key.lock();
+        key.unwrap_or_else(PoisonError::into_inner)
     }
 
     fn note(&self, change: impl FnOnce(&mut Digests)) {

@@ -5,7 +5,7 @@ use crate::command::{
     ActivateAgents, AgentPath, AttestAgent, CreateJoinToken, ImportBan, NoteHolders, Outcome,
     PruneAgents, PruneJoinTokens, Refusal, RenewAgent, SetAgentVersion,
 };
-use crate::model::{Agent, Entry, JoinToken, PendingSvid};
+use crate::model::{Agent, Entry, JoinToken, PendingSvid, TokenUse};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -45,15 +45,15 @@ pub(super) fn create_join_token(txn: &mut Txn<'_>, command: &CreateJoinToken) ->
     Ok(Ok(outcome))
 }
 
-/// Checks, consumes and records in one step: if two nodes present the same join token at once, one
-/// of them succeeds.
+/// Checks, consumes and records in one step: if two nodes present the same join token at once with
+/// different keys, one of them succeeds.
 pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     if command.serial.is_empty() || command.path.is_empty() {
         return Ok(Err(Refusal::Malformed));
     }
     if !command.token_sha256.is_empty() {
         let Some(token) = txn.join_token(&command.token_sha256)? else {
-            return Ok(Err(Refusal::TokenUnknown));
+            return repeat(txn, command);
         };
         txn.remove_join_token(&token.sha256);
         if token.expires_at < txn.now() {
@@ -71,6 +71,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         Some(agent) => (agent.sequence, agent.agent_version),
         None => (txn.next_sequence()?, String::new()),
     };
+    let now = txn.now();
     txn.put_agent(&Agent {
         path: command.path.clone(),
         sequence,
@@ -81,7 +82,33 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         pending: Vec::new(),
         can_reattest: command.can_reattest,
         agent_version,
+        token_use: (!command.key_sha256.is_empty()).then(|| TokenUse {
+            key_sha256: command.key_sha256.clone(),
+            at: now,
+        }),
     });
+    note_holder(txn, command.holder.as_ref())
+}
+
+/// Repeats an attestation whose join token is used. The earlier SVID stays valid, because the agent
+/// may have sent the call to two nodes and uses the response that arrives first.
+fn repeat(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
+    let now = txn.now();
+    let may_repeat = |agent: &Agent| {
+        let first = agent.token_use.as_ref();
+        first.is_some_and(|first| first.allows_repeat(&command.key_sha256, now))
+    };
+    let Some(mut agent) = txn.agent(&command.path)?.filter(may_repeat) else {
+        return Ok(Err(Refusal::TokenUnknown));
+    };
+    if agent.is_banned() {
+        return Ok(Err(Refusal::AgentBanned));
+    }
+    agent.add_pending(PendingSvid {
+        serial: command.serial.clone(),
+        expires_at: command.expires_at,
+    });
+    txn.put_agent(&agent);
     note_holder(txn, command.holder.as_ref())
 }
 

@@ -49,6 +49,15 @@ pub struct AttestAgent {
     /// Records the agent as holder of this SVID, unless the ledger has it already.
     #[prost(message, optional, tag = "8")]
     pub holder: Option<NoteHolders>,
+    /// With a join token: SHA-256 of the agent's public key, if the agent proved that it has the
+    /// key. The same key can repeat the attestation.
+    #[prost(bytes = "vec", tag = "9")]
+    pub key_sha256: Vec<u8>,
+}
+
+impl AttestAgent {
+    /// Feature level of `key_sha256`.
+    pub const WITH_KEY_LEVEL: u32 = 11;
 }
 
 /// See [`super::Command::RenewAgent`].

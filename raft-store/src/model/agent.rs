@@ -66,6 +66,30 @@ pub struct Agent {
     /// As the agent reported with PostStatus; at most 255 characters.
     #[prost(string, tag = "9")]
     pub agent_version: String,
+    /// Its first attestation, if that used a join token. Since feature level 11.
+    #[prost(message, optional, tag = "10")]
+    pub token_use: Option<TokenUse>,
+}
+
+/// The attestation that used a join token. Its response may be lost, so the same key may repeat it.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct TokenUse {
+    /// SHA-256 of the agent's public key.
+    #[prost(bytes = "vec", tag = "1")]
+    pub key_sha256: Vec<u8>,
+    /// Unix seconds by the cluster clock.
+    #[prost(int64, tag = "2")]
+    pub at: i64,
+}
+
+impl TokenUse {
+    /// Seconds for which the attestation can be repeated.
+    pub const REPEAT_WITHIN: i64 = 60;
+
+    /// Whether this key may repeat the attestation at `now` (Unix seconds).
+    pub fn allows_repeat(&self, key_sha256: &[u8], now: i64) -> bool {
+        self.key_sha256 == key_sha256 && now <= self.at.saturating_add(Self::REPEAT_WITHIN)
+    }
 }
 
 impl Agent {

@@ -140,6 +140,7 @@ const AGENT: &str = "/spire/agent/x509pop/a";
 
 fn attestation(path: &str, serial: &str) -> AttestAgent {
     AttestAgent {
+        key_sha256: Vec::new(),
         path: path.into(),
         attestation_type: "x509pop".into(),
         selectors: vec![selector("b"), selector("a"), selector("b")],

@@ -1,11 +1,11 @@
 //! Join tokens: used once, and not after they expire.
 
-use chancery_raft_store::command::CreateJoinToken;
+use chancery_raft_store::command::{AttestAgent, CreateJoinToken};
 use chancery_raft_store::model::{Entry, Selector};
 use chancery_raft_store::view::Table;
 use chancery_raft_store::{Command, Refusal};
 
-use super::{AGENT, START_MS, World, agent_path, attest, attest_with_token, token};
+use super::{AGENT, START_MS, World, agent_path, attest, attest_with_token, attestation, token};
 use crate::support::{entry, selector};
 
 #[test]
@@ -158,4 +158,29 @@ fn delete_agent_removes_only_its_alias() {
     world.ok(attest(AGENT, "1"));
     world.ok(Command::DeleteAgent(agent_path(AGENT)));
     assert!(world.entry("not-alias").is_some());
+}
+
+#[test]
+fn attest_repeated_with_used_join_token_needs_same_key_within_a_minute() {
+    const PATH: &str = "/spire/agent/join_token/t";
+    let with_key = |key: &[u8], serial| {
+        Command::AttestAgent(AttestAgent {
+            token_sha256: vec![7; 32],
+            key_sha256: key.to_vec(),
+            ..attestation(PATH, serial)
+        })
+    };
+    let mut world = World::new();
+    world.ok(Command::CreateJoinToken(token(7, 600)));
+    world.ok(with_key(b"key", "1"));
+    world.time_ms += 60_000;
+    for other in [&b"other"[..], b""] {
+        assert_eq!(world.refused(with_key(other, "9")), Refusal::TokenUnknown);
+    }
+    world.ok(with_key(b"key", "2"));
+    world.ok(Command::BanAgent(agent_path(PATH)));
+    assert_eq!(world.refused(with_key(b"key", "3")), Refusal::AgentBanned);
+    world.time_ms += 1_000;
+    assert_eq!(world.refused(with_key(b"key", "4")), Refusal::TokenUnknown);
+    assert_eq!(with_key(b"key", "5").feature_level(), 11);
 }

@@ -262,6 +262,7 @@ fn agent_command() -> impl Strategy<Value = Command> {
             prop::option::of(noted_holders()),
         ).prop_map(
             |(path, selectors, serial, can_reattest, token, holder)| Command::AttestAgent(AttestAgent {
+                key_sha256: Vec::new(),
                 path,
                 attestation_type: if token.is_some() { "join_token".into() } else { "x509pop".into() },
                 selectors,

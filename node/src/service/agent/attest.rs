@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use aws_lc_rs::digest::{SHA256, digest};
 use chancery_api::spire::api::server::agent::v1 as api;
 use chancery_api::spire::api::server::agent::v1::attest_agent_request::{Params, Step};
 use chancery_api::spire::api::server::agent::v1::attest_agent_response::{
@@ -204,7 +205,10 @@ async fn attest_and_sign(
     params: AttestationParams,
 ) -> Result<(AttestationResult, SpiffeId), Status> {
     let trust_domain = context.issuer.trust_domain();
-    let attestation = verify(context, call, stream, &params.attestor, params.payload).await?;
+    let attestation = match &*params.attestor {
+        join_token::NAME => verify_join_token(&context.state, trust_domain, &params).await?,
+        attestor => verify(context, call, stream, attestor, params.payload).await?,
+    };
     check_id(&attestation, trust_domain)?;
     let attestor = context.attestors.named(&params.attestor);
     let is_first_use_only = attestor.is_some_and(|attestor| attestor.trusts_first_use());
@@ -226,7 +230,13 @@ async fn attest_and_sign(
     let (svid, signing_call) = queue.run(Class::Attestation, call.deadline, svid).await?;
     let svid = svid.map_err(Into::<Status>::into)?;
     context.state.ensure_still_fresh()?;
+    let level = context.state.local().cluster().feature_level;
+    let may_repeat = attestation.token.is_some() && level >= AttestAgent::WITH_KEY_LEVEL;
     let command = AttestAgent {
+        key_sha256: may_repeat
+            .then(|| proven_key(&csr))
+            .flatten()
+            .unwrap_or_default(),
         path: attestation.id.path().to_owned(),
         attestation_type: attestation.attestor.into(),
         selectors: attestation.selectors,
@@ -276,9 +286,6 @@ async fn verify(
     attestor: &str,
     payload: Vec<u8>,
 ) -> Result<Attestation, Status> {
-    if attestor == join_token::NAME {
-        return verify_join_token(&context.state, context.issuer.trust_domain(), &payload).await;
-    }
     let attestor = context.attestors.named(attestor).ok_or_else(|| {
         Status::failed_precondition(format!(
             "error getting node attestor: could not find node attestor type {attestor:?}"
@@ -356,19 +363,43 @@ impl AttestationParams {
 async fn verify_join_token(
     state: &StateHandle,
     trust_domain: &TrustDomain,
-    payload: &[u8],
+    params: &AttestationParams,
 ) -> Result<Attestation, Status> {
-    let text = std::str::from_utf8(payload).ok();
+    let text = std::str::from_utf8(&params.payload).ok();
     // No node creates tokens of another form.
     let token = text.and_then(|text| JoinToken::parse(trust_domain, text).ok());
     let token = token.ok_or_else(status::token_unknown)?;
     if !state.local().has_join_token(token.sha256()) {
         state.ensure_latest().await?;
-        if !state.local().has_join_token(token.sha256()) {
+        let is_unused = state.local().has_join_token(token.sha256());
+        if !is_unused && !is_repeat(state, &token, &params.csr) {
             return Err(status::token_unknown());
         }
     }
     Ok(token.attestation())
+}
+
+/// Whether the key of `csr` has just used this token. The command checks again.
+fn is_repeat(state: &StateHandle, token: &JoinToken, csr: &[u8]) -> bool {
+    let first = state
+        .local()
+        .agent(token.agent_id().path())
+        .and_then(|a| a.token_use.clone());
+    first.is_some_and(|first| {
+        let key = Csr::parse(csr).ok().and_then(|csr| proven_key(&csr));
+        key.is_some_and(|key| first.allows_repeat(&key, state.earlier_clock()))
+    })
+}
+
+/// SHA-256 of the key of a request, if that key signed it. The signature matters, because the
+/// agent's SVID shows its public key and its used token to others.
+fn proven_key(csr: &Csr) -> Option<Vec<u8>> {
+    csr.verify_signature().ok()?;
+    Some(
+        digest(&SHA256, csr.public_key().spki_der())
+            .as_ref()
+            .to_vec(),
+    )
 }
 
 /// Rejects banned agents before an SVID is signed. A ban may have been lifted on another node, so
