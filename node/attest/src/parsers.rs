@@ -30,7 +30,7 @@ pub fn accepting(bytes: &[u8]) -> Vec<&'static str> {
         ("ssh payload", crate::sshpop::read_payload(bytes).is_ok()),
         (
             "ssh public key",
-            crate::sshpop::PublicKey::from_line(&text).is_ok(),
+            crate::sshpop::PublicKey::authority_from_line(&text).is_ok(),
         ),
         ("ssh private key", sshpop::is_private_key(bytes)),
         ("tpm public", public.is_some()),

@@ -34,6 +34,28 @@ impl PublicKey {
         Self::parse(&key).ok_or("is not an RSA, ECDSA or Ed25519 public key")
     }
 
+    /// Parses the line of a CA that may vouch for every host. `None` if the line means less: a
+    /// host's own key or a CA for certain hosts in `known_hosts`, or a key with restrictions in
+    /// `authorized_keys`.
+    ///
+    /// # Errors
+    /// As [`PublicKey::from_line`].
+    pub fn authority_from_line(line: &str) -> Result<Option<Self>, &'static str> {
+        let key = Self::from_line(line)?;
+        let words: Vec<_> = line.split_whitespace().collect();
+        let before = find_key(&words).map_or(&words[..], |(at, _)| &words[..at]);
+        let is_for_every_host = match before {
+            [] | ["@cert-authority", "*"] => true,
+            // Options with a value restrict the key.
+            [options] => {
+                let mut all = options.split(',');
+                !options.contains('=') && all.any(|o| o.eq_ignore_ascii_case("cert-authority"))
+            }
+            _ => false,
+        };
+        Ok(is_for_every_host.then_some(key))
+    }
+
     /// Parses the wire format.
     pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
@@ -117,9 +139,14 @@ pub(super) fn decode_line(line: &str) -> Option<Vec<u8>> {
     {
         return None;
     }
-    words.windows(2).find_map(|pair| {
+    find_key(&words).map(|(_, key)| key)
+}
+
+/// The position of the name of the key's type, and the key.
+fn find_key(words: &[&str]) -> Option<(usize, Vec<u8>)> {
+    words.windows(2).enumerate().find_map(|(at, pair)| {
         let key = STANDARD.decode(pair[1]).ok()?;
-        (Reader(&key).text()? == pair[0]).then_some(key)
+        (Reader(&key).text()? == pair[0]).then_some((at, key))
     })
 }
 

@@ -77,9 +77,19 @@ impl AzureImds {
         let intermediate =
             [intermediate
                 .map_err(|why| format!("failed to get intermediate certificate: {why}"))?];
-        chains(&signer, &intermediate, &self.roots, now).map_err(|why| {
-            format!("certificate chain validation failed: unable to verify signing certificate against root CAs: {why}")
-        })?;
+        let invalid_chain = |why: &dyn std::fmt::Display| {
+            format!(
+                "certificate chain validation failed: unable to verify signing certificate against root CAs: {why}"
+            )
+        };
+        let found = chains(&signer, &intermediate, &self.roots, now);
+        let found = found.map_err(|why| invalid_chain(&why))?;
+        let is_usable = |chain: &Vec<&Certificate>| chain.iter().all(|c| allows_tls_servers(c));
+        if !found.iter().any(is_usable) {
+            return Err(invalid_chain(
+                &"x509: certificate specifies an incompatible key usage",
+            ));
+        }
         json(content).map_err(|why| format!("failed to unmarshal attested document payload: {why}"))
     }
 
@@ -106,32 +116,31 @@ impl AzureImds {
     }
 }
 
+/// Whether the extended key usage, if there is one, allows TLS servers (RFC 5280 §4.2.1.12). As in
+/// SPIRE, that of a CA also limits the certificates below it.
+fn allows_tls_servers(certificate: &Certificate) -> bool {
+    x509_parser::parse_x509_certificate(certificate.der()).is_ok_and(|(_, parsed)| {
+        let usage = parsed.extended_key_usage();
+        usage.is_ok_and(|usage| usage.is_none_or(|u| u.value.server_auth || u.value.any))
+    })
+}
+
 /// The first CA Issuers URL of a TLS server's certificate (RFC 5280 §4.2.2.1).
 pub(crate) fn issuer_url(der: &[u8]) -> Result<Url, &'static str> {
     let (_, certificate) =
         x509_parser::parse_x509_certificate(der).map_err(|_| "the certificate is malformed")?;
-    let mut url = None;
-    for extension in certificate.extensions() {
+    let access = certificate.extensions().iter().filter_map(|extension| {
         match extension.parsed_extension() {
-            ParsedExtension::ExtendedKeyUsage(usage) if !usage.server_auth && !usage.any => {
-                return Err("x509: certificate specifies an incompatible key usage");
-            }
-            ParsedExtension::AuthorityInfoAccess(access) => {
-                url = access
-                    .accessdescs
-                    .iter()
-                    .find_map(|one| match one.access_location {
-                        GeneralName::URI(url)
-                            if one.access_method == OID_PKIX_ACCESS_DESCRIPTOR_CA_ISSUERS =>
-                        {
-                            Url::parse(url).ok()
-                        }
-                        _ => None,
-                    });
-            }
-            _ => {}
+            ParsedExtension::AuthorityInfoAccess(access) => Some(&access.accessdescs),
+            _ => None,
         }
-    }
+    });
+    let url = access.flatten().find_map(|one| match one.access_location {
+        GeneralName::URI(url) if one.access_method == OID_PKIX_ACCESS_DESCRIPTOR_CA_ISSUERS => {
+            Url::parse(url).ok()
+        }
+        _ => None,
+    });
     url.ok_or("no CA Issuers URL found in certificate")
 }
 

@@ -6,30 +6,40 @@ use std::path::{Path, PathBuf};
 use chancery_attest::http_challenge::{FIRST_USER_PORT, Pattern, Settings};
 use chancery_attest::sshpop::PublicKey;
 use chancery_attest::template::{AgentPath, Method};
+use chancery_conditions::catalogue::server::SSH_AUTHORITY_IGNORED;
 use chancery_config::{ConfigFile, boolean, integer, path, read_text, text, texts};
 
 use super::{agent_path, or};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SshPop {
-    authorities: Vec<PublicKey>,
+    authorities: Vec<Line>,
     authorities_path: Option<PathBuf>,
     pub(super) canonical_domain: Option<String>,
     pub(super) agent_path: AgentPath,
 }
 
+/// Where a key is listed, and the key unless it is ignored.
+type Line = (String, Option<PublicKey>);
+
 impl SshPop {
-    /// The CAs of the configuration and of the file.
+    /// The CAs of the configuration and of the file. Each ignored line raises a condition.
     pub(super) fn authorities(&self) -> Result<Vec<PublicKey>, String> {
-        let Some(path) = &self.authorities_path else {
-            return Ok(self.authorities.clone());
-        };
-        let read = read_authorities(path).map_err(|why| format!("{}: {why}", path.display()))?;
-        Ok([self.authorities.clone(), read].concat())
+        let mut lines = self.authorities.clone();
+        if let Some(path) = &self.authorities_path {
+            let read = read_authorities(path);
+            lines.extend(read.map_err(|why| format!("{}: {why}", path.display()))?);
+        }
+        for (place, _) in lines.iter().filter(|(_, key)| key.is_none()) {
+            let cause = format!("sshpop ignores {place}: it is not a CA for every host");
+            tracing::warn!("{cause}");
+            SSH_AUTHORITY_IGNORED.raise(place, cause);
+        }
+        Ok(lines.into_iter().filter_map(|(_, key)| key).collect())
     }
 }
 
-fn read_authorities(path: &Path) -> Result<Vec<PublicKey>, String> {
+fn read_authorities(path: &Path) -> Result<Vec<Line>, String> {
     let text = read_text(path)?;
     if std::fs::metadata(path).is_ok_and(|file| file.mode() & 0o022 != 0) {
         return Err("other users can change it; run `chmod go-w` on it".into());
@@ -37,9 +47,11 @@ fn read_authorities(path: &Path) -> Result<Vec<PublicKey>, String> {
     let lines = (1..).zip(text.lines().map(str::trim));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let keys = lines.map(|(number, line)| {
-        PublicKey::from_line(line).map_err(|why| format!("line {number}: {why}"))
+        let key = PublicKey::authority_from_line(line);
+        let key = key.map_err(|why| format!("line {number}: {why}"))?;
+        Ok((format!("line {number} of {}", path.display()), key))
     });
-    let keys: Vec<_> = keys.collect::<Result<_, _>>()?;
+    let keys: Vec<_> = keys.collect::<Result<_, String>>()?;
     if keys.is_empty() {
         Err("has no public key".into())
     } else {
@@ -65,7 +77,7 @@ pub(super) fn tpm_devid(file: &mut ConfigFile) -> Option<(PathBuf, PathBuf)> {
 pub(super) fn sshpop(file: &mut ConfigFile) -> Option<SshPop> {
     const AUTHORITIES: &str = "node_attestors.sshpop.cert_authorities";
     let lines: Vec<String> = or(file, AUTHORITIES, || texts(256), "`[]`",
-        "Public keys of the CAs that sign host certificates, as in `authorized_keys`. [`sshpop`](node-attestation.md#sshpop) needs this or the next key.");
+        "Public keys of the CAs that sign host certificates, each as in its `.pub` file. [`sshpop`](node-attestation.md#sshpop) needs this or the next key.");
     let authorities_path = file.optional("node_attestors.sshpop.cert_authorities_path", path(), "none",
         "File with one such key on each line. Read when the server starts.");
     let canonical_domain = file.optional("node_attestors.sshpop.canonical_domain", text(253), "none",
@@ -78,8 +90,11 @@ pub(super) fn sshpop(file: &mut ConfigFile) -> Option<SshPop> {
     if lines.is_empty() && authorities_path.is_none() {
         file.report(AUTHORITIES, "this or cert_authorities_path is required");
     }
-    let keys = (1..).zip(&lines).map(|(number, line)| PublicKey::from_line(line).map_err(|why| format!("key {number}: {why}")));
-    let authorities = file.check(AUTHORITIES, keys.collect::<Result<_, _>>())?;
+    let keys = (1..).zip(&lines).map(|(number, line)| {
+        let key = PublicKey::authority_from_line(line).map_err(|why| format!("key {number}: {why}"))?;
+        Ok((format!("key {number} of {AUTHORITIES}"), key))
+    });
+    let authorities = file.check(AUTHORITIES, keys.collect::<Result<_, String>>())?;
     Some(SshPop { authorities, authorities_path, canonical_domain, agent_path: agent_path? })
 }
 

@@ -510,6 +510,18 @@ async fn azure_imds_document_with_the_nonce_attests_once_and_others_fail() -> an
         )
         .await?;
     }
+    // The same key and name as before, but a CA for another purpose.
+    shell(
+        dir.path(),
+        "openssl req -x509 -key issuer.key -subj /CN=issuer -CA cloud.pem -CAkey cloud.key -out issuer.pem \
+        -addext extendedKeyUsage=emailProtection",
+    )?;
+    set_document("good", "NONCE", "sub", 1)?;
+    let attestor = AzureImds {
+        metadata: metadata(&cloud)?,
+        tenant_domain: "example.com".into(),
+    };
+    expect(&cluster, attestor, "specifies an incompatible key usage").await?;
     let expected = "network-security-group:net:nsg resource-group:rg subscription-id:sub virtual-network-subnet:vnet:a \
                     virtual-network:vnet vm-location:westeurope vm-name:web vm-tag:env:prod";
     let of = |vm| selectors(&cluster, &format!("/azure_imds/tenant/sub/{}", vm_id(vm)));

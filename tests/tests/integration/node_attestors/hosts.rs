@@ -102,6 +102,45 @@ async fn sshpop_certificates_of_ssh_keygen_attest_only_if_valid() -> anyhow::Res
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sshpop_lines_for_certain_hosts_are_ignored_with_a_condition() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    shell(dir.path(), "
+        line() { ssh-keygen -q -N '' -t ed25519 -f $1; echo \"$2 $(cat $1.pub)\" >>authorities
+            ssh-keygen -q -s $1 -h -I db -n db.example.org host.pub; mv host-cert.pub $1-cert.pub; }
+        ssh-keygen -q -N '' -t ed25519 -f host
+        line lab '@cert-authority *.lab.example.org'; line laptop laptop.example.org; line hashed '|1|c2FsdA==|aGFzaA=='
+        line limited 'cert-authority,principals=\"web\"'; line any '@cert-authority *'; line option cert-authority")?;
+    let config = format!(
+        "[node_attestors.sshpop]\ncert_authorities_path = {:?}",
+        dir.path().join("authorities")
+    );
+    let cluster = start(1, &config)?;
+    let (refused, attested) = ("no authorities for hostname", "/spire/agent/sshpop/");
+    for (signer, expected) in [
+        ("lab", refused),
+        ("laptop", refused),
+        ("hashed", refused),
+        ("limited", refused),
+        ("any", attested),
+        ("option", attested),
+    ] {
+        let host = SshPop::load(&Files {
+            host_key: dir.path().join("host"),
+            host_cert: dir.path().join(format!("{signer}-cert.pub")),
+        })?;
+        expect(&cluster, host, expected).await?;
+    }
+    let ignored = cluster
+        .condition(&cluster.nodes()[0], "ssh_authority_ignored")
+        .await?;
+    ensure!(
+        ignored["cause"].to_string().contains("line 1 of"),
+        "{ignored}"
+    );
+    Ok(())
+}
+
 /// `tests/vectors/node_attestors.json` has evidence, and what SPIRE's server derived from it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sshpop_recorded_certificate_gets_the_id_that_spire_gave() -> anyhow::Result<()> {
