@@ -3,14 +3,12 @@
 
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use chancery_api::spire::api::types::LogLevel;
 use chancery_base::log_file::LogFile;
-use tokio::signal::unix::{SignalKind, signal};
 use tracing::Subscriber;
 use tracing::level_filters::LevelFilter;
-use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
@@ -88,54 +86,39 @@ fn launch_filter(level: &str) -> EnvFilter {
     EnvFilter::try_from_default_env().unwrap_or_else(|_| format!("{level},{LIBRARIES}").into())
 }
 
-/// Starts the log of this process. `level` applies without `RUST_LOG`. A file is opened again by its
-/// name after SIGHUP or SIGUSR2, because a program that rotates logs has renamed it.
+/// Starts the log of this process, in the file at `path` or on standard error. `level` applies
+/// without `RUST_LOG`.
 ///
 /// # Errors
 /// The file cannot be opened.
 pub(crate) fn start(
     format: LogFormat,
-    file: Option<&Path>,
+    path: Option<&Path>,
     level: &'static str,
-) -> io::Result<LogLevels> {
-    let has_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let (subscriber, levels) = match file {
-        None => {
-            let has_colours = has_colours && io::stderr().is_terminal();
-            let writer = BoxMakeWriter::new(io::stderr);
-            subscriber(format, has_colours, writer, level)
-        }
-        Some(path) => {
-            let file = LogFile::open(path).map_err(|error| {
-                let message = format!("cannot open {}: {error}", path.display());
-                io::Error::new(error.kind(), message)
-            })?;
-            let file = Arc::new(file);
-            let signals = [SignalKind::hangup(), SignalKind::user_defined2()];
-            for kind in signals {
-                let (mut signal, file) = (signal(kind)?, Arc::clone(&file));
-                tokio::spawn(async move {
-                    while signal.recv().await.is_some() {
-                        reopen(&file);
-                    }
-                });
-            }
-            subscriber(format, false, BoxMakeWriter::new(file), level)
-        }
+) -> io::Result<(LogLevels, LogFile)> {
+    let file = match path {
+        None => LogFile::standard_error()?,
+        Some(path) => LogFile::open(path).map_err(|error| {
+            let message = format!("cannot open {}: {error}", path.display());
+            io::Error::new(error.kind(), message)
+        })?,
     };
+    let has_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    let has_colours = has_colours && path.is_none() && io::stderr().is_terminal();
+    let (subscriber, levels) = subscriber(format, has_colours, file.clone(), level);
     subscriber.init();
-    Ok(levels)
+    Ok((levels, file))
 }
 
 fn subscriber(
     format: LogFormat,
     has_colours: bool,
-    writer: BoxMakeWriter,
+    file: LogFile,
     default: &'static str,
 ) -> (Box<dyn Subscriber + Send + Sync>, LogLevels) {
     let (layer, filter) = reload::Layer::new(launch_filter(default));
     let filtered = Registry::default().with(layer);
-    let lines = fmt::layer().with_writer(writer);
+    let lines = fmt::layer().with_writer(move || file.clone());
     let lines = lines.with_ansi(has_colours && format == LogFormat::Text);
     let subscriber: Box<dyn Subscriber + Send + Sync> = match format {
         LogFormat::Text => Box::new(filtered.with(lines.fmt_fields(log_fields()))),
@@ -152,17 +135,6 @@ fn subscriber(
     )
 }
 
-/// Opens the log file again. If that fails, the log continues in the old file.
-fn reopen(file: &LogFile) {
-    match file.reopen() {
-        Ok(()) => tracing::info!(path = %file.path().display(), "log file opened again"),
-        Err(error) => {
-            let path = file.path().display();
-            tracing::error!(%path, %error, "the log continues in the old file");
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -171,12 +143,12 @@ mod tests {
     fn rotated(format: LogFormat) -> [String; 2] {
         let dir = tempfile::tempdir().expect("a directory");
         let (path, old) = (dir.path().join("log"), dir.path().join("log.1"));
-        let file = Arc::new(LogFile::open(&path).expect("opens"));
-        let writer = BoxMakeWriter::new(Arc::clone(&file));
+        let file = LogFile::open(&path).expect("opens");
+        let writer = file.clone();
         tracing::subscriber::with_default(subscriber(format, false, writer, "info").0, || {
             tracing::warn!(node = 7, "first");
             std::fs::rename(&path, &old).expect("renames");
-            reopen(&file);
+            file.reopen().expect("opens");
             tracing::info!("second");
         });
         [old, path].map(|path| std::fs::read_to_string(path).expect("reads"))
@@ -190,7 +162,7 @@ mod tests {
             "{old}"
         );
         assert!(
-            new.contains("opened again") && new.ends_with("second\n"),
+            new.lines().count() == 1 && new.ends_with("second\n"),
             "{new}"
         );
         assert!(!(old + &new).contains('\u{1b}'), "has colours");

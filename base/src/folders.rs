@@ -44,6 +44,14 @@ pub fn make_for_administrators(dir: &Path) -> io::Result<()> {
     })
 }
 
+/// Checks only the owners of a directory and its parents, not their permissions.
+///
+/// # Errors
+/// The directory cannot be created, or another user owns it or a parent.
+pub fn check_owners(dir: &Path) -> io::Result<()> {
+    make(dir, 0o755, |_, _| true)
+}
+
 /// The first parent directory of `path` in which every user can create files, if there is one.
 ///
 /// # Errors

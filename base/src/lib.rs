@@ -5,7 +5,8 @@
 //! | [`environment`] | time and random bytes, for every crate |
 //! | [`secret_file`], [`secrets`] | read PINs, passphrases, join tokens and private keys |
 //! | [`folders`] | creates directories that other users cannot change |
-//! | [`log_file`] | a log file that can be rotated |
+//! | [`log_file`] | writes the log to a file that can be rotated, or to a pipe that may block |
+//! | [`unix_socket`] | creates a socket with given permissions |
 //! | [`own_files`] | resets permissions of a program's own files |
 //! | [`replace_file()`] | replaces a private file atomically |
 //! | [`duration`], [`cidr`] | durations in Go's notation, and IP ranges |
@@ -33,6 +34,7 @@ pub mod secret_file;
 pub mod secrets;
 mod snake_case;
 mod tls_signatures;
+pub mod unix_socket;
 
 pub use printable::printable;
 pub use replace_file::replace_file;

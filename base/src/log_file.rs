@@ -1,21 +1,64 @@
-//! A log file of the server or the agent. To rotate it, rename it and call [`LogFile::reopen`].
+//! Where the log of a server or an agent is written: a file, or standard error.
 //!
-//! No line is split or lost: during a reopen, each goes to either the old or the new file.
+//! To rotate a file, rename it and call [`LogFile::reopen`]. No line is split or lost: during a
+//! reopen, each goes to either the old or the new file.
+//!
+//! The thread that logs a line writes it. If a pipe, socket or terminal does not take the line within
+//! [`WRITE_LIMIT`], that line and later ones wait in memory, and a thread of their own writes them.
+//! So a reader that hangs does not stop the process.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::OFlags;
+
+use crate::environment::Stopwatch;
 
 /// Mode of a new file, as in SPIRE.
 const MODE: u32 = 0o640;
+/// How long a thread waits for a reader.
+const WRITE_LIMIT: Duration = Duration::from_millis(100);
+/// A pipe that is ready takes this many bytes without blocking (`PIPE_BUF`).
+const PIECE_BYTES: usize = 4_096;
+/// Bytes that may wait in memory. Further lines are lost.
+const BACKLOG_BYTES_MAX: usize = 8 << 20;
+/// The log counts as blocked when lines have waited this long.
+const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 
-/// A log file.
+/// The destination of a log. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct LogFile(Arc<Shared>);
+
 #[derive(Debug)]
-pub struct LogFile {
-    path: PathBuf,
-    file: Mutex<File>,
+struct Shared {
+    /// `None` is standard error.
+    path: Option<PathBuf>,
+    state: Mutex<State>,
+    backlog_written: Condvar,
+}
+
+#[derive(Debug)]
+struct State {
+    output: Arc<Output>,
+    /// `Some` while the thread for the backlog runs.
+    backlog: Option<Backlog>,
+    /// Why the last write failed.
+    error: Option<io::Error>,
+    /// Lines lost since [`LogFile::take_lost`] returned a number.
+    lost: usize,
+}
+
+#[derive(Debug)]
+struct Backlog {
+    bytes: VecDeque<u8>,
+    age: Stopwatch,
 }
 
 impl LogFile {
@@ -24,33 +67,134 @@ impl LogFile {
     /// # Errors
     /// The file cannot be opened.
     pub fn open(path: &Path) -> io::Result<Self> {
-        Ok(Self {
-            path: path.to_owned(),
-            file: Mutex::new(append_to(path)?),
-        })
+        let file = append_to(path, OFlags::empty())?;
+        Ok(Self::new(Some(path.to_owned()), file))
     }
 
-    /// Opens the path again. A renamed file is not written to any more.
+    /// Standard error.
+    ///
+    /// # Errors
+    /// The process may open no more files.
+    pub fn standard_error() -> io::Result<Self> {
+        let file = io::stderr().as_fd().try_clone_to_owned()?;
+        Ok(Self::new(None, file.into()))
+    }
+
+    fn new(path: Option<PathBuf>, file: File) -> Self {
+        Self(Arc::new(Shared {
+            path,
+            state: Mutex::new(State {
+                output: Output::new(file),
+                backlog: None,
+                error: None,
+                lost: 0,
+            }),
+            backlog_written: Condvar::new(),
+        }))
+    }
+
+    /// Opens the path again. A renamed file is not written to any more. Standard error stays.
     ///
     /// # Errors
     /// The file cannot be opened. Then the log continues in the old file.
     pub fn reopen(&self) -> io::Result<()> {
-        let file = append_to(&self.path)?;
-        *self.file.lock().unwrap_or_else(PoisonError::into_inner) = file;
+        if let Some(path) = self.path() {
+            // Otherwise a named pipe without a reader would block here.
+            let file = append_to(path, OFlags::NONBLOCK)?;
+            self.state().output = Output::new(file);
+        }
         Ok(())
     }
 
-    /// Its path.
-    pub fn path(&self) -> &Path {
-        &self.path
+    /// Its path; `None` for standard error.
+    pub fn path(&self) -> Option<&Path> {
+        self.0.path.as_deref()
+    }
+
+    /// Writes whole lines, or keeps them in memory. [`LogFile::problem`] reports failures.
+    pub fn write_lines(&self, lines: &[u8]) {
+        let mut state = self.state();
+        if let Some(backlog) = &mut state.backlog {
+            match backlog.bytes.len() + lines.len() <= BACKLOG_BYTES_MAX {
+                true => backlog.bytes.extend(lines),
+                false => state.lose(lines),
+            }
+            return;
+        }
+        let written = state.output.write_within(lines, WRITE_LIMIT);
+        let rest = &lines[state.note(lines, written)..];
+        if rest.is_empty() {
+            return;
+        }
+        let this = self.clone();
+        let thread = std::thread::Builder::new().name("log".into());
+        match thread.spawn(move || this.write_backlog()) {
+            Ok(_) => {
+                let (bytes, age) = (rest.to_vec().into(), Stopwatch::start());
+                state.backlog = Some(Backlog { bytes, age });
+            }
+            Err(error) => drop(state.note(rest, Err(error))),
+        }
+    }
+
+    /// Why lines do not reach the log now.
+    pub fn problem(&self) -> Option<String> {
+        let state = self.state();
+        let name = self.path().unwrap_or(Path::new("standard error")).display();
+        let why = match (&state.error, &state.backlog) {
+            (Some(error), _) => error.to_string(),
+            (None, Some(backlog)) if backlog.age.elapsed() >= BLOCKED_AFTER => {
+                let waiting = backlog.bytes.len().div_ceil(1_024);
+                format!("it is not read fast enough, and {waiting} KiB wait in memory")
+            }
+            _ => return None,
+        };
+        let lost = state.lost;
+        Some(format!(
+            "the log cannot be written to {name}: {why}; {lost} lines are lost"
+        ))
+    }
+
+    /// The number of lines that were lost, once the log works again. The count then starts again.
+    pub fn take_lost(&self) -> Option<usize> {
+        let mut state = self.state();
+        let works = state.error.is_none() && state.backlog.is_none();
+        (works && state.lost > 0).then(|| std::mem::take(&mut state.lost))
+    }
+
+    /// Waits briefly until no line waits in memory. Call it before the process ends.
+    pub fn finish(&self) {
+        let waits = |state: &mut State| state.backlog.is_some();
+        let written = &self.0.backlog_written;
+        drop(written.wait_timeout_while(self.state(), 3 * WRITE_LIMIT, waits));
+    }
+
+    fn write_backlog(&self) {
+        let mut state = self.state();
+        while let Some(backlog) = state.backlog.as_ref().filter(|b| !b.bytes.is_empty()) {
+            let piece: Vec<u8> = backlog.bytes.iter().take(PIECE_BYTES).copied().collect();
+            let output = Arc::clone(&state.output);
+            drop(state);
+            let written = output.write_within(&piece, WRITE_LIMIT);
+            state = self.state();
+            let done = state.note(&piece, written);
+            if let Some(backlog) = &mut state.backlog {
+                backlog.bytes.drain(..done);
+            }
+        }
+        state.backlog = None;
+        self.0.backlog_written.notify_all();
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Each line arrives as one buffer and is written under one lock.
-impl Write for &LogFile {
+/// Each line must arrive as one buffer.
+impl Write for LogFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
-        file.write_all(bytes)?;
+        self.write_lines(bytes);
         Ok(bytes.len())
     }
 
@@ -59,16 +203,79 @@ impl Write for &LogFile {
     }
 }
 
-fn append_to(path: &Path) -> io::Result<File> {
+impl State {
+    /// Records the result of writing `bytes`. Returns how many of them are written or lost.
+    fn note(&mut self, bytes: &[u8], written: io::Result<usize>) -> usize {
+        self.error = None;
+        written.unwrap_or_else(|error| {
+            self.error = Some(error);
+            self.lose(bytes);
+            bytes.len()
+        })
+    }
+
+    fn lose(&mut self, lines: &[u8]) {
+        let count = lines.iter().filter(|byte| **byte == b'\n').count();
+        self.lost = self.lost.saturating_add(count);
+    }
+}
+
+#[derive(Debug)]
+struct Output {
+    file: File,
+    /// A regular file has no reader to wait for.
+    is_regular: bool,
+}
+
+impl Output {
+    fn new(file: File) -> Arc<Self> {
+        let is_regular = file.metadata().is_ok_and(|found| found.is_file());
+        Arc::new(Self { file, is_regular })
+    }
+
+    /// Returns how many bytes were written within `limit`.
+    ///
+    /// It polls, because `O_NONBLOCK` on standard error would also apply to other processes.
+    fn write_within(&self, bytes: &[u8], limit: Duration) -> io::Result<usize> {
+        if self.is_regular {
+            return (&self.file).write_all(bytes).map(|()| bytes.len());
+        }
+        let (began, mut done) = (Stopwatch::start(), 0);
+        while done < bytes.len() {
+            let left = limit.saturating_sub(began.elapsed());
+            match self.write_piece(&bytes[done..], left) {
+                Ok(0) => break,
+                Ok(written) => done += written,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(done)
+    }
+
+    fn write_piece(&self, bytes: &[u8], limit: Duration) -> io::Result<usize> {
+        let limit = Timespec::try_from(limit).map_err(io::Error::other)?;
+        if poll(&mut [PollFd::new(&self.file, PollFlags::OUT)], Some(&limit))? == 0 {
+            return Ok(0);
+        }
+        (&self.file).write(&bytes[..bytes.len().min(PIECE_BYTES)])
+    }
+}
+
+fn append_to(path: &Path, flags: OFlags) -> io::Result<File> {
     File::options()
         .append(true)
         .create(true)
         .mode(MODE)
+        .custom_flags(flags.bits().cast_signed())
         .open(path)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::BufRead as _;
+    use std::os::fd::OwnedFd;
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
@@ -81,13 +288,11 @@ mod tests {
     fn open_existing_file_appends_to_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        (&LogFile::open(&path).unwrap())
-            .write_all(b"one\n")
-            .unwrap();
+        LogFile::open(&path).unwrap().write_lines(b"one\n");
         let file = LogFile::open(&path).unwrap();
-        (&file).write_all(b"two\n").unwrap();
+        file.write_lines(b"two\n");
         assert_eq!(read(&path), "one\ntwo\n");
-        assert_eq!(file.path(), path);
+        assert_eq!(file.path(), Some(&*path));
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o137, 0, "{mode:o}");
     }
@@ -97,11 +302,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (path, rotated) = (dir.path().join("log"), dir.path().join("log.1"));
         let file = LogFile::open(&path).unwrap();
-        (&file).write_all(b"one\n").unwrap();
+        file.write_lines(b"one\n");
         std::fs::rename(&path, &rotated).unwrap();
-        (&file).write_all(b"two\n").unwrap();
+        file.write_lines(b"two\n");
         file.reopen().unwrap();
-        (&file).write_all(b"three\n").unwrap();
+        file.write_lines(b"three\n");
         assert_eq!(
             (read(&rotated).as_str(), read(&path).as_str()),
             ("one\ntwo\n", "three\n")
@@ -116,8 +321,41 @@ mod tests {
         std::fs::rename(&path, &rotated).unwrap();
         std::fs::create_dir(&path).unwrap();
         assert!(file.reopen().is_err());
-        (&file).write_all(b"still here\n").unwrap();
+        file.write_lines(b"still here\n");
         assert_eq!(read(&rotated), "still here\n");
         assert!(LogFile::open(&path).is_err());
+    }
+
+    #[test]
+    fn write_lines_to_unread_pipe_keeps_order_and_counts_lost_lines() {
+        let (reader, writer) = io::pipe().unwrap();
+        let log = LogFile::new(None, OwnedFd::from(writer).into());
+        let total = 10_000;
+        for number in 0..total {
+            log.write_lines(format!("{number:0999}\n").as_bytes());
+        }
+        while log.problem().is_none() {
+            log.finish();
+        }
+        assert_eq!(log.take_lost(), None, "still blocked");
+        let lost = log.state().lost;
+        assert!(lost > 0 && (total - lost) * 1_000 >= BACKLOG_BYTES_MAX);
+        let mut lines = io::BufReader::new(reader).lines();
+        for number in 0..total - lost {
+            assert_eq!(lines.next().unwrap().unwrap(), format!("{number:0999}"));
+        }
+        while log.problem().is_some() {
+            log.finish();
+        }
+        assert_eq!((log.take_lost(), log.take_lost()), (Some(lost), None));
+    }
+
+    #[test]
+    fn write_lines_to_full_disk_is_a_problem() {
+        let log = LogFile::open(Path::new("/dev/full")).unwrap();
+        log.write_lines(b"one\ntwo\n");
+        let problem = log.problem().unwrap();
+        assert!(problem.contains("/dev/full: No space left"), "{problem}");
+        assert!(problem.ends_with("2 lines are lost"), "{problem}");
     }
 }

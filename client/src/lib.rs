@@ -12,6 +12,7 @@
 //! | [`wire`] | request deadlines, and conversion of API messages |
 //! | [`workload`] | client of the Workload API |
 //! | [`process`] | disables core dumps and raises the limit of open files |
+//! | [`log_upkeep`] | reopens the log on a signal, and reports a blocked log |
 //! | [`service_manager`] | notifies systemd |
 //!
 //! The crate reads no configuration. The caller decides what to do, and when.
@@ -19,6 +20,7 @@
 pub mod attest;
 pub mod credentials;
 pub mod http_client;
+pub mod log_upkeep;
 pub mod process;
 pub mod proxy;
 pub mod servers;

@@ -34,12 +34,12 @@ mod storage;
 mod upstream_tasks;
 mod web;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use chancery_base::environment::Stopwatch;
 use chancery_base::log_file::LogFile;
+use chancery_client::log_upkeep;
 use chancery_client::process::no_core_dumps;
 use chancery_cluster::formation::VERSION;
 use chancery_telemetry::{LogLevels, PrometheusHandle};
@@ -63,7 +63,7 @@ use self::founding::{announce_start, found_cluster};
 use self::host::Host;
 use self::issuance::Issuance;
 use self::kubernetes::spawn_kubernetes_tasks;
-use self::log_file::{log_file, reopen_log};
+use self::log_file::log_file;
 use self::node::{Node, check_high_water, load_or_create_record};
 use self::own_files::close_to_others;
 use self::parts::Parts;
@@ -73,7 +73,7 @@ use self::running::{Removed, Running};
 use self::settings::formation_plan;
 pub(crate) use self::settings::key_type;
 pub use self::settings::pkcs11_config;
-use self::signals::Signals;
+use self::signals::StopSignals;
 use self::status_line::keep_status_line;
 use self::storage::{OpenStorage, make_room};
 use self::upstream_tasks::upstream_tasks;
@@ -130,7 +130,7 @@ pub fn run(
 
     let process = Process {
         log,
-        log_file,
+        log_file: log_file.clone(),
         metrics,
         uptime,
         commit,
@@ -139,6 +139,7 @@ pub fn run(
     let result = service_runtime.block_on(server);
     service_runtime.shutdown_timeout(Duration::from_millis(200));
     consensus_runtime.shutdown_timeout(Duration::from_millis(200));
+    log_file.finish();
     match result {
         Err(error) if must_catch_up(&error) => Err(start_again()),
         // A StatefulSet that is scaled up again gives the pod its old volume.
@@ -154,8 +155,7 @@ pub fn run(
 /// What the process has before the server starts.
 struct Process {
     log: LogLevels,
-    /// Where the log is written, unless that is standard error.
-    log_file: Option<Arc<LogFile>>,
+    log_file: LogFile,
     metrics: PrometheusHandle,
     uptime: Stopwatch,
     commit: Option<&'static str>,
@@ -164,7 +164,10 @@ struct Process {
 /// Starts a server, waits until it has to stop, and stops it.
 async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> anyhow::Result<()> {
     // Signals: first, because a signal that the process does not handle yet ends it.
-    let mut signals = Signals::register()?;
+    let mut signals = StopSignals::register()?;
+    let mut tasks = JoinSet::new();
+    let log_upkeep = log_upkeep::start(process.log_file.clone());
+    tasks.spawn(log_upkeep.context("cannot handle SIGHUP")?);
     let host = Host::prepare(consensus_runtime)?;
 
     // Settings, lock and ports: next, so that a mistake is found before the node's state changes.
@@ -187,13 +190,13 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     check_high_water(&config.data_dir, &record)?;
     let keys = KeyBackend::open(&config, &plugins).await?;
     let mut node = Node::new(record, plan, &host)?;
-    let join = node.join_cluster(&config, &host, ports.peers, &admin_port, &mut signals.stop);
+    let join = node.join_cluster(&config, &host, ports.peers, &admin_port, &mut signals);
     let Some(peer_port) = join.await? else {
         return Ok(());
     };
 
     // The state of the other members, if the disk is an older copy.
-    let caught_up = node.catch_up(&config, &host, peer_port, &mut signals.stop);
+    let caught_up = node.catch_up(&config, &host, peer_port, &mut signals);
     let Some(peer_port) = caught_up.await? else {
         return Ok(());
     };
@@ -206,11 +209,6 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     let parts = Parts::new(
         config, process, host, node, keys, cluster, issuance, &plugins,
     );
-    let mut tasks = JoinSet::new();
-    tasks.spawn(reopen_log(
-        signals.reopen_log,
-        parts.process.log_file.clone(),
-    ));
 
     // Peer port: before everything that writes, because a write needs a majority.
     let peers = peer_port::serve(&parts, peer_port, stop_peers.clone());
@@ -247,7 +245,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
         stop_api,
         stop_peers,
     };
-    let reason = running.stop_reason(&parts, &mut signals.stop).await;
+    let reason = running.stop_reason(&parts, &mut signals).await;
     status_line.abort();
     if reason.as_ref().is_some_and(must_catch_up) {
         note_behind(&parts.config.data_dir)?;

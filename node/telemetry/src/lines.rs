@@ -3,7 +3,6 @@
 
 use std::cell::RefCell;
 use std::io::{self, Write};
-use std::sync::Arc;
 
 use chancery_base::log_file::LogFile;
 use tracing_subscriber::fmt::MakeWriter;
@@ -13,19 +12,7 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Where the log is written.
 #[derive(Clone, Debug)]
-pub(super) enum Sink {
-    StandardError,
-    File(Arc<LogFile>),
-}
-
-impl Sink {
-    fn write_all(&self, lines: &[u8]) -> io::Result<()> {
-        match self {
-            Self::StandardError => io::stderr().write_all(lines),
-            Self::File(file) => (&**file).write_all(lines),
-        }
-    }
-}
+pub(super) struct Sink(pub(super) LogFile);
 
 impl<'a> MakeWriter<'a> for Sink {
     type Writer = LineWriter<'a>;
@@ -41,12 +28,9 @@ pub(super) struct LineWriter<'a>(&'a Sink);
 impl Write for LineWriter<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         BUFFER.with_borrow_mut(|buffer| match buffer {
-            None => self.0.write_all(line),
-            Some(buffer) => {
-                buffer.push(self.0, line);
-                Ok(())
-            }
-        })?;
+            None => self.0.0.write_lines(line),
+            Some(buffer) => buffer.push(self.0, line),
+        });
         Ok(line.len())
     }
 
@@ -80,8 +64,7 @@ impl Buffer {
         if let Some(sink) = &self.sink
             && !self.lines.is_empty()
         {
-            // An error cannot be logged either.
-            let _ = sink.write_all(&self.lines);
+            sink.0.write_lines(&self.lines);
             self.lines.clear();
         }
     }
@@ -119,7 +102,7 @@ mod tests {
     fn together_writes_all_lines_when_it_returns() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        let sink = Sink::File(Arc::new(LogFile::open(&path).unwrap()));
+        let sink = Sink(LogFile::open(&path).unwrap());
         let log = |line: &str| sink.make_writer().write_all(line.as_bytes()).unwrap();
         let read = || std::fs::read_to_string(&path).unwrap();
         log("a\n");

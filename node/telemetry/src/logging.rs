@@ -4,7 +4,6 @@
 //! variables have no effect.
 
 use std::io::IsTerminal as _;
-use std::sync::Arc;
 
 use chancery_base::log_file::LogFile;
 use serde::Deserialize;
@@ -37,7 +36,7 @@ pub enum LogFormat {
 #[error("cannot start the log")]
 pub struct LoggingError(#[source] TryInitError);
 
-/// Starts the log of this process, in `file` or on standard error. `source_location` adds the
+/// Starts the log of this process, in `file`. `source_location` adds the
 /// source file and line to each message.
 ///
 /// # Errors
@@ -46,11 +45,11 @@ pub fn logging(
     level: LogLevel,
     format: LogFormat,
     source_location: bool,
-    file: Option<Arc<LogFile>>,
+    file: LogFile,
 ) -> Result<LogLevels, LoggingError> {
     let levels = LogLevels::new(level);
-    let colours = file.is_none() && std::io::stderr().is_terminal();
-    let writer = BoxMakeWriter::new(file.map_or(Sink::StandardError, Sink::File));
+    let colours = file.path().is_none() && std::io::stderr().is_terminal();
+    let writer = BoxMakeWriter::new(Sink(file));
     tracing_subscriber::registry()
         .with(levels.filter())
         .with(lines(format, source_location, colours, writer))
