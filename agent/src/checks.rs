@@ -60,10 +60,14 @@ fn problems(config: &Config, occasion: Occasion) -> Vec<String> {
         .broker
         .as_ref()
         .and_then(|b| b.socket_path.as_deref());
+    let admin_socket = config.admin_socket_path.as_deref();
+    let rule = config.socket_folders;
+    let public = |dir: &Path| rule.make(dir, folders::make_public);
+    let for_group = |dir: &Path| rule.make(dir, folders::make_for_administrators);
     let checks = [
-        check_socket("socket_path", &config.socket_path, folders::make_public),
-        check_group_socket("admin_socket_path", config.admin_socket_path.as_deref()),
-        check_group_socket("broker.socket_path", broker_socket),
+        check_socket("socket_path", Some(&config.socket_path), public),
+        check_socket("admin_socket_path", admin_socket, for_group),
+        check_socket("broker.socket_path", broker_socket, for_group),
         stored.map(drop),
         bundle,
         check_token(config),
@@ -84,16 +88,15 @@ fn problems(config: &Config, occasion: Occasion) -> Vec<String> {
     checks.filter_map(Result::err).collect()
 }
 
-fn check_socket(key: &str, path: &Path, make: fn(&Path) -> io::Result<()>) -> Result<(), String> {
+fn check_socket(
+    key: &str,
+    path: Option<&Path>,
+    make: impl Fn(&Path) -> io::Result<()>,
+) -> Result<(), String> {
+    let Some(path) = path else { return Ok(()) };
     let folder = path.parent().unwrap_or(path);
     let checked = check_path(path).and_then(|()| check_folder(folder, make));
     checked.map_err(|error| format!("{key}: {error}"))
-}
-
-fn check_group_socket(key: &str, path: Option<&Path>) -> Result<(), String> {
-    path.map_or(Ok(()), |path| {
-        check_socket(key, path, folders::make_for_administrators)
-    })
 }
 
 fn check_stores(config: &Config) -> Result<(), String> {
@@ -124,7 +127,7 @@ fn stored(config: &Config) -> Result<Kept, String> {
 
 /// Checks a folder as `make` does. If it is missing, a temporary folder shows whether it can be
 /// created.
-fn check_folder(dir: &Path, make: fn(&Path) -> io::Result<()>) -> io::Result<()> {
+fn check_folder(dir: &Path, make: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     if dir.exists() {
         return make(dir);
     }

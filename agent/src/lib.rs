@@ -16,6 +16,7 @@
 //! | `workload` | workload attestation, the Workload API, SDS, and the APIs for delegates and brokers |
 //! | `svid_store` | writes SVIDs to files, Kubernetes Secrets or Vault |
 //! | `admin`, `telemetry`, `running` | the Debug and Logger APIs, metrics and health, and what they show |
+//! | `conditions` | what is wrong, for `healthcheck` and the metrics |
 //! | `files`, `generations` | write SVIDs to files |
 //! | `http_pages` | pages for orchestrators |
 //!
@@ -28,6 +29,7 @@ mod admin;
 mod attest;
 mod checks;
 pub mod cli;
+mod conditions;
 mod config;
 mod entry;
 mod files;

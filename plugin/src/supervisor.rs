@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chancery_base::environment::{self, Stopwatch};
 use chancery_client::servers::Backoff;
+use chancery_conditions::catalogue::process::PLUGIN_FAILS;
 use futures::future::OptionFuture;
 use metrics::{counter, gauge};
 use tokio::signal::unix::{SignalKind, signal};
@@ -73,6 +74,7 @@ impl Supervisor {
         let (up, restarts) = (gauge!(up, &labels), counter!(restarts, &labels));
         let metrics = Arc::new(HostMetrics::new(self.host.program, plugin_name));
         let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
+        let (subject, mut has_failed) = (self.subject(), false);
         while !self.stop.is_cancelled() {
             let Some(started) = self.stop.run_until_cancelled(self.start(&metrics)).await else {
                 break;
@@ -83,6 +85,11 @@ impl Supervisor {
                 Ok(mut instance) => {
                     tracing::info!(plugin_type, plugin_name, "Plugin loaded");
                     up.set(1);
+                    if has_failed {
+                        // It stays for a while, so that a plugin that fails again and again shows.
+                        let cause = format!("the plugin {subject} failed and was restarted");
+                        PLUGIN_FAILS.note(&subject, cause);
+                    }
                     let Some(error) = self
                         .stop
                         .run_until_cancelled(self.watch(&mut instance))
@@ -107,11 +114,17 @@ impl Supervisor {
                 ?pause,
                 "a plugin failed; restarting it"
             );
+            PLUGIN_FAILS.raise(&subject, format!("the plugin {subject} failed: {error}"));
+            has_failed = true;
             self.state.send_replace(State::Failed(error));
             self.stop.run_until_cancelled(sleep(pause)).await;
         }
         self.state
             .send_replace(State::Failed("it was stopped".into()));
+    }
+
+    fn subject(&self) -> String {
+        format!("{} {}", self.config.kind.as_str(), self.config.name)
     }
 
     async fn start(&self, metrics: &Arc<HostMetrics>) -> Result<Instance, String> {
@@ -164,12 +177,17 @@ impl Supervisor {
         match configure.await {
             Ok(false) => {}
             Ok(true) => tracing::info!(plugin_type, plugin_name, "Plugin reconfigured"),
-            Err(error) => tracing::error!(
-                plugin_type,
-                plugin_name,
-                error,
-                "Failed to reconfigure plugin"
-            ),
+            Err(error) => {
+                tracing::error!(
+                    plugin_type,
+                    plugin_name,
+                    error,
+                    "Failed to reconfigure plugin"
+                );
+                let subject = self.subject();
+                let cause = format!("the plugin {subject} keeps its old configuration: {error}");
+                PLUGIN_FAILS.note(&subject, cause);
+            }
         }
     }
 }

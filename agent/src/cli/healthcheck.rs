@@ -2,14 +2,20 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
+use chancery_api::chancery::cluster::v1::Condition;
+use chancery_api::chancery::workload::v1::ListConditionsRequest;
+use chancery_api::chancery::workload::v1::conditions_client::ConditionsClient;
 use chancery_api::grpc::health::v1::HealthCheckRequest;
 use chancery_api::grpc::health::v1::health_check_response::ServingStatus;
 use chancery_api::grpc::health::v1::health_client::HealthClient;
+use chancery_base::{environment, printable};
 use chancery_client::workload::{self as client, Client, ClientError, Socket};
 use clap::Args;
+use serde_json::{Value, json};
 use tonic::Code;
 
+use super::api::{Output, json_line};
 use super::print;
 use crate::cli::socket;
 use crate::workload::HEALTH_PROBLEM;
@@ -18,7 +24,9 @@ use crate::workload::HEALTH_PROBLEM;
 const LIMIT: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
-#[command(after_help = "Example:\n  chancery-agent healthcheck -verbose")]
+#[command(after_help = "Examples:\n  \
+    chancery-agent healthcheck -verbose\n  \
+    chancery-agent healthcheck -check -output json")]
 pub(super) struct Healthcheck {
     /// Socket of the Workload API (default: SPIFFE_ENDPOINT_SOCKET)
     #[arg(long = "socketPath", value_name = "PATH")]
@@ -29,21 +37,93 @@ pub(super) struct Healthcheck {
     /// Prints what is checked
     #[arg(long)]
     verbose: bool,
+    /// Also fails if the agent serves workloads, but has a condition
+    #[arg(long)]
+    check: bool,
+    /// Format of the output: pretty or json
+    #[arg(
+        long,
+        value_name = "FORMAT",
+        default_value = "pretty",
+        hide_possible_values = true
+    )]
+    output: Output,
 }
 
 impl Healthcheck {
     pub(super) async fn run(self) -> anyhow::Result<()> {
         let socket = socket::find(self.socket_path)?;
-        if self.verbose {
+        let is_json = self.output == Output::Json;
+        if self.verbose && !is_json {
             print(&format!("Checking agent health at {socket}...\n"))?;
         }
-        let checked = tokio::time::timeout(LIMIT, check(&socket)).await;
+        let (checked, conditions) = tokio::join!(
+            tokio::time::timeout(LIMIT, check(&socket)),
+            tokio::time::timeout(LIMIT, conditions(&socket)),
+        );
         let checked = checked.unwrap_or_else(|_| bail!("no answer within {LIMIT:?}"));
-        if let Some(problem) = checked.context("agent is unhealthy")? {
+        let conditions = conditions.ok().flatten().unwrap_or_default();
+        if is_json {
+            let conditions: Vec<_> = conditions.iter().map(as_json).collect();
+            print(&json_line(
+                json!({"healthy": checked.is_ok(), "conditions": conditions}),
+            ))?;
+        } else {
+            conditions.iter().for_each(warn);
+        }
+        let problem = checked.context("agent is unhealthy")?;
+        // Version 0.2.0 and older have no conditions.
+        if let Some(problem) = problem.as_ref().filter(|_| conditions.is_empty()) {
             let _ = writeln!(std::io::stderr(), "Warning: {problem}");
         }
-        print("Agent is healthy.\n")
+        let is_well = problem.is_none() && conditions.is_empty();
+        ensure!(
+            is_well || !self.check,
+            "the agent serves workloads, but has a condition"
+        );
+        match is_json {
+            true => Ok(()),
+            false => print("Agent is healthy.\n"),
+        }
     }
+}
+
+/// `None` if the agent cannot be asked, or is of a kind without conditions.
+async fn conditions(socket: &Socket) -> Option<Vec<Condition>> {
+    let mut client = ConditionsClient::new(client::connect(socket).await.ok()?);
+    let answer = client
+        .list_conditions(ListConditionsRequest {})
+        .await
+        .ok()?;
+    Some(answer.into_inner().conditions)
+}
+
+fn warn(condition: &Condition) {
+    let age = environment::now().saturating_sub(condition.since).max(0);
+    let [cause, name, severity, remedy, runbook] = [
+        &condition.cause,
+        &condition.name,
+        &condition.severity,
+        &condition.remedy,
+        &condition.runbook,
+    ]
+    .map(|text| printable(text));
+    let _ = writeln!(
+        std::io::stderr(),
+        "Warning: {cause}\n  {name} ({severity}) for {age} s\n  {remedy}\n  See {runbook}"
+    );
+}
+
+fn as_json(condition: &Condition) -> Value {
+    json!({
+        "name": condition.name,
+        "severity": condition.severity,
+        "subject": Some(&condition.subject).filter(|subject| !subject.is_empty()),
+        "since": condition.since,
+        "cause": condition.cause,
+        "remedy": condition.remedy,
+        "runbook": condition.runbook,
+    })
 }
 
 /// Asks the agent for its health, and checks that the Workload API serves this process. Returns the

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use chancery_base::environment::Stopwatch;
+use chancery_client::log_upkeep;
 use chancery_client::process::no_core_dumps;
 use chancery_client::service_manager::ServiceManager;
 use clap::Args;
@@ -62,13 +63,15 @@ impl Run {
             trust_bundle_path: self.trust_bundle.clone(),
         };
         let config = Config::load(&self.config, &overrides)?;
-        let file = config.log_file.clone();
-        let levels = log::start(config.log_format, file.as_deref(), "info").context("log_file")?;
+        let path = config.log_file.as_deref();
+        let (levels, file) = log::start(config.log_format, path, "info").context("log_file")?;
+        tokio::spawn(log_upkeep::start(file.clone()).context("cannot handle SIGHUP")?);
         let ended = self.start(config, levels).await;
         // Standard error gets it too, which may be lost.
-        if let (Err(error), Some(_)) = (&ended, file) {
+        if let (Err(error), Some(_)) = (&ended, file.path()) {
             tracing::error!("{error:#}");
         }
+        file.finish();
         ended
     }
 
@@ -113,7 +116,8 @@ async fn serve(
     let ready_timer = tokio::spawn(service::ready_after_timeout(service.clone()));
     // Before a join token is used, since a port may be taken.
     let endpoints = Endpoints::start(config.telemetry.clone(), &config.trust_domain).await?;
-    let broker = OptionFuture::from(config.broker.clone().map(broker::Endpoint::bind));
+    let bind = |settings| broker::Endpoint::bind(settings, config.socket_folders);
+    let broker = OptionFuture::from(config.broker.clone().map(bind));
     let broker = broker.await.transpose()?;
     // After the metrics recorder exists.
     let plugins = AgentPlugins::start(&config);
@@ -144,7 +148,7 @@ async fn serve(
         workloads: Arc::clone(&workloads),
     };
     let admin_socket = config.admin_socket_path.as_deref().map(|path| {
-        let listener = workload::listen_for_group(path);
+        let listener = workload::listen_for_group(path, config.socket_folders);
         let listener =
             listener.with_context(|| format!("admin_socket_path: {}", path.display()))?;
         let routes = admin::routes(running.clone(), started, levels);
@@ -161,7 +165,7 @@ async fn serve(
             let _ = tokio::time::timeout(REVOCATIONS_WAIT, revocations.first_attempt()).await;
         }
         let socket = config.socket_path.display();
-        let listener = workload::listen(&config.socket_path);
+        let listener = workload::listen(&config.socket_path, config.socket_folders);
         let listener = listener.with_context(|| format!("socket {socket}"))?;
         tracing::info!(%socket, "serving the Workload API");
         ready_timer.abort();

@@ -88,6 +88,8 @@ pub(crate) struct Config {
     pub(crate) enable_proof_tokens: bool,
     /// Whether the agent follows the revocations of swarms.
     pub(crate) watch_revocations: bool,
+    /// What the folders of its sockets must meet.
+    pub(crate) socket_folders: crate::workload::SocketFolders,
     /// Limits for callers of the Workload API.
     pub(crate) limits: Limits,
     /// Sizes of the caches.

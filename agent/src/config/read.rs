@@ -17,7 +17,7 @@ use url::Url;
 use super::{Bootstrap, Cache, Config, Overrides, Rebootstrap, RebootstrapMode};
 use super::{attestors, endpoints, kubernetes, stores};
 use crate::attest::parse_url;
-use crate::workload::{Limits, Rates, Unix};
+use crate::workload::{Limits, Rates, SocketFolders, Unix};
 
 /// Largest number of servers in a file.
 const SERVERS_MAX: usize = 64;
@@ -92,6 +92,8 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     }
     let watch_revocations = file.or("watch_revocations", boolean(), "false",
         "Whether the agent receives the [revocations of swarms](agent/revocations.md), sends them to workloads, and refuses revoked JWT-SVIDs.");
+    let allow_open_socket_dir = file.or("allow_open_socket_dir", boolean(), "false",
+        "Whether the agent's sockets may be in a directory that other users can write to, such as an `emptyDir` of Kubernetes. Those users can replace a socket and give workloads a false trust bundle.");
     let log_format = file.or("log_format", one_of(&["text", "json"]), "\"text\"",
         "Format of the log. `json`: one object for each line.");
     let log_file = file.optional("log_file", absolute_path(), "standard error",
@@ -134,6 +136,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         enable_wit_svids,
         enable_proof_tokens,
         watch_revocations,
+        socket_folders: if allow_open_socket_dir { SocketFolders::MayBeOpen } else { SocketFolders::Closed },
         limits,
         cache,
         log_format,

@@ -19,6 +19,7 @@ use chancery_client::servers::{self, Backoff, Servers};
 use chancery_client::state::{State, Store};
 use chancery_client::tls::{Credential as _, Trust, is_stranger};
 use chancery_client::{credentials, wire};
+use chancery_conditions::catalogue::agent::{CLUSTER_CALL_FAILING, STATE_NOT_SAVED};
 use prost::Message as _;
 use rustls::sign::CertifiedKey;
 use tonic::transport::Channel;
@@ -67,6 +68,16 @@ pub(super) fn code_of<T>(result: &Result<T, ClusterError>) -> Code {
         Ok(_) => Code::Ok,
         Err(ClusterError::Call(_, status)) => status.code(),
         Err(_) => Code::Unknown,
+    }
+}
+
+/// Records the result of a call to the cluster in the metrics and the conditions.
+pub(super) fn record_call<T>(call: ServerCall, result: &Result<T, ClusterError>, took: Duration) {
+    telemetry::server_call(call, code_of(result), took);
+    match result {
+        Ok(_) => CLUSTER_CALL_FAILING.clear(call.name()),
+        // It ends by itself if the call is not needed any more.
+        Err(error) => CLUSTER_CALL_FAILING.note(call.name(), error),
     }
 }
 
@@ -239,6 +250,11 @@ impl Agent {
         if let Err(error) = &saved {
             tracing::error!(%error, "cannot save the state of the agent; retrying");
         }
+        let cause = saved
+            .as_ref()
+            .err()
+            .map(|e| format!("cannot save the state: {e}"));
+        STATE_NOT_SAVED.set("", cause);
         self.is_unsaved.store(saved.is_err(), Ordering::Release);
     }
 
@@ -317,7 +333,7 @@ impl Agent {
             }
             let began = Stopwatch::start();
             let renewed = self.renew().await;
-            telemetry::server_call(ServerCall::Renew, code_of(&renewed), began.elapsed());
+            record_call(ServerCall::Renew, &renewed, began.elapsed());
             match renewed {
                 Ok(()) => {
                     backoff.reset();

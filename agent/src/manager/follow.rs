@@ -12,12 +12,12 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::agent::{Agent, ClusterError, call_failed, code_of};
+use super::agent::{Agent, ClusterError, call_failed, code_of, record_call};
 use super::issuers::Progress;
 use super::poll;
 use super::registry::{Registry, RegistryBuilder};
 use super::{AgentError, MESSAGE_BYTES_MAX};
-use crate::telemetry::{self, ServerCall};
+use crate::telemetry::ServerCall;
 
 /// Range of the pause after a failure. Short, so that changes arrive soon after an outage.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -106,7 +106,7 @@ impl RegistryFollower {
         let opened = opened.map_err(call_failed("watching the registry"));
         // Not a failure: the server is polled instead.
         if code_of(&opened) != Code::Unimplemented {
-            telemetry::server_call(ServerCall::Sync, code_of(&opened), began.elapsed());
+            record_call(ServerCall::Sync, &opened, began.elapsed());
         }
         let (stream, address) = opened?;
         self.agent.note_known_server();
@@ -213,7 +213,7 @@ impl RegistryFollower {
         let known = self.registry.borrow().clone();
         let began = Instant::now();
         let registry = poll::fetch(&self.agent, known.as_deref()).await;
-        telemetry::server_call(ServerCall::Sync, code_of(&registry), began.elapsed());
+        record_call(ServerCall::Sync, &registry, began.elapsed());
         let registry = registry?;
         self.agent.last_sync.record(false);
         self.resume.holds.clear();

@@ -10,17 +10,18 @@ use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_base::environment::{self, Stopwatch};
 use chancery_client::servers::{self, Backoff};
 use chancery_client::{credentials, wire};
+use chancery_conditions::catalogue::agent::SVID_REFUSED;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::agent::{Agent, ClusterError, call_failed, code_of};
+use super::agent::{Agent, ClusterError, call_failed, record_call};
 use super::issuers::{IssuerTracker, Progress};
 use super::plan::{CachedSvid, Plan, plan, trim};
 use super::registry::Registry;
 use super::{AgentError, MESSAGE_BYTES_MAX};
 use crate::entry::Entry;
 use crate::snapshot::{Demand, Identity, Snapshot};
-use crate::telemetry::{self, ServerCall};
+use crate::telemetry::ServerCall;
 
 /// Largest number of SVIDs in one call; a limit of the servers.
 const BATCH_MAX: usize = 500;
@@ -127,7 +128,7 @@ impl SvidRenewer {
             self.report_issuers(&registry, true);
             let began = Stopwatch::start();
             let signed = self.sign(&plan.sign).await;
-            telemetry::server_call(ServerCall::Sign, code_of(&signed), began.elapsed());
+            record_call(ServerCall::Sign, &signed, began.elapsed());
             match signed {
                 Ok(()) => {
                     self.is_failing = false;
@@ -292,10 +293,13 @@ impl SvidRenewer {
                     status.message,
                     "the server refused to sign an SVID"
                 );
+                let (spiffe_id, why) = (&entry.spiffe_id, &status.message);
+                SVID_REFUSED.note(&id, format!("the server does not sign {spiffe_id}: {why}"));
                 self.record_refusal(entry);
                 continue;
             };
             self.refusals.remove(&id);
+            SVID_REFUSED.clear(&id);
             let svid = wire::svid(svid, key, now);
             tracing::debug!(entry = id, spiffe_id = %entry.spiffe_id, "SVID updated");
             self.issuers.record(&id, svid.issuers(), svid.expires_at);

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use chancery_client::credentials::{self, KeyAndCsr};
+use chancery_conditions::catalogue::process::PLUGIN_FAILS;
 use chancery_plugin::Plugin;
 use chancery_plugin::sdk::agent::key_manager::key_manager_client::KeyManagerClient;
 use chancery_plugin::sdk::agent::key_manager::sign_data_request::SignerOpts;
@@ -124,6 +125,8 @@ impl Key {
         let signed = tokio::task::block_in_place(|| self.runtime.block_on(self.request(data)));
         signed.inspect_err(|status| {
             tracing::error!(error = status.message(), "the key manager did not sign");
+            let cause = format!("the key manager did not sign: {}", status.message());
+            PLUGIN_FAILS.note("KeyManager", cause);
         })
     }
 

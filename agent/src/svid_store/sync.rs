@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chancery_base::environment;
 use chancery_client::servers::Backoff;
+use chancery_conditions::catalogue::agent::SVID_STORE_FAILING;
 use futures::{StreamExt as _, stream};
 
 use super::written::Written;
@@ -38,7 +39,10 @@ pub(super) async fn run<S: Store>(
             let plan = Plan::of(&syncer.store, &snapshot);
             _wanted = demand.hold(plan.entry_ids.clone());
             failures = syncer.apply(&plan).await;
-            telemetry::store_problems(syncer.store.name(), failures + plan.invalid.len());
+            let (name, problems) = (syncer.store.name(), failures + plan.invalid.len());
+            telemetry::store_problems(name, problems);
+            let cause = || format!("{problems} secrets in the SVID store {name} are not current");
+            SVID_STORE_FAILING.set(name, (problems > 0).then(cause));
         }
         if failures == 0 {
             backoff.reset();
@@ -68,6 +72,10 @@ pub(super) async fn warn_of_missing_stores(configured: &[Option<&str>], mut snap
                 "the SVID store of an entry is not configured; add it to [svid_store]"
             );
         }
+        let cause = missing.first().map(|(entry, store)| {
+            format!("entry {entry} needs the SVID store {store}, which is not configured")
+        });
+        SVID_STORE_FAILING.set("", cause);
         logged = missing;
     }
 }
@@ -119,6 +127,7 @@ impl Plan {
         }
         let names = identity.entry.federates_with.iter();
         let federated = names.filter_map(|name| snapshot.federated.get(name).cloned());
+        let federated = federated.filter(|bundle| crate::snapshot::has_roots(bundle));
         let svid = identity
             .valid_svid(environment::now())
             .and(identity.svid.clone());

@@ -162,6 +162,12 @@ impl Pages {
         if let Some(running) = self.running.get() {
             record_state(running);
         }
+        let snapshot = self.running.get().and_then(Running::snapshot);
+        let current = crate::conditions::current(snapshot.as_deref());
+        for kind in chancery_conditions::catalogue::of_agent() {
+            let is_listed = current.iter().any(|found| found.kind.name == kind.name);
+            gauge!(names::CONDITION, "name" => kind.name).set(f64::from(is_listed));
+        }
         let mut page = metrics.render();
         for (name, value) in chancery_base::process_metrics::read() {
             let kind = if name.ends_with("_total") {

@@ -44,15 +44,26 @@ pub(crate) enum ServerCall {
     Revocations,
 }
 
+impl ServerCall {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Sync => "sync",
+            Self::Sign => "sign",
+            Self::Renew => "renew",
+            Self::SignWit => "sign_wit",
+            Self::Revocations => "revocations",
+        }
+    }
+}
+
 pub(crate) fn server_call(call: ServerCall, code: Code, elapsed: Duration) {
-    let (name, spire_name) = match call {
-        ServerCall::Sync => ("sync", Some("manager_sync_fetch_entries_updates")),
-        ServerCall::Sign => ("sign", Some("manager_sync_fetch_svids_updates")),
-        ServerCall::Renew => ("renew", Some("agent_svid_rotate")),
-        ServerCall::SignWit => ("sign_wit", None),
-        ServerCall::Revocations => ("revocations", None),
+    let spire_name = match call {
+        ServerCall::Sync => Some("manager_sync_fetch_entries_updates"),
+        ServerCall::Sign => Some("manager_sync_fetch_svids_updates"),
+        ServerCall::Renew => Some("agent_svid_rotate"),
+        ServerCall::SignWit | ServerCall::Revocations => None,
     };
-    counter!(names::SERVER_CALLS, "call" => name, "code" => code_name(code)).increment(1);
+    counter!(names::SERVER_CALLS, "call" => call.name(), "code" => code_name(code)).increment(1);
     if let Some(spire_name) = spire_name {
         spire::timed(spire_name, None, code, elapsed);
     }

@@ -19,6 +19,7 @@ macro_rules! declare {
 
 declare! {
     BUILD_INFO: Gauge "build_info" "version" "Always 1.";
+    CONDITION: Gauge "condition" "name" "1 while the agent has the condition with this name, otherwise 0.";
     RPC: Counter "rpc_total" "method code" "Finished calls to the agent. A stream that its client ends is OK.";
     RPC_SECONDS: Histogram "rpc_seconds" "method" "Time until a response or stream begins.";
     RPC_OPEN: Gauge "rpc_open" "api" "Open calls and streams.";

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_client::process::raise_open_files;
+use chancery_conditions::catalogue::process::CONNECTIONS_REFUSED;
 use chancery_http2::DrainedBody;
 use http::Request;
 use http_body_util::BodyExt as _;
@@ -62,6 +63,7 @@ pub(crate) async fn accept<T, F: Future<Output = io::Result<T>>>(accept: impl Fn
             Ok(accepted) => return accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
+                CONNECTIONS_REFUSED.note("", format!("cannot accept a connection: {error}"));
                 tokio::time::sleep(ACCEPT_ERROR_WAIT).await;
             }
         }
@@ -122,7 +124,10 @@ impl Http2Server {
                 .acquire(uid)
                 .ok_or_else(|| io::Error::other(full()))
         });
-        let slot = slot.inspect_err(|error| tracing::warn!(%error, "refused a connection"));
+        let slot = slot.inspect_err(|error| {
+            tracing::warn!(%error, "refused a connection");
+            CONNECTIONS_REFUSED.note("", format!("refused a connection: {error}"));
+        });
         slot.ok().map(Arc::new)
     }
 

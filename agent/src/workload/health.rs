@@ -9,12 +9,13 @@ use chancery_api::grpc::health::v1::health_server::Health;
 use chancery_base::environment;
 use tonic::{Request, Response, Status};
 
-use crate::snapshot::{Snapshot, Snapshots};
+use crate::conditions::missing_svids;
+use crate::snapshot::Snapshots;
 
 /// Response metadata that describes the problem.
 pub(crate) const HEALTH_PROBLEM: &str = "chancery-agent-problem";
 
-/// Serving after the first sync, while [`Snapshot::is_serving`].
+/// Serving after the first sync, while [`crate::snapshot::Snapshot::is_serving`].
 pub(super) struct HealthService {
     pub(super) snapshots: Snapshots,
 }
@@ -34,11 +35,7 @@ impl Health for HealthService {
         }
         let snapshot = self.snapshots.borrow().clone();
         let now = environment::now();
-        let state = |snapshot: &Snapshot| {
-            let total = snapshot.of_workloads().count();
-            (snapshot.is_serving(now), snapshot.missing_svids(now), total)
-        };
-        let (is_serving, missing, total) = snapshot.as_deref().map_or((false, 0, 0), state);
+        let is_serving = snapshot.as_ref().is_some_and(|s| s.is_serving(now));
         let status = match is_serving {
             true => ServingStatus::Serving,
             false => ServingStatus::NotServing,
@@ -46,10 +43,7 @@ impl Health for HealthService {
         let mut response = Response::new(api::HealthCheckResponse {
             status: status.into(),
         });
-        if missing > 0 {
-            let problem = format!(
-                "{missing} of {total} identities have no valid SVID, and no server signs one"
-            );
+        if let Some(problem) = snapshot.as_deref().and_then(missing_svids) {
             let problem = problem.parse().map_err(|_| Status::internal("health"))?;
             response.metadata_mut().insert(HEALTH_PROBLEM, problem);
         }

@@ -13,6 +13,7 @@ use chancery_api::spire::api::server::svid::v1::NewJwtsvidRequest;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_base::environment;
 use chancery_client::servers::{self, Servers};
+use chancery_conditions::catalogue::agent::CLUSTER_CALL_FAILING;
 use chancery_identity::bundle::Bundle;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -285,6 +286,8 @@ impl JwtSvids {
         }
         if let Some(status) = failure {
             tracing::warn!(%status, "a response lacks the JWT-SVIDs of some identities");
+            let cause = format!("requesting JWT-SVIDs: {}", status.message());
+            CLUSTER_CALL_FAILING.note("sign_jwt", cause);
         }
         Ok(valid)
     }

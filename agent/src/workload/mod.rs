@@ -21,6 +21,7 @@
 
 pub mod attest;
 pub(crate) mod broker;
+mod conditions;
 mod connection_slots;
 mod connections;
 mod delegated;
@@ -50,6 +51,7 @@ mod workloads;
 
 use std::sync::Arc;
 
+use chancery_api::chancery::workload::v1::conditions_server::ConditionsServer;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
 use chancery_client::servers::Servers;
 use chancery_plugin::{Kind, Plugins};
@@ -62,6 +64,7 @@ use crate::snapshot::{Demand, Snapshots};
 use attest::External;
 use attest::{Attestor, Docker, K8s, Systemd};
 pub(crate) use attest::{DockerSettings, K8sSettings, PodSource, SystemdSettings, Unix};
+use conditions::ConditionsService;
 pub(crate) use connections::accept;
 use delegated::DelegatedIdentity;
 use grpc::Server;
@@ -75,7 +78,7 @@ use revocations::RevocationsApi;
 use sds::Sds;
 pub(crate) use sds::SdsSettings;
 use service::WorkloadApi;
-pub(crate) use socket::{check_path, check_unused, listen, listen_for_group};
+pub(crate) use socket::{SocketFolders, check_path, check_unused, listen, listen_for_group};
 use wit::WitRenewer;
 use workloads::Sources;
 pub(crate) use workloads::Workloads;
@@ -154,6 +157,9 @@ impl Workloads {
         let mut routes = Routes::new(Server::new(WorkloadApi(Arc::clone(&self))))
             .add_service(Server::new(ProofTokens(Arc::clone(&self))))
             .add_service(Server::new(RevocationsApi(Arc::clone(&self))))
+            .add_service(ConditionsServer::new(ConditionsService {
+                snapshots: snapshots.clone(),
+            }))
             .add_service(HealthServer::new(HealthService { snapshots }));
         let mut names = vec!["SpiffeWorkloadAPI", "grpc.health.v1.Health"];
         names.extend(

@@ -5,14 +5,43 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
 
+use chancery_base::unix_socket::{self, NEW_NAME};
 use tokio::net::UnixListener;
 
 use crate::folders;
 
 /// Longest path of a socket (unix(7), `sun_path` without its final zero).
 const PATH_BYTES_MAX: usize = 107;
-/// Longest name in the socket's folder while it is created.
-const NEW_NAME: &str = ".1234/s";
+
+/// What the folders of sockets must meet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SocketFolders {
+    /// No other user can replace a socket.
+    Closed,
+    /// Others may write to them; only their owners are checked.
+    MayBeOpen,
+}
+
+impl SocketFolders {
+    /// Creates and checks the folder of a socket by `make`, with the exception that applies.
+    ///
+    /// # Errors
+    /// As `make`. If the setting would help, the error names it.
+    pub(crate) fn make(self, dir: &Path, make: fn(&Path) -> io::Result<()>) -> io::Result<()> {
+        match make(dir) {
+            Err(error) if folders::check_owners(dir).is_ok() => match self {
+                Self::MayBeOpen => Ok(()),
+                Self::Closed => Err(io::Error::new(
+                    error.kind(),
+                    format!(
+                        "{error}; if you trust every user who can write there, as in an emptyDir, set allow_open_socket_dir = true"
+                    ),
+                )),
+            },
+            made => made,
+        }
+    }
+}
 
 /// Checks that a socket can be created at `path`. Its folder is checked by `make_folder`.
 ///
@@ -56,9 +85,9 @@ pub(crate) fn check_unused(path: &Path) -> io::Result<()> {
 }
 
 /// Creates the folder of the socket. Every user may enter the new folders, whatever the umask is.
-fn make_folder(dir: &Path) -> io::Result<()> {
+fn make_folder(dir: &Path, rule: SocketFolders) -> io::Result<()> {
     let missing: Vec<_> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
-    folders::make_public(dir)?;
+    rule.make(dir, folders::make_public)?;
     for dir in missing {
         std::fs::set_permissions(dir, Permissions::from_mode(0o755))?;
     }
@@ -76,37 +105,31 @@ fn make_folder(dir: &Path) -> io::Result<()> {
 /// # Errors
 /// The folder or the socket cannot be created, other users could replace it, or another agent
 /// listens there.
-pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
-    bind(path, make_folder, 0o777)
+pub(crate) fn listen(path: &Path, rule: SocketFolders) -> io::Result<UnixListener> {
+    make_folder(path.parent().ok_or(io::ErrorKind::InvalidInput)?, rule)?;
+    bind(path, 0o777)
 }
 
 /// As [`listen`], but only the agent's user and the socket's group may connect.
-pub(crate) fn listen_for_group(path: &Path) -> io::Result<UnixListener> {
-    bind(path, folders::make_for_administrators, 0o770)
+pub(crate) fn listen_for_group(path: &Path, rule: SocketFolders) -> io::Result<UnixListener> {
+    let dir = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    rule.make(dir, folders::make_for_administrators)?;
+    bind(path, 0o770)
 }
 
-fn bind(path: &Path, make: fn(&Path) -> io::Result<()>, mode: u32) -> io::Result<UnixListener> {
-    let dir = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-    make(dir)?;
+fn bind(path: &Path, mode: u32) -> io::Result<UnixListener> {
     check_unused(path)?;
     check_path(path)?;
-    // The socket gets its mode in a private folder before it gets its final name. The folder's name
-    // is short because socket paths are limited.
-    let private = tempfile::Builder::new()
-        .prefix(".")
-        .rand_bytes(4)
-        .permissions(Permissions::from_mode(0o700))
-        .tempdir_in(dir)?;
-    let new = private.path().join("s");
-    let listener = UnixListener::bind(&new)?;
-    std::fs::set_permissions(&new, Permissions::from_mode(mode))?;
-    std::fs::rename(&new, path)?;
-    Ok(listener)
+    UnixListener::from_std(unix_socket::listen(path, mode)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn listen(path: &Path) -> io::Result<UnixListener> {
+        super::listen(path, SocketFolders::Closed)
+    }
 
     #[tokio::test]
     async fn listen_replaces_a_stale_socket_and_no_other_file() {
@@ -150,10 +173,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn listen_in_a_folder_that_others_can_write_fails() {
+    async fn listen_in_a_folder_that_others_can_write_needs_the_setting() {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::set_permissions(dir.path(), Permissions::from_mode(0o1777)).expect("changes");
-        let error = listen(&dir.path().join("api.sock")).expect_err("is refused");
+        let path = dir.path().join("api.sock");
+        let error = listen(&path).expect_err("is refused");
         assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
+        assert!(error.to_string().ends_with("allow_open_socket_dir = true"));
+        super::listen(&path, SocketFolders::MayBeOpen).expect("is allowed");
     }
 }

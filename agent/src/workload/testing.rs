@@ -9,6 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chancery_api::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
 use chancery_base::environment;
 use chancery_client::credentials::Svid;
+use chancery_identity::bundle::X509Authority;
 use chancery_identity::bundle::{Bundle, JwtAuthority};
 use chancery_identity::id::TrustDomain;
 use chancery_identity::selector::{Selector, SelectorSet};
@@ -94,7 +95,8 @@ impl Server {
         revocations: Option<Revocations>,
     ) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let listener = listen(&dir.path().join("s")).expect("listens");
+        let listener =
+            listen(&dir.path().join("s"), super::SocketFolders::Closed).expect("listens");
         let published = watch::Sender::new(None);
         let tokens = JwtSvids::with_signer(
             Box::new(|entry, audience| {
@@ -149,6 +151,15 @@ pub struct Host {
     svids: u64,
 }
 
+/// The same root certificate at each call.
+fn root() -> X509Authority {
+    static ROOT: std::sync::LazyLock<X509Authority> = std::sync::LazyLock::new(|| {
+        let root = rcgen::generate_simple_self_signed(Vec::new()).expect("a certificate");
+        X509Authority::new(root.cert.der().to_vec(), false).expect("an authority")
+    });
+    ROOT.clone()
+}
+
 impl Default for Host {
     fn default() -> Self {
         let domain = TrustDomain::parse("example.org").expect("a name");
@@ -156,6 +167,7 @@ impl Default for Host {
         let key = rcgen::PublicKeyData::subject_public_key_info(&key);
         let authority = JwtAuthority::new(&key, KEY_ID.into(), i64::MAX, false);
         let bundle = Bundle {
+            x509_authorities: vec![root()],
             jwt_authorities: vec![authority.expect("an authority")],
             ..Bundle::new(domain)
         };
@@ -216,9 +228,22 @@ impl Host {
         host
     }
 
-    /// Lets an entry federate with a new trust domain, which has no authorities.
-    pub fn federated(mut self, id: &str, trust_domain: &str) -> Self {
-        let bundle = Bundle::new(TrustDomain::parse(trust_domain).expect("a name"));
+    /// Lets an entry federate with a new trust domain, which has a root certificate.
+    pub fn federated(self, id: &str, trust_domain: &str) -> Self {
+        self.federated_with_roots(id, trust_domain, vec![root()])
+    }
+
+    /// The same with these root certificates.
+    pub fn federated_with_roots(
+        mut self,
+        id: &str,
+        trust_domain: &str,
+        x509_authorities: Vec<X509Authority>,
+    ) -> Self {
+        let bundle = Bundle {
+            x509_authorities,
+            ..Bundle::new(TrustDomain::parse(trust_domain).expect("a name"))
+        };
         let name = trust_domain.to_owned();
         self.snapshot.federated.insert(name.clone(), bundle.into());
         let identity = self.snapshot.identities.get_mut(id).expect("an entry");

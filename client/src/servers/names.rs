@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_conditions::catalogue::process::SERVER_NAME_UNRESOLVED;
 use futures::future::join_all;
 
 use super::Address;
@@ -139,10 +140,12 @@ pub(super) async fn look_up(names: BTreeSet<String>) -> Vec<(String, Vec<SocketA
             Ok(Ok(_)) => None,
             Ok(Err(error)) => {
                 tracing::warn!(name, %error, "cannot resolve the name of a server");
+                SERVER_NAME_UNRESOLVED.note(&name, format!("cannot resolve {name}: {error}"));
                 None
             }
             Err(_) => {
                 tracing::warn!(name, "timed out while resolving the name of a server");
+                SERVER_NAME_UNRESOLVED.note(&name, format!("resolving {name} timed out"));
                 None
             }
         }

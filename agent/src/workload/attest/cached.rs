@@ -4,6 +4,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use chancery_conditions::catalogue::agent::WORKLOAD_ATTESTOR_FAILING;
 use chancery_kubernetes::Error;
 use tokio::time::Instant;
 
@@ -72,6 +73,10 @@ impl<T: Send + Sync + 'static> Cached<T> {
         let task = tokio::spawn(async move {
             let outcome = request.await.map(Arc::new);
             let now = Instant::now();
+            if let Err(error) = &outcome {
+                let cause = format!("a request to Kubernetes failed: {error}");
+                WORKLOAD_ATTESTOR_FAILING.note("k8s", cause);
+            }
             match &outcome {
                 Ok(value) => {
                     let success = this.last_success.lock();

@@ -100,7 +100,7 @@ impl Caller {
     }
 
     /// Its user when it connected.
-    pub(super) fn uid(&self) -> u32 {
+    pub(crate) fn uid(&self) -> u32 {
         self.uid
     }
 

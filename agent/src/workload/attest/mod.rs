@@ -18,6 +18,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use chancery_base::environment::Stopwatch;
+use chancery_conditions::catalogue::agent::WORKLOAD_ATTESTOR_FAILING;
 use chancery_identity::selector::{Selector, SelectorSet};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
@@ -212,6 +213,9 @@ impl Attestors {
                 Err(error @ (AttestError::Ended | AttestError::Changed)) => return Err(error),
                 Err(error) => {
                     tracing::warn!(attestor = attestor.name(), %error, "a workload attestor failed");
+                    let name = attestor.name();
+                    let cause = format!("the workload attestor {name} failed: {error}");
+                    WORKLOAD_ATTESTOR_FAILING.note(name, cause);
                     failed = Some(error);
                 }
             }

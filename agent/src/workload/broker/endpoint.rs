@@ -24,7 +24,7 @@ use crate::snapshot::Snapshot;
 use crate::workload::connection_slots::ConnectionSlot;
 use crate::workload::connections::{Http2Server, accept};
 use crate::workload::grpc::{Methods as _, Server};
-use crate::workload::{Limits, Workloads, listen_for_group, with_reflection};
+use crate::workload::{Limits, SocketFolders, Workloads, listen_for_group, with_reflection};
 
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 
@@ -38,11 +38,14 @@ pub(crate) struct Endpoint {
 impl Endpoint {
     /// # Errors
     /// The agent cannot listen.
-    pub(crate) async fn bind(settings: BrokerSettings) -> anyhow::Result<Self> {
+    pub(crate) async fn bind(
+        settings: BrokerSettings,
+        folders: SocketFolders,
+    ) -> anyhow::Result<Self> {
         let (mut unix, mut tcp) = (None, None);
         if let Some(path) = &settings.socket_path {
             let key = || format!("broker.socket_path: {}", path.display());
-            unix = Some(listen_for_group(path).with_context(key)?);
+            unix = Some(listen_for_group(path, folders).with_context(key)?);
             tracing::info!(socket = %path.display(), "serving the Broker API");
         }
         if let Some(address) = settings.bind_address {

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use chancery_api::envoy::service::discovery::v3::DiscoveryResponse;
 use chancery_base::environment;
+use chancery_conditions::catalogue::agent::ENVOY_REJECTS_SECRETS;
 use chancery_http2::RECEIPT_LIMIT;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -204,6 +205,7 @@ impl SecretStream {
             let names = Vec::from_iter(&request.names);
             tracing::error!(?names, error, "Envoy reported errors applying secrets");
             telemetry::sds_rejected();
+            ENVOY_REJECTS_SECRETS.note("", format!("Envoy rejected {names:?}: {error}"));
         }
         // The proxy sent it before it received the last response, and will send another one.
         if !self.nonce.is_empty() && request.nonce != self.nonce {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chancery_base::environment;
 use chancery_client::servers::{Backoff, Servers};
+use chancery_conditions::catalogue::agent::CLUSTER_CALL_FAILING;
 use chancery_identity::bundle::Bundle;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -79,10 +80,12 @@ impl WitRenewer {
                 Some(Refusal(_, error)) => {
                     let entries = 1 + failures.count();
                     tracing::warn!(error, entries, "cannot sign WIT-SVIDs");
+                    CLUSTER_CALL_FAILING.note("sign_wit", format!("requesting WIT-SVIDs: {error}"));
                     backoff.next(environment::fraction())
                 }
                 None => {
                     backoff.reset();
+                    CLUSTER_CALL_FAILING.clear("sign_wit");
                     Duration::ZERO
                 }
             };

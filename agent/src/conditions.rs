@@ -1,0 +1,27 @@
+//! The conditions of the agent. Most are raised where something fails; this adds those that follow
+//! from the snapshot.
+
+use chancery_base::environment;
+use chancery_conditions::Condition;
+use chancery_conditions::catalogue::agent::SVIDS_MISSING;
+
+use crate::snapshot::Snapshot;
+
+/// All conditions now. `snapshot` is `None` before the first sync.
+pub(crate) fn current(snapshot: Option<&Snapshot>) -> Vec<Condition> {
+    let missing = match snapshot {
+        Some(snapshot) => missing_svids(snapshot),
+        None => Some("the agent has not attested and received its entries yet".to_owned()),
+    };
+    SVIDS_MISSING.set("", missing);
+    chancery_conditions::current()
+}
+
+/// Describes the identities without an SVID, if there are any.
+pub(crate) fn missing_svids(snapshot: &Snapshot) -> Option<String> {
+    let missing = snapshot.missing_svids(environment::now());
+    (missing > 0).then(|| {
+        let total = snapshot.of_workloads().count();
+        format!("{missing} of {total} identities have no valid SVID, and no server signs one")
+    })
+}
