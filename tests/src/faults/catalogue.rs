@@ -35,6 +35,11 @@ impl Situation {
         (self.leader + step) % self.nodes
     }
 
+    /// Of a fault of the network: the form that `cluster status` must notice, in even turns.
+    fn is_severe(&self) -> bool {
+        self.turn.is_multiple_of(2)
+    }
+
     /// All other nodes.
     fn others(&self, node: usize) -> Vec<usize> {
         (0..self.nodes).filter(|n| *n != node).collect()
@@ -207,7 +212,11 @@ fn bridge(s: &mut Situation) -> Box<dyn Injection> {
 
 fn delay(s: &mut Situation) -> Box<dyn Injection> {
     let link = Link {
-        delay: s.random.ms(10, 60),
+        delay: if s.is_severe() {
+            s.random.ms(80, 120)
+        } else {
+            s.random.ms(10, 60)
+        },
         jitter: Duration::from_millis(5),
         lost: 0,
         twice: 0,
@@ -218,7 +227,11 @@ fn delay(s: &mut Situation) -> Box<dyn Injection> {
 fn reorder(s: &mut Situation) -> Box<dyn Injection> {
     let link = Link {
         delay: Duration::from_millis(2),
-        jitter: s.random.ms(20, 80),
+        jitter: if s.is_severe() {
+            s.random.ms(160, 200)
+        } else {
+            s.random.ms(20, 80)
+        },
         lost: 10,
         twice: 30,
     };
@@ -322,15 +335,18 @@ pub const FAULTS: &[Fault] = &[
         "5 to 25 % of the packets between peers are lost",
         (2_500, 4_500),
         |s| {
-            let percent = u32::try_from(5 + s.random.below(21)).unwrap_or(5);
-            Box::new(Loss {
-                probability: f64::from(percent) / 100.0,
-            })
+            let percent = u32::try_from(5 + s.random.below(20)).unwrap_or(5);
+            let probability = if s.is_severe() {
+                Loss::SEVERE
+            } else {
+                f64::from(percent) / 100.0
+            };
+            Box::new(Loss { probability })
         },
     ),
     fault(
         "delay",
-        "packets between peers take 10 to 65 ms",
+        "packets between peers take 10 to 125 ms",
         (2_500, 4_500),
         delay,
     ),

@@ -145,6 +145,10 @@ impl Injection for WrongClock {
         format!("the clock of {} {}", self.whom, self.setting)
     }
 
+    fn conditions(&self) -> &'static [&'static str] {
+        &["clock_wrong"]
+    }
+
     fn without_quorum(&self) -> Vec<usize> {
         vec![self.victim]
     }

@@ -59,6 +59,10 @@ impl Injection for NoDescriptors {
         format!("{} may open {LEFT} more files", self.whom)
     }
 
+    fn conditions(&self) -> &'static [&'static str] {
+        &["open_files_low"]
+    }
+
     fn without_quorum(&self) -> Vec<usize> {
         vec![self.victim]
     }

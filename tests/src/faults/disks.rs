@@ -61,6 +61,13 @@ impl Injection for TamperedSync {
         }
     }
 
+    fn conditions(&self) -> &'static [&'static str] {
+        match self.sync {
+            Sync::Slow(_) => &["disk_slow"],
+            Sync::Fails(_) => &["member_down"],
+        }
+    }
+
     fn without_quorum(&self) -> Vec<usize> {
         vec![self.victim]
     }
@@ -121,6 +128,10 @@ impl FullDisk {
 impl Injection for FullDisk {
     fn says(&self) -> String {
         format!("the disk of {} is full", self.whom)
+    }
+
+    fn conditions(&self) -> &'static [&'static str] {
+        &["disk_full"]
     }
 
     fn without_quorum(&self) -> Vec<usize> {

@@ -36,6 +36,10 @@ pub trait Injection: Send {
     /// do not expect answers from them.
     fn without_quorum(&self) -> Vec<usize>;
 
+    /// `cluster status` must list one of these conditions during the fault, and none after it. Empty
+    /// for a form of a fault that is within what a healthy cluster meets.
+    fn conditions(&self) -> &'static [&'static str];
+
     /// Nodes that must acknowledge no write from the fault to its end.
     fn silent(&self) -> Vec<usize> {
         Vec::new()

@@ -10,6 +10,7 @@ pub mod catalogue;
 pub mod clients;
 pub mod clock;
 pub mod cluster;
+mod conditions;
 pub mod descriptors;
 pub mod disks;
 pub mod history;

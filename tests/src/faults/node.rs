@@ -19,7 +19,7 @@ pub const API_PORT: u16 = 8081;
 /// Port of every node for peers.
 pub const PEER_PORT: u16 = 8082;
 /// Timeout of a status request.
-const STATUS_LIMIT: Duration = Duration::from_secs(2);
+const STATUS_LIMIT: Duration = Duration::from_secs(3);
 /// Time limit for a process to exit.
 const END_LIMIT: Duration = Duration::from_secs(20);
 

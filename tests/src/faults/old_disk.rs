@@ -45,6 +45,10 @@ impl Injection for OldDisk {
         )
     }
 
+    fn conditions(&self) -> &'static [&'static str] {
+        &["member_down"]
+    }
+
     fn without_quorum(&self) -> Vec<usize> {
         (0..self.nodes).collect()
     }

@@ -45,6 +45,10 @@ impl Injection for Partition {
         format!("partition: {}", self.whom)
     }
 
+    fn conditions(&self) -> &'static [&'static str] {
+        &["member_down"]
+    }
+
     fn without_quorum(&self) -> Vec<usize> {
         self.without_quorum.clone()
     }
@@ -77,6 +81,11 @@ pub struct Loss {
     pub probability: f64,
 }
 
+impl Loss {
+    /// From this share on, most round trips wait for a retransmission.
+    pub const SEVERE: f64 = 0.25;
+}
+
 #[async_trait]
 impl Injection for Loss {
     fn says(&self) -> String {
@@ -84,6 +93,13 @@ impl Injection for Loss {
             "{:.0} % of the packets between peers are lost",
             self.probability * 100.0
         )
+    }
+
+    fn conditions(&self) -> &'static [&'static str] {
+        match self.probability >= Self::SEVERE {
+            true => &["member_slow", "member_down"],
+            false => &[],
+        }
     }
 
     fn without_quorum(&self) -> Vec<usize> {

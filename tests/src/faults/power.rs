@@ -61,6 +61,10 @@ impl Injection for PowerLoss {
         format!("power loss of {}", self.whom)
     }
 
+    fn conditions(&self) -> &'static [&'static str] {
+        &["member_down"]
+    }
+
     fn without_quorum(&self) -> Vec<usize> {
         self.victims.clone()
     }

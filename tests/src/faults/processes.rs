@@ -20,6 +20,10 @@ impl Injection for Kill {
         format!("SIGKILL of {}", self.whom)
     }
 
+    fn conditions(&self) -> &'static [&'static str] {
+        &["member_down"]
+    }
+
     fn without_quorum(&self) -> Vec<usize> {
         self.victims.clone()
     }
@@ -61,6 +65,10 @@ pub struct Pause {
 impl Injection for Pause {
     fn says(&self) -> String {
         format!("SIGSTOP of {}", self.whom)
+    }
+
+    fn conditions(&self) -> &'static [&'static str] {
+        &["member_down"]
     }
 
     fn without_quorum(&self) -> Vec<usize> {

@@ -11,6 +11,7 @@ use super::clients::issuers::{self, Issuance, Signed, Workload};
 use super::clients::journal::{self, Journal};
 use super::clients::{World, agents, authorities, entries, tokens};
 use super::cluster::Cluster;
+use super::conditions;
 use super::injection::{Injection, Seen};
 use super::random::Random;
 use super::record::{self, Finding};
@@ -105,10 +106,17 @@ pub async fn run(
     }
     injection.begin(cluster).await?;
     let fault = Instant::now();
-    tokio::time::sleep(hold).await;
+    let (expected, victims) = (injection.conditions(), injection.without_quorum());
+    let named = conditions::named(cluster, expected, &victims, fault);
+    let (named, ()) = tokio::join!(named, tokio::time::sleep(hold));
     let ends = Instant::now();
     let met = injection.end(cluster).await?;
     let healed = Instant::now();
+    match named {
+        Ok(event) => report.events.push(event),
+        Err(_) if matches!(met, Seen::NotMet(_)) => {}
+        Err(violation) => report.violations.push(violation),
+    }
     match met {
         Seen::Met(how) => report.events.push(how),
         Seen::NotMet(why) => report.no_coverage = Some(why),
@@ -146,6 +154,10 @@ pub async fn run(
     }
     if report.healed_after.is_some() {
         settle(cluster, &world, &journal, &mut report).await;
+        let cleared = conditions::cleared(cluster, expected).await;
+        report
+            .violations
+            .extend(cleared.err().map(|e| format!("{e:#}")));
     }
     judge(cluster, bench, &world, &mut report)?;
     Ok(report)

@@ -147,6 +147,9 @@ async fn carry(
     }
 }
 
+/// A round trip that is this much longer than usual is a condition.
+const NOTICED_ROUND_TRIP: Duration = Duration::from_millis(150);
+
 #[async_trait]
 impl Injection for Shaped {
     fn says(&self) -> String {
@@ -160,6 +163,14 @@ impl Injection for Shaped {
             "packets between peers take {delay:?} to {:?}, {lost} of 1000 are lost, {twice} come twice",
             delay + jitter
         )
+    }
+
+    fn conditions(&self) -> &'static [&'static str] {
+        // Half of the jitter in each direction.
+        match 2 * self.link.delay + self.link.jitter >= NOTICED_ROUND_TRIP {
+            true => &["member_slow", "member_down"],
+            false => &[],
+        }
     }
 
     fn without_quorum(&self) -> Vec<usize> {
