@@ -74,9 +74,47 @@ impl Kind {
         self.note_for(NOTED_FOR, subject, cause);
     }
 
+    /// The condition of a task that may be cancelled, such as one that only the leader runs.
+    pub fn scoped(&'static self, subject: impl Into<String>) -> Scoped {
+        Scoped {
+            kind: self,
+            subject: subject.into(),
+        }
+    }
+
     /// The same as [`Kind::note`] with another duration.
     pub fn note_for(&'static self, duration: Duration, subject: &str, cause: impl Display) {
         let cause = cause.to_string();
         list::with(|list, now| list.insert(self, subject, &cause, Some(duration), now));
+    }
+}
+
+/// One condition, which is cleared when this is dropped.
+#[derive(Debug)]
+pub struct Scoped {
+    kind: &'static Kind,
+    subject: String,
+}
+
+impl Scoped {
+    /// See [`Kind::raise`].
+    pub fn raise(&self, cause: impl Display) {
+        self.kind.raise(&self.subject, cause);
+    }
+
+    /// See [`Kind::clear`].
+    pub fn clear(&self) {
+        self.kind.clear(&self.subject);
+    }
+
+    /// See [`Kind::set`].
+    pub fn set(&self, cause: Option<impl Display>) {
+        self.kind.set(&self.subject, cause);
+    }
+}
+
+impl Drop for Scoped {
+    fn drop(&mut self) {
+        self.clear();
     }
 }

@@ -7,6 +7,7 @@
 //! | the code knows | call |
 //! | --- | --- |
 //! | when a problem begins and when it ends | [`Kind::raise`] and [`Kind::clear`], or [`Kind::set`] |
+//! | the same, in a task that may be cancelled | [`Kind::scoped`] |
 //! | all current problems of a kind, at each pass | [`Kind::replace`] |
 //! | only that something failed once more | [`Kind::note`] |
 //!
@@ -14,8 +15,10 @@
 //! depend on it.
 
 pub mod catalogue;
+#[cfg(test)]
+mod generated;
 mod kind;
 mod list;
 
-pub use kind::{Kind, Severity};
+pub use kind::{Kind, Scoped, Severity};
 pub use list::{Condition, NOTED_FOR, current};

@@ -4,16 +4,19 @@
 
 mod agent_port;
 mod service;
+mod upstream;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_api::chancery::cluster::v1::Condition;
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_base::environment::{self, Stopwatch};
 use chancery_cluster::formation::VERSION;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::{Members, SelfStatus};
+use chancery_conditions::catalogue::members::{DISK_FULL, NOT_ISSUING, SIGNING_LIMITED};
 use chancery_issuance::authority::Issuer;
 use chancery_issuance::ledger::Ledger;
 use chancery_plugin::Plugins;
@@ -22,6 +25,7 @@ use chancery_transport::TlsState;
 
 pub use self::agent_port::AgentPort;
 pub use self::service::HealthService;
+pub use self::upstream::watch_upstream;
 use crate::http_status::{Findings, StatusSource};
 
 /// Writes count as possible if a quorum has answered within this time.
@@ -148,12 +152,32 @@ impl Health {
         authorities.filter(|key| key.is_published_key()).count()
     }
 
-    /// Updates the gauges every second. Never returns.
+    /// Updates the conditions that follow from this node's state and its view of the members.
+    fn update_conditions(&self) {
+        let consensus = self.state.consensus();
+        let me = consensus.me();
+        let obstacles = Some(self.obstacles().join("; ")).filter(|why| !why.is_empty());
+        NOT_ISSUING.set(
+            "",
+            obstacles.map(|why| format!("node {me} cannot issue: {why}")),
+        );
+        let no_room = consensus.disk().short();
+        DISK_FULL.set(
+            "",
+            no_room.map(|why| format!("node {me} takes no writes: {why}")),
+        );
+        SIGNING_LIMITED.set("", self.issuer.shortfall());
+        self.members.update_conditions(self);
+    }
+
+    /// Updates the conditions and gauges every second. Never returns.
     pub async fn measure(self) {
         let start = Stopwatch::start();
         let mut ticks =
             environment::ticks(&**self.state.consensus().clock(), Duration::from_secs(1));
         loop {
+            self.update_conditions();
+            chancery_telemetry::conditions();
             chancery_telemetry::freshness(self.state.age());
             chancery_telemetry::ready(self.obstacles().is_empty());
             chancery_telemetry::outage_budget(&self.outage_parts());
@@ -219,6 +243,13 @@ impl SelfStatus for Health {
 
     fn stale_limit(&self) -> Duration {
         self.state.stale_limit()
+    }
+
+    fn conditions(&self) -> Option<Vec<Condition>> {
+        self.update_conditions();
+        let consensus = self.state.consensus();
+        let now_ms = consensus.clock().now_unix_ms();
+        Some(chancery_cluster::conditions::own(consensus.me(), now_ms))
     }
 }
 

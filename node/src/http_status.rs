@@ -124,6 +124,7 @@ async fn run(
                 Err(error) => {
                     descriptors.failed(&error);
                     tracing::warn!(%error, "cannot accept connections for health and metrics");
+                    chancery_transport::note_accept_error("metrics", &error);
                     tokio::time::sleep(ACCEPT_ERROR_WAIT).await;
                 }
             },

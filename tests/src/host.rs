@@ -146,6 +146,15 @@ impl Host {
         &self.parent
     }
 
+    /// The agent's process.
+    ///
+    /// # Errors
+    /// It does not run.
+    pub fn pid(&self) -> anyhow::Result<rustix::process::Pid> {
+        let agent = self.agent.as_ref().context("the agent does not run")?;
+        Ok(rustix::process::Pid::from_child(agent))
+    }
+
     /// An entry for the processes of a user of this host.
     pub fn entry(&self, cluster: &Cluster, path: &str, uid: u32) -> types::Entry {
         let mut entry = cluster.entry(&self.parent, path);

@@ -1,3 +1,38 @@
 //! Conditions of `chancery-agent`.
 
-kinds! {}
+kinds! {
+    SVIDS_MISSING: "svids_missing", Critical,
+        meaning: "Identities have no valid SVID, and no server signs one.",
+        remedy: "Look at the other conditions, and run `chancery cluster status` on a server.",
+        runbook: "agent.md#outages";
+
+    CLUSTER_CALL_FAILING: "cluster_call_failing", Warning,
+        meaning: "The agent cannot receive entries, get SVIDs signed, or renew its own SVID. Workloads keep their SVIDs until they expire.",
+        remedy: "Check the network to the servers, and run `chancery cluster status` on one of them.",
+        runbook: "agent.md#outages";
+
+    SVID_REFUSED: "svid_refused", Warning,
+        meaning: "A server refuses to sign the SVID of an entry.",
+        remedy: "Correct the entry, or the cause on the server.",
+        runbook: "agent.md#serving-workloads";
+
+    STATE_NOT_SAVED: "state_not_saved", Warning,
+        meaning: "The agent cannot write its state. After a restart it may need a new join token.",
+        remedy: "Free disk space in `data_dir`, or correct its permissions.",
+        runbook: "agent.md#what-it-does";
+
+    WORKLOAD_ATTESTOR_FAILING: "workload_attestor_failing", Warning,
+        meaning: "A workload attestor fails, so workloads may lack identities.",
+        remedy: "Check the kubelet, container engine or plugin that the cause names.",
+        runbook: "agent.md#workload-attestation";
+
+    SVID_STORE_FAILING: "svid_store_failing", Warning,
+        meaning: "SVIDs cannot be written to an SVID store, or the store is not configured.",
+        remedy: "Correct the store or the entry; the log has each error.",
+        runbook: "agent/svid-stores.md#rules";
+
+    ENVOY_REJECTS_SECRETS: "envoy_rejects_secrets", Warning,
+        meaning: "Envoy rejected an SDS response.",
+        remedy: "Read Envoy's log.",
+        runbook: "agent/envoy.md#streams";
+}

@@ -1,8 +1,63 @@
 //! Conditions of the members of a cluster, as one node sees them.
 
 kinds! {
-    MEMBER_UNREACHABLE: "member_unreachable", Warning,
-        meaning: "A member does not answer.",
-        remedy: "Check that it runs and that its peer port is reachable. If it moved, run `chancery cluster update ID -peerAddress HOST:PORT`.",
-        runbook: "runbooks/change-members.md";
+    QUORUM_LOST: "quorum_lost", Critical,
+        meaning: "Fewer than a majority of the voters answer. Nothing can be written, and issuance will stop.",
+        remedy: "Bring voters back. If they are lost for good, recover from one survivor.",
+        runbook: "runbooks/recover-from-one-survivor.md#what-works-without-a-majority";
+
+    NO_LEADER: "no_leader", Critical,
+        meaning: "A majority of the voters answers, but there is no leader. Writes wait.",
+        remedy: "An election takes a second or two. If this lasts, look at the other conditions and at the network between the voters.",
+        runbook: "runbooks/recover-from-one-survivor.md#what-works-without-a-majority";
+
+    STATE_STALE: "state_stale", Critical,
+        meaning: "There is a leader, but no quorum confirms a node's state. Writes fail there, and its issuance will stop.",
+        remedy: "Check the network between the voters, and their disks and load.",
+        runbook: "runbooks/recover-from-one-survivor.md#what-works-without-a-majority";
+
+    NOT_ISSUING: "not_issuing", Critical,
+        meaning: "A node cannot issue X.509-SVIDs; its `/ready` fails.",
+        remedy: "Correct the cause. Agents that know other nodes use those.",
+        runbook: "telemetry.md#health";
+
+    SIGNING_LIMITED: "signing_limited", Critical,
+        meaning: "A node issues X.509-SVIDs, but cannot sign something else, such as JWT-SVIDs.",
+        remedy: "Correct the cause; `chancery localauthority jwt show` shows the node's JWT authorities.",
+        runbook: "authorities.md";
+
+    DISK_FULL: "disk_full", Critical,
+        meaning: "A node refuses writes because its disk is nearly full.",
+        remedy: "Free disk space. The node continues by itself.",
+        runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#writes-are-refused-because-of-low-disk-space";
+
+    MEMBER_DOWN: "member_down", Warning,
+        meaning: "A member does not answer within a second.",
+        remedy: "Check that it runs and that its peer port is reachable. If it moved, run `chancery cluster update ID -peerAddress HOST:PORT`; if it is lost, replace it.",
+        runbook: "runbooks/change-members.md#replace-a-lost-node";
+
+    MEMBER_SLOW: "member_slow", Warning,
+        meaning: "A member answers much more slowly than usual.",
+        remedy: "Check the network between the nodes for delays and lost packets, and the load of both.",
+        runbook: "capacity.md";
+
+    VOTER_MISSING: "voter_missing", Warning,
+        meaning: "The cluster has fewer voters than its peer list names.",
+        remedy: "Start the missing peers.",
+        runbook: "runbooks/change-members.md#create-a-cluster";
+
+    MEMBERSHIP_CHANGING: "membership_changing", Warning,
+        meaning: "A change of members is recorded, but not complete.",
+        remedy: "Wait until the member has caught up, and make sure that the voters answer.",
+        runbook: "runbooks/change-members.md#errors";
+
+    CLOCK_WRONG: "clock_wrong", Warning,
+        meaning: "A node's clock is more than a second off those of the majority.",
+        remedy: "Correct its time source. Beyond 5 s it does not lead, beyond 10 s it does not sign.",
+        runbook: "runbooks/clocks.md";
+
+    CLUSTER_CLOCK_AHEAD: "cluster_clock_ahead", Warning,
+        meaning: "The cluster's time is ahead of its members' clocks.",
+        remedy: "Run `chancery cluster clock set`.",
+        runbook: "runbooks/clocks.md#set-the-clusters-time";
 }

@@ -1,6 +1,15 @@
-//! Conditions in the answers to status requests.
+//! Conditions in the answers to status requests: those of this process, and those of all members in
+//! one list.
 
 use chancery_api::chancery::cluster::v1 as api;
+use chancery_conditions::catalogue::members::{
+    CLOCK_WRONG, DISK_FULL, MEMBER_DOWN, NOT_ISSUING, SIGNING_LIMITED,
+};
+use chancery_conditions::{Kind, Severity};
+
+use super::member_conditions::{CLOCK_WITHIN_MS, does_not_answer, subject};
+use super::report::Answers;
+use super::status::Seen;
 
 /// The conditions of this process, as node `me` reports them at `now_unix_ms`.
 pub fn own(me: u64, now_unix_ms: i64) -> Vec<api::Condition> {
@@ -8,16 +17,142 @@ pub fn own(me: u64, now_unix_ms: i64) -> Vec<api::Condition> {
     conditions
         .map(|condition| {
             let age_ms = i64::try_from(condition.age.as_millis()).unwrap_or(i64::MAX);
+            let since_ms = now_unix_ms.saturating_sub(age_ms);
             api::Condition {
-                name: condition.kind.name.into(),
-                severity: condition.kind.severity.as_str().into(),
                 subject: condition.subject,
-                since: now_unix_ms.saturating_sub(age_ms).div_euclid(1_000),
-                cause: condition.cause,
-                remedy: condition.kind.remedy.into(),
-                runbook: format!("docs/{}", condition.kind.runbook),
-                node_ids: vec![me.to_string()],
+                ..message(condition.kind, condition.cause, &me.to_string(), since_ms)
             }
         })
         .collect()
+}
+
+/// Joins this node's conditions and those in `answers`. One that several nodes report is listed once.
+pub(super) fn of_cluster(
+    own: Vec<api::Condition>,
+    report: &api::StatusResponse,
+    answers: &Answers,
+    now_ms: i64,
+) -> Vec<api::Condition> {
+    let of_members = answers
+        .iter()
+        .flat_map(|(id, seen)| of_member(*id, seen, now_ms));
+    // Also if such a member has answered another request since: its conditions are unknown.
+    let silent = report.members.iter().filter(|member| !member.reachable);
+    let silent = silent.map(|member| api::Condition {
+        subject: subject(&member.id),
+        ..message(
+            &MEMBER_DOWN,
+            does_not_answer(member),
+            &report.node_id,
+            now_ms,
+        )
+    });
+    merged(own.into_iter().chain(of_members).chain(silent))
+}
+
+/// The conditions of a report as one sentence each, for clients that do not know conditions.
+pub(super) fn advice(report: &api::StatusResponse) -> Vec<String> {
+    let sentence = |condition: &api::Condition| {
+        let api::Condition { cause, remedy, .. } = condition;
+        match &condition.node_ids[..] {
+            [id] if !cause.contains(&subject(id)) && !cause.starts_with("node ") => {
+                format!("node {id}: {cause}. {remedy}")
+            }
+            _ => format!("{cause}. {remedy}"),
+        }
+    };
+    report.conditions.iter().map(sentence).collect()
+}
+
+fn message(kind: &Kind, cause: String, node_id: &str, since_ms: i64) -> api::Condition {
+    api::Condition {
+        name: kind.name.into(),
+        severity: kind.severity.as_str().into(),
+        subject: String::new(),
+        since: since_ms.div_euclid(1_000),
+        cause,
+        remedy: kind.remedy.into(),
+        runbook: format!("docs/{}", kind.runbook),
+        node_ids: vec![node_id.to_owned()],
+    }
+}
+
+/// The conditions of another member, with times by this node's clock.
+fn of_member(id: u64, seen: &Seen, now_ms: i64) -> Vec<api::Condition> {
+    let (status, skew_ms) = (&seen.status, seen.skew_ms);
+    if status.has_conditions {
+        let conditions = status.conditions.iter().map(|condition| api::Condition {
+            since: condition.since.saturating_sub(skew_ms / 1_000),
+            node_ids: vec![id.to_string()],
+            ..condition.clone()
+        });
+        return conditions.collect();
+    }
+    // Version 0.2.0 and older report only these.
+    let skew = (skew_ms.unsigned_abs() > CLOCK_WITHIN_MS).then(|| format!("{skew_ms} ms"));
+    let reported = [
+        (&NOT_ISSUING, "cannot issue", &status.not_ready),
+        (&DISK_FULL, "takes no writes", &status.no_room),
+        (&SIGNING_LIMITED, "is limited", &status.shortfall),
+        (&CLOCK_WRONG, "has another time", &skew.unwrap_or_default()),
+    ];
+    let reported = reported.into_iter().filter(|(_, _, why)| !why.is_empty());
+    reported
+        .map(|(kind, what, why)| {
+            let cause = format!("node {id} {what}: {why}");
+            message(kind, cause, &id.to_string(), now_ms)
+        })
+        .collect()
+}
+
+/// Each different condition once, with its earliest beginning; the critical ones first.
+fn merged(conditions: impl Iterator<Item = api::Condition>) -> Vec<api::Condition> {
+    let key = |c: &api::Condition| {
+        let is_minor = c.severity != Severity::Critical.as_str();
+        (is_minor, c.name.clone(), c.subject.clone(), c.cause.clone())
+    };
+    let mut all: Vec<_> = conditions.collect();
+    all.sort_by_cached_key(key);
+    all.dedup_by(|next, first| {
+        let is_same = key(next) == key(first);
+        if is_same {
+            first.since = first.since.min(next.since);
+            first.node_ids.append(&mut next.node_ids);
+            first.node_ids.sort_by_key(|id| (id.len(), id.clone()));
+            first.node_ids.dedup();
+        }
+        is_same
+    });
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merged_same_condition_of_several_nodes_is_listed_once() {
+        let down = |node, since_ms| message(&MEMBER_DOWN, "node 1 is down".into(), node, since_ms);
+        let full = |node| message(&DISK_FULL, format!("{node} is full"), node, 0);
+        let all = [
+            down("10", 9_000),
+            full("2"),
+            down("2", 7_000),
+            down("2", 8_000),
+            full("3"),
+        ];
+        let report = api::StatusResponse {
+            conditions: merged(all.into_iter()),
+            ..api::StatusResponse::default()
+        };
+        let listed = report.conditions.iter();
+        let listed = listed.map(|c| format!("{} {} {}", c.name, c.node_ids.join("+"), c.since));
+        assert_eq!(
+            listed.collect::<Vec<_>>(),
+            ["disk_full 2 0", "disk_full 3 0", "member_down 2+10 7"]
+        );
+        let advice = advice(&report);
+        assert!(advice[0].starts_with("node 2: 2 is full. Free disk space."));
+        assert!(advice[2].starts_with("node 1 is down. Check that it runs"));
+    }
 }

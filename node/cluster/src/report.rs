@@ -1,15 +1,18 @@
 //! The answer to `chancery cluster status`: the members, what is wrong, and what to do about it.
 
+use std::collections::BTreeMap;
+
 use chancery_api::chancery::cluster::v1 as api;
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_raft_store::model::{AuthorityKind, AuthorityStatus, Member, MemberRole};
 use chancery_telemetry::Voters;
+use futures::future::join_all;
 
-use super::Leadership;
-use super::status::{Members, SEEN_WITHIN, SelfStatus};
+use super::status::{Members, SEEN_WITHIN, Seen, SelfStatus};
+use super::{Leadership, conditions, member_conditions};
 
-/// Clock differences above this produce a warning.
-const SKEW_WARN_MS: u64 = 5_000;
+/// The status of the other members that answer.
+pub(super) type Answers = BTreeMap<u64, Seen>;
 
 impl Members {
     /// Numbers of voters, for the metrics.
@@ -30,69 +33,87 @@ impl Members {
 
     /// Term and leader. The leader counts only if it answers: openraft names the last leader until
     /// there is another.
-    fn leadership(&self, own: &wire::NodeStatusResponse) -> Leadership {
+    fn leadership(&self, own: &wire::NodeStatusResponse, answers: &Answers) -> Leadership {
         let mut leadership = self.consensus.leadership();
         let present = |id: u64| {
             if id == self.consensus.me() {
                 own.freshness_ms
                     .is_some_and(|age| u128::from(age) <= SEEN_WITHIN.as_millis())
             } else {
-                self.seen_lately(id).is_some()
+                answers.contains_key(&id)
             }
         };
         leadership.leader = leadership.leader.filter(|id| present(*id));
         leadership
     }
 
-    /// The state of the cluster as this node knows it, with or without a quorum.
+    /// Asks every member now, and returns the state of the cluster with the conditions of all. It
+    /// works without a quorum.
+    pub async fn survey(&self, this: &dyn SelfStatus) -> api::StatusResponse {
+        let ask = async |id| Some((id, self.ask(id, true).await?));
+        let answers = join_all(self.others().into_iter().map(ask)).await;
+        let answers: Answers = answers.into_iter().flatten().collect();
+        let mut report = self.report_with(this, &answers);
+        let own = this.conditions().unwrap_or_default();
+        let now_ms = self.consensus.clock().now_unix_ms();
+        report.conditions = conditions::of_cluster(own, &report, &answers, now_ms);
+        report.advice = conditions::advice(&report);
+        report
+    }
+
+    /// The state of the cluster by the latest answers of the members, without conditions.
     pub fn report(&self, this: &dyn SelfStatus) -> api::StatusResponse {
+        self.report_with(this, &self.latest_answers())
+    }
+
+    /// Updates this node's conditions about the members and the quorum.
+    pub fn update_conditions(&self, this: &dyn SelfStatus) {
+        let answers = self.latest_answers();
+        let report = self.report_with(this, &answers);
+        let founding_peers = {
+            let registry = self.consensus.registry().read();
+            registry.cluster().founding_peers.len()
+        };
+        member_conditions::update(&member_conditions::View {
+            report: &report,
+            answers: &answers,
+            believes_to_lead: self.consensus.is_leader(),
+            founding_peers,
+            now_ms: self.consensus.clock().now_unix_ms(),
+        });
+    }
+
+    fn latest_answers(&self) -> Answers {
+        let others = self.others().into_iter();
+        let seen = others.filter_map(|id| Some((id, self.seen_lately(id)?)));
+        seen.filter(|(_, seen)| !seen.is_outdated).collect()
+    }
+
+    fn report_with(&self, this: &dyn SelfStatus, answers: &Answers) -> api::StatusResponse {
         let consensus = &self.consensus;
         let own = this.node_status();
         // Called before the lock below is taken: it reads the registry too, and a second read
         // behind a waiting writer would deadlock.
         let outage_parts = this.outage_parts();
         let outage_budget_seconds = outage_parts.first().map_or(0, |(_, seconds)| *seconds);
-        let leadership = self.leadership(&own);
+        let leadership = self.leadership(&own, answers);
         let (voters, _) = consensus.voters_and_learners();
         let registry = consensus.registry().read();
         let mut members = Vec::new();
-        let mut advice = Vec::new();
         for member in registry.members() {
             let id = member.node_id;
             let me = id == consensus.me();
-            let seen = self.seen_lately(id);
+            let seen = answers.get(&id);
             let status = if me {
                 Some(&own)
             } else {
-                seen.as_ref().map(|s| &s.status)
+                seen.map(|s| &s.status)
             };
             let role = match () {
                 () if leadership.leader == Some(id) => "leader",
                 () if voters.contains(&id) => "voter",
                 () => "learner",
             };
-            let skew = seen.as_ref().map(|s| s.skew_ms);
-            if status.is_none() {
-                advice.push(format!(
-                    "node {id} ({}) does not answer: check that it runs and that its peer port is reachable from here; if it \
-                     moved, run `chancery cluster update {id} -peerAddress HOST:PORT`",
-                    member.peer_address
-                ));
-            }
-            if let Some(skew) = skew.filter(|s| s.unsigned_abs() > SKEW_WARN_MS) {
-                advice.push(format!(
-                    "the clock of node {id} is {skew} ms off this node's: check its time source"
-                ));
-            }
-            if let Some(status) = status.filter(|s| !s.not_ready.is_empty()) {
-                advice.push(format!("node {id} cannot issue: {}", status.not_ready));
-            }
-            if let Some(status) = status.filter(|s| !s.no_room.is_empty()) {
-                advice.push(format!("node {id} takes no writes: {}", status.no_room));
-            }
-            if let Some(status) = status.filter(|s| !s.shortfall.is_empty()) {
-                advice.push(format!("node {id}: {}", status.shortfall));
-            }
             members.push(api::Member {
                 id: id.to_string(),
                 role: role.into(),
@@ -102,7 +123,7 @@ impl Members {
                 applied_index: status.map_or(0, |s| s.applied_index),
                 state_digest: status.map_or_else(String::new, |s| s.state_digest.clone()),
                 version: status.map_or_else(|| member.version.clone(), |s| s.version.clone()),
-                clock_skew_ms: skew,
+                clock_skew_ms: seen.map(|s| s.skew_ms),
                 not_ready: status.map_or_else(String::new, |s| s.not_ready.clone()),
                 wanted: wanted(member, &registry.cluster().founding_peers).into(),
                 auto_promote: member.auto_promote,
@@ -115,41 +136,6 @@ impl Members {
                 shortfall: status.map_or_else(String::new, |s| s.shortfall.clone()),
                 key_backend: status.map_or_else(String::new, |s| s.key_backend.clone()),
             });
-        }
-        if leadership.leader.is_none() {
-            let reachable = members
-                .iter()
-                .filter(|m| m.reachable && m.role != "learner")
-                .count();
-            advice.push(if reachable * 2 > voters.len() {
-                "no leader is known: writes wait for the election, which takes a second or two"
-                    .into()
-            } else {
-                format!(
-                    "the quorum is lost, {reachable} of {} voters answer: nothing can be written, and issuing goes on for {} s; \
-                     bring nodes back until a majority of the voters runs",
-                    voters.len(),
-                    outage_budget_seconds
-                )
-            });
-        }
-        let founding = registry.cluster().founding_peers.len();
-        if voters.len() < founding {
-            advice.push(format!(
-                "the cluster is not complete: {} of {founding} listed peers vote, so a write is on fewer disks than \
-                 meant; start the missing peers",
-                voters.len()
-            ));
-        }
-        advice.extend(under_way(&members));
-        let ahead_ms = registry.cluster().clock_ms - consensus.clock().now_unix_ms();
-        let offset_ms = consensus.clock_offset_ms().unwrap_or(0);
-        if ahead_ms.saturating_sub(offset_ms) > SKEW_WARN_MS.cast_signed() {
-            advice.push(format!(
-                "the cluster's time is {} s ahead of its members' clocks, which were wrong before: nothing expires until \
-                 they are there; `chancery cluster clock set` sets it",
-                (ahead_ms - offset_ms) / 1000
-            ));
         }
         let authorities = AuthorityKind::ALL
             .into_iter()
@@ -186,7 +172,7 @@ impl Members {
                 .unwrap_or(u64::MAX),
             members,
             authorities,
-            advice,
+            advice: Vec::new(),
             ready: own.not_ready.is_empty(),
             outage_budget_seconds,
             outage_parts: outage_parts
@@ -203,7 +189,7 @@ impl Members {
             authority_scope: registry.cluster().authority_scope().as_str().to_owned(),
             scope_left: Vec::new(),
             upstream: None,
-            conditions: super::conditions::own(consensus.me(), consensus.clock().now_unix_ms()),
+            conditions: Vec::new(),
         }
     }
 }
@@ -214,32 +200,4 @@ fn wanted(member: &Member, founding_peers: &[String]) -> &'static str {
         _ if member.should_vote(founding_peers) => "voter",
         _ => "learner",
     }
-}
-
-/// Advice for changes of members that are recorded but not complete.
-fn under_way(members: &[api::Member]) -> Vec<String> {
-    let last = members.iter().map(|m| m.applied_index).max().unwrap_or(0);
-    let votes = |role: &str| role == "voter" || role == "leader";
-    let late = members
-        .iter()
-        .filter(|m| votes(&m.wanted) != votes(&m.role) || m.wanted == "leaving");
-    late.map(|m| {
-        let waits = match () {
-            () if !m.reachable => "it does not answer".to_owned(),
-            () if m.wanted == "voter" => {
-                format!("it has applied log entry {} of {last}", m.applied_index)
-            }
-            () => "a majority of the voters that stay must answer".to_owned(),
-        };
-        format!(
-            "node {} is a {} and is to be {}: {waits}",
-            m.id,
-            m.role,
-            match &*m.wanted {
-                "leaving" => "removed".to_owned(),
-                wanted => format!("a {wanted}"),
-            }
-        )
-    })
-    .collect()
 }

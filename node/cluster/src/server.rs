@@ -434,7 +434,11 @@ impl Control for PeerServer {
         self.consensus.note_contact(from);
         self.pins
             .note_address(from, boot, &request.get_ref().peer_address);
+        let with_conditions = request.get_ref().with_conditions;
+        let conditions = with_conditions.then(|| self.status.conditions()).flatten();
         Ok(Response::new(wire::NodeStatusResponse {
+            has_conditions: conditions.is_some(),
+            conditions: conditions.unwrap_or_default(),
             addresses: self.pins.addresses(),
             contacts: self.consensus.contacts(),
             ..self.status.node_status()

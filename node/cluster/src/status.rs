@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use chancery_api::chancery::cluster::v1::Condition;
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_base::environment::{until_next, with_clock_drift};
 use chancery_raft_store::runtime;
@@ -18,6 +19,7 @@ use super::Consensus;
 use super::agreement::{Agreement, judge};
 use super::peer_keys::PeerKeys;
 use super::peers::PeerError;
+use super::round_trips::RoundTrips;
 use super::time::ClockError;
 
 /// A member that answered within this time is reachable.
@@ -28,8 +30,10 @@ const STRICT_LIMIT: Duration = Duration::from_secs(1);
 pub const SHARED_BACKENDS: [&str; 2] = ["pkcs11", "shared-plugin"];
 /// Interval of status requests while all members answer.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
-/// The same interval while a member does not answer, and the time limit of a request.
+/// The same interval while a member does not answer.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// Time limit of a status request.
+const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// The status of this node.
 pub trait SelfStatus: Send + Sync + 'static {
@@ -40,6 +44,10 @@ pub trait SelfStatus: Send + Sync + 'static {
     fn outage_parts(&self) -> Vec<(&'static str, i64)>;
     /// Age of the state at which this node stops issuing.
     fn stale_limit(&self) -> Duration;
+    /// Its conditions, brought up to date; `None` if it keeps no list.
+    fn conditions(&self) -> Option<Vec<Condition>> {
+        None
+    }
 }
 
 /// Latest status of a member.
@@ -50,6 +58,9 @@ pub(super) struct Seen {
     pub(super) skew_ms: i64,
     /// Its clock minus this node's boot time, in milliseconds.
     clock_less_boot: i64,
+    /// A later request has failed.
+    pub(super) is_outdated: bool,
+    pub(super) round_trips: RoundTrips,
 }
 
 /// Whether every member has applied a change.
@@ -100,7 +111,7 @@ impl Members {
         members
     }
 
-    fn others(&self) -> Vec<u64> {
+    pub(super) fn others(&self) -> Vec<u64> {
         let registry = self.consensus.registry().read();
         registry
             .members()
@@ -118,7 +129,8 @@ impl Members {
             let mut asked: BTreeSet<u64> = others.iter().copied().collect();
             asked.extend(self.pins.reported());
             asked.remove(&self.consensus.me());
-            let answered = futures::future::join_all(asked.iter().map(|id| self.ask(*id))).await;
+            let answers = asked.iter().map(|id| self.ask(*id, false));
+            let answers = futures::future::join_all(answers).await;
             let reachable = others
                 .iter()
                 .filter(|id| self.seen_lately(**id).is_some())
@@ -135,7 +147,7 @@ impl Members {
             chancery_telemetry::voters(self.voters());
             chancery_telemetry::leader(self.consensus.leads_a_quorum());
             chancery_telemetry::apply_lag(self.consensus.apply_lag());
-            if !answered.is_empty() && answered.into_iter().all(|answered| answered) {
+            if !answers.is_empty() && answers.iter().all(Option::is_some) {
                 let pause = until_next(&**self.consensus.clock(), ASK_INTERVAL);
                 tokio::time::sleep(pause).await;
             } else {
@@ -144,24 +156,29 @@ impl Members {
         }
     }
 
-    /// Requests the status of a member; false if it did not answer.
-    async fn ask(&self, id: u64) -> bool {
+    /// Requests the status of a member; `None` if it did not answer.
+    pub(super) async fn ask(&self, id: u64, with_conditions: bool) -> Option<Seen> {
         let network = &self.consensus.inner.network;
         let clock = self.consensus.clock();
         let request = wire::NodeStatusRequest {
             target: Some(network.target(id)),
             peer_address: self.pins.own_address(),
-            with_conditions: false,
+            with_conditions,
         };
         let (sent, sent_wall) = (clock.boottime(), clock.now_unix_ms());
-        let answer = network.peers.node_status(id, request, ASK_AGAIN).await;
+        let answer = network.peers.node_status(id, request, ASK_LIMIT).await;
         let status = match answer.map_err(|e| network.rollback.inspect(e)) {
             Ok(status) => status,
-            Err(PeerError::Removed { why, .. }) => {
-                self.removed.send_replace(Some(why));
-                return false;
+            Err(error) => {
+                if let PeerError::Removed { why, .. } = error {
+                    self.removed.send_replace(Some(why));
+                }
+                let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+                if let Some(seen) = seen.get_mut(&id) {
+                    seen.is_outdated |= seen.at <= sent;
+                }
+                return None;
             }
-            Err(_) => return false,
         };
         self.consensus.note_contact(id);
         self.pins.learn(id, &status.members);
@@ -173,17 +190,21 @@ impl Members {
             .saturating_sub(sent_wall.saturating_add(half_trip));
         let at_ms = i64::try_from(at.as_millis()).unwrap_or(i64::MAX);
         let told_at = at_ms.saturating_sub(half_trip);
+        let mut all = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut round_trips = all
+            .get(&id)
+            .map_or_else(RoundTrips::default, |s| s.round_trips);
+        round_trips.record(at.saturating_sub(sent), at);
         let seen = Seen {
             at,
             clock_less_boot: status.clock_unix_ms.saturating_sub(told_at),
             status,
             skew_ms,
+            is_outdated: false,
+            round_trips,
         };
-        self.seen
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(id, seen);
-        true
+        all.insert(id, seen.clone());
+        Some(seen)
     }
 
     /// Clocks of reachable members minus this node's boot time, in milliseconds.
@@ -404,7 +425,7 @@ impl Members {
                 if behind.is_empty() {
                     return;
                 }
-                futures::future::join_all(behind.iter().map(|id| self.ask(*id))).await;
+                futures::future::join_all(behind.iter().map(|id| self.ask(*id, false))).await;
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };

@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_cluster::state_handle::StateHandle;
+use chancery_conditions::catalogue::server::{
+    REGISTRAR_CANNOT_WATCH, REGISTRAR_CANNOT_WRITE, RESOURCE_INVALID,
+};
 use chancery_kubernetes::{ApiServer, Error};
 use chancery_web::federation::Federation;
 use futures::StreamExt as _;
@@ -70,6 +73,8 @@ async fn reconcile(
     let mut listings = Listings::new();
     let mut status_due = None;
     let mut received = Vec::new();
+    let invalid = RESOURCE_INVALID.scoped(&cluster);
+    let cannot_write = REGISTRAR_CANNOT_WRITE.scoped(format!("entries of {cluster}"));
     loop {
         let has_work = !model.changed_pods.is_empty() || writer.has_work(&model);
         tokio::select! {
@@ -97,8 +102,13 @@ async fn reconcile(
             () = sleep_until(status_due.unwrap_or_else(Instant::now)), if status_due.is_some() => {
                 status_due = None;
                 let all = status::compute(&model, &writer.failures);
-                let errors = all.values().filter(|status| status["error"].is_string());
-                chancery_telemetry::registrar_errors(&cluster, errors.count());
+                let mut errors = all.iter().filter_map(|(origin, status)| Some((origin, status["error"].as_str()?)));
+                let count = errors.clone().count();
+                chancery_telemetry::registrar_errors(&cluster, count);
+                invalid.set(errors.next().map(|(origin, error)| {
+                    let (resource, name) = (origin.kind.resource().plural, &origin.name);
+                    format!("{resource}/{name} in {cluster} cannot be applied (1 of {count}): {error}")
+                }));
                 statuses.send_replace(Arc::new(all));
                 continue;
             }
@@ -111,7 +121,13 @@ async fn reconcile(
             model.render(STEP);
             tokio::task::yield_now().await;
         }
-        if let Err(error) = writer.write(&mut model).await {
+        let written = writer.write(&mut model).await;
+        cannot_write.set(
+            written.as_ref().err().map(|error| {
+                format!("the registrar cannot write the entries of {cluster}: {error}")
+            }),
+        );
+        if let Err(error) = written {
             tracing::warn!(cluster, error, "registrar cannot write entries; retrying");
             sleep(RETRY_PAUSE).await;
             writer.mark_all(&mut model);
@@ -167,12 +183,15 @@ async fn watch_kind(
 ) {
     let mut events = api.watch(kind.resource());
     let mut pause = RETRY_PAUSE;
+    let resource = kind.resource().plural;
+    let subject = format!("{resource} of {cluster}");
     while let Some(event) = events.next().await {
         match event {
             Ok(event) => {
                 // `Init` precedes each attempt to list, also one that fails.
                 if !matches!(event, Event::Init) {
                     pause = RETRY_PAUSE;
+                    REGISTRAR_CANNOT_WATCH.clear(&subject);
                 }
                 if sender.send((kind, event)).await.is_err() {
                     return;
@@ -185,8 +204,10 @@ async fn watch_kind(
                 let advice = error
                     .is_not_found()
                     .then_some("install the CustomResourceDefinitions of the Helm chart");
-                let resource = kind.resource().plural;
                 tracing::warn!(cluster, resource, %error, advice, "registrar cannot watch; existing entries stay");
+                // A watch that resumes sends no event until an object changes.
+                let cause = format!("the registrar cannot watch the {subject}: {error}");
+                REGISTRAR_CANNOT_WATCH.note_for(3 * RETRY_PAUSE_MAX, &subject, cause);
                 sleep(pause).await;
                 pause = RETRY_PAUSE_MAX.min(pause * 2);
             }

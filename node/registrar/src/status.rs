@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_conditions::catalogue::server::REGISTRAR_CANNOT_WRITE;
 use chancery_kubernetes::ApiServer;
 use kube::core::SelectorExt as _;
 use serde::Serialize;
@@ -117,6 +118,7 @@ pub(crate) async fn write(
     mut statuses: watch::Receiver<Arc<Statuses>>,
 ) {
     let mut written = Statuses::new();
+    let cannot_write = REGISTRAR_CANNOT_WRITE.scoped(format!("resources of {cluster}"));
     while statuses.changed().await.is_ok() {
         let current = Arc::clone(&statuses.borrow_and_update());
         written.retain(|origin, _| current.contains_key(origin));
@@ -150,6 +152,9 @@ pub(crate) async fn write(
                 _ => drop(written.insert(Arc::clone(origin), status.clone())),
             }
         }
+        cannot_write.set(failure.as_ref().map(|error| {
+            format!("the registrar cannot write the status of resources in {cluster}: {error}")
+        }));
         if let Some(error) = failure {
             tracing::warn!(cluster, %error, "cannot write the status of custom resources; retrying");
             tokio::time::sleep(RETRY_PAUSE).await;

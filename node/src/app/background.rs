@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 
 use super::parts::Parts;
 use super::settings::{agent_pruning, new_authorities};
+use crate::health::watch_upstream;
 use crate::housekeeping::{Housekeeping, Intervals};
 
 /// Creates and rotates authorities, and keeps what depends on them up to date: intermediates, the
@@ -33,6 +34,8 @@ pub(super) fn spawn_authority_tasks(
             issuance.ledger.clone(),
             members.clone(),
         ));
+        let issuer = issuance.issuer.clone();
+        tasks.spawn(watch_upstream(upstream.clone(), state.clone(), issuer));
     }
     tasks.spawn(keep_intermediates(issuance.ca_keys.clone(), state.clone()));
     let driver = Driver::new(

@@ -2,11 +2,9 @@
 //! `validate` makes the same and reports what they find.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use chancery_base::errors::chain;
-use chancery_base::folders;
 use chancery_base::secrets::join_token;
 use chancery_cluster::token::NodeToken;
 use chancery_raft_store::identity_record::IdentityRecord;
@@ -53,7 +51,6 @@ pub(crate) fn check_all(config: &Config) -> Result<(), Vec<Problem>> {
             problems.push(Problem::new(key, chain(&*error)));
         }
     };
-    report("api.admin_socket", check_socket_owner(config));
     report("data_dir", check_record(config));
     report("cluster.join_token_file", check_join_token(config));
     if problems.is_empty() {
@@ -67,19 +64,6 @@ pub(crate) fn check_all(config: &Config) -> Result<(), Vec<Problem>> {
 fn has_started(config: &Config) -> bool {
     let record = IdentityRecord::load(&config.data_dir);
     record.is_ok_and(|record| record.is_some_and(|record| record.boot > 0))
-}
-
-/// Checks the owners and permissions of the socket's directory and those above it, for the user that
-/// runs the server.
-fn check_socket_owner(config: &Config) -> anyhow::Result<()> {
-    let user = rustix::process::geteuid().as_raw();
-    let server = fs::metadata(&config.data_dir).map_or(user, |found| found.uid());
-    let mut parents = config.api.admin_socket.ancestors().skip(1);
-    match parents.find(|parent| parent.is_dir()) {
-        // It exists, so nothing is created.
-        Some(existing) if server == user => Ok(folders::make_for_administrators(existing)?),
-        _ => Ok(()),
-    }
 }
 
 /// Checks that the data directory belongs to this configuration.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use chancery_base::environment::Stopwatch;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::stateful_set::PodMembership;
+use chancery_conditions::catalogue::server::{BUNDLE_NOT_PUBLISHED, REPLICAS_NOT_FOLLOWED};
 use chancery_issuance::authority::Issuer;
 use chancery_kubernetes::ApiServer;
 use serde_json::{Value, json};
@@ -61,6 +62,7 @@ pub(super) fn pod_membership(parts: &Parts) -> Option<PodMembership> {
 
 async fn publish_bundle(map: BundleConfigMap, state: StateHandle, issuer: Issuer) {
     let api = ApiServer::new(map.kubeconfig);
+    let condition = BUNDLE_NOT_PUBLISHED.scoped(&map.path);
     let (mut published, mut age) = (String::new(), Stopwatch::start());
     loop {
         let pem = issuer.bundle().to_pem();
@@ -71,8 +73,15 @@ async fn publish_bundle(map: BundleConfigMap, state: StateHandle, issuer: Issuer
                 .patch(&map.path, &json!({"data": {&map.key: pem}}))
                 .await
             {
-                Ok(()) => (published, age) = (pem, Stopwatch::start()),
+                Ok(()) => {
+                    (published, age) = (pem, Stopwatch::start());
+                    condition.clear();
+                }
                 Err(error) => {
+                    condition.raise(format!(
+                        "cannot write the trust bundle to {}: {error}",
+                        map.path
+                    ));
                     tracing::warn!(config_map = map.path, %error, "cannot publish the trust bundle; retrying");
                     sleep(POLL_INTERVAL).await;
                 }
@@ -84,6 +93,7 @@ async fn publish_bundle(map: BundleConfigMap, state: StateHandle, issuer: Issuer
 
 async fn follow_replicas(set: StatefulSet, pods: PodMembership) {
     let api = ApiServer::new(set.kubeconfig);
+    let condition = REPLICAS_NOT_FOLLOWED.scoped("");
     loop {
         sleep(POLL_INTERVAL).await;
         let scaled = async {
@@ -91,7 +101,13 @@ async fn follow_replicas(set: StatefulSet, pods: PodMembership) {
             let replicas = serde_json::from_value(object["spec"]["replicas"].clone())?;
             anyhow::Ok(pods.scale_down(replicas).await?)
         };
-        if let Err(error) = scaled.await {
+        let error = scaled.await.err();
+        condition.set(
+            error
+                .as_ref()
+                .map(|error| format!("cannot follow {}: {error}", set.path)),
+        );
+        if let Some(error) = error {
             tracing::warn!(stateful_set = set.path, %error, "cannot follow spec.replicas; the members stay");
         }
     }

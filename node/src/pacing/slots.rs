@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use chancery_conditions::catalogue::server::OVERLOADED;
 use chancery_transport::pushback;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -17,6 +18,8 @@ use crate::authz::CallDeadline;
 
 /// Longest retry time for refused calls. Further refused calls get the same times again.
 const RETRY_MAX: Duration = Duration::from_secs(30);
+/// How long a refused call is a condition.
+const OVERLOADED_FOR: Duration = Duration::from_secs(15);
 
 /// The slots of one signer: the processors or an HSM.
 #[derive(Debug)]
@@ -135,6 +138,8 @@ impl Slots {
         state.retry_at += self.rate.time_of(svids);
         drop(state);
         chancery_telemetry::signing_refused(class.as_str());
+        let cause = "more SVIDs are requested than can be signed";
+        OVERLOADED.note_for(OVERLOADED_FOR, "", cause);
         let text = format!(
             "this node receives more requests than it can sign; retry in {} ms, or try another node now",
             pushback::whole_ms(pause)

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use chancery_base::environment::{self, Stopwatch};
 use chancery_client::servers::Backoff;
+use chancery_conditions::catalogue::server::BUNDLE_NOT_PUBLISHED;
 use chancery_plugin::sdk::server::bundle_publisher::PublishBundleRequest;
 use chancery_plugin::sdk::server::bundle_publisher::bundle_publisher_client::BundlePublisherClient;
 use chancery_plugin::sdk::server::notifier::notifier_client::NotifierClient;
@@ -30,6 +31,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 pub(crate) async fn publish_bundles(kind: Kind, plugin: Plugin, server: Server) {
     let (mut sent, mut age) = (None, Stopwatch::start());
     let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
+    let name = format!("{} {}", kind.as_str(), plugin.name());
+    let condition = BUNDLE_NOT_PUBLISHED.scoped(&name);
     loop {
         plugin.running().await;
         let is_old = kind == Kind::BundlePublisher && age.elapsed() > REPUBLISH_AFTER;
@@ -46,10 +49,12 @@ pub(crate) async fn publish_bundles(kind: Kind, plugin: Plugin, server: Server) 
                 Ok(()) => {
                     (sent, age) = (Some(bundle), Stopwatch::start());
                     backoff.reset();
+                    condition.clear();
                 }
                 Err(status) => {
                     let error = status.message();
                     tracing::error!(error, "cannot send the trust bundle to a plugin; retrying");
+                    condition.raise(format!("cannot send the trust bundle to {name}: {error}"));
                     sleep(backoff.next(environment::fraction())).await;
                 }
             }

@@ -20,7 +20,6 @@ use chancery_raft_store::identity_record::Pin;
 use chancery_raft_store::model::{
     AuthorityKind, AuthorityScope, IssuanceMode, NodeToken as TokenRecord,
 };
-use chancery_telemetry::rfc3339;
 use chancery_transport::Caller;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
@@ -201,16 +200,9 @@ impl Cluster for ClusterService {
         &self,
         _: Request<api::StatusRequest>,
     ) -> Result<Response<api::StatusResponse>, Status> {
-        let now = self.context.state.consensus().clock().now_unix_ms();
-        let now = now.div_euclid(1000);
-        let mut report = self.context.members.report(&*self.this);
+        let mut report = self.context.members.survey(&*self.this).await;
         report.scope_left = self.pending_scope_steps();
         report.upstream = self.upstream();
-        let advice = report
-            .upstream
-            .as_ref()
-            .and_then(|upstream| upstream_advice(upstream, now));
-        report.advice.extend(advice);
         Ok(Response::new(report))
     }
 
@@ -508,23 +500,6 @@ impl Cluster for ClusterService {
             leader: leader.to_string(),
         }))
     }
-}
-
-/// What the operator should do if the upstream CA fails.
-fn upstream_advice(upstream: &api::Upstream, now: i64) -> Option<String> {
-    if upstream.trouble.is_empty() {
-        return None;
-    }
-    let until = if upstream.certified_until > now {
-        let end = rfc3339(upstream.certified_until);
-        format!("bring it back before {end}, when X.509-SVIDs are signed no more")
-    } else {
-        "no X.509-SVIDs are signed until it is back".to_owned()
-    };
-    let why = &upstream.trouble;
-    Some(format!(
-        "the upstream does not serve this cluster ({why}): {until}"
-    ))
 }
 
 /// Where this backend keeps its keys.

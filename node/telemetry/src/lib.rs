@@ -21,6 +21,7 @@ mod text;
 
 use std::time::Duration;
 
+use chancery_conditions::catalogue;
 use metrics::{counter, gauge, histogram};
 use tonic::Code;
 
@@ -45,6 +46,15 @@ pub fn page(metrics: &PrometheusHandle) -> String {
 pub fn build_info(version: &'static str, commit: Option<&'static str>) {
     let commit = commit.unwrap_or("unknown");
     gauge!(names::BUILD_INFO, "version" => version, "commit" => commit).set(1);
+}
+
+/// Sets the gauge of every kind of condition from the list of this process.
+pub fn conditions() {
+    let current = chancery_conditions::current();
+    for kind in catalogue::of_server() {
+        let is_listed = current.iter().any(|found| found.kind.name == kind.name);
+        gauge!(names::CONDITION, "name" => kind.name).set(u8::from(is_listed));
+    }
 }
 
 /// Records a call that was accepted or refused by its rate limit after `waited`.

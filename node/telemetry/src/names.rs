@@ -62,6 +62,8 @@ pub const OUTAGE_PART_SECONDS: &str = "chancery_outage_part_seconds";
 pub const CLOCK_OFFSET_SECONDS: &str = "chancery_clock_offset_seconds";
 /// Whether this node can issue SVIDs.
 pub const READY: &str = "chancery_ready";
+/// Whether this node has a condition.
+pub const CONDITION: &str = "chancery_condition";
 /// Signed certificates and tokens.
 pub const SIGNATURES: &str = "chancery_signatures_total";
 /// Time to sign a certificate or token.
@@ -351,6 +353,12 @@ pub const DECLARED: &[Metric] = &[
         "How far the median clock of a majority of voters is ahead of this node's clock. Beyond 5 s this node does not lead, beyond 10 s it does not sign",
     ),
     gauge(READY, Unit::Count, &[], "1 while this node can issue SVIDs"),
+    gauge(
+        CONDITION,
+        Unit::Count,
+        &["name"],
+        "1 while this node has the condition with this name, otherwise 0",
+    ),
     counter(
         SIGNATURES,
         &["kind", "authority", "backend", "result"],

@@ -30,6 +30,9 @@ const KEY_PREPARE_TIME: &str = "spire_server_ca_manager_jwt_key_prepare_elapsed_
 const CA_ACTIVATE: &str = "spire_server_ca_manager_x509_ca_activate";
 const KEY_ACTIVATE: &str = "spire_server_manager_jwt_key_activate";
 const PRUNED: &str = "spire_server_ca_manager_bundle_pruned";
+const FETCH: &str = "spire_server_bundle_manager_fetch_federated_bundle";
+const FETCH_TIME: &str = "spire_server_bundle_manager_fetch_federated_bundle_elapsed_time";
+const UPDATE: &str = "spire_server_bundle_manager_update_federated_bundle";
 
 /// Names, or patterns of names, for the documentation.
 #[cfg(test)]
@@ -133,6 +136,24 @@ pub(super) const DECLARED: &[(&str, &str, &str, &str)] = &[
         "counter",
         "",
         "Expired authorities that this node removed from the bundle.",
+    ),
+    (
+        FETCH,
+        "counter",
+        "`status`, `trust_domain_id`",
+        "Fetches of the bundle of another trust domain, on the leader; status `OK` or `Unknown`.",
+    ),
+    (
+        FETCH_TIME,
+        "summary",
+        "`status`, `trust_domain_id`",
+        "Their time in milliseconds.",
+    ),
+    (
+        UPDATE,
+        "counter",
+        "`trust_domain_id`",
+        "Fetches that changed the stored bundle.",
     ),
 ];
 
@@ -275,6 +296,22 @@ pub fn activated(kind: &str) {
 pub fn pruned(authorities: usize) {
     if authorities > 0 {
         counter!(PRUNED, "host" => host()).increment(authorities as u64);
+    }
+}
+
+/// Records a fetch of the bundle of another trust domain. `has_changed` is `None` if it failed.
+pub fn fetched_bundle(trust_domain: &str, has_changed: Option<bool>, elapsed: Duration) {
+    let status = has_changed.map_or("Unknown", |_| "OK");
+    let labels = [
+        ("status", status.to_owned()),
+        ("trust_domain_id", trust_domain.to_owned()),
+        ("host", host().to_owned()),
+    ];
+    counter!(FETCH, &labels).increment(1);
+    histogram!(FETCH_TIME, &labels).record(elapsed.as_secs_f64() * 1_000.0);
+    if has_changed == Some(true) {
+        counter!(UPDATE, "trust_domain_id" => trust_domain.to_owned(), "host" => host())
+            .increment(1);
     }
 }
 

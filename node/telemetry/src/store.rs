@@ -1,5 +1,9 @@
 //! A store that measures its synced writes.
 
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use chancery_conditions::catalogue::server::DISK_SLOW;
 use chancery_raft_store::store::{Batch, Column, Durability, Reader, Row, Store, StoreError};
 
 use chancery_base::environment::Stopwatch;
@@ -37,6 +41,21 @@ impl<S: Store> Reader for MeteredStore<S> {
     }
 }
 
+/// Raises a condition if several syncs in a row were slow.
+fn note_slow_sync(elapsed: Duration) {
+    const SLOW: Duration = Duration::from_millis(100);
+    const IN_A_ROW: u32 = 3;
+    static SLOW_SYNCS: AtomicU32 = AtomicU32::new(0);
+    if elapsed < SLOW {
+        if SLOW_SYNCS.swap(0, Ordering::Relaxed) >= IN_A_ROW {
+            DISK_SLOW.clear("");
+        }
+    } else if SLOW_SYNCS.fetch_add(1, Ordering::Relaxed) >= IN_A_ROW - 1 {
+        let cause = format_args!("a synced write took {} ms", elapsed.as_millis());
+        DISK_SLOW.note("", cause);
+    }
+}
+
 impl<S: Store> Store for MeteredStore<S> {
     fn write(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
         match durability {
@@ -44,7 +63,9 @@ impl<S: Store> Store for MeteredStore<S> {
             Durability::Synced => {
                 let watch = Stopwatch::start();
                 let outcome = self.inner.write(batch, durability);
-                super::fsync(watch.elapsed());
+                let elapsed = watch.elapsed();
+                super::fsync(elapsed);
+                note_slow_sync(elapsed);
                 outcome
             }
         }

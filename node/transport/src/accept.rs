@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_conditions::catalogue::process;
 use tokio::io::{AsyncRead, AsyncWrite, Interest};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -39,6 +40,8 @@ const CLOSED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause between attempts to bind a port again.
 const REBIND_WAIT: Duration = Duration::from_millis(200);
+/// How long a refused connection is a condition.
+const REFUSED_FOR: Duration = Duration::from_secs(10);
 
 /// Why a port cannot be served.
 #[derive(Debug, thiserror::Error)]
@@ -207,6 +210,7 @@ pub(super) async fn run<P: PortHandler, S: GrpcService>(
                 Err(error) => {
                     descriptors.failed(&error);
                     tracing::warn!(%error, port = P::NAME, "cannot accept a connection");
+                    note_accept_error(P::NAME, &error);
                     tokio::time::sleep(ACCEPT_ERROR_WAIT).await;
                     continue;
                 }
@@ -428,6 +432,16 @@ impl Refusal {
 /// Counts a refused connection.
 pub(super) fn count_refused(port: &'static str, reason: &'static str) {
     metrics::counter!(CONNECTIONS_REFUSED, "port" => port, "reason" => reason).increment(1);
+    if reason == "limit" {
+        let cause = format_args!("the {port} port has reached its limit of connections");
+        process::CONNECTIONS_REFUSED.note_for(REFUSED_FOR, port, cause);
+    }
+}
+
+/// Reports a failed `accept` on `port` as a condition.
+pub fn note_accept_error(port: &str, error: &std::io::Error) {
+    let cause = format_args!("the {port} port cannot accept connections: {error}");
+    process::CONNECTIONS_REFUSED.note_for(REFUSED_FOR, port, cause);
 }
 
 #[cfg(test)]

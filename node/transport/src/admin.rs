@@ -1,24 +1,24 @@
 //! The admin socket: a Unix socket whose clients have the role `local`.
 //!
 //! File permissions decide who may connect. The socket never has wider permissions than 0770,
-//! not even for a moment. Its directory is created with mode 0750, and only root and the
-//! server's user may own it and its parents. A socket on which another server answers is never
-//! replaced, and only sockets are ever deleted.
+//! not even for a moment. Its directory is created with mode 0750. If other users can change it or
+//! a parent, that is a condition. A socket on which another server answers is never replaced, and
+//! only sockets are ever deleted.
 
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use chancery_base::environment::random;
-use chancery_base::folders;
+use chancery_base::{folders, unix_socket};
+use chancery_conditions::catalogue::server::ADMIN_SOCKET_EXPOSED;
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::accept::count_refused;
+use super::accept::{count_refused, note_accept_error};
 use super::caller::{Caller, LocalCaller};
 use super::descriptors::Rank;
 use super::http2::{self, End, GrpcService};
@@ -26,7 +26,6 @@ use super::limits::Limits;
 use super::metric_names::CONNECTIONS;
 
 const SOCKET_MODE: u32 = 0o770;
-const PRIVATE_MODE: u32 = 0o700;
 /// Label of the socket's metrics.
 const PORT: &str = "admin";
 
@@ -78,31 +77,20 @@ impl AdminSocket {
         let (Some(directory), Some(_)) = (path.parent(), path.file_name()) else {
             return Err(AdminSocketError::Path(path.to_owned()));
         };
-        folders::make_for_administrators(directory).map_err(failed("use directory", directory))?;
+        match folders::make_for_administrators(directory) {
+            Ok(()) => {}
+            // Such as an `emptyDir` of Kubernetes. The command line checks who serves the socket.
+            Err(error) if directory.is_dir() => {
+                tracing::warn!(%error, "other users can replace the admin socket");
+                ADMIN_SOCKET_EXPOSED.raise("", error);
+            }
+            Err(error) => return Err(failed("use directory", directory)(error)),
+        }
         refuse_unless_stale(path)?;
-        // Created in a private directory, and moved to its path once it has its permissions.
-        // With `chmod` after `bind`, others could connect in between, and the umask applies to
-        // the whole process.
-        let private = directory.join(format!(".{}", hex::encode(random::<4>())));
-        DirBuilder::new()
-            .mode(PRIVATE_MODE)
-            .create(&private)
-            .map_err(failed("make directory", &private))?;
-        let bound = Self::bind_in(&private, path);
-        // The socket is still there if an operation failed.
-        let _ = fs::remove_file(private.join("s"));
-        let _ = fs::remove_dir(&private);
-        bound
-    }
-
-    fn bind_in(private: &Path, path: &Path) -> Result<Self, AdminSocketError> {
-        let temporary = private.join("s");
-        let listener =
-            UnixListener::bind(&temporary).map_err(failed("bind a socket in", private))?;
-        fs::set_permissions(&temporary, Permissions::from_mode(SOCKET_MODE))
-            .map_err(failed("set the mode of", &temporary))?;
-        let metadata = fs::symlink_metadata(&temporary).map_err(failed("look at", &temporary))?;
-        fs::rename(&temporary, path).map_err(failed("put a socket at", path))?;
+        let listener = unix_socket::listen(path, SOCKET_MODE)
+            .and_then(UnixListener::from_std)
+            .map_err(failed("bind a socket at", path))?;
+        let metadata = fs::symlink_metadata(path).map_err(failed("look at", path))?;
         Ok(Self {
             listener,
             path: path.to_owned(),
@@ -139,6 +127,7 @@ impl AdminSocket {
                 Err(error) => {
                     limits.descriptors.failed(&error);
                     tracing::warn!(%error, "cannot accept an admin connection");
+                    note_accept_error(PORT, &error);
                     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
                     continue;
                 }

@@ -11,6 +11,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use chancery_conditions::catalogue::server::OPEN_FILES_LOW;
 use rustix::process::{Resource, getrlimit};
 
 use chancery_base::environment::{self, SystemClock};
@@ -140,6 +141,8 @@ impl Descriptors {
             limit,
             "close to the limit of open files: refusing agents; raise the limit"
         );
+        let cause = format_args!("the server is close to its limit of {limit} open files");
+        OPEN_FILES_LOW.raise("", cause);
     }
 
     pub(super) fn check(&self) {
@@ -159,6 +162,7 @@ impl Descriptors {
         let wanted = 2 * reserve(limit) + state.spare_full as u64;
         if free > wanted && state.take_spare().is_ok() {
             state.short = None;
+            OPEN_FILES_LOW.clear("");
             tracing::info!(
                 limit,
                 "enough file descriptors are free again: accepting agents"

@@ -36,7 +36,7 @@ mod source;
 mod tls;
 mod tls_clock;
 
-pub use accept::{ListenError, TcpPort};
+pub use accept::{ListenError, TcpPort, note_accept_error};
 pub use admin::{AdminSocket, AdminSocketError};
 pub use agent_port::serve_agents;
 pub use caller::{AnonymousCaller, Caller, CertificateCaller, LocalCaller};

@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use chancery_conditions::catalogue::server::MEMORY_LIMIT_REACHED;
+
 /// Connections that are always accepted: otherwise a server whose registry alone is above the limit
 /// would serve nobody.
 const CONNECTIONS_MIN: usize = 64;
@@ -113,12 +115,15 @@ impl Memory {
                 connections = connections_max,
                 "api.max_memory_mib is reached: refusing agents above this number of connections"
             );
+            let cause = format_args!("the server uses more than {} MiB of memory", limit >> 20);
+            MEMORY_LIMIT_REACHED.raise("", cause);
             *full = Some(Full {
                 peak: bytes,
                 connections_max,
             });
         } else if full.is_some() && bytes < limit / 10 * 9 {
             *full = None;
+            MEMORY_LIMIT_REACHED.clear("");
             tracing::info!(
                 bytes,
                 limit,

@@ -10,6 +10,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use chancery_base::secret_file::SecretFileError;
 use chancery_base::secrets;
+use chancery_conditions::catalogue::server::WEB_CERTIFICATE_FAILING;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
@@ -109,6 +110,7 @@ impl FileCertificate {
     /// one of them was replaced yet, the last certificate stays. Never returns.
     pub async fn follow(self: Arc<Self>) {
         let mut logged = String::new();
+        let condition = WEB_CERTIFICATE_FAILING.scoped(self.files.certificate.to_string_lossy());
         loop {
             tokio::time::sleep(self.files.interval).await;
             let files = self.files.clone();
@@ -128,6 +130,8 @@ impl FileCertificate {
             if problem != logged && !problem.is_empty() {
                 tracing::warn!(error = %problem, "cannot load the new certificate; serving the last one");
             }
+            let cause = format_args!("cannot load the new certificate: {problem}");
+            condition.set((!problem.is_empty()).then_some(cause));
             logged = problem;
         }
     }

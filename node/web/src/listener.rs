@@ -208,6 +208,7 @@ async fn run(
             Err(error) => {
                 descriptors.failed(&error);
                 tracing::warn!(endpoint = name, %error, "cannot accept connections");
+                chancery_transport::note_accept_error(name, &error);
                 tokio::time::sleep(ACCEPT_ERROR_WAIT).await;
                 continue;
             }

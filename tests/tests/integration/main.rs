@@ -29,6 +29,7 @@ mod fuzz_smoke;
 mod integrations;
 mod interop;
 mod issuance;
+mod join_token_repeat;
 mod key_creation;
 mod key_types;
 mod kubernetes;

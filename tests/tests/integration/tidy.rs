@@ -178,6 +178,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-cluster",
                 "chancery-identity",
                 "chancery-raft-store",
+                "chancery-telemetry",
                 "chancery-transport",
             ],
         ),

@@ -52,7 +52,7 @@ fn cluster_status_prints_text_or_json() {
     ]);
     let page = server.run("cluster status").out;
     assert!(page.contains("\nLeader        : node 1, one:8081 (term 7)\n"));
-    assert!(page.ends_with("\nAll is well.\n"));
+    assert!(page.contains("\nNot every member is ready"));
 
     let json = server.run("cluster status -output json").out;
     let report: serde_json::Value = serde_json::from_str(&json).unwrap();

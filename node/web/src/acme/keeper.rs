@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use chancery_conditions::catalogue::server::WEB_CERTIFICATE_FAILING;
+
 use super::AcmeSettings;
 use super::members::Members;
 use super::order::order;
@@ -90,6 +92,9 @@ impl Keeper {
                 self.renew().await;
                 continue;
             }
+            if !consensus.is_leader() {
+                WEB_CERTIFICATE_FAILING.clear(&self.settings.domain);
+            }
             let interval = match (valid, is_starting) {
                 (true, _) => INTERVAL,
                 (false, true) => INTERVAL_AT_START,
@@ -116,6 +121,7 @@ impl Keeper {
         match shared {
             Ok(()) => {
                 self.failures = 0;
+                WEB_CERTIFICATE_FAILING.clear(domain);
                 let until = self
                     .shared
                     .held()
@@ -128,6 +134,8 @@ impl Keeper {
                 let wait = retry_after(self.failures);
                 self.retry_at = self.shared.consensus().clock().boottime() + wait;
                 tracing::warn!(%domain, error, retry_after = ?wait, "cannot get a certificate by ACME");
+                let cause = format_args!("cannot get a certificate for {domain} by ACME: {error}");
+                WEB_CERTIFICATE_FAILING.raise(domain, cause);
             }
         }
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use chancery_api::chancery::web::v1::WebCertificate;
 use chancery_cluster::Consensus;
+use chancery_conditions::catalogue::server::WEB_CERTIFICATE_FAILING;
 
 use super::members::Members;
 use super::store::{AcmeStore, Held};
@@ -40,6 +41,9 @@ impl SharedState {
         for state in answers.newer {
             if let Err(error) = self.put(state).await {
                 tracing::warn!(domain = %self.domain, %error, "a member's certificate cannot be used");
+                let subject = format!("copy of {}", self.domain);
+                let cause = format_args!("cannot store a {subject}'s certificate: {error}");
+                WEB_CERTIFICATE_FAILING.note(&subject, cause);
             }
         }
         !answers.incomplete

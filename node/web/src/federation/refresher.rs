@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use chancery_api::chancery::federation::v1 as api;
 use chancery_api::spire::api::types;
-use chancery_base::environment::{Clock, fraction};
+use chancery_base::environment::{Clock, Stopwatch, fraction};
 use chancery_base::errors::chain;
 use chancery_client::proxy::{Proxy, ProxyError};
 use chancery_cluster::state_handle::StateHandle;
+use chancery_conditions::catalogue::server::{
+    FEDERATION_CONFIG_DIFFERS, FEDERATION_FAILING, FEDERATION_KEYS_IGNORED,
+};
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::command::{
     Command, FederatedBundles, RelationshipDraft, RelationshipFields, UpdateRelationships,
@@ -87,6 +90,8 @@ struct Progress {
     /// Failures in a row.
     failures: u32,
     error: Option<String>,
+    /// Why the first of the keys that were left out of its last bundle cannot be used.
+    ignored: Option<String>,
     /// Unix seconds; 0 if unknown.
     last_success: i64,
     /// Boot time.
@@ -145,6 +150,7 @@ impl Federation {
                 lock(&self.0.declared).clear();
                 REPORT_INTERVAL
             };
+            self.update_conditions();
             tokio::select! {
                 () = consensus.leadership_changed(seen, wait) => {}
                 () = relationship_changed(&mut feed) => {}
@@ -325,7 +331,10 @@ impl Federation {
         let name = source.relationship.trust_domain.to_string();
         let tried_with = self.endpoint_bundle(&source.relationship);
         tracing::debug!(trust_domain = name, "Polling for bundle update");
+        let began = Stopwatch::start();
         let result = self.update(&source, at_once).await;
+        let has_changed = result.as_ref().ok().copied();
+        chancery_telemetry::spire::fetched_bundle(&name, has_changed, began.elapsed());
         match &result {
             Ok(true) => tracing::info!(trust_domain = name, "Bundle refreshed"),
             Ok(false) => {}
@@ -354,6 +363,7 @@ impl Federation {
             known.next = self.0.clock.boottime() + wait;
         }
         drop(progress);
+        self.update_conditions();
         self.0.wake.notify_one();
         result.map(drop)
     }
@@ -365,6 +375,9 @@ impl Federation {
         let answer = self.fetch(relationship).await?;
         let read = document::read(relationship.trust_domain.clone(), &answer);
         let (found, ignored) = read.map_err(|error| error.to_string())?;
+        if let Some(known) = lock(&self.0.progress).get_mut(name) {
+            known.ignored = ignored.first().map(ToString::to_string);
+        }
         for error in ignored {
             tracing::warn!(trust_domain = name, %error, "authority of a bundle left out");
         }
@@ -494,6 +507,7 @@ impl Federation {
     /// Compares a member's configuration with this node's, and warns of a new difference.
     pub(super) fn note_configured(&self, from: u64, theirs: &[types::FederationRelationship]) {
         let domains = differences(&self.configured(), theirs);
+        self.0.wake.notify_one();
         let mut differing = lock(&self.0.differing);
         let before = match domains.is_empty() {
             true => {
@@ -509,6 +523,29 @@ impl Federation {
                 "federation.federates_with differs between the nodes; the leader's applies"
             );
         }
+    }
+
+    /// Only the leader has any.
+    fn update_conditions(&self) {
+        let progress = lock(&self.0.progress);
+        FEDERATION_FAILING.replace(progress.iter().filter_map(|(name, known)| {
+            let error = known.error.as_ref()?;
+            let cause = format!("the bundle of {name} cannot be fetched: {error}");
+            Some((name.clone(), cause))
+        }));
+        FEDERATION_KEYS_IGNORED.replace(progress.iter().filter_map(|(name, known)| {
+            let error = known.ignored.as_ref()?;
+            let cause = format!("a key of the bundle of {name} is left out: {error}");
+            Some((name.clone(), cause))
+        }));
+        drop(progress);
+        let mut differing = lock(&self.0.differing).clone();
+        differing.retain(|node, _| self.0.state.local().member(*node).is_some());
+        FEDERATION_CONFIG_DIFFERS.replace(differing.iter().map(|(node, domains)| {
+            let domains = domains.join(", ");
+            let cause = format!("node {node} has another federation.federates_with for {domains}");
+            (format!("node {node}"), cause)
+        }));
     }
 
     /// The status that this node knows as leader.
@@ -553,6 +590,7 @@ impl Progress {
             running: false,
             failures: 0,
             error: None,
+            ignored: None,
             last_success,
             next: now,
             older_since: None,

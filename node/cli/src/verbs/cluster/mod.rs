@@ -7,6 +7,7 @@
 mod change;
 mod children;
 mod clock;
+mod conditions;
 mod pretty;
 mod report;
 
@@ -27,7 +28,7 @@ use crate::text;
 /// The verbs of `cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Shows the cluster as this node knows it, with or without a quorum
+    /// Asks every member and shows what is wrong; works with or without a quorum
     Status(Status),
     /// Lists the members with their current and planned roles
     Members(Members),
@@ -76,7 +77,7 @@ pub(crate) enum Verb {
     chancery cluster status -output json\n  \
     chancery cluster status -check")]
 pub(crate) struct Status {
-    /// Fails if something is wrong: the node cannot issue, no leader is known, or there is advice
+    /// Fails if something is wrong: the node cannot issue, no leader is known, or a member has a condition
     #[arg(long)]
     check: bool,
     #[command(flatten)]

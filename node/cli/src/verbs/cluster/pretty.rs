@@ -1,11 +1,11 @@
 //! `cluster status` for people: the leader, the state of each member, when authorities expire, and
-//! advice.
+//! what is wrong.
 
 use std::fmt::Write as _;
 
 use chancery_api::chancery::cluster::v1::{Authority, Member, StatusResponse, Upstream};
-use chancery_base::printable;
 
+use super::conditions;
 use crate::paint::{Paint, Tone};
 use crate::text;
 
@@ -22,7 +22,7 @@ pub(super) fn status(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> 
         page.push_str(&authorities(&status.authorities, now_unix_s, paint));
     }
     page.push('\n');
-    page.push_str(&advice(status, paint));
+    page.push_str(&conditions::verdict(status, now_unix_s, paint));
     page
 }
 
@@ -255,23 +255,6 @@ fn authorities(authorities: &[Authority], now_unix_s: i64, paint: Paint) -> Stri
     })
 }
 
-/// The server's advice: what is wrong and what to do.
-fn advice(status: &StatusResponse, paint: Paint) -> String {
-    if !status.advice.is_empty() {
-        let mut text = paint.apply(Tone::Bad, "What is wrong and what to do:") + "\n";
-        for advice in &status.advice {
-            let _ = writeln!(text, "- {}", printable(advice));
-        }
-        return text;
-    }
-    if status.ready && status.leader.is_some() {
-        return paint.apply(Tone::Good, "All is well.") + "\n";
-    }
-    // The server gives advice only for lasting problems.
-    let moment = "Nothing that lasts is wrong; ask again in a few seconds.";
-    paint.apply(Tone::Doubtful, moment) + "\n"
-}
-
 /// The heading row of a table.
 pub(super) fn headings(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
@@ -392,7 +375,7 @@ All is well.
                     "[1mleader\u{1b}[0m   \u{1b}[32mready\u{1b}",
                     "[33mnot ready\u{1b}",
                     "[31munreachable\u{1b}",
-                    "[32mAll is well.\u{1b}",
+                    "[33mNot every member",
                 ],
             ),
             (
@@ -402,7 +385,7 @@ All is well.
                     "[31mnone known\u{1b}",
                     "[31mcannot issue\u{1b}",
                     "[31min 0 s",
-                    "[33mNothing that lasts",
+                    "[33mNot every member",
                 ],
             ),
         ] {

@@ -4,7 +4,9 @@
 //! compare terms and test for a leader. Names are those of the proto file; fields may be added,
 //! never renamed.
 
-use chancery_api::chancery::cluster::v1::{Authority, Member, OutagePart, StatusResponse};
+use chancery_api::chancery::cluster::v1::{
+    Authority, Condition, Member, OutagePart, StatusResponse,
+};
 use serde::Serialize;
 
 /// The JSON object of `cluster status`.
@@ -20,6 +22,7 @@ pub(super) struct Report<'a> {
     members: Vec<MemberReport<'a>>,
     authorities: Vec<AuthorityReport<'a>>,
     advice: &'a [String],
+    conditions: Vec<ConditionReport<'a>>,
     ready: bool,
     outage_budget_seconds: i64,
     feature_level: u32,
@@ -30,6 +33,18 @@ pub(super) struct Report<'a> {
     authority_scope: &'a str,
     scope_left: &'a [String],
     upstream: Option<UpstreamReport<'a>>,
+}
+
+#[derive(Debug, Serialize)]
+struct ConditionReport<'a> {
+    name: &'a str,
+    severity: &'a str,
+    subject: Option<&'a str>,
+    since: i64,
+    cause: &'a str,
+    remedy: &'a str,
+    runbook: &'a str,
+    node_ids: &'a [String],
 }
 
 #[derive(Debug, Serialize)]
@@ -94,6 +109,11 @@ impl<'a> From<&'a StatusResponse> for Report<'a> {
                 .map(AuthorityReport::from)
                 .collect(),
             advice: &status.advice,
+            conditions: status
+                .conditions
+                .iter()
+                .map(ConditionReport::from)
+                .collect(),
             ready: status.ready,
             outage_budget_seconds: status.outage_budget_seconds,
             feature_level: status.feature_level,
@@ -109,6 +129,21 @@ impl<'a> From<&'a StatusResponse> for Report<'a> {
                 certified_until: Some(upstream.certified_until).filter(|at| *at != 0),
                 trouble: present(&upstream.trouble),
             }),
+        }
+    }
+}
+
+impl<'a> From<&'a Condition> for ConditionReport<'a> {
+    fn from(condition: &'a Condition) -> Self {
+        ConditionReport {
+            name: &condition.name,
+            severity: &condition.severity,
+            subject: present(&condition.subject),
+            since: condition.since,
+            cause: &condition.cause,
+            remedy: &condition.remedy,
+            runbook: &condition.runbook,
+            node_ids: &condition.node_ids,
         }
     }
 }
@@ -182,7 +217,7 @@ mod tests {
              \"expires_at\":1552410266,\"kind\":\"x509\",\"node_id\":null,\"status\":\"active\"}],\
              \"authority_scope\":\"shared\",\
              \"clock_offset_ms\":-3,\"cluster_clock_ms\":1552406666000,\
-             \"cluster_id\":\"c-1\",\"feature_level\":1,\"freshness_ms\":12,\"issuance_mode\":\"direct\",\"leader\":\"1\",\
+             \"cluster_id\":\"c-1\",\"conditions\":[],\"feature_level\":1,\"freshness_ms\":12,\"issuance_mode\":\"direct\",\"leader\":\"1\",\
              \"members\":[{\"api\":\"one:8081\",\"applied_index\":1042,\"auto_promote\":false,\"boot\":2,\"clock_skew_ms\":0,\
              \"id\":\"1\",\"key_backend\":\"pkcs11\",\"not_ready\":null,\"peer\":\"one:8082\",\"reachable\":true,\
              \"replaces\":null,\"role\":\"leader\",\"shortfall\":null,\"state_digest\":\"abcdef0123456789\",\"version\":\"0.1.0\",\
