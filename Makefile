@@ -11,6 +11,8 @@ DEV := --workspace --features chancery-node/faults,chancery-hsm/testing,chancery
 TESTED := $(DEV) --bins --tests
 # The same packages as `make build`; a different set would rebuild dependencies with other features.
 RELEASE := -p chancery-node -p chancery-agent -p chancery-load -p chancery-tests
+# `make faults` and `make reliability` run servers as users do, without debug assertions, which could hide a fault.
+FAULTS := --profile faults -p chancery-node -p chancery-tests --features chancery-node/faults --bin chancery --bin chancery-faults
 # The installed programs.
 PROGRAMS := chancery chancery-agent chancery-load
 INSTALLED := $(addprefix --bin ,$(PROGRAMS))
@@ -72,13 +74,13 @@ test-long: setup ## every test, full counts
 	@$(MAKE) --no-print-directory reliability
 
 reliability: setup ## a fixed number of rounds of every fault; resumes after an interruption (SEED=n)
-	@scripts/progress $(CARGO) build $(TESTED)
-	@bin="$$(scripts/bin-dir debug)"; "$$bin/chancery-faults" --counts full --seed $(or $(SEED),1) \
+	@scripts/progress $(CARGO) build $(FAULTS)
+	@bin="$$(scripts/bin-dir faults)"; "$$bin/chancery-faults" --counts full --seed $(or $(SEED),1) \
 		--record "$$bin/reliability-$$(git rev-parse --short HEAD)-$(or $(SEED),1).jsonl"
 
 faults: setup ## faults on real processes for a quarter of an hour; needs root (ARGS="--list": which)
-	@scripts/progress $(CARGO) build $(TESTED)
-	@$$(scripts/bin-dir debug)/chancery-faults $(ARGS)
+	@scripts/progress $(CARGO) build $(FAULTS)
+	@$$(scripts/bin-dir faults)/chancery-faults $(ARGS)
 
 sim: setup ## simulated clusters: SEED=n runs one again, SEEDS=n that many
 	@CHANCERY_SIM_SEED=$(SEED) CHANCERY_SIM_SEEDS=$(SEEDS) \

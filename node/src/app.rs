@@ -54,7 +54,7 @@ use self::api::{Api, log_admin_api, serve_status};
 use self::attestors::read_attestor_files;
 use self::background::{spawn_authority_tasks, spawn_maintenance_tasks};
 use self::ca_keys::KeyBackend;
-use self::catching_up::{must_catch_up, note_behind, start_again};
+use self::catching_up::{must_start_again, note_reason, start_again};
 pub(crate) use self::checks::{check_all, check_start};
 use self::cluster::Cluster;
 pub(crate) use self::data_dir::{LockedDataDir, QUARANTINE, lock_data_dir};
@@ -140,7 +140,7 @@ pub fn run(
     service_runtime.shutdown_timeout(Duration::from_millis(200));
     consensus_runtime.shutdown_timeout(Duration::from_millis(200));
     match result {
-        Err(error) if must_catch_up(&error) => Err(start_again()),
+        Err(error) if must_start_again(&error) => Err(start_again()),
         // A StatefulSet that is scaled up again gives the pod its old volume.
         Err(error) if error.is::<Removed>() && config.kubernetes.stateful_set.is_some() => {
             set_aside(&config)?;
@@ -193,7 +193,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     };
 
     // The state of the other members, if the disk is an older copy.
-    let caught_up = node.catch_up(&config, &host, peer_port, &mut signals.stop);
+    let caught_up = node.catch_up(&config, &host, peer_port, &admin_port, &mut signals.stop);
     let Some(peer_port) = caught_up.await? else {
         return Ok(());
     };
@@ -249,8 +249,8 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     };
     let reason = running.stop_reason(&parts, &mut signals.stop).await;
     status_line.abort();
-    if reason.as_ref().is_some_and(must_catch_up) {
-        note_behind(&parts.config.data_dir)?;
+    if let Some(reason) = reason.as_ref().filter(|reason| must_start_again(reason)) {
+        note_reason(&parts.config.data_dir, reason)?;
     }
     report_stop(&parts, reason.as_ref());
     stop(&parts.cluster, &mut running).await;
@@ -309,9 +309,9 @@ fn report_stop(parts: &Parts, reason: Option<&anyhow::Error>) {
             manager.stopping("Stopping: handing over leadership and finishing calls");
             tracing::info!("stopping: handing over leadership and finishing calls");
         }
-        Some(error) if must_catch_up(error) => {
-            manager.status("Starting again to catch up with the other nodes");
-            tracing::warn!("starting again to catch up: {error}");
+        Some(error) if must_start_again(error) => {
+            manager.status("Starting again without consensus");
+            tracing::warn!("starting again without consensus: {error}");
         }
         Some(error) => {
             let error = format!("{error:#}");

@@ -252,7 +252,7 @@ fn known(proposal: Proposal) -> Result<Proposal, StoreError> {
 }
 
 /// Approximate size of an encoded log entry in bytes.
-pub(crate) fn log_entry_bytes(entry: &LogEntry) -> usize {
+pub fn log_entry_bytes(entry: &LogEntry) -> usize {
     const HEAD: usize = 64;
     HEAD + match &entry.payload {
         EntryPayload::Blank => 0,

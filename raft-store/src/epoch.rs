@@ -4,14 +4,15 @@
 //! called: each call between peers names the cluster, and their keys are no longer known.
 //!
 //! Numbers that others may have seen are never used again, although writes that the state does not
-//! have are lost. Log positions, insertion sequences and the sequence number of the bundle continue
-//! [`GAP`] later, and the revision of an entry is raised with its next change. Remembered outcomes
-//! of requests are dropped: a request id begins with a node id, and no node that could repeat a
-//! request is a member. Join tokens are dropped too: one that was used since is no longer secret,
-//! because the agent's SPIFFE ID ends with it.
+//! have are lost. Log positions, insertion sequences and the sequence number of the bundle skip
+//! ahead ([`numbers`]), and the revision of an entry does so with its next change. Remembered
+//! outcomes of requests are dropped: a request id begins with a node id, and no node that could
+//! repeat a request is a member. Join tokens are dropped too: one that was used since is no longer
+//! secret, because the agent's SPIFFE ID ends with it.
 //!
 //! SVIDs and certificates that were signed since the state was saved stay valid ([`unrecorded`]).
 
+mod numbers;
 mod unrecorded;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,8 @@ use openraft::impls::leader_id_adv::LeaderId;
 use openraft::storage::RaftStateMachine;
 use prost::Message;
 
+pub use self::numbers::GAP;
+use self::numbers::Numbers;
 use self::unrecorded::Unrecorded;
 use crate::apply::fold_digest;
 use crate::codec;
@@ -38,11 +41,6 @@ use crate::store::{Batch, Column, Durability, Row, Store, StoreError};
 use crate::types::{LogEntry, LogId, PeerNode, StoredMembership, Vote};
 use crate::view::{Table, Writes, meta};
 
-/// How far numbers skip ahead: more than any cluster writes between a backup and its restore, and
-/// so few that a thousand restores stay in the range in which JSON numbers are exact.
-pub const GAP: u64 = 1 << 40;
-/// The same for the revision number of an entry, which only its updates increase.
-const REVISION_GAP: i64 = 1 << 20;
 /// Log entries that are read and applied together.
 const REPLAY_ENTRIES: usize = 512;
 
@@ -328,7 +326,8 @@ impl<'a> Conversion<'a> {
             return Err(missing("cluster id"));
         }
         let full = || StoreError::corrupt("a counter of the state is about to overflow");
-        let later = |number: u64| number.checked_add(GAP).ok_or_else(full);
+        let numbers = Numbers::of(beginning, cluster.clock_ms);
+        let later = |number: u64| numbers.after(number).ok_or_else(full);
         let term = applied.leader_id.term.checked_add(1).ok_or_else(full)?;
         let node_id = cluster.last_node_id.max(self.node_id_max);
         let node_id = node_id.checked_add(1).ok_or_else(full)?;
@@ -353,10 +352,8 @@ impl<'a> Conversion<'a> {
         cluster.holder_rows += holders.len() as u64;
         cluster.last_sequence = later(cluster.last_sequence)?;
         cluster.bundle_sequence = later(cluster.bundle_sequence)?;
-        cluster.revision_floor = cluster
-            .revision_floor
-            .max(self.revision_max)
-            .saturating_add(REVISION_GAP);
+        let revision = cluster.revision_floor.max(self.revision_max).max(0);
+        cluster.revision_floor = i64::try_from(later(revision.unsigned_abs())?).unwrap_or(i64::MAX);
         cluster.founding_peers.clone_from(&beginning.founding_peers);
         let trust_domain = cluster.trust_domain.clone();
 

@@ -40,6 +40,9 @@ pub struct IdentityRecord {
     /// The disk is an older copy, as its peers found: the node must copy their state before it takes
     /// part in consensus again.
     pub behind: bool,
+    /// The node has committed log entries that its peers have lost. It never takes part in
+    /// consensus again, so that its data stays as it is for a recovery.
+    pub diverged: bool,
 }
 
 /// Address and key of a member.
@@ -76,6 +79,8 @@ struct Record {
     founded: bool,
     #[prost(bool, tag = "9")]
     behind: bool,
+    #[prost(bool, tag = "10")]
+    diverged: bool,
 }
 
 /// The record cannot be read or written.
@@ -137,6 +142,7 @@ impl IdentityRecord {
             pins: r.pins,
             founded: r.founded,
             behind: r.behind,
+            diverged: r.diverged,
         })
     }
 
@@ -152,6 +158,7 @@ impl IdentityRecord {
             pins: self.pins.clone(),
             founded: self.founded,
             behind: self.behind,
+            diverged: self.diverged,
         }
         .encode_to_vec();
         seal(MAGIC, &body)
@@ -247,6 +254,7 @@ mod tests {
                 spki_sha256: vec![4; 32],
             }],
             behind: true,
+            diverged: true,
         }
     }
 

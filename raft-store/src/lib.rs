@@ -34,5 +34,5 @@ pub mod view;
 pub use command::{Command, Outcome, Proposal, Refusal, RequestId};
 pub use directory::Directory;
 pub use feed::{Change, ChangeKind, FeedIndex};
-pub use machine::{Checkpoint, Registry, StateMachine};
+pub use machine::{Checkpoint, History, Registry, StateMachine};
 pub use types::{PeerNode, Types};

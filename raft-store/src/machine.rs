@@ -8,6 +8,7 @@
 //! switches a pointer, so the state is either the old or the new one, never a mixture.
 
 mod backup;
+mod history;
 pub(crate) mod transfer;
 
 use std::collections::VecDeque;
@@ -17,6 +18,7 @@ use std::thread;
 
 pub use backup::BackupMaker;
 use futures::{Stream, TryStreamExt};
+pub use history::History;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::type_config::AsyncRuntime;
 use openraft::{EntryPayload, OptionalSend};
@@ -66,6 +68,7 @@ struct Shared {
     applied: watch::Sender<Option<LogId>>,
     feed: broadcast::Sender<Change>,
     checkpoints: Mutex<VecDeque<Checkpoint>>,
+    history: Mutex<History>,
 }
 
 /// Digest of the state at a log index: the same on every node.
@@ -86,6 +89,11 @@ impl Registry {
     /// Index of the last applied log entry; 0 before the first.
     pub fn applied_index(&self) -> u64 {
         self.shared.applied.borrow().map_or(0, |id| id.index)
+    }
+
+    /// The leaders of the applied log.
+    pub fn history(&self) -> History {
+        self.shared.history().clone()
     }
 
     /// Waits until the log entry at `index` is applied here. It has no timeout of its own: set a
@@ -138,6 +146,10 @@ impl Shared {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn checkpoints(&self) -> MutexGuard<'_, VecDeque<Checkpoint>> {
         self.checkpoints
             .lock()
@@ -151,6 +163,7 @@ pub struct StateMachine<Rt: AsyncRuntime = crate::runtime::Runtime> {
     snapshots: Snapshots,
     applied: Option<LogId>,
     membership: StoredMembership,
+    history: History,
     builds: u64,
     /// Nothing was applied, installed or built yet.
     is_starting: bool,
@@ -207,6 +220,8 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
             }
             load(&*store, column)
         })?;
+        let history = store.get(Column::Raft, key::HISTORY)?;
+        let history = History::decode(&history.unwrap_or_default(), applied)?;
         let shared = Arc::new(Shared {
             store,
             column: Mutex::new(column),
@@ -214,6 +229,7 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
             applied: watch::Sender::new(applied),
             feed: broadcast::Sender::new(FEED_MAX),
             checkpoints: Mutex::default(),
+            history: Mutex::new(history.clone()),
         });
         let registry = Registry {
             shared: Arc::clone(&shared),
@@ -223,6 +239,7 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
             snapshots,
             applied,
             membership,
+            history,
             builds: 0,
             is_starting: true,
             #[cfg(feature = "faults")]
@@ -317,6 +334,8 @@ struct Group<Rt: AsyncRuntime> {
     digest: Vec<u8>,
     checkpoints: Vec<Checkpoint>,
     entries: usize,
+    /// One of the log entries is the first of its leader.
+    has_new_leader: bool,
 }
 
 impl<Rt: AsyncRuntime> StateMachine<Rt> {
@@ -329,6 +348,7 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
             digest: directory.digest().to_vec(),
             checkpoints: Vec::new(),
             entries: 0,
+            has_new_leader: false,
         }
     }
 
@@ -370,6 +390,7 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
             });
         }
         self.applied = Some(entry.log_id);
+        group.has_new_leader |= self.history.push(entry.log_id);
         group.entries += 1;
         if let Some(responder) = responder {
             group.answers.push((responder, outcome));
@@ -403,6 +424,9 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
             Table::Meta.key(meta::MEMBERSHIP),
             codec::encode_membership(&self.membership),
         );
+        if group.has_new_leader {
+            batch.put(Column::Raft, key::HISTORY, self.history.encode());
+        }
         // Not synced: the log is synced, and kept until a durable snapshot covers it. Still, the
         // store may delay this write until a synced one has ended.
         runtime::in_place(|| {
@@ -417,6 +441,7 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
                 .write()
                 .unwrap_or_else(PoisonError::into_inner);
             directory.absorb(&group.writes)?;
+            self.shared.history().clone_from(&self.history);
             self.shared.applied.send_replace(Some(applied));
         }
         {
@@ -492,6 +517,8 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for StateMachine<Rt> {
         let snapshots = self.snapshots.clone();
         let expected = snapshot_meta.last_log_id;
         let cluster_id = self.shared.directory().cluster().id.clone();
+        let history = snapshot.history(expected);
+        let history_row = history.encode();
         let (directory, applied, membership) = off_the_runtime("snapshot-install", move || {
             let loaded = fill(&*store, target, &snapshot, expected, &cluster_id)?;
             faults::point("install.filled")?;
@@ -504,6 +531,7 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for StateMachine<Rt> {
             faults::point("install.kept")?;
             let mut flip = Batch::default();
             flip.put(Column::Raft, key::STATE_COLUMN, target.name());
+            flip.put(Column::Raft, key::HISTORY, history_row);
             store.write(flip, Durability::Synced)?;
             faults::point("install.flipped")?;
             Ok::<_, io::Error>(loaded)
@@ -521,11 +549,13 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for StateMachine<Rt> {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner) = target;
             *current = directory;
+            self.shared.history().clone_from(&history);
             self.shared.applied.send_replace(applied);
         }
         self.shared.checkpoints().clear();
         self.applied = applied;
         self.membership = membership;
+        self.history = history;
         let at = FeedIndex {
             log_index: applied.map_or(0, |id| id.index),
             item: u32::MAX,

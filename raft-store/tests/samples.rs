@@ -139,6 +139,7 @@ fn identity() -> Sample {
             spki_sha256: vec![1; 32],
         }],
         behind: false,
+        diverged: false,
     };
     let dir = tempfile::tempdir().unwrap();
     record().save(dir.path()).unwrap();

@@ -7,6 +7,7 @@ use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{SubscribeRequest, Update};
 use chancery_base::environment;
 use chancery_client::servers::{Address, Backoff, is_from_server};
+use chancery_conditions::catalogue::agent::ENTRY_INVALID;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -205,6 +206,7 @@ impl RegistryFollower {
     fn publish(&self, registry: Registry) -> Result<(), AgentError> {
         // The agent trusts new roots before workloads receive SVIDs of them.
         self.agent.trust(registry.bundle.roots())?;
+        ENTRY_INVALID.replace(registry.skipped.clone());
         self.registry.send_replace(Some(Arc::new(registry)));
         Ok(())
     }

@@ -70,7 +70,8 @@ pub(super) async fn fetch(
     if let (Some(ids), Some(known)) = (changes.ids, known) {
         builder = RegistryBuilder::of(known);
         update.anew = false;
-        let removed = known.entries.keys().filter(|id| !ids.contains(*id));
+        let before = known.entries.keys().chain(known.skipped.keys());
+        let removed = before.filter(|id| !ids.contains(*id));
         update.removed_entries = removed.cloned().collect();
     }
     builder.apply(update).map_err(ClusterError::Response)?;

@@ -17,6 +17,8 @@ pub(super) struct Registry {
     pub(super) feed_index: u64,
     /// By id.
     pub(super) entries: BTreeMap<String, Arc<Entry>>,
+    /// Why each invalid entry was skipped, by id.
+    pub(super) skipped: BTreeMap<String, String>,
     /// The bundle of the agent's trust domain.
     pub(super) bundle: Arc<Bundle>,
     /// Bundles of other trust domains, by name.
@@ -52,6 +54,7 @@ impl Registry {
 #[derive(Debug, Default)]
 pub(super) struct RegistryBuilder {
     entries: BTreeMap<String, Arc<Entry>>,
+    skipped: BTreeMap<String, String>,
     bundles: BTreeMap<String, Arc<Bundle>>,
     renewals: BTreeMap<String, RenewalWindow>,
     /// More parts of the current update follow.
@@ -66,6 +69,7 @@ impl RegistryBuilder {
         bundles.insert(trust_domain, Arc::clone(&registry.bundle));
         Self {
             entries: registry.entries.clone(),
+            skipped: registry.skipped.clone(),
             bundles,
             renewals: registry.renewals.clone(),
             is_partial: false,
@@ -87,15 +91,21 @@ impl RegistryBuilder {
         self.is_partial = part.more;
         for id in part.removed_entries {
             self.entries.remove(&id);
+            self.skipped.remove(&id);
         }
         for entry in part.entries {
             let id = entry.id.clone();
             self.entries.remove(&id);
+            self.skipped.remove(&id);
             match Entry::read(entry, part.has_rights) {
                 Ok(entry) => {
                     self.entries.insert(id, Arc::new(entry));
                 }
-                Err(error) => tracing::warn!(%error, "skipping an invalid entry"),
+                Err(error) => {
+                    tracing::warn!(%error, "skipping an invalid entry");
+                    let cause = format!("entry {id} is skipped: {error}");
+                    self.skipped.insert(id, cause);
+                }
             }
         }
         for name in part.removed_bundles {
@@ -142,6 +152,7 @@ impl RegistryBuilder {
         Ok(Registry {
             feed_index,
             entries: self.entries.clone(),
+            skipped: self.skipped.clone(),
             renewals: renewals.map(|(id, w)| (id.clone(), w.clone())).collect(),
             bundle,
             federated,

@@ -1,3 +1,36 @@
 //! Conditions of a node's log, disk and links to other nodes.
 
-kinds! {}
+kinds! {
+    LOG_DIVERGED: "log_diverged", Critical,
+        meaning: "A node has confirmed writes that the other nodes have lost. It keeps its data and has stopped taking part.",
+        remedy: "Do not delete its data. Stop all nodes, and run `chancery cluster recover` on the node whose writes you want to keep.",
+        runbook: "runbooks/recover-from-one-survivor.md#the-logs-have-diverged";
+    DATA_DIR_OUTDATED: "data_dir_outdated", Warning,
+        meaning: "The data directory of a node is an older copy. The node neither votes nor issues until it has copied the state of another node.",
+        remedy: "Start the nodes that are down. If the other voters can never be a majority, run `chancery cluster recover` on the node with the newest data.",
+        runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-data-directory-is-an-older-copy";
+    TOO_MANY_OUTDATED: "too_many_outdated_nodes", Critical,
+        meaning: "So many voters have an older copy of their data directory that the others are no majority. The cluster does not heal by itself.",
+        remedy: "Stop all nodes, and run `chancery cluster recover` on the node with the newest data.",
+        runbook: "runbooks/recover-from-one-survivor.md#recover";
+    CLUSTER_SET_BACK: "cluster_set_back", Warning,
+        meaning: "An agent had received a later state than the cluster has: the cluster has lost confirmed writes. The agent has fetched the whole state again.",
+        remedy: "Check whether the disks of a majority were restored. Repeat lost changes from the audit log, bans and revocations first.",
+        runbook: "runbooks/back-up-and-restore.md#if-the-disks-of-all-nodes-were-restored";
+    LEFT_BEHIND: "left_behind", Critical,
+        meaning: "The cluster was restored or recovered without this node.",
+        remedy: "Stop the node, run `chancery cluster rejoin -yes`, and start it again.",
+        runbook: "runbooks/back-up-and-restore.md#if-a-node-of-the-old-cluster-starts-again";
+    DISK_STALLED: "disk_stalled", Warning,
+        meaning: "A write to the disk of a node takes longer than twice the election timeout. The node does not lead until the disk answers.",
+        remedy: "Check the disk of the data directory.",
+        runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-does-not-answer";
+    DISK_CHECK_FAILING: "disk_check_failing", Warning,
+        meaning: "A node cannot measure the free space of its disk, or cannot create its reserve file.",
+        remedy: "Check the file system and the permissions of the data directory.",
+        runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-is-full";
+    BACKUP_FAILED: "backup_failed", Warning,
+        meaning: "A node could not finish a backup, or could not record its time, within the last minute.",
+        remedy: "Run `chancery backup save` again, and check the node's log.",
+        runbook: "runbooks/back-up-and-restore.md#back-up";
+}

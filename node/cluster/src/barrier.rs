@@ -29,8 +29,11 @@ const INTERVAL_WITHOUT_QUORUM: Duration = Duration::from_millis(250);
 /// One in this many of these barriers requests a heartbeat of its own, to measure the round trip to
 /// a quorum.
 const PROMPT_EVERY: u32 = 20;
-/// Time limit of a read-index request to the leader.
-const LEADER_TIMEOUT: Duration = Duration::from_millis(1000);
+/// Time limit for a quorum to confirm the leader. That takes up to two round trips, because the
+/// heartbeat waits for the one before it.
+const QUORUM_TIMEOUT: Duration = Duration::from_millis(1_000);
+/// Time limit of a read-index request to the leader: one more round trip.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Callers wait for an election if a quorum was reached within this time.
 const LEADER_KNOWN: Duration = Duration::from_secs(5);
 /// Time limit for applying the log up to the read index.
@@ -220,9 +223,13 @@ impl Barriers {
     async fn request_index(&self, mode: ReadIndexMode) -> ReadIndexResult {
         let sent_at = self.consensus.clock().boottime();
         let watch = Stopwatch::start();
-        let index = match tokio::time::timeout(LEADER_TIMEOUT, self.read_index(mode)).await {
-            Ok(index) => index,
-            Err(_) => Err(BarrierError("the leader or a quorum did not answer".into())),
+        let seen = self.consensus.leadership();
+        let index = tokio::select! {
+            biased;
+            index = self.read_index(mode) => index,
+            () = self.consensus.leadership_changed(seen, LEADER_TIMEOUT) => {
+                Err(BarrierError("the leader or a quorum did not answer".into()))
+            }
         };
         if index.is_ok() && mode == ReadIndexMode::Prompt {
             chancery_telemetry::quorum_round_trip(watch.elapsed());
@@ -289,6 +296,7 @@ impl Consensus {
     pub(super) async fn read_index_here(&self, mode: ReadIndexMode) -> Result<u64, BarrierError> {
         // Age zero: only acknowledgements of heartbeats sent after this request count.
         let read_index = LinearizerOption::new(Some(Duration::ZERO), mode == ReadIndexMode::Prompt);
+        let read_index = read_index.with_wait_timeout(QUORUM_TIMEOUT);
         let confirmed = self.inner.raft.get_read_linearizer(read_index).await;
         Ok(confirmed
             .map_err(|e| BarrierError(e.to_string()))?

@@ -32,10 +32,12 @@ use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
+use super::absence::{AbsentNode, Reason};
 use super::disk::Disk;
+use super::divergence::{diverges, reason};
 use super::network::{Snapshot, chunks};
 use super::peer_keys::PeerKeys;
-use super::peers::{PeerError, PeerTransport};
+use super::peers::PeerError;
 use super::propose::Attempt;
 use super::rollback::RollbackGuard;
 use super::server::{beside, receive};
@@ -60,16 +62,10 @@ const WARN_EVERY: Duration = Duration::from_secs(15);
 
 /// The node that catches up.
 pub struct OutdatedNode {
-    /// Cluster id from the identity record.
-    pub cluster_id: String,
-    /// Node id from the identity record.
-    pub node_id: u64,
+    /// Its identity and its peers.
+    pub node: AbsentNode,
     /// Start number of this node, counted in the identity record.
     pub boot: u64,
-    /// Connections to the other members.
-    pub peers: Arc<dyn PeerTransport>,
-    /// The members, as far as this node knows them.
-    pub peer_keys: PeerKeys,
     /// The disk that holds the store.
     pub disk: Disk,
 }
@@ -80,6 +76,9 @@ pub enum CatchUpError {
     /// It was removed from the cluster in the meantime.
     #[error("{0}")]
     Removed(String),
+    /// It has committed log entries that the other members have lost.
+    #[error("{0}")]
+    Diverged(String),
     /// Its own disk failed, or it cannot read the state.
     #[error("the state of another node cannot be stored: {0}")]
     Storage(#[from] io::Error),
@@ -117,31 +116,48 @@ fn later(known: Option<Vote>, vote: Vote) -> Vote {
 ///
 /// # Errors
 /// [`CatchUpError`].
-pub async fn catch_up(node: OutdatedNode, mut storage: Storage) -> Result<u64, CatchUpError> {
+pub async fn catch_up(outdated: OutdatedNode, storage: Storage) -> Result<u64, CatchUpError> {
+    let node = &outdated.node;
+    node.raise(Reason::Outdated, "");
+    let result = tokio::select! {
+        biased;
+        result = copy_state(&outdated, storage) => result,
+        never = node.report(Reason::Outdated) => match never {},
+    };
+    node.caught_up();
+    result
+}
+
+async fn copy_state(outdated: &OutdatedNode, mut storage: Storage) -> Result<u64, CatchUpError> {
+    let OutdatedNode { node, boot, disk } = outdated;
     let own = RollbackGuard::new(
         storage.log.witness(),
         storage.registry.clone(),
         node.node_id,
-        node.boot,
+        *boot,
     );
     let network = Network {
-        cluster_id: node.cluster_id.into(),
+        cluster_id: node.cluster_id.as_str().into(),
         me: node.node_id,
-        peers: node.peers,
+        peers: Arc::clone(&node.peers),
         rollback: own,
     };
     let mut remembered = Remembered {
-        boot: node.boot,
+        boot: *boot,
         vote: storage.log.durable().vote,
     };
     let mut warn_at = Instant::now() + WARN_AFTER;
     loop {
-        let members = members(&storage, &node.peer_keys, network.me);
+        let members = node.others();
         learn(&network, &node.peer_keys, &members, &mut remembered).await?;
         let mut errors = Vec::new();
         for member in members {
-            let received = request_state(&network, member, &storage, &node.disk, &mut remembered);
+            let received = request_state(&network, member, &storage, disk, &mut remembered);
             match received.await {
+                Ok(snapshot) if diverges(&storage.registry.history(), &snapshot) => {
+                    let why = reason(member, storage.registry.applied_index());
+                    return Err(CatchUpError::Diverged(why));
+                }
                 Ok(snapshot) => {
                     let log_index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
                     install(&mut storage, snapshot, remembered.vote).await?;
@@ -152,27 +168,17 @@ pub async fn catch_up(node: OutdatedNode, mut storage: Storage) -> Result<u64, C
                 Err(Failed::Member(error)) => errors.push(error),
             }
         }
+        let errors = errors.join("; ");
+        node.raise(Reason::Outdated, &format!(" ({errors})"));
         if Instant::now() >= warn_at {
             tracing::warn!(
-                errors = errors.join("; "),
+                errors,
                 "this node cannot catch up yet: a majority of the voters must run without it"
             );
             warn_at = Instant::now() + WARN_EVERY;
         }
         sleep(RETRY_PAUSE).await;
     }
-}
-
-fn members(storage: &Storage, peer_keys: &PeerKeys, me: u64) -> Vec<u64> {
-    let mut members: Vec<u64> = {
-        let state = storage.registry.read();
-        state.members().map(|member| member.node_id).collect()
-    };
-    members.extend(peer_keys.reported());
-    members.retain(|id| *id != me);
-    members.sort_unstable();
-    members.dedup();
-    members
 }
 
 /// Asks every member what it remembers of this node, and which members it knows.
@@ -249,7 +255,7 @@ async fn request_state(
     let received = receive(
         (&storage.snapshots, "catch-up"),
         disk,
-        first.total_bytes,
+        &first,
         chunks,
         move |error: io::Error| {
             failed.send_replace(Some(error.to_string()));
@@ -317,7 +323,8 @@ impl Consensus {
         let target = inner.network.target(to);
         let vote = target.standing.as_ref().and_then(|own| own.vote.as_ref());
         let vote = convert::vote_from(vote).map_err(|e| Status::unavailable(e.to_string()))?;
-        let chunks = chunks(target, &vote, &file).map_err(unreadable)?;
+        let chunks =
+            chunks(target, &vote, &self.registry().history(), &file).map_err(unreadable)?;
         Ok(chunks.map(Ok).boxed())
     }
 

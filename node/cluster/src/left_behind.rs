@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use chancery_conditions::catalogue::consensus::LEFT_BEHIND;
 use chancery_transport::PeerTls;
 
 use super::formation::{Plan, say_hello};
@@ -58,6 +59,8 @@ pub async fn left_behind(
             if age.is_none() {
                 return found;
             }
+            // It lasts: an epoch that has ended does not begin again.
+            LEFT_BEHIND.raise("", &found);
             if told.is_multiple_of(TELL_EVERY) {
                 tracing::error!(error = %found, "left behind");
             }

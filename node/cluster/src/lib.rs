@@ -4,6 +4,7 @@
 //! Only this crate and `raft-store` use openraft. The Raft core, its log writer and the peer
 //! network run on their own tokio runtime, so that a signing load cannot delay heartbeats.
 
+pub mod absence;
 pub mod addresses;
 pub mod agreement;
 pub mod barrier;
@@ -11,6 +12,7 @@ pub mod catch_up;
 pub mod conditions;
 mod departed;
 pub mod disk;
+mod divergence;
 pub mod formation;
 mod group_commit;
 pub mod left_behind;
@@ -18,6 +20,7 @@ pub mod membership;
 mod network;
 pub mod peer_keys;
 pub mod peers;
+mod pieces;
 pub mod progress;
 pub mod propose;
 mod report;
@@ -196,6 +199,10 @@ pub enum ConsensusError {
     /// it starts consensus again.
     #[error("{0}")]
     RolledBack(String),
+    /// This node has committed log entries that its peers have lost. It must never start consensus
+    /// on this data again.
+    #[error("{0}")]
+    Diverged(String),
     /// Another part of consensus requires this process to end.
     #[error("{0}")]
     Ended(String),
@@ -225,12 +232,9 @@ impl Leadership {
 impl Consensus {
     /// Starts Raft on the current runtime, which must be the one reserved for it.
     pub async fn start(start: Start, storage: Storage) -> Result<Self, ConsensusError> {
-        let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
+        let timers = Timers::new(start.heartbeat, start.election);
         let config = openraft::Config {
             cluster_name: start.cluster_id.clone(),
-            heartbeat_interval: ms(start.heartbeat),
-            election_timeout_min: ms(start.election.0),
-            election_timeout_max: ms(start.election.1),
             enable_pre_vote: Some(true),
             // A leader sends log entries before its own disk has them. If it lost such entries in a
             // crash and continued in the same term, it would write other entries under the same log
@@ -242,7 +246,7 @@ impl Consensus {
             max_payload_entries: 512,
             replication_lag_threshold: start.snapshot_after,
             install_snapshot_timeout: 600_000,
-            ..openraft::Config::default()
+            ..timers.limits()
         };
         let config = config
             .validate()
@@ -288,7 +292,7 @@ impl Consensus {
             quorum_at: AtomicU64::new(0),
             voter_time: VoterTime::default(),
             group_commit: GroupCommit::default(),
-            timers: Timers::new(start.heartbeat, start.election.1),
+            timers,
             voters_clocks: Mutex::default(),
             contacts,
         };
@@ -460,10 +464,12 @@ impl Consensus {
     /// State digests, as peers receive them.
     pub fn checkpoints(&self) -> Vec<WireCheckpoint> {
         let checkpoints = self.registry().checkpoints().into_iter();
+        let history = self.registry().history();
         checkpoints
             .map(|c| WireCheckpoint {
                 index: c.index,
                 digest: c.digest,
+                log_id: history.log_id(c.index).as_ref().map(wire::log_id),
             })
             .collect()
     }
@@ -705,14 +711,6 @@ impl Consensus {
         self.step_down().await;
         if self.is_leader() && self.inner.disk.is_stalled() {
             self.set_heartbeats(false);
-        }
-    }
-
-    /// Sets whether this node may start elections, and send heartbeats while it leads.
-    pub fn set_candidate(&self, stands: bool) {
-        self.inner.raft.runtime_config().elect(stands);
-        if stands {
-            self.set_heartbeats(true);
         }
     }
 

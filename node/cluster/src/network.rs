@@ -7,6 +7,7 @@ use std::time::Duration;
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_raft_store::snapshot::SnapshotFile;
 use chancery_raft_store::types::{PeerNode, Types, Vote};
+use chancery_raft_store::{History, codec};
 use futures::StreamExt;
 use openraft::OptionalSend;
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -16,17 +17,19 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use tokio::time::Instant;
 
 use super::peers::{PeerError, PeerTransport};
+use super::pieces::{PieceSize, transfer_time};
 use super::rollback::RollbackGuard;
 use super::wire as convert;
 
 /// Size of a snapshot chunk.
 const CHUNK_BYTES: usize = 1 << 20;
 /// Shortest time limit for appending log entries: a peer with a busy disk is not unreachable.
-/// Heartbeats have openraft's own, shorter limit.
+/// openraft ends heartbeats sooner.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time limit for sending a snapshot.
+/// Time limit for a snapshot, besides the time that it takes on a slow link.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A snapshot of openraft, in a file.
@@ -65,6 +68,7 @@ impl RaftNetworkFactory<Types> for Network {
         Link {
             network: self.clone(),
             to: target,
+            pieces: PieceSize::default(),
         }
     }
 }
@@ -73,6 +77,7 @@ impl RaftNetworkFactory<Types> for Network {
 pub struct Link {
     network: Network,
     to: u64,
+    pieces: PieceSize,
 }
 
 impl Link {
@@ -103,32 +108,36 @@ impl RaftNetworkV2<Types> for Link {
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<Types>,
+        mut rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         self.may_take_part()?;
-        let limit = if rpc.entries.is_empty() {
-            option.hard_ttl()
-        } else {
-            option.hard_ttl().max(APPEND_TIMEOUT)
-        };
+        let sizes = rpc.entries.iter().map(codec::log_entry_bytes);
+        let limit = option.hard_ttl().max(APPEND_TIMEOUT);
+        let piece = self.pieces.cut(sizes, limit);
+        rpc.entries.truncate(piece.entries);
         let others = if rpc.entries.is_empty() {
             Vec::new()
         } else {
             self.network.rollback.seen_of_others(self.to)
         };
         let message = convert::append_request(self.network.target(self.to), others, &rpc);
-        let last = rpc.entries.last().map(|entry| entry.log_id.index);
-        let answer = self
-            .network
-            .peers
-            .append(self.to, message, limit)
-            .await
-            .map_err(|e| rpc_error(self.network.rollback.inspect(e)))?;
+        let sent = Instant::now();
+        let answer = self.network.peers.append(self.to, message, piece.limit);
+        let answer = answer.await;
+        if matches!(answer, Err(PeerError::Unreachable { .. })) {
+            self.pieces.timed_out(piece);
+        }
+        let answer = answer.map_err(|e| rpc_error(self.network.rollback.inspect(e)))?;
+        self.pieces.answered(piece, sent.elapsed());
         let answer = convert::append_response_from(&answer).map_err(bad_answer)?;
         // The follower answers when the log entries are on its disk, and its vote before them.
-        if let (AppendEntriesResponse::Success, Some(last)) = (&answer, last) {
-            self.network.rollback.acknowledged(self.to, rpc.vote, last);
+        if let (AppendEntriesResponse::Success, Some(last)) = (&answer, rpc.entries.last()) {
+            let (last, rollback) = (last.log_id, &self.network.rollback);
+            rollback.acknowledged(self.to, rpc.vote, last.index);
+            if piece.is_partial {
+                return Ok(AppendEntriesResponse::PartialSuccess(Some(last)));
+            }
         }
         Ok(answer)
     }
@@ -174,12 +183,15 @@ impl RaftNetworkV2<Types> for Link {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let chunks = chunks(self.network.target(self.to), &vote, &snapshot.snapshot)
-            .map_err(|e| StreamingError::Unreachable(Unreachable::new(&e)))?;
-        let send = self
-            .network
-            .peers
-            .install_snapshot(self.to, chunks, SNAPSHOT_TIMEOUT);
+        let unreadable = |e: std::io::Error| StreamingError::Unreachable(Unreachable::new(&e));
+        let (target, history) = (
+            self.network.target(self.to),
+            self.network.rollback.history(),
+        );
+        let chunks = chunks(target, &vote, &history, &snapshot.snapshot).map_err(unreadable)?;
+        let file = std::fs::metadata(snapshot.snapshot.path()).map_err(unreadable)?;
+        let limit = SNAPSHOT_TIMEOUT + transfer_time(file.len());
+        let send = self.network.peers.install_snapshot(self.to, chunks, limit);
         let answer = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
@@ -213,12 +225,13 @@ impl RaftNetworkV2<Types> for Link {
     }
 }
 
-/// The snapshot file as messages; the first has the target, the vote and the size. If the file
-/// cannot be read to its end, the stream ends early and the receiver refuses it because of the
-/// size.
+/// The snapshot file as messages; the first has the target, the vote, the history and the size. If
+/// the file cannot be read to its end, the stream ends early and the receiver refuses it because of
+/// the size.
 pub(super) fn chunks(
     target: wire::Target,
     vote: &Vote,
+    history: &History,
     snapshot: &SnapshotFile,
 ) -> std::io::Result<futures::stream::BoxStream<'static, wire::SnapshotChunk>> {
     let mut file = std::fs::File::open(snapshot.path())?;
@@ -227,6 +240,7 @@ pub(super) fn chunks(
         vote: Some(convert::vote(vote)),
         total_bytes: file.metadata()?.len(),
         chunk: Vec::new(),
+        leaders: history.leaders().iter().map(convert::log_id).collect(),
     };
     let keep = snapshot.clone();
     let rest = std::iter::from_fn(move || {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::pin;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -27,6 +27,9 @@ use super::rollback::refuses_as_rolled_back;
 /// Largest message between peers. Log entries are read in pieces of 1 MiB, but a single one may
 /// hold a request of 4 MiB.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
+
+/// Log entries or proposals of more bytes than this use the connection for bulk data.
+const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// Metadata key of a refusal: the caller was removed from the cluster.
 pub(super) const REMOVED: &str = "chancery-removed";
@@ -153,6 +156,13 @@ pub trait PeerTransport: Send + Sync + 'static {
         m: wire::HandOverRequest,
         timeout: Duration,
     ) -> Result<wire::HandOverResponse, PeerError>;
+    /// Report why this node does not take part in Raft.
+    async fn report_absence(
+        &self,
+        to: u64,
+        m: wire::ReportAbsenceRequest,
+        timeout: Duration,
+    ) -> Result<wire::ReportAbsenceResponse, PeerError>;
     /// Request a certificate for an intermediate from a member with the token.
     async fn certify(
         &self,
@@ -180,8 +190,20 @@ pub trait PeerTransport: Send + Sync + 'static {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
     Raft,
-    Snapshot,
+    Bulk,
     Control,
+}
+
+impl Purpose {
+    /// This purpose, unless `payload` is bulk data.
+    fn or_bulk(self, payload: &[Vec<u8>]) -> Self {
+        let bytes: usize = payload.iter().map(Vec::len).sum();
+        if bytes > SMALL_BYTES_MAX {
+            Self::Bulk
+        } else {
+            self
+        }
+    }
 }
 
 /// gRPC connections to peers, over TLS 1.3 with known keys.
@@ -201,15 +223,22 @@ impl GrpcPeers {
         }
     }
 
+    fn channels(&self) -> MutexGuard<'_, BTreeMap<(u64, Purpose), (String, Channel)>> {
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn channel(&self, node: u64, purpose: Purpose) -> Result<Channel, PeerError> {
         let (address, pin) = self.pins.find(node).ok_or(PeerError::Unknown(node))?;
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels();
         if let Some((known, channel)) = channels.get(&(node, purpose))
             && *known == address
         {
             return Ok(channel.clone());
         }
-        let channel = self.tls.channel(&address, pin);
+        let channel = match purpose {
+            Purpose::Bulk => self.tls.bulk_channel(&address, pin),
+            Purpose::Raft | Purpose::Control => self.tls.channel(&address, pin),
+        };
         channels.insert((node, purpose), (address, channel.clone()));
         Ok(channel)
     }
@@ -240,12 +269,25 @@ impl GrpcPeers {
                 let why = format!("{why} ({address})");
                 PeerError::Unreachable { node, why }
             }
+            PeerError::NotConnected { .. } => {
+                // The connection for bulk data would take much longer to notice that it is broken.
+                self.channels().remove(&(node, Purpose::Bulk));
+                error
+            }
             other => other,
         })
     }
 
     fn control(&self, node: u64) -> Result<ControlClient<Channel>, PeerError> {
-        let client = ControlClient::new(self.channel(node, Purpose::Control)?);
+        self.control_for(node, Purpose::Control)
+    }
+
+    fn control_for(
+        &self,
+        node: u64,
+        purpose: Purpose,
+    ) -> Result<ControlClient<Channel>, PeerError> {
+        let client = ControlClient::new(self.channel(node, purpose)?);
         Ok(client
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
@@ -306,8 +348,8 @@ impl PeerTransport for GrpcPeers {
         m: wire::AppendRequest,
         timeout: Duration,
     ) -> Result<wire::AppendResponse, PeerError> {
-        self.call(to, timeout, self.raft(to, Purpose::Raft)?.append(m))
-            .await
+        let mut client = self.raft(to, Purpose::Raft.or_bulk(&m.entries))?;
+        self.call(to, timeout, client.append(m)).await
     }
 
     async fn vote(
@@ -336,7 +378,7 @@ impl PeerTransport for GrpcPeers {
         chunks: BoxStream<'static, wire::SnapshotChunk>,
         timeout: Duration,
     ) -> Result<wire::SnapshotResponse, PeerError> {
-        let mut client = self.raft(to, Purpose::Snapshot)?;
+        let mut client = self.raft(to, Purpose::Bulk)?;
         self.call(to, timeout, client.install_snapshot(Chunks(chunks)))
             .await
     }
@@ -361,7 +403,7 @@ impl PeerTransport for GrpcPeers {
         m: wire::CatchUpRequest,
         timeout: Duration,
     ) -> Result<StateChunks, PeerError> {
-        let mut client = self.raft(to, Purpose::Snapshot)?;
+        let mut client = self.raft(to, Purpose::Bulk)?;
         let chunks = self.call(to, timeout, client.catch_up(m)).await?;
         Ok(chunks.boxed())
     }
@@ -372,7 +414,8 @@ impl PeerTransport for GrpcPeers {
         m: wire::ForwardRequest,
         timeout: Duration,
     ) -> Result<wire::ForwardResponse, PeerError> {
-        self.call(to, timeout, self.control(to)?.forward(m)).await
+        let mut client = self.control_for(to, Purpose::Control.or_bulk(&m.proposals))?;
+        self.call(to, timeout, client.forward(m)).await
     }
 
     async fn read_index(
@@ -402,6 +445,16 @@ impl PeerTransport for GrpcPeers {
         timeout: Duration,
     ) -> Result<wire::HandOverResponse, PeerError> {
         self.call(to, timeout, self.control(to)?.hand_over(m)).await
+    }
+
+    async fn report_absence(
+        &self,
+        to: u64,
+        m: wire::ReportAbsenceRequest,
+        timeout: Duration,
+    ) -> Result<wire::ReportAbsenceResponse, PeerError> {
+        self.call(to, timeout, self.control(to)?.report_absence(m))
+            .await
     }
 
     async fn certify(

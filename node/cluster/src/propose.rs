@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::peers::PeerError;
+use super::pieces::transfer_time;
 use super::{Consensus, Leadership, time};
 
 /// How long a write waits for an election if a leader was known shortly before.
@@ -408,7 +409,8 @@ async fn forward_loop(consensus: Consensus, mut queue: mpsc::Receiver<Forward>) 
 async fn forward_batch(consensus: &Consensus, batch: Vec<Forward>) {
     use wire::forward_result::Result as Answer;
     let network = &consensus.inner.network;
-    let Some(leader) = consensus.leadership().leader.filter(|l| *l != network.me) else {
+    let seen = consensus.leadership();
+    let Some(leader) = seen.leader.filter(|l| *l != network.me) else {
         for forward in batch {
             let _ = forward.answer.send(Attempt::Refused);
         }
@@ -416,11 +418,18 @@ async fn forward_batch(consensus: &Consensus, batch: Vec<Forward>) {
     };
     let (proposals, answers): (Vec<_>, Vec<_>) =
         batch.into_iter().map(|f| (f.bytes, f.answer)).unzip();
+    let bytes: usize = proposals.iter().map(Vec::len).sum();
+    let limit = ELECTION_WAIT + transfer_time(bytes as u64);
     let request = wire::ForwardRequest {
         target: Some(network.target(leader)),
         proposals,
     };
-    let response = network.peers.forward(leader, request, ELECTION_WAIT).await;
+    let response = tokio::select! {
+        biased;
+        response = network.peers.forward(leader, request, limit) => response,
+        // The outcomes are unknown, and batches for the next leader need the slot.
+        () = consensus.leadership_changed(seen, Duration::MAX) => return,
+    };
     let mut results = match response {
         Ok(response) => response.results.into_iter(),
         Err(error) => {

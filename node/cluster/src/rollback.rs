@@ -11,15 +11,15 @@ use std::sync::Arc;
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_raft_store::log::{Claim, PeerHistory, Sighting};
 use chancery_raft_store::types::Vote;
-use chancery_raft_store::{Registry, runtime};
+use chancery_raft_store::{History, Registry, runtime};
 use prost::Message as _;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-use super::ConsensusError;
 use super::peers::PeerError;
 use super::wire as convert;
+use super::{ConsensusError, divergence};
 
 /// Metadata key of the refusal: what the peer has seen of the caller.
 const ROLLED_BACK: &str = "chancery-rolled-back-bin";
@@ -43,8 +43,21 @@ struct Inner {
 /// Why this process must end.
 #[derive(Clone)]
 enum Ended {
-    RolledBack(String),
     Failed(String),
+    RolledBack(String),
+    Diverged(String),
+}
+
+impl Ended {
+    /// A reason replaces one of a lower rank. The higher ranks also keep the node out of consensus
+    /// until the process has ended, and the highest keeps its data.
+    fn rank(&self) -> u8 {
+        match self {
+            Self::Failed(_) => 0,
+            Self::RolledBack(_) => 1,
+            Self::Diverged(_) => 2,
+        }
+    }
 }
 
 impl RollbackGuard {
@@ -131,16 +144,36 @@ impl RollbackGuard {
         self.may_take_part()
     }
 
-    /// Fails from the moment at which this node learned that it was rolled back. Call it before and
-    /// after each step of Raft: the answer must not leave either.
+    /// Fails from the moment at which this node learned that it was rolled back or has diverged.
+    /// Call it before and after each step of Raft: the answer must not leave either.
     pub(super) fn may_take_part(&self) -> Result<(), Status> {
         match &*self.inner.ended.borrow() {
             Some(Ended::RolledBack(_)) => Err(Status::failed_precondition(format!(
                 "node {} was rolled back and has to catch up",
                 self.inner.me
             ))),
+            Some(Ended::Diverged(_)) => Err(Status::failed_precondition(format!(
+                "node {} has committed log entries that the leader lacks, and stops taking part",
+                self.inner.me
+            ))),
             _ => Ok(()),
         }
+    }
+
+    /// The leaders of this node's applied log.
+    pub(super) fn history(&self) -> History {
+        self.inner.registry.history()
+    }
+
+    /// See [`PeerHistory::leads_twice`].
+    pub(super) fn leads_twice(&self, vote: &Vote, start_id: u64) -> bool {
+        self.inner.witness.leads_twice(vote, start_id)
+    }
+
+    /// Stops this node, because the log of node `other` contradicts what it has committed.
+    pub(super) fn diverged(&self, other: u64) {
+        let applied_index = self.inner.registry.applied_index();
+        self.set_ended(Ended::Diverged(divergence::reason(other, applied_index)));
     }
 
     /// Checks a candidate before this node votes for it.
@@ -189,14 +222,9 @@ impl RollbackGuard {
         self.set_ended(Ended::Failed(why));
     }
 
-    /// A rollback replaces another reason, because it also keeps the node out of consensus until the
-    /// process has ended.
     fn set_ended(&self, why: Ended) {
         self.inner.ended.send_if_modified(|ended| {
-            let counts = match (&ended, &why) {
-                (None, _) | (Some(Ended::Failed(_)), Ended::RolledBack(_)) => true,
-                (Some(_), _) => false,
-            };
+            let counts = ended.as_ref().is_none_or(|first| first.rank() < why.rank());
             if counts {
                 *ended = Some(why);
             }
@@ -211,6 +239,7 @@ impl RollbackGuard {
         let why = ended.ok().and_then(|why| why.clone());
         match why {
             Some(Ended::RolledBack(why)) => ConsensusError::RolledBack(why),
+            Some(Ended::Diverged(why)) => ConsensusError::Diverged(why),
             Some(Ended::Failed(why)) => ConsensusError::Ended(why),
             None => std::future::pending().await,
         }

@@ -11,7 +11,7 @@ use chancery_api::chancery::peer::v1 as wire;
 use chancery_api::chancery::peer::v1::control_server::Control;
 use chancery_api::chancery::peer::v1::raft_server::Raft as RaftService;
 use chancery_raft_store::snapshot::Snapshots;
-use chancery_raft_store::{Types, runtime};
+use chancery_raft_store::{History, Types, runtime};
 use chancery_transport::{GrpcService, PeerConnection, Services};
 use futures::{Stream, StreamExt};
 use openraft::raft::AppendEntriesResponse;
@@ -21,6 +21,7 @@ use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 use tower::ServiceExt as _;
 
+use super::absence::Absences;
 use super::barrier::ReadIndexMode;
 use super::catch_up::StateChunks;
 use super::disk::Disk;
@@ -48,6 +49,7 @@ pub struct PeerServer {
     received: Arc<AtomicU64>,
     /// One copy of the state is written at a time.
     copies: Arc<Semaphore>,
+    absences: Arc<Absences>,
 }
 
 impl PeerServer {
@@ -59,6 +61,7 @@ impl PeerServer {
             status,
             received: Arc::new(AtomicU64::new(0)),
             copies: Arc::new(Semaphore::new(1)),
+            absences: Arc::default(),
         }
     }
 
@@ -72,11 +75,7 @@ impl PeerServer {
         request: &Request<T>,
         target: Option<&wire::Target>,
     ) -> Result<u64, Status> {
-        let connection = request
-            .extensions()
-            .get::<PeerConnection>()
-            .ok_or_else(|| Status::unauthenticated("not a peer connection"))?;
-        self.check_target(connection, target)
+        self.check_target(connection_of(request)?, target)
     }
 
     /// Checks a candidate and returns its request.
@@ -168,7 +167,12 @@ pub fn refusal(pins: &PeerKeys, spki: Option<&[u8; 32]>) -> Option<Status> {
     Some(status)
 }
 
-fn fatal(error: impl std::fmt::Display) -> Status {
+fn connection_of<T>(request: &Request<T>) -> Result<&PeerConnection, Status> {
+    let connection = request.extensions().get::<PeerConnection>();
+    connection.ok_or_else(|| Status::unauthenticated("not a peer connection"))
+}
+
+pub(super) fn fatal(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("consensus has stopped: {error}"))
 }
 
@@ -183,15 +187,16 @@ pub(super) async fn beside<T: Send + 'static>(
         .map_err(|_| Status::internal("a snapshot thread panicked"))
 }
 
-/// Receives a snapshot of `total` bytes and checks it. `failed` makes an error of an error of this
-/// node's disk.
+/// Receives the snapshot that the message `first` announces, and checks it. `failed` makes an error
+/// of an error of this node's disk.
 pub(super) async fn receive(
     (snapshots, name): (&Snapshots, &str),
     disk: &Disk,
-    total: u64,
+    first: &wire::SnapshotChunk,
     mut chunks: impl Stream<Item = Result<wire::SnapshotChunk, Status>> + Unpin,
     failed: impl Fn(std::io::Error) -> Status + Clone + Send + 'static,
 ) -> Result<Snapshot, Status> {
+    let total = first.total_bytes;
     if total > SNAPSHOT_BYTES_MAX {
         return Err(Status::resource_exhausted(
             "the announced snapshot is larger than 64 GiB",
@@ -222,11 +227,14 @@ pub(super) async fn receive(
     if received != total {
         return Err(Status::data_loss("fewer snapshot bytes than announced"));
     }
-    beside("snapshot-check", move || {
+    let checked = beside("snapshot-check", move || {
         out.sync_all().map_err(failed)?;
         super::status::snapshot_of(file).map_err(|e| Status::data_loss(e.to_string()))
-    })
-    .await?
+    });
+    let Snapshot { meta, snapshot } = checked.await??;
+    let leaders = first.leaders.iter().map(convert::log_id_from).collect();
+    let snapshot = snapshot.with_history(History::new(leaders, meta.last_log_id));
+    Ok(Snapshot { meta, snapshot })
 }
 
 fn bad(error: convert::WireError) -> Status {
@@ -246,6 +254,10 @@ impl RaftService for PeerServer {
         rollback.learn_from_leader(&request.get_ref().others)?;
         let rpc = convert::append_request_from(request.get_ref()).map_err(bad)?;
         let arrived = Instant::now();
+        let target = request.get_ref().target.as_ref();
+        let standing = target.and_then(|target| target.standing.as_ref());
+        let start_id = standing.map_or(0, |standing| standing.start_id);
+        self.consensus.check_append(&rpc, start_id).await?;
         let answer = self
             .consensus
             .inner
@@ -289,17 +301,13 @@ impl RaftService for PeerServer {
         &self,
         request: Request<Streaming<wire::SnapshotChunk>>,
     ) -> Result<Response<wire::SnapshotResponse>, Status> {
-        let connection = request
-            .extensions()
-            .get::<PeerConnection>()
-            .copied()
-            .ok_or_else(|| Status::unauthenticated("not a peer connection"))?;
+        let connection = *connection_of(&request)?;
         let mut chunks = request.into_inner();
         let first = chunks
             .message()
             .await?
             .ok_or_else(|| Status::invalid_argument("empty snapshot stream"))?;
-        self.check_target(&connection, first.target.as_ref())?;
+        let from = self.check_target(&connection, first.target.as_ref())?;
         let vote = convert::vote_from(first.vote.as_ref()).map_err(bad)?;
         // The process ends after a failed write: the disk may have lost data.
         let rollback = self.consensus.inner.network.rollback.clone();
@@ -313,11 +321,12 @@ impl RaftService for PeerServer {
         let snapshot = receive(
             (&inner.snapshots, &name),
             &inner.disk,
-            first.total_bytes,
+            &first,
             chunks,
             storage,
         )
         .await?;
+        self.consensus.check_snapshot(from, &snapshot)?;
         let received = first.total_bytes;
         let answer = self
             .consensus
@@ -340,13 +349,14 @@ impl RaftService for PeerServer {
         &self,
         request: Request<wire::CatchUpRequest>,
     ) -> Result<Response<StateChunks>, Status> {
-        let connection = request.extensions().get::<PeerConnection>();
-        let connection =
-            connection.ok_or_else(|| Status::unauthenticated("not a peer connection"))?;
         let target = request.get_ref().target.as_ref();
-        let from = self.identify(connection, target)?;
+        let from = self.identify(connection_of(&request)?, target)?;
         if let Some(target) = target {
             self.consensus.inner.network.rollback.check_own(target)?;
+        }
+        let (voters, _) = self.consensus.voters_and_learners();
+        if let Some(why) = self.absences.too_many_outdated(&voters) {
+            return Err(Status::failed_precondition(why));
         }
         let permit = Arc::clone(&self.copies).try_acquire_owned().map_err(|_| {
             Status::unavailable("another node is receiving the state of this one; try again")
@@ -450,5 +460,16 @@ impl Control for PeerServer {
         self.consensus.hand_over(to).await?;
         let leader = self.consensus.leadership().leader.unwrap_or(0);
         Ok(Response::new(wire::HandOverResponse { leader }))
+    }
+
+    async fn report_absence(
+        &self,
+        request: Request<wire::ReportAbsenceRequest>,
+    ) -> Result<Response<wire::ReportAbsenceResponse>, Status> {
+        let report = request.get_ref();
+        let from = self.identify(connection_of(&request)?, report.target.as_ref())?;
+        let (voters, _) = self.consensus.voters_and_learners();
+        self.absences.note(from, report, &voters);
+        Ok(Response::new(wire::ReportAbsenceResponse {}))
     }
 }

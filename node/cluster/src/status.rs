@@ -219,7 +219,9 @@ impl Members {
         let reported = {
             let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
             let reported = seen.iter().map(|(id, seen)| {
-                let checkpoints = seen.status.checkpoints.iter().map(|c| Checkpoint {
+                let checkpoints = seen.status.checkpoints.iter();
+                let checkpoints = checkpoints.filter(|c| self.consensus.has_same_log(c));
+                let checkpoints = checkpoints.map(|c| Checkpoint {
                     index: c.index,
                     digest: c.digest.clone(),
                 });

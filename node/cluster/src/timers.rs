@@ -1,114 +1,139 @@
 //! Raft's timers.
 //!
-//! openraft's ticker wakes a node at every fifth of the heartbeat interval to check whether a heartbeat or an election is
-//! due. To keep idle nodes idle, the leader sends heartbeats from a timer of its own, and the ticker runs only while an
-//! election can become due: when this node has no leader, or has not heard from it for the duration of the leader's lease.
-//! A follower starts an election only after the lease and its election timeout have passed.
+//! openraft derives the time limits of its calls from its timers: a heartbeat must be answered
+//! within the heartbeat interval, and a vote within the shortest election timeout. Short timers
+//! would then fail on a long link. So openraft's ticker is off, its settings only serve as time
+//! limits, and this module sends heartbeats and starts elections.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chancery_base::environment::until_next;
-use chancery_raft_store::Types;
+use chancery_raft_store::runtime;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use openraft::metrics::RaftServerMetrics;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Consensus;
 
 /// State of the timers of one node.
+///
+/// After a message from the leader, a follower is quiet for the longest election timeout. Then it
+/// waits for a random election timeout, and starts an election.
 #[derive(Debug)]
 pub(super) struct Timers {
     /// Interval of heartbeats.
     heartbeat: Duration,
-    /// Duration of the leader's lease: no election starts earlier after a message from the leader.
-    lease: Duration,
-    /// Arrival of the latest message from the leader that was accepted.
-    heard_leader: Mutex<Option<Instant>>,
+    /// Shortest and longest election timeout.
+    election: (Duration, Duration),
+    /// The election timeout begins no earlier.
+    quiet_until: Mutex<Instant>,
+    /// Notified when `quiet_until` moves back.
+    hurried: Notify,
     /// False after this node gave up leadership without a successor.
     sends_heartbeats: AtomicBool,
+    /// False while this node must not start elections.
+    is_candidate: AtomicBool,
 }
 
 impl Timers {
-    /// `election_max` is the longest election timeout, which openraft uses as the duration of the lease too.
-    pub(super) fn new(heartbeat: Duration, election_max: Duration) -> Self {
+    pub(super) fn new(heartbeat: Duration, election: (Duration, Duration)) -> Self {
         Self {
             heartbeat,
-            lease: election_max,
-            heard_leader: Mutex::default(),
+            election,
+            quiet_until: Mutex::new(Instant::now()),
+            hurried: Notify::new(),
             sends_heartbeats: AtomicBool::new(true),
+            is_candidate: AtomicBool::new(true),
         }
     }
 
-    fn heard_leader(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.heard_leader
+    /// openraft's default settings with the time limits that fit these timers.
+    pub(super) fn limits(&self) -> openraft::Config {
+        let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
+        // Followers refuse votes for this long after a message from the leader. It must end before
+        // the first of them starts an election.
+        let lease = ms((self.election.0 + self.election.1).saturating_sub(self.heartbeat / 5));
+        openraft::Config {
+            enable_tick: false,
+            // Time limit of a heartbeat. The next one waits for it, and must arrive within the lease.
+            heartbeat_interval: ms(self.heartbeat * 2),
+            // Time limit of a vote request.
+            election_timeout_min: lease.saturating_sub(1),
+            election_timeout_max: lease,
+            ..openraft::Config::default()
+        }
+    }
+
+    fn quiet_until(&self) -> MutexGuard<'_, Instant> {
+        self.quiet_until
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Renews the lease for a message from the leader that arrived `at`.
-    fn renew(&self, at: Instant) {
-        let mut heard = self.heard_leader();
+    /// Delays elections for a message from the leader that arrived `at`.
+    fn heard_leader(&self, at: Instant) {
+        let mut until = self.quiet_until();
         // Messages may be answered in another order than they arrived.
-        *heard = (*heard).max(Some(at));
+        *until = (*until).max(at + self.election.1);
     }
 
-    fn end_lease(&self) {
-        *self.heard_leader() = None;
+    fn end_quiet(&self) {
+        *self.quiet_until() = Instant::now();
+        self.hurried.notify_one();
     }
 
-    /// The rest of the lease; `None` if it has ended.
-    fn left_of_lease(&self) -> Option<Duration> {
-        let heard = *self.heard_leader();
-        let left = (heard? + self.lease).saturating_duration_since(Instant::now());
-        (!left.is_zero()).then_some(left)
-    }
-}
-
-/// Role of this node, as far as its timers depend on it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Role {
-    Leads,
-    Follows,
-    /// It knows no leader, or it is a candidate.
-    Neither,
-}
-
-impl Role {
-    fn of(metrics: &RaftServerMetrics<Types>) -> Self {
-        match metrics.state {
-            ServerState::Leader => Self::Leads,
-            ServerState::Follower | ServerState::Learner
-                if metrics.current_leader.is_some_and(|id| id != metrics.id) =>
-            {
-                Self::Follows
-            }
-            _ => Self::Neither,
+    /// Begins a random election timeout.
+    fn countdown(&self) -> Countdown {
+        let (min, max) = self.election;
+        let spread_ms = u64::try_from(max.saturating_sub(min).as_millis()).unwrap_or(u64::MAX);
+        Countdown {
+            since: Instant::now(),
+            timeout: min + Duration::from_millis(runtime::random() % spread_ms.max(1)),
         }
     }
+
+    /// Time until the next election; zero if it is due.
+    fn until_election(&self, countdown: Countdown) -> Duration {
+        let begins = countdown.since.max(*self.quiet_until());
+        (begins + countdown.timeout).saturating_duration_since(Instant::now())
+    }
+}
+
+/// An election timeout that began with a new vote or with the last attempt to be elected.
+#[derive(Clone, Copy, Debug)]
+struct Countdown {
+    since: Instant,
+    timeout: Duration,
 }
 
 impl Consensus {
-    /// Renews the leader's lease for a message that arrived `at` and was accepted.
+    /// Delays elections for a message from the leader that arrived `at` and was accepted.
     pub(super) fn heard_leader(&self, at: Instant) {
-        self.inner.timers.renew(at);
+        self.inner.timers.heard_leader(at);
     }
 
-    /// Ends the leader's lease, because it hands leadership over.
+    /// Begins the election timeout now, because the leader hands leadership over.
     pub(super) fn expect_election(&self) {
-        self.inner.timers.end_lease();
-        self.inner.raft.runtime_config().tick(true);
+        self.inner.timers.end_quiet();
+    }
+
+    /// Sets whether this node may start elections, and send heartbeats while it leads.
+    pub fn set_candidate(&self, stands: bool) {
+        self.inner.raft.runtime_config().elect(stands);
+        let timers = &self.inner.timers;
+        timers.is_candidate.store(stands, Ordering::Relaxed);
+        if stands {
+            self.set_heartbeats(true);
+        }
     }
 
     /// Starts or stops the heartbeats that this node sends while it leads.
     pub(super) fn set_heartbeats(&self, sends: bool) {
-        self.inner.raft.runtime_config().heartbeat(sends);
-        self.inner
-            .timers
-            .sends_heartbeats
-            .store(sends, Ordering::Relaxed);
+        let timers = &self.inner.timers;
+        timers.sends_heartbeats.store(sends, Ordering::Relaxed);
     }
 
     /// Interval of heartbeats.
@@ -120,19 +145,39 @@ impl Consensus {
     pub(super) async fn run_timers(self) {
         let (raft, timers) = (&self.inner.raft, &self.inner.timers);
         let mut metrics = raft.server_metrics();
+        let (mut last_vote, mut countdown) = (None, timers.countdown());
+        // The only voter wins its first election, however long its disk takes to store the vote.
+        let mut is_elected_alone = false;
         loop {
-            let role = Role::of(&metrics.borrow_watched());
-            let quiet_for = match role {
-                // At most one interval, together with other periodic tasks.
-                Role::Leads => Some(until_next(&**self.clock(), timers.heartbeat)),
-                Role::Follows => timers.left_of_lease(),
-                Role::Neither => None,
+            let (leads, vote, is_alone) = {
+                let metrics = metrics.borrow_watched();
+                let voters = metrics.membership_config.membership().voter_ids();
+                let is_alone = voters.eq([metrics.id]);
+                (metrics.state == ServerState::Leader, metrics.vote, is_alone)
             };
-            raft.runtime_config().tick(quiet_for.is_none());
-            if role == Role::Leads
-                && timers.sends_heartbeats.load(Ordering::Relaxed)
-                && raft.trigger().heartbeat().await.is_err()
-            {
+            if last_vote.replace(vote) != Some(vote) {
+                countdown = timers.countdown();
+            }
+            is_elected_alone &= is_alone && !leads && vote.leader_id.node_id == self.me();
+            let mut sent = Ok(());
+            let pause = if leads {
+                if timers.sends_heartbeats.load(Ordering::Relaxed) {
+                    sent = raft.trigger().heartbeat().await;
+                }
+                // At most one interval, together with other periodic tasks.
+                until_next(&**self.clock(), timers.heartbeat)
+            } else {
+                if is_alone || timers.until_election(countdown).is_zero() {
+                    if !is_elected_alone && timers.is_candidate.load(Ordering::Relaxed) {
+                        // With a pre-vote, unless there is no other voter. Learners ignore it.
+                        sent = raft.trigger().elect(!is_alone).await;
+                        is_elected_alone = is_alone;
+                    }
+                    countdown = timers.countdown();
+                }
+                timers.until_election(countdown)
+            };
+            if sent.is_err() {
                 return;
             }
             tokio::select! {
@@ -140,7 +185,8 @@ impl Consensus {
                 changed = metrics.changed() => if changed.is_err() {
                     return;
                 },
-                () = tokio::time::sleep(quiet_for.unwrap_or(timers.heartbeat)) => {}
+                () = timers.hurried.notified() => {}
+                () = tokio::time::sleep(pause) => {}
             }
         }
     }
@@ -150,28 +196,45 @@ impl Consensus {
 mod tests {
     use super::*;
 
-    const LEASE: Duration = Duration::from_millis(450);
+    fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
 
-    #[tokio::test(start_paused = true)]
-    async fn left_of_lease_counts_from_the_latest_message() {
-        let timers = Timers::new(Duration::from_millis(250), LEASE);
-        assert_eq!(timers.left_of_lease(), None, "no message arrived");
-        let first = Instant::now();
-        timers.renew(first);
-        tokio::time::advance(Duration::from_millis(350)).await;
-        assert_eq!(timers.left_of_lease(), Some(Duration::from_millis(100)));
-        timers.renew(Instant::now());
-        timers.renew(first);
-        assert_eq!(timers.left_of_lease(), Some(LEASE), "the latest counts");
-        tokio::time::advance(LEASE).await;
-        assert_eq!(timers.left_of_lease(), None);
+    fn timers() -> Timers {
+        Timers::new(ms(250), (ms(300), ms(450)))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn left_of_lease_after_a_hand_over_is_none() {
-        let timers = Timers::new(Duration::from_millis(250), LEASE);
-        timers.renew(Instant::now());
-        timers.end_lease();
-        assert_eq!(timers.left_of_lease(), None);
+    async fn until_election_counts_from_the_latest_message() {
+        let timers = timers();
+        let countdown = timers.countdown();
+        let timeout = timers.until_election(countdown);
+        assert!((ms(300)..ms(450)).contains(&timeout), "no message arrived");
+        let first = Instant::now();
+        timers.heard_leader(first);
+        tokio::time::advance(ms(350)).await;
+        assert_eq!(timers.until_election(countdown), ms(100) + timeout);
+        timers.heard_leader(Instant::now());
+        timers.heard_leader(first);
+        assert_eq!(timers.until_election(countdown), ms(450) + timeout);
+        tokio::time::advance(ms(900)).await;
+        assert!(timers.until_election(countdown).is_zero());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn until_election_after_a_hand_over_is_one_timeout() {
+        let timers = timers();
+        let countdown = timers.countdown();
+        tokio::time::advance(ms(5_000)).await;
+        timers.heard_leader(Instant::now());
+        timers.end_quiet();
+        assert_eq!(timers.until_election(countdown), countdown.timeout);
+    }
+
+    #[tokio::test]
+    async fn limits_lease_ends_before_the_first_election() {
+        let limits = timers().limits().validate().expect("valid settings");
+        assert_eq!(limits.heartbeat_interval, 500);
+        assert_eq!(limits.election_timeout_max, 700);
     }
 }

@@ -1,7 +1,8 @@
 //! The admin socket, from the start of the process.
 //!
 //! Calls wait until the services are there. Only `chancery cluster status` is answered earlier,
-//! while this node waits for its peers: that can take as long as somebody needs to start them.
+//! while this node waits for its peers or does not take part in consensus: that can last until an
+//! operator acts.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use chancery_api::chancery::cluster::v1::{StatusRequest, StatusResponse};
 use chancery_cluster::progress::Progress;
 use chancery_transport::{AdminSocket, GrpcService, Limits};
 use http::{Request, Response};
@@ -17,15 +19,20 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
+use tonic_prost::ProstCodec;
 use tower::{Service, ServiceExt as _};
 
 /// The call that is answered before this node belongs to a cluster.
 const STATUS: &str = "/chancery.cluster.v1.Cluster/Status";
 /// It waits this long for the services: if all peers run, the cluster forms sooner.
 const FORMS_WITHIN: Duration = Duration::from_secs(1);
+/// Other calls wait this long for a node that does not take part in consensus.
+const ABSENT_WAIT: Duration = Duration::from_secs(5);
 
 type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 type Handler = Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
+/// Returns the status of a node that does not take part in consensus.
+type AbsentStatus = Arc<dyn Fn() -> StatusResponse + Send + Sync>;
 
 /// What the socket can answer.
 #[derive(Clone)]
@@ -34,6 +41,8 @@ enum Stage {
     Starts,
     /// What this node waits for.
     Forms(Progress),
+    /// Why this node does not take part in consensus.
+    Absent(AbsentStatus),
     Serves(Handler),
 }
 
@@ -54,6 +63,11 @@ impl AdminPort {
     /// Answers `cluster status` with `progress` from now on.
     pub(super) fn forms(&self, progress: Progress) {
         self.stage.send_replace(Stage::Forms(progress));
+    }
+
+    /// Answers `cluster status` with `status` from now on, and other calls with its advice.
+    pub(super) fn is_absent(&self, status: AbsentStatus) {
+        self.stage.send_replace(Stage::Absent(status));
     }
 
     /// Lets all calls wait again: this node belongs to a cluster.
@@ -98,22 +112,36 @@ impl Service<Request<Body>> for EarlyService {
     fn call(&mut self, request: Request<Body>) -> Answer {
         let mut this = self.clone();
         Box::pin(async move {
-            let limit = match request.uri().path() {
-                STATUS => FORMS_WITHIN,
-                _ => Duration::MAX,
-            };
+            let is_status = request.uri().path() == STATUS;
+            let limit = if is_status { FORMS_WITHIN } else { ABSENT_WAIT };
             loop {
                 match this.stage(limit).await {
                     Stage::Serves(services) => return services(request).await,
-                    Stage::Forms(progress) => {
+                    Stage::Forms(progress) if is_status => {
                         return Ok(Status::unavailable(progress.sentence()).into_http());
                     }
-                    Stage::Starts if this.0.has_changed().is_err() => {
+                    Stage::Absent(status) if is_status => {
+                        return Ok(answer_status(status(), request).await);
+                    }
+                    Stage::Absent(status) => {
+                        return Ok(Status::unavailable(status().advice.join("; ")).into_http());
+                    }
+                    _ if this.0.has_changed().is_err() => {
                         return Ok(Status::unavailable("this server is stopping").into_http());
                     }
-                    Stage::Starts => {}
+                    Stage::Starts | Stage::Forms(_) => {}
                 }
             }
         })
     }
+}
+
+async fn answer_status(status: StatusResponse, request: Request<Body>) -> Response<Body> {
+    let service = tower::service_fn(move |_: tonic::Request<StatusRequest>| {
+        std::future::ready(Ok::<_, Status>(tonic::Response::new(status.clone())))
+    });
+    let codec = ProstCodec::<StatusResponse, StatusRequest>::default();
+    tonic::server::Grpc::new(codec)
+        .unary(service, request)
+        .await
 }

@@ -55,6 +55,7 @@ pub(super) fn load_or_create_record(config: &Config) -> anyhow::Result<IdentityR
         founded: false,
         pins: Vec::new(),
         behind: false,
+        diverged: false,
     };
     record.save(&config.data_dir)?;
     Ok(record)

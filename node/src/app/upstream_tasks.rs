@@ -37,6 +37,7 @@ pub(super) fn upstream_tasks(parts: &Parts) -> anyhow::Result<Option<UpstreamTas
                 LocalCluster {
                     cluster_id: directory.cluster().id.clone(),
                     bundle_sequence: directory.cluster().bundle_sequence,
+                    upstream_sequence: directory.cluster().upstream.map_or(0, |seen| seen.sequence),
                 }
             };
             let parent = Parent::new(

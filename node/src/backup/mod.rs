@@ -204,6 +204,7 @@ fn install(
         founded: true,
         pins: Vec::new(),
         behind: false,
+        diverged: false,
     };
     record.save(staged.path())?;
     let aside = data_dir.exchange(staged, &begun.past)?;

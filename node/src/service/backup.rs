@@ -9,6 +9,7 @@ use chancery_api::chancery::backup::v1 as api;
 use chancery_api::chancery::backup::v1::backup_server::Backup;
 use chancery_cluster::formation::VERSION;
 use chancery_cluster::state_handle::Freshness;
+use chancery_conditions::catalogue::consensus::BACKUP_FAILED;
 use chancery_raft_store::machine::BackupMaker;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -54,6 +55,8 @@ impl LastBackup {
         chancery_telemetry::last_backup(unix_s);
         if let Err(error) = std::fs::write(&self.file, format!("{unix_s}\n")) {
             tracing::warn!(%error, path = %self.file.display(), "cannot write the time of the last backup");
+            let cause = format!("cannot write {}: {error}", self.file.display());
+            BACKUP_FAILED.note("", cause);
         }
     }
 }
@@ -112,6 +115,7 @@ impl Backup for BackupService {
             };
             match registry.write_backup(out, &maker) {
                 Ok(header) => {
+                    BACKUP_FAILED.clear("");
                     last.record(maker.created_at_ms);
                     tracing::info!(
                         cluster = %header.cluster_id,
@@ -121,6 +125,7 @@ impl Backup for BackupService {
                 }
                 Err(error) => {
                     tracing::warn!(%error, "backup failed");
+                    BACKUP_FAILED.note("", format!("the last backup failed: {error}"));
                     // The caller may have disconnected, which may be the reason.
                     let _ = send(&runtime, &sender, Err(Status::internal(error.to_string())));
                 }

@@ -340,9 +340,22 @@ impl PeerTls {
     /// A channel to the peer with key `pin` at `address`. It connects when it is first used, and
     /// reconnects.
     pub fn channel(&self, address: &str, pin: [u8; 32]) -> Channel {
+        self.lazy_channel(endpoint(), address, pin)
+    }
+
+    /// The same for bulk data. On a slow link a ping waits behind a whole window of data, so it has
+    /// more time, and the window is smaller.
+    pub fn bulk_channel(&self, address: &str, pin: [u8; 32]) -> Channel {
+        let endpoint = endpoint()
+            .keep_alive_timeout(Duration::from_secs(30))
+            .initial_stream_window_size(1 << 20);
+        self.lazy_channel(endpoint, address, pin)
+    }
+
+    fn lazy_channel(&self, endpoint: Endpoint, address: &str, pin: [u8; 32]) -> Channel {
         let (tls, address) = (self.clone(), address.to_owned());
         let executor = ClientExecutor::default();
-        let endpoint = endpoint().executor(executor.clone());
+        let endpoint = endpoint.executor(executor.clone());
         endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
             let (tls, address, executor) = (tls.clone(), address.clone(), executor.clone());
             async move {

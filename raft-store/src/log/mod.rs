@@ -45,6 +45,8 @@ pub mod key {
     pub(crate) const OWNER: &[u8] = b"owner";
     /// What this node has seen of other nodes.
     pub const SEEN: &[u8] = b"seen";
+    /// The leaders of the applied log.
+    pub(crate) const HISTORY: &[u8] = b"history";
 }
 
 /// Bytes of log entries that one read returns at most, unless a single entry is larger: well below

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use openraft::impls::leader_id_adv::LeaderId;
 use prost::Message;
 
 use super::Position;
@@ -134,6 +135,19 @@ fn leader_of(vote: Option<Vote>) -> Option<(u64, u64)> {
 struct Rows {
     #[prost(message, repeated, tag = "1")]
     nodes: Vec<Row>,
+    #[prost(message, optional, tag = "2")]
+    leader: Option<LeaderStart>,
+}
+
+/// The latest leader that sent log entries, and the start of that node in which it led.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct LeaderStart {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+    #[prost(uint64, tag = "2")]
+    node_id: u64,
+    #[prost(fixed64, tag = "3")]
+    start_id: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -152,11 +166,19 @@ struct Row {
     start_id: u64,
 }
 
+impl Rows {
+    fn read(stored: &[u8]) -> Result<Self, StoreError> {
+        Self::decode(stored)
+            .map_err(|_| StoreError::corrupt("what was seen of other nodes does not decode"))
+    }
+}
+
 /// What one node has seen of others, and what it may claim about itself. Cheap to clone.
 #[derive(Clone)]
 pub struct PeerHistory {
     position: Arc<Mutex<Position>>,
     seen: Arc<Mutex<BTreeMap<u64, Sighting>>>,
+    leader: Arc<Mutex<Option<LeaderStart>>>,
 }
 
 impl PeerHistory {
@@ -164,9 +186,11 @@ impl PeerHistory {
         position: Arc<Mutex<Position>>,
         stored: Option<Vec<u8>>,
     ) -> Result<Self, StoreError> {
+        let stored = stored.unwrap_or_default();
         Ok(Self {
             position,
-            seen: Arc::new(Mutex::new(Self::remembered(&stored.unwrap_or_default())?)),
+            seen: Arc::new(Mutex::new(Self::remembered(&stored)?)),
+            leader: Arc::new(Mutex::new(Rows::read(&stored)?.leader)),
         })
     }
 
@@ -176,8 +200,7 @@ impl PeerHistory {
     /// # Errors
     /// The row does not decode.
     pub fn remembered(stored: &[u8]) -> Result<BTreeMap<u64, Sighting>, StoreError> {
-        let bad = |_| StoreError::corrupt("what was seen of other nodes does not decode");
-        let rows = Rows::decode(stored).map_err(bad)?;
+        let rows = Rows::read(stored)?;
         let mut seen = BTreeMap::new();
         for row in rows.nodes {
             let vote = row.vote.map(|b| codec::decode_vote(&b)).transpose()?;
@@ -209,8 +232,13 @@ impl PeerHistory {
         });
         let rows = Rows {
             nodes: nodes.collect(),
+            leader: *self.leader.lock().unwrap_or_else(PoisonError::into_inner),
         };
         Some(rows.encode_to_vec())
+    }
+
+    fn position(&self) -> Position {
+        *self.position.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn seen(&self) -> MutexGuard<'_, BTreeMap<u64, Sighting>> {
@@ -220,7 +248,7 @@ impl PeerHistory {
     /// What this node may claim about itself. `boot` and `start_id` are the number and the random
     /// number of its start; log entries up to `applied` are known to be committed.
     pub fn claim(&self, boot: u64, start_id: u64, applied: u64) -> Claim {
-        let position = *self.position.lock().unwrap_or_else(PoisonError::into_inner);
+        let position = self.position();
         let last = position.last.map(|id| id.index);
         let committed = last.map(|last| last.min(applied));
         // The log entries of the leader it voted for stay while that node leads; older ones may
@@ -276,6 +304,31 @@ impl PeerHistory {
         Ok(())
     }
 
+    /// Records in which of its starts a leader leads. Returns whether this log has entries that the
+    /// node wrote in the same term during another start.
+    ///
+    /// A leader that restarts is elected in a later term, unless its disk is an older copy. Then it
+    /// writes other log entries under the same log ids.
+    pub fn leads_twice(&self, vote: &Vote, start_id: u64) -> bool {
+        let LeaderId { term, node_id } = vote.leader_id;
+        let last = self.position().last;
+        let mut leader = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
+        if start_id == 0 || leader.is_some_and(|l| (l.term, l.node_id) > (term, node_id)) {
+            return false;
+        }
+        let is_repeated = leader
+            .is_some_and(|l| (l.term, l.node_id) == (term, node_id) && l.start_id != start_id);
+        if is_repeated && last.is_some_and(|last| last.leader_id == vote.leader_id) {
+            return true;
+        }
+        *leader = Some(LeaderStart {
+            term,
+            node_id,
+            start_id,
+        });
+        false
+    }
+
     /// Whether a node claims to have everything that was seen of it. For vote requests, which may
     /// be refused because of a late claim without harm.
     ///
@@ -292,9 +345,8 @@ impl PeerHistory {
 
 #[cfg(test)]
 mod tests {
-    use openraft::impls::leader_id_adv::LeaderId;
-
     use super::*;
+    use crate::types::LogId;
 
     fn vote(term: u64, node_id: u64, committed: bool) -> Option<Vote> {
         Some(Vote {
@@ -366,6 +418,25 @@ mod tests {
                 assert!(found.contains(part), "{what}: {found}");
             }
         }
+    }
+
+    #[test]
+    fn leads_twice_same_term_in_another_start_is_detected_after_a_restart() {
+        let leader = |term| vote(term, 2, true).expect("a vote");
+        let position = Arc::new(Mutex::new(Position {
+            last: Some(LogId::new(leader(7).leader_id, 20)),
+            ..Position::default()
+        }));
+        let open = |row| PeerHistory::new(Arc::clone(&position), row).expect("it decodes");
+        let before = open(None);
+        before.absorb(2, &claim(3, 7, 20, 20, 15));
+        assert!(!before.leads_twice(&leader(7), 100));
+        let after = open(before.encode());
+        assert!(!after.leads_twice(&leader(7), 100), "the same start");
+        assert!(!after.leads_twice(&leader(7), 0), "an older version");
+        assert!(!after.leads_twice(&leader(6), 99), "a late message");
+        assert!(after.leads_twice(&leader(7), 101));
+        assert!(!after.leads_twice(&leader(8), 101), "a later term");
     }
 
     #[test]

@@ -9,8 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use super::{Encoder, Header, check, decode};
+use crate::History;
 use crate::faults;
 use crate::store::StoreError;
+use crate::types::LogId;
 use crate::view::Writes;
 
 /// A complete snapshot file. A file that was received but not installed, or that a newer snapshot
@@ -19,6 +21,8 @@ use crate::view::Writes;
 #[derive(Clone, Debug)]
 pub struct SnapshotFile {
     inner: Arc<Inner>,
+    /// What the sender of a received snapshot knows about its log. The file does not contain it.
+    history: Option<History>,
 }
 
 #[derive(Debug)]
@@ -47,7 +51,23 @@ impl SnapshotFile {
                 doomed: AtomicBool::new(doomed),
                 whole: OnceLock::new(),
             }),
+            history: None,
         }
+    }
+
+    /// Attaches the history that was received with the file.
+    #[must_use]
+    pub fn with_history(self, history: History) -> Self {
+        Self {
+            history: Some(history),
+            ..self
+        }
+    }
+
+    /// The history of the log that led to this snapshot, which ends with `last`.
+    pub fn history(&self, last: Option<LogId>) -> History {
+        let unknown = || History::new(Vec::new(), last);
+        self.history.clone().unwrap_or_else(unknown)
     }
 
     /// Path of the file.

@@ -37,7 +37,7 @@ async fn begin_from_backup_keeps_state_under_new_cluster_id() {
     says_what_it_was_made_from(&restored.registry, begun, last);
 
     // Raft finds a purged log, a vote for this node, and a snapshot that covers both.
-    let at = log_id_of(3, 2, last + GAP);
+    let at = log_id_of(3, 2, RESTORED_AT.unsigned_abs() * 1_000_000);
     let (applied, membership) = restored.machine.applied_state().await.unwrap();
     assert_eq!(applied, Some(at));
     assert_eq!(membership.voter_ids().collect::<Vec<_>>(), [3]);

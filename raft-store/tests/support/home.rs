@@ -83,6 +83,7 @@ pub(crate) fn identity(node_id: u64) -> IdentityRecord {
         founded: true,
         pins: Vec::new(),
         behind: false,
+        diverged: false,
     }
 }
 

@@ -43,11 +43,19 @@ impl World {
     /// Replaces the disk of a stopped machine by a copy, if the other disks are sound and remember
     /// more. The machine itself may be catching up after an earlier copy.
     pub fn put_back(&self, id: u64, copy: &Copy) {
-        let mut machines = self.machines();
-        let mut others = machines.values().filter(|m| m.id != id && !m.told_removed);
-        if !others.all(|other| is_sound(other) && knows_better(other, id, copy)) {
-            return;
+        let is_noticed = {
+            let machines = self.machines();
+            let mut others = machines.values().filter(|m| m.id != id && !m.told_removed);
+            others.all(|other| is_sound(other) && knows_better(other, id, copy))
+        };
+        if is_noticed {
+            self.replace_disk(id, copy);
         }
+    }
+
+    /// Replaces the disk of a stopped machine by a copy, whether anybody can notice it or not.
+    pub fn replace_disk(&self, id: u64, copy: &Copy) {
+        let mut machines = self.machines();
         let Some(machine) = machines.get_mut(&id) else {
             return;
         };

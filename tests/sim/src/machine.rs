@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_base::environment::Clock;
+use chancery_cluster::absence::AbsentNode;
 use chancery_cluster::catch_up::{CatchUpError, OutdatedNode, catch_up};
 use chancery_cluster::disk::{Disk as RoomOnDisk, Margin};
 use chancery_cluster::peer_keys::PeerKeys;
@@ -85,6 +86,8 @@ pub struct Machine {
     pub put_back: bool,
     /// The node knows that it must catch up, as in the identity record.
     pub behind: bool,
+    /// The node has stopped taking part, because its log has diverged from the others.
+    pub diverged: bool,
     /// The node ended because it was removed. It would end again after a restart.
     pub told_removed: bool,
 }
@@ -132,6 +135,7 @@ impl Machine {
             lost: false,
             put_back: false,
             behind: false,
+            diverged: false,
             told_removed: false,
         }
     }
@@ -302,11 +306,14 @@ pub async fn start(boot: Boot, network: Network, observer: Observer) -> Result<S
     let disk = RoomOnDisk::new(&boot.directory, NO_MARGIN, Duration::MAX);
     if boot.behind {
         let outdated_node = OutdatedNode {
-            cluster_id: CLUSTER_ID.into(),
-            node_id: boot.id,
+            node: AbsentNode {
+                cluster_id: CLUSTER_ID.into(),
+                node_id: boot.id,
+                registry: storage.registry.clone(),
+                peers,
+                peer_keys: pins,
+            },
             boot: boot.boot,
-            peers,
-            peer_keys: pins,
             disk,
         };
         return match catch_up(outdated_node, storage).await {

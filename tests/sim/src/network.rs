@@ -509,6 +509,18 @@ impl PeerTransport for SimPeers {
         .await
     }
 
+    async fn report_absence(
+        &self,
+        to: u64,
+        m: wire::ReportAbsenceRequest,
+        timeout: Duration,
+    ) -> Result<wire::ReportAbsenceResponse, PeerError> {
+        self.pass(to, m, timeout, |server, request| {
+            Box::pin(async move { server.report_absence(request).await })
+        })
+        .await
+    }
+
     /// The nodes have no token.
     async fn certify(
         &self,

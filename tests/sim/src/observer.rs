@@ -70,6 +70,8 @@ struct Inner {
     put_back: BTreeSet<u64>,
     changes: Changes,
     faults: bool,
+    /// The invariants are no longer checked.
+    is_suspended: bool,
 }
 
 /// Observer of a run. Cheap to clone.
@@ -111,6 +113,7 @@ impl Observer {
                 put_back: BTreeSet::new(),
                 changes: Changes::default(),
                 faults: false,
+                is_suspended: false,
             })),
         }
     }
@@ -146,6 +149,11 @@ impl Observer {
     /// Records whether faults are being injected. Changes of members count only then.
     pub fn faults(&self, on: bool) {
         self.inner().faults = on;
+    }
+
+    /// Ends all checks, because the run breaks an assumption of Raft on purpose.
+    pub fn suspend(&self) {
+        self.inner().is_suspended = true;
     }
 
     /// Counts an event.
@@ -202,7 +210,7 @@ impl Observer {
     /// Records a write to a node's disk.
     pub fn wrote(&self, node: u64, batch: &Batch) {
         let mut inner = self.inner();
-        if inner.put_back.contains(&node) {
+        if inner.is_suspended || inner.put_back.contains(&node) {
             return;
         }
         let Some(disk) = inner.facts.disks.get(&node).cloned() else {
@@ -305,7 +313,7 @@ impl Observer {
 
 impl Inner {
     fn violated(&mut self, what: &str) {
-        if self.violation.is_none() {
+        if self.violation.is_none() && !self.is_suspended {
             let now = self.executor.now_ms();
             self.violation = Some(format!("at {now} ms: {what}"));
         }

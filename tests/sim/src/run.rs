@@ -9,6 +9,7 @@ use chancery_raft_store::view::{Table, meta};
 
 use crate::coverage::Coverage;
 use crate::executor::{Executor, Trace};
+use crate::fork;
 use crate::machine::{Machine, Running};
 use crate::nemesis;
 use crate::observer::state_column;
@@ -76,6 +77,8 @@ pub enum End {
         /// Node with the newest log.
         survivor: u64,
     },
+    /// The logs had diverged, and the complete node has kept its writes; see [`fork`].
+    Diverged,
 }
 
 /// Runs a seed.
@@ -83,20 +86,40 @@ pub enum End {
 /// # Errors
 /// Those that do not depend on the seed: no runtime, no directory.
 pub fn run(seed: u64) -> std::io::Result<Report> {
+    run_script(seed, phases)
+}
+
+/// Runs a seed in which the cluster loses confirmed writes; see [`fork`].
+///
+/// # Errors
+/// As [`run`].
+pub fn run_fork(seed: u64) -> std::io::Result<Report> {
+    run_script(seed, |world, _, random| async move {
+        fork::run(&world, random).await
+    })
+}
+
+fn run_script<F: Future<Output = Result<End, Stuck>>>(
+    seed: u64,
+    script: impl FnOnce(Arc<World>, Plan, Random) -> F,
+) -> std::io::Result<Report> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()?;
-    runtime.block_on(tokio::task::unconstrained(run_in(seed)))
+    runtime.block_on(tokio::task::unconstrained(run_in(seed, script)))
 }
 
-async fn run_in(seed: u64) -> std::io::Result<Report> {
+async fn run_in<F: Future<Output = Result<End, Stuck>>>(
+    seed: u64,
+    script: impl FnOnce(Arc<World>, Plan, Random) -> F,
+) -> std::io::Result<Report> {
     use futures::FutureExt as _;
     let mut random = Random::new(seed);
     let executor = Executor::new(random.fork());
     let world = World::new(executor.clone(), random.fork())?;
     let plan = Plan::draw(&mut random);
-    let phases = AssertUnwindSafe(executor.run(phases(Arc::clone(&world), plan, random)));
+    let phases = AssertUnwindSafe(executor.run(script(Arc::clone(&world), plan, random)));
     let end = phases.catch_unwind().await;
     let why = match &end {
         Ok(Ok(_)) => None,
@@ -268,7 +291,11 @@ async fn healed(world: &Arc<World>, random: Random) -> Result<(), Stuck> {
     let members = members(world);
     for id in &members {
         let outcome = world
-            .write(*id, workload::final_write(*id), HEALED_WITHIN)
+            .write(
+                *id,
+                workload::create_entry(&format!("last-of-{id}")),
+                HEALED_WITHIN,
+            )
             .await?;
         if let Err(refusal) = outcome.accepted() {
             return Err(Stuck(format!(

@@ -285,14 +285,14 @@ async fn read(world: &World, node: u64, running: &Running, id: String) {
     });
 }
 
-/// A unique write for the end of a run.
-pub fn final_write(node: u64) -> Command {
+/// Creates an entry with this id.
+pub fn create_entry(id: &str) -> Command {
     Command::CreateEntries(CreateEntries {
         entries: vec![Entry {
-            id: format!("last-of-{node}"),
+            id: id.into(),
             parent_path: "/spire/server".into(),
-            spiffe_path: format!("/last/{node}"),
-            selectors: vec![selector(node)],
+            spiffe_path: format!("/{id}"),
+            selectors: vec![selector(0)],
             ..Entry::default()
         }],
     })

@@ -299,6 +299,12 @@ impl World {
             world.spawn(async move {
                 match why {
                     ConsensusError::RolledBack(why) => on.rolled_back(id, group, &why).await,
+                    ConsensusError::Diverged(why) => {
+                        if let Some(machine) = on.machines().get_mut(&id) {
+                            machine.diverged = true;
+                        }
+                        on.ended(id, group, &why);
+                    }
                     why => on.ended(id, group, &why.to_string()),
                 }
             });

@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use chancery_sim::coverage::Coverage;
-use chancery_sim::run::{End, Report, run};
+use chancery_sim::run::{End, Report, run, run_fork};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Number of seeds in `make test` and in `make test-long`.
@@ -86,7 +86,7 @@ fn take_seeds(next: &AtomicU64, last: u64, sum: &Mutex<Sum>) {
             sum.three.1 += 1;
         }
         match report.outcome {
-            Ok(End::Healed) => {}
+            Ok(End::Healed | End::Diverged) => {}
             Ok(End::Standstill { .. }) => sum.standstills.push(seed),
             Err(violation) => {
                 sum.violations.insert(seed, violation);
@@ -154,6 +154,19 @@ fn a_seed_is_the_same_run_again() {
         assert_eq!(first.coverage, second.coverage, "seed {seed}");
         assert_ne!(first.trace, sound(seed + TWICE).trace, "seed {seed}");
     }
+}
+
+#[test]
+fn complete_node_after_majority_lost_writes_keeps_them() {
+    let long = std::env::var_os("CHANCERY_TEST_LONG").is_some();
+    let seeds = number("CHANCERY_SIM_SEEDS").unwrap_or(if long { 1_000 } else { 40 });
+    let failed = (1..=seeds).filter_map(|seed| {
+        let report = run_fork(seed).expect("a runtime and a directory for the run");
+        let why = report.outcome.err()?;
+        Some(format!("seed {seed} failed {why}\n{}", report.nodes))
+    });
+    let failed: Vec<String> = failed.collect();
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 
 /// Each seed has at least one partition.

@@ -3,6 +3,6 @@
 mod damaged;
 mod errors;
 mod full;
-mod node;
+pub(crate) mod node;
 mod rolled_back;
 mod stalled;

@@ -34,6 +34,7 @@ mod key_types;
 mod kubernetes;
 mod languages;
 mod ledger;
+mod links;
 mod load;
 mod logins;
 mod membership;

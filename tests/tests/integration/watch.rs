@@ -136,15 +136,13 @@ async fn watch_sends_only_own_changes() -> anyhow::Result<()> {
     let all = late.next().await?;
     ensure!(all.anew && all.entries.is_empty(), "{all:?}");
 
-    // A node rejects a position that is ahead of its log, so that the agent tries another node.
+    // A position that is ahead of the confirmed log is from a state that the cluster has lost.
     let ahead = SubscribeRequest {
         feed_index: all.feed_index + 1_000_000,
-        ..SubscribeRequest::default()
+        ..position(&all)
     };
-    let refused = Watcher::open(&agent, first, ahead).await.err();
-    let refused = refused.context("the node accepted a position ahead of its log")?;
-    let refused = refused.downcast_ref::<Status>().map(Status::code);
-    ensure!(refused == Some(Code::Unavailable), "{refused:?}");
+    let again = Watcher::open(&agent, second, ahead).await?.next().await?;
+    ensure!(again.anew && again.bundles.len() == 1, "{again:?}");
 
     // A ban closes the streams with an error that makes the agent drop nothing; the next request
     // receives the ban itself.

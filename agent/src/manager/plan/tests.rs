@@ -27,6 +27,7 @@ fn registry(ids: &[&str]) -> Registry {
     let trust_domain = TrustDomain::parse("example.org").expect("a name");
     Registry {
         feed_index: 1,
+        skipped: BTreeMap::new(),
         entries: ids.iter().map(|id| ((*id).into(), entry(id, 1))).collect(),
         bundle: Arc::new(Bundle::new(trust_domain)),
         federated: BTreeMap::new(),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_base::environment::Stopwatch;
+use chancery_conditions::catalogue::consensus::{DISK_CHECK_FAILING, DISK_STALLED};
 use chancery_raft_store::log::InFlight;
 use chancery_raft_store::store::Store;
 
@@ -16,6 +17,8 @@ use crate::status::Members;
 const STALL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often free space is measured.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+/// A failed measurement is a condition for this long.
+const FAILURE_LASTS: Duration = Duration::from_secs(3);
 
 /// Monitors until the process ends. Runs outside of the consensus runtime.
 pub async fn watch(
@@ -65,11 +68,18 @@ async fn watch_writes(disk: &Disk, writes: &InFlight, consensus: &Consensus) {
                     for_ms = oldest.as_millis(),
                     "the disk does not answer: this node gives leadership up and does not stand for election"
                 );
+                let cause = format!(
+                    "a write to the disk of {} has taken longer than {:?}",
+                    disk.inner.data_dir.display(),
+                    disk.inner.stall_limit
+                );
+                DISK_STALLED.raise("", cause);
                 consensus.set_candidate(false);
                 tokio::spawn(consensus.clone().give_up_leadership());
             }
             (true, false) => {
                 tracing::info!("the disk answers again");
+                DISK_STALLED.clear("");
                 consensus.set_candidate(true);
             }
             _ => {}
@@ -95,6 +105,9 @@ async fn watch_space(
         let measured = tokio::task::spawn_blocking(move || (store_.check(), measure(&disk_)));
         let Ok((checked, Ok((free, held)))) = measured.await else {
             tracing::warn!("free space cannot be measured");
+            let data_dir = disk.inner.data_dir.display();
+            let cause = format!("the free space of {data_dir} cannot be measured");
+            DISK_CHECK_FAILING.note_for(FAILURE_LASTS, "free space", cause);
             continue;
         };
         if let Err(error) = checked {
@@ -134,6 +147,8 @@ fn measure(disk: &Disk) -> std::io::Result<(u64, bool)> {
     }
     if let Err(error) = reserve.make() {
         tracing::warn!(%error, path = %reserve.path().display(), "cannot create the reserve file");
+        let cause = format!("cannot create {}: {error}", reserve.path().display());
+        DISK_CHECK_FAILING.note_for(FAILURE_LASTS, "reserve file", cause);
     }
     Ok((free_bytes(&disk.inner.data_dir)?, reserve.is_held()))
 }

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::nested::v1 as api;
 use chancery_api::chancery::nested::v1::nested_server::Nested;
+use chancery_base::environment::Stopwatch;
 use chancery_identity::bundle::Bundle;
 use chancery_raft_store::command::{Command, Outcome, SyncUpstream};
 use chancery_raft_store::{Directory, Refusal};
@@ -36,6 +37,8 @@ use super::gate::CallAuthorization;
 
 /// Time for the cluster to send its first report.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for a quorum to confirm this node's state before the first bundle.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Changes of the bundle within this time are sent together.
 const BATCH_WINDOW: Duration = Duration::from_millis(100);
 /// How often a stream is checked if nothing changes.
@@ -81,7 +84,10 @@ impl Nested for NestedService {
             Status::invalid_argument("the stream was closed before the first request")
         })?;
         let report = ChildReport::new(&path, first)?;
+        let began = Stopwatch::start();
         self.context.state.ensure_fresh().await?;
+        // Without a quorum the bundle is sent as unconfirmed.
+        let is_confirmed = self.context.state.barrier(BARRIER_TIMEOUT).await.is_ok();
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let attachment = Attachment {
@@ -94,6 +100,8 @@ impl Nested for NestedService {
             requests,
             report,
             sent: None,
+            began,
+            is_confirmed,
             write: None,
             record_from: Instant::now(),
             read_from: Instant::now(),
@@ -118,6 +126,9 @@ struct Attachment {
     report: ChildReport,
     /// The last bundle that the cluster received.
     sent: Option<Arc<Bundle>>,
+    began: Stopwatch,
+    /// A quorum has confirmed this node's state since the stream began.
+    is_confirmed: bool,
     /// The report that is being written to the log.
     write: Option<BoxFuture<'static, Result<Outcome, Status>>>,
     /// No report is written before this time.
@@ -181,8 +192,12 @@ impl Attachment {
         })
     }
 
-    /// The bundle, if it has changed since it was last sent.
+    /// The bundle, if it has changed or was confirmed since it was last sent.
     fn bundle(&mut self) -> Option<api::AttachResponse> {
+        let age = self.context.state.age();
+        if !self.is_confirmed && age.is_some_and(|age| age < self.began.elapsed()) {
+            (self.is_confirmed, self.sent) = (true, None);
+        }
         let bundle = self.context.issuer.bundle();
         if self.sent.as_ref() == Some(&bundle) {
             return None;
@@ -191,6 +206,7 @@ impl Attachment {
         self.sent = Some(bundle);
         Some(api::AttachResponse {
             bundle: Some(message),
+            confirmed: Some(self.is_confirmed),
         })
     }
 

@@ -21,7 +21,7 @@ const MESSAGE_MAX: usize = 1_000;
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
 /// Time for this node to confirm that its state is current.
-const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(in crate::service) struct RevocationsService {
     context: Context,

@@ -101,6 +101,10 @@ impl AgentState {
             field(entry.id.as_bytes());
             field(&entry.revision_number.to_be_bytes());
             field(&entry.created_at.to_be_bytes());
+            // A cluster whose disks were set back gives the same revision to another update.
+            if entry.revision_number > 0 {
+                field(&entry.encode_to_vec());
+            }
         }
         field(b"bundles");
         for bundle in &self.federated {
@@ -269,6 +273,16 @@ mod tests {
         assert_eq!((update.feed_index, &update.holds), (7, &new.digest()));
         assert!(updates(&new, Some(&new)).is_empty());
         assert_ne!(old.digest(), new.digest());
+    }
+
+    #[test]
+    fn digest_same_revision_with_other_content_differs() {
+        let other = Entry {
+            spiffe_path: "/other".into(),
+            ..Entry::clone(&entry("a", 1))
+        };
+        let (one, other) = (state(vec![entry("a", 1)]), state(vec![Arc::new(other)]));
+        assert_ne!(one.digest(), other.digest());
     }
 
     #[test]

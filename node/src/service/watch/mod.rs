@@ -4,6 +4,9 @@
 //! does not depend on complete or ordered events. An agent that reconnects to another node sends a
 //! digest of what it has; if that is still correct, nothing is sent again.
 //!
+//! A stream begins after a read barrier, so a node that lags never takes an agent back. An agent
+//! that is still ahead then has seen writes that the cluster has lost, and receives everything.
+//!
 //! A stream ends with its connection, which nodes close from time to time; the agent opens the next
 //! one at any node. A stream never ends with a denial: the gate returns that when the agent opens
 //! the next stream.
@@ -17,6 +20,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::watch::v1 as api;
 use chancery_api::chancery::watch::v1::watch_server::Watch;
+use chancery_conditions::catalogue::consensus::CLUSTER_SET_BACK;
 use chancery_issuance::ledger::ReportStream;
 use chancery_transport::Leaving;
 use futures::stream::BoxStream;
@@ -33,9 +37,7 @@ use super::gate::CallAuthorization;
 /// Time for the agent to send its first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for this node to confirm that its state is current.
-const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for this node to apply what the agent has received from another node.
-const APPLY_TIMEOUT: Duration = Duration::from_millis(200);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct WatchService {
     context: Context,
@@ -64,7 +66,7 @@ impl Watch for WatchService {
         let first = first.map_err(|_| {
             Status::deadline_exceeded(format!("no request within {FIRST_REQUEST_TIMEOUT:?}"))
         })??;
-        let first = first.ok_or_else(|| {
+        let mut first = first.ok_or_else(|| {
             Status::invalid_argument("the stream was closed before the first request")
         })?;
         let state = &self.context.state;
@@ -74,12 +76,16 @@ impl Watch for WatchService {
                 "this node cannot confirm its state: {error}; try another node"
             ))
         })?;
-        let applied = state.registry().wait_applied(first.feed_index);
-        tokio::time::timeout(APPLY_TIMEOUT, applied)
-            .await
-            .map_err(|_| {
-                Status::unavailable("this node is behind the agent's last update; try another node")
-            })?;
+        let applied = state.registry().applied_index();
+        if first.feed_index > applied {
+            let cause = format!(
+                "agent {agent_path} had received the state at log entry {}, but the cluster's log ends at entry {applied}",
+                first.feed_index
+            );
+            tracing::warn!("the cluster was set back: {cause}; sending it the whole state");
+            CLUSTER_SET_BACK.note("", cause);
+            first.holds.clear();
+        }
         // Opened before the state is read, so that no change in between is missed.
         let stream = self.context.watches.open(&agent_path).ok_or_else(|| {
             Status::resource_exhausted(

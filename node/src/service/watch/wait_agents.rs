@@ -28,7 +28,7 @@ const WATCHING: &str = "chancery-agents-watching";
 const HAVE: &str = "chancery-agents-have";
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Time for the response of a member in addition to its wait.
-const NETWORK_TIME: Duration = Duration::from_millis(500);
+const NETWORK_TIME: Duration = Duration::from_secs(1);
 /// Only members that were seen within this time are called.
 const SEEN_WITHIN: Duration = Duration::from_secs(2);
 /// Entries in one request to a member.

@@ -5,8 +5,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
+use chancery_api::chancery::cluster::v1::{Condition, StatusRequest};
 use chancery_api::spire::api::types;
 use chancery_tests::cluster::{Cluster, Node, Options, bin_dir, eventually};
+use chancery_tests::tls::connect_admin;
 
 pub(crate) const TERMINATE: i32 = 15;
 
@@ -42,6 +45,24 @@ pub(crate) async fn write(cluster: &Cluster, node: &Node, name: &str) -> anyhow:
     let (status, entry): (types::Status, _) = created.into_iter().next().context("no result")?;
     ensure!(status.code == 0, "{status:?}");
     Ok(entry.context("no entry")?.id)
+}
+
+/// The conditions that `cluster status` returns at a node.
+pub(crate) async fn conditions(node: &Node) -> anyhow::Result<Vec<Condition>> {
+    let mut client = ClusterClient::new(connect_admin(&node.admin_socket).await?);
+    let status = tokio::time::timeout(Duration::from_secs(5), client.status(StatusRequest {}));
+    let status = status.await.context("no answer to `cluster status`")??;
+    Ok(status.into_inner().conditions)
+}
+
+/// Waits until `cluster status` at a node has the condition `name`.
+pub(crate) async fn reports(node: &Node, name: &str) -> anyhow::Result<Condition> {
+    let what = format!("condition {name} at node {}", node.id);
+    eventually(&what, Duration::from_secs(30), || async {
+        let conditions = conditions(node).await?;
+        Ok(conditions.into_iter().find(|c| c.name == name))
+    })
+    .await
 }
 
 /// Copies a file or folder to a path that does not exist yet.

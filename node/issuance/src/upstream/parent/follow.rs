@@ -47,7 +47,10 @@ pub(super) async fn follow(
         parent,
         keys_in_use,
         bundles,
-        news: News::default(),
+        news: News {
+            sequence: (parent.local_cluster)().upstream_sequence,
+            ..News::default()
+        },
         heard_at: Instant::now(),
     };
     follower.run().await
@@ -143,7 +146,7 @@ impl Follower<'_> {
         loop {
             if let Some(answer) = answer.take() {
                 let bundle = answer.bundle.unwrap_or_default();
-                if let Err(end) = self.hand_on(&bundle).await {
+                if let Err(end) = self.hand_on(&bundle, answer.confirmed).await {
                     return Ok(end);
                 }
             }
@@ -193,7 +196,7 @@ impl Follower<'_> {
                 Err(trouble) => Err(trouble),
             };
             let handed_on = match asked {
-                Ok(bundle) => self.hand_on(&bundle).await,
+                Ok(bundle) => self.hand_on(&bundle, None).await,
                 Err(trouble) => Err(End::Trouble(trouble)),
             };
             if let Err(end) = handed_on {
@@ -207,7 +210,11 @@ impl Follower<'_> {
         End::NoPush
     }
 
-    async fn hand_on(&mut self, bundle: &types::Bundle) -> Result<(), End> {
+    async fn hand_on(
+        &mut self,
+        bundle: &types::Bundle,
+        confirmed: Option<bool>,
+    ) -> Result<(), End> {
         let bundle = own_bundle(bundle, &self.parent.trust_domain);
         let bundle = bundle.map_err(|why| {
             End::Trouble(UpstreamError::Refused(format!(
@@ -215,7 +222,7 @@ impl Follower<'_> {
             )))
         })?;
         self.heard_at = Instant::now();
-        match self.news.take(bundle, self.heard_at) {
+        match self.news.take(bundle, confirmed, self.heard_at) {
             Some(bundle) => self.bundles.send(bundle).await.map_err(|_| End::NotNeeded),
             None => Ok(()),
         }
@@ -241,23 +248,26 @@ async fn open(channel: Channel, report: AttachRequest) -> Result<Attached, Statu
 #[derive(Default)]
 struct News {
     last: Option<Bundle>,
+    /// Sequence number of `last`, or of the recorded bundle before that.
+    sequence: u64,
     /// Since when only older bundles have arrived.
     older_since: Option<Instant>,
 }
 
 impl News {
-    /// Returns a bundle that is to be sent on. An older one is accepted after a while: the parent
-    /// may have been restored.
-    fn take(&mut self, bundle: Bundle, now: Instant) -> Option<Bundle> {
-        let last = self.last.as_ref();
-        if last.is_some_and(|last| bundle.sequence < last.sequence) {
+    /// Returns a bundle that is to be sent on. An older one means that the parent was set back, if a
+    /// quorum has `confirmed` it. From a server that does not report this, it is accepted after a
+    /// while.
+    fn take(&mut self, bundle: Bundle, confirmed: Option<bool>, now: Instant) -> Option<Bundle> {
+        if bundle.sequence < self.sequence {
             let since = *self.older_since.get_or_insert(now);
-            if now.saturating_duration_since(since) < LOST {
+            if !confirmed.unwrap_or(now.saturating_duration_since(since) >= LOST) {
                 return None;
             }
         }
         self.older_since = None;
-        if last == Some(&bundle) {
+        self.sequence = bundle.sequence;
+        if self.last.as_ref() == Some(&bundle) {
             return None;
         }
         self.last = Some(bundle.clone());
@@ -271,16 +281,34 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn take_older_bundle_is_accepted_after_a_while() {
-        let bundle = |sequence| Bundle {
+    fn bundle(sequence: u64) -> Bundle {
+        Bundle {
             sequence,
             ..Bundle::new(TrustDomain::parse("example.org").expect("a name"))
+        }
+    }
+
+    #[test]
+    fn take_older_bundle_is_accepted_only_if_confirmed() {
+        let mut news = News {
+            sequence: 5,
+            ..News::default()
         };
+        let now = Instant::now();
+        for at in [now, now + 10 * LOST] {
+            let taken = news.take(bundle(4), Some(false), at);
+            assert!(taken.is_none(), "a server that is behind");
+        }
+        assert!(news.take(bundle(6), Some(false), now).is_some());
+        assert!(news.take(bundle(4), Some(true), now).is_some());
+    }
+
+    #[test]
+    fn take_older_bundle_is_accepted_after_a_while() {
         let (mut news, now) = (News::default(), Instant::now());
         let mut is_sent = |sequence, seconds| {
             let at = now + Duration::from_secs(seconds);
-            news.take(bundle(sequence), at).is_some()
+            news.take(bundle(sequence), None, at).is_some()
         };
         assert!(is_sent(5, 0));
         assert!(!is_sent(5, 1));

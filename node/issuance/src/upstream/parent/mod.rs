@@ -33,6 +33,8 @@ pub struct LocalCluster {
     /// Sequence number of this cluster's trust bundle. It changes with every change of the parent's
     /// bundle.
     pub bundle_sequence: u64,
+    /// Sequence number of the parent's bundle when it was last recorded; 0 if it never was.
+    pub upstream_sequence: u64,
 }
 
 /// Reads the current values. It is called often, so it must be fast.

@@ -52,6 +52,7 @@ fn parent_at(address: &str, dir: &Path, proxy: Proxy) -> Parent {
     let local_cluster: ReadLocalCluster = Arc::new(|| LocalCluster {
         cluster_id: "c1".into(),
         bundle_sequence: 1,
+        upstream_sequence: 0,
     });
     let domain = TrustDomain::parse("example.org").unwrap();
     let version = "1.0".into();

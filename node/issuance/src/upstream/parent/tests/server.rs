@@ -344,7 +344,13 @@ fn attach(
             }
             changes.borrow_and_update();
             let bundle = Some(world.lock().unwrap().bundle());
-            let told = frame(&AttachResponse { bundle }.encode_to_vec());
+            let told = frame(
+                &AttachResponse {
+                    bundle,
+                    confirmed: None,
+                }
+                .encode_to_vec(),
+            );
             Some((told, (false, changes, world, hearing)))
         },
     );

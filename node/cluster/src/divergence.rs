@@ -1,0 +1,84 @@
+//! Keeps a node from discarding log entries that it knows are committed.
+//!
+//! Raft assumes that no disk forgets. If a node with a restored disk and a node that lagged form a
+//! majority, they elect a leader that lacks committed log entries. openraft would follow that
+//! leader. So every message that can change the log or the state is first compared with what this
+//! node has committed. After a contradiction the node stops taking part, and its data stays as it
+//! is for `chancery cluster recover`.
+
+use chancery_api::chancery::peer::v1 as wire;
+use chancery_raft_store::{History, Types};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::AppendEntriesRequest;
+use tonic::Status;
+
+use super::network::Snapshot;
+use super::{Consensus, wire as convert};
+
+impl Consensus {
+    /// Checks the log entries or the heartbeat of a leader. `start_id` is the random number of its
+    /// start.
+    ///
+    /// # Errors
+    /// The logs have diverged; this node stops.
+    pub(super) async fn check_append(
+        &self,
+        rpc: &AppendEntriesRequest<Types>,
+        start_id: u64,
+    ) -> Result<(), Status> {
+        let guard = &self.inner.network.rollback;
+        let committed = self.committed();
+        let entries = rpc.entries.iter().map(|entry| &entry.log_id);
+        let mut ids = entries.chain(&rpc.prev_log_id).chain(&rpc.leader_commit);
+        let contradicts = ids.any(|id| committed.iter().any(|own| own.contradicts(id)));
+        if !(contradicts || guard.leads_twice(&rpc.vote, start_id)) {
+            return Ok(());
+        }
+        // A deposed leader may have other log entries. Raft refuses its message.
+        let vote = self.inner.raft.with_raft_state(|state| *state.vote_ref());
+        let vote = vote.await.map_err(super::server::fatal)?;
+        if rpc.vote.leader_id >= vote.leader_id {
+            guard.diverged(rpc.vote.leader_id.node_id);
+        }
+        guard.may_take_part()
+    }
+
+    /// Checks a snapshot from node `from` before it is installed.
+    ///
+    /// # Errors
+    /// The logs have diverged; this node stops.
+    pub(super) fn check_snapshot(&self, from: u64, snapshot: &Snapshot) -> Result<(), Status> {
+        let guard = &self.inner.network.rollback;
+        if self.committed().iter().any(|own| diverges(own, snapshot)) {
+            guard.diverged(from);
+        }
+        guard.may_take_part()
+    }
+
+    /// Whether another node's digest belongs to a log entry of this node's log, as far as that is
+    /// known. If it does not, different digests do not mean that this node's state is damaged.
+    pub(super) fn has_same_log(&self, checkpoint: &wire::Checkpoint) -> bool {
+        let id = checkpoint.log_id.as_ref().map(convert::log_id_from);
+        id.is_none_or(|id| !self.registry().history().contradicts(&id))
+    }
+
+    /// The applied log, and the last committed log entry, which may not be applied yet.
+    fn committed(&self) -> [History; 2] {
+        let last = self.inner.raft.metrics().borrow_watched().local_committed;
+        [self.registry().history(), History::new(Vec::new(), last)]
+    }
+}
+
+/// Whether a snapshot comes from another log than `own`.
+pub(super) fn diverges(own: &History, snapshot: &Snapshot) -> bool {
+    own.diverges_from(&snapshot.snapshot.history(snapshot.meta.last_log_id))
+}
+
+/// Why a node stops after it has compared its log with that of node `other`.
+pub(super) fn reason(other: u64, applied_index: u64) -> String {
+    format!(
+        "node {other} lacks log entries that this node has committed (its own log is applied up to entry \
+         {applied_index}): the cluster has lost confirmed writes. This node keeps its data and stops taking part; to \
+         continue from its data, stop all nodes and run `chancery cluster recover` here"
+    )
+}
