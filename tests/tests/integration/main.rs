@@ -35,6 +35,7 @@ mod key_types;
 mod kubernetes;
 mod languages;
 mod ledger;
+mod links;
 mod load;
 mod logins;
 mod membership;
