@@ -137,7 +137,28 @@ impl WitKey {
     /// The cryptographic library failed.
     pub fn prove(&self, wit: &str, audience: &str, expires_at: i64) -> Result<String, WitKeyError> {
         let claims = wpt::Claims::new(wit, audience, expires_at, environment::random());
-        let input = claims.signing_input(self.algorithm());
+        self.sign(&claims.signing_input(self.algorithm()))
+    }
+
+    /// As [`Self::prove`], but valid only for the gRPC request with this [`wpt::request_hash`].
+    ///
+    /// # Errors
+    /// The cryptographic library failed.
+    pub fn prove_request(
+        &self,
+        wit: &str,
+        audience: &str,
+        expires_at: i64,
+        request_hash: String,
+    ) -> Result<String, WitKeyError> {
+        let claims = wpt::BoundClaims {
+            claims: wpt::Claims::new(wit, audience, expires_at, environment::random()),
+            chancery_request: Some(request_hash),
+        };
+        self.sign(&claims.signing_input(self.algorithm()))
+    }
+
+    fn sign(&self, input: &str) -> Result<String, WitKeyError> {
         let (random, message) = (environment::generator(), input.as_bytes());
         let signature = match &self.pair {
             Pair::Ecdsa(pair, _) => pair.sign(&random, message).map(|s| s.as_ref().to_vec()),
@@ -149,7 +170,7 @@ impl WitKey {
             }
         };
         let signature = signature.map_err(|_| WitKeyError("used"))?;
-        Ok(assemble(&input, &signature))
+        Ok(assemble(input, &signature))
     }
 }
 

@@ -16,6 +16,12 @@ pub const TASK_CHARS_MAX: usize = 128;
 /// The minter of identities that were minted on the admin socket.
 pub const LOCAL_MINTER: &str = "local";
 
+/// Path of the method `Mint`, for [`crate::wpt::request_hash`].
+pub const MINT_METHOD: &str = "/chancery.swarm.v1.Minter/Mint";
+
+/// Path of the method `Renew`.
+pub const RENEW_METHOD: &str = "/chancery.swarm.v1.Minter/Renew";
+
 /// Lower-case base32 (RFC 4648 §6).
 const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
@@ -34,13 +40,13 @@ pub struct Membership {
     /// Generations that are left, this one included.
     pub depth: u32,
     /// Allowed `aud` claims of its tokens.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub audiences: Vec<String>,
     /// Resources that it may access.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub resources: Vec<String>,
     /// Its scopes.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub scopes: Vec<String>,
 }
 

@@ -22,11 +22,12 @@ pub struct Claims {
     pub iss: String,
     /// Unique.
     pub jti: String,
-    /// Resources for which access tokens may be issued (RFC 8707).
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// Resources for which access tokens may be issued (RFC 8707). Written even if it is empty: a
+    /// receiver may read a missing claim as no limit.
+    #[serde(default)]
     pub resource: Vec<String>,
-    /// Scopes, separated by spaces.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    /// Scopes, separated by spaces. Written even if it is empty.
+    #[serde(default)]
     pub scope: String,
     /// SPIFFE ID of the agent, which is never reassigned (§4).
     pub sub: String,

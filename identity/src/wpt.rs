@@ -51,6 +51,31 @@ impl Claims {
     }
 }
 
+/// The claims of a proof token that may be valid for only one gRPC request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BoundClaims {
+    /// Those of the draft.
+    #[serde(flatten)]
+    pub claims: Claims,
+    /// [`request_hash`] of that request; `None` if the proof is not bound.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chancery_request: Option<String>,
+}
+
+impl BoundClaims {
+    /// The bytes to sign with the key of the WIT-SVID.
+    #[must_use]
+    pub fn signing_input(&self, algorithm: JwtAlgorithm) -> String {
+        jws::signing_input(&jws::header(TYPE, algorithm, ""), self)
+    }
+}
+
+/// Identifies a gRPC request by the path of its method and its encoding without the proof.
+#[must_use]
+pub fn request_hash(method: &str, request: &[u8]) -> String {
+    URL_SAFE_NO_PAD.encode(digest(&SHA256, &[method.as_bytes(), request].concat()))
+}
+
 /// Validates a proof token for `audience` at `now`. `wit` is a valid WIT-SVID with this
 /// `confirmation`. The caller must refuse a `jti` that it has seen before.
 ///
@@ -63,11 +88,42 @@ pub fn validate(
     audience: &str,
     now: i64,
 ) -> Result<Claims, TokenError> {
+    verify(token, wit, confirmation, audience, now).map(|bound| bound.claims)
+}
+
+/// As [`validate`], for the gRPC request with this [`request_hash`]. A proof that is bound to
+/// another request is refused; one that is not bound is accepted.
+///
+/// # Errors
+/// [`TokenError`].
+pub fn validate_for_request(
+    token: &str,
+    wit: &str,
+    confirmation: &Confirmation,
+    audience: &str,
+    request_hash: &str,
+    now: i64,
+) -> Result<BoundClaims, TokenError> {
+    let bound = verify(token, wit, confirmation, audience, now)?;
+    match &bound.chancery_request {
+        Some(hash) if hash != request_hash => Err(TokenError::Claim("chancery_request")),
+        _ => Ok(bound),
+    }
+}
+
+fn verify(
+    token: &str,
+    wit: &str,
+    confirmation: &Confirmation,
+    audience: &str,
+    now: i64,
+) -> Result<BoundClaims, TokenError> {
     let token = Unverified::parse(token)?;
     if token.algorithm() != confirmation.algorithm() {
         return Err(TokenError::Algorithm);
     }
-    let claims: Claims = token.verify(TYPE, confirmation.key())?;
+    let bound: BoundClaims = token.verify(TYPE, confirmation.key())?;
+    let claims = &bound.claims;
     if now >= claims.exp {
         return Err(TokenError::Expired);
     }
@@ -80,7 +136,7 @@ pub fn validate(
     ];
     match checks.into_iter().find(|(_, is_wrong)| *is_wrong) {
         Some((name, _)) => Err(TokenError::Claim(name)),
-        None => Ok(claims),
+        None => Ok(bound),
     }
 }
 

@@ -50,7 +50,8 @@ pub use self::membership::{
 pub use self::nested::{NoteChild, PruneChildren, RetireChild, SyncUpstream};
 pub use self::outcome::{EntryResult, Outcome, Refusal};
 pub use self::swarm::{
-    ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SetSwarm,
+    ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SWARM_GUARDS_LEVEL,
+    SetSwarm, UseProof, WithdrawRevocation,
 };
 
 use crate::model::{Authority, AuthorityKind};
@@ -88,7 +89,7 @@ pub struct Proposal {
         tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, \
                 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 48, 50, 60, 61, \
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
-                90, 91, 92, 93, 100, 101, 102, 103, 104"
+                90, 91, 92, 93, 100, 101, 102, 103, 104, 105, 106"
     )]
     pub command: Option<Command>,
 }
@@ -278,6 +279,12 @@ pub enum Command {
     /// A node claims its share of a swarm's limits, or returns it.
     #[prost(message, tag = "104")]
     ClaimQuota(ClaimQuota),
+    /// Withdraws the revocation of an agent, a task or a whole swarm.
+    #[prost(message, tag = "105")]
+    WithdrawRevocation(WithdrawRevocation),
+    /// Records a long-lived proof token of a swarm's agent as used; refused if it was used before.
+    #[prost(message, tag = "106")]
+    UseProof(UseProof),
 }
 
 impl Proposal {
@@ -356,6 +363,8 @@ impl Command {
             Self::DeleteSwarm(_) => "delete_swarm",
             Self::RevokeInSwarm(_) => "revoke_in_swarm",
             Self::ClaimQuota(_) => "claim_quota",
+            Self::WithdrawRevocation(_) => "withdraw_revocation",
+            Self::UseProof(_) => "use_proof",
         }
     }
 
@@ -369,6 +378,13 @@ impl Command {
     /// older member would stop at it.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::WithdrawRevocation(_) | Self::UseProof(_) => SWARM_GUARDS_LEVEL,
+            Self::CreateSwarm(SetSwarm { swarm: Some(swarm) })
+            | Self::UpdateSwarm(SetSwarm { swarm: Some(swarm) })
+                if swarm.require_bound_proofs =>
+            {
+                SWARM_GUARDS_LEVEL
+            }
             Self::CreateSwarm(_)
             | Self::UpdateSwarm(_)
             | Self::DeleteSwarm(_)

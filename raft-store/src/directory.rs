@@ -16,6 +16,7 @@ mod swarms;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use chancery_identity::swarm::is_within;
 use prost::Message;
 
 pub use self::basis::Basis;
@@ -197,7 +198,7 @@ impl Directory {
                 self.federation.absorb(table, key, value)?;
             }
             Table::Holders => self.ledger.absorb(key, value)?,
-            Table::Swarms | Table::SwarmQuotas | Table::Revocations => {
+            Table::Swarms | Table::SwarmQuotas | Table::Revocations | Table::UsedProofs => {
                 self.swarms.absorb(table, key, value)?;
             }
             Table::Children => {
@@ -206,6 +207,8 @@ impl Directory {
                     None => self.nested.remove(key),
                 };
             }
+            // Indexes that only `apply` reads.
+            Table::RevocationPath | Table::RevocationMinter => {}
             // Either in `hot`, or in `LEFT_OUT`.
             Table::Meta
             | Table::EntrySequence
@@ -243,6 +246,8 @@ impl Directory {
             Lookup::Row(Table::Holders, key) => !self.ledger.has(key),
             Lookup::Any(Table::DeletedEntries) => self.deleted_entries.is_empty(),
             Lookup::Similar(entry) => !self.entries.may_have_similar(entry),
+            Lookup::EntryWithin(prefix) => self.entry_within(prefix).is_none(),
+            Lookup::SwarmCovering(path) => self.swarms.of_path(path).is_none(),
             Lookup::Row(..) | Lookup::Any(_) => false,
         }
     }
@@ -273,6 +278,12 @@ impl Directory {
             .by_sequence
             .range(sequence.saturating_add(1)..)
             .map(|(_, entry)| entry)
+    }
+
+    /// An entry whose SPIFFE path is `prefix` or below it. It may read all entries.
+    pub fn entry_within(&self, prefix: &str) -> Option<&Arc<Entry>> {
+        let mut entries = self.entries.by_sequence.values();
+        entries.find(|entry| is_within(&entry.spiffe_path, prefix))
     }
 
     /// Number of entries.

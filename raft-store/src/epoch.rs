@@ -307,6 +307,9 @@ impl<'a> Conversion<'a> {
             | Table::Children
             | Table::Swarms
             | Table::SwarmQuotas
+            | Table::RevocationPath
+            | Table::RevocationMinter
+            | Table::UsedProofs
             | Table::Revocations => None,
         };
         if let Some(rewritten) = &rewritten {

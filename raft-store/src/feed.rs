@@ -66,8 +66,10 @@ pub enum ChangeKind {
     RelationshipRemoved(String),
     /// A login on the token with this serial was opened or closed.
     TokenLoginChanged(String),
-    /// Identities of a swarm were revoked.
+    /// Identities of a swarm were revoked, or a revocation was withdrawn.
     RevocationAdded,
+    /// A swarm was deleted.
+    SwarmRemoved,
     /// A snapshot replaced the state: everything must be read again.
     StateReplaced,
 }

@@ -9,6 +9,7 @@ mod ledger;
 mod login;
 mod memory;
 mod nested;
+mod revocation;
 mod swarm;
 
 use std::cell::OnceCell;
@@ -19,7 +20,8 @@ use prost::Message;
 
 pub(crate) use self::ledger::{holder_key, holder_prefix};
 pub(crate) use self::nested::child_key;
-pub(crate) use self::swarm::revocation_key;
+pub(crate) use self::revocation::revocation_key;
+pub(crate) use self::swarm::used_proof_key;
 use crate::feed::{Change, ChangeKind, FeedIndex};
 use crate::model::{
     Agent, Authority, Cluster, DownstreamCa, Entry, JoinToken, KeyIntent, Member, NodeToken,
@@ -87,6 +89,12 @@ pub enum Table {
     SwarmQuotas = 33,
     /// [`crate::model::Revocation`] by its end and its insertion sequence, 8 bytes big-endian each.
     Revocations = 34,
+    /// Key in [`Table::Revocations`] by path. Since feature level 11.
+    RevocationPath = 35,
+    /// No value; by minter, a zero byte, and key in [`Table::Revocations`]. Since feature level 11.
+    RevocationMinter = 36,
+    /// No value; by expiry (8 bytes big-endian) and digest of a proof token. Since feature level 11.
+    UsedProofs = 37,
 }
 
 /// Names of the single rows of [`Table::Meta`].
@@ -114,7 +122,7 @@ impl Table {
 
     /// Table and record key of a row key; `None` if this version does not know the table.
     pub fn of(row_key: &[u8]) -> Option<(Self, &[u8])> {
-        const ALL: [Table; 28] = [
+        const ALL: [Table; 31] = [
             Table::Meta,
             Table::Entries,
             Table::EntrySequence,
@@ -143,6 +151,9 @@ impl Table {
             Table::Swarms,
             Table::SwarmQuotas,
             Table::Revocations,
+            Table::RevocationPath,
+            Table::RevocationMinter,
+            Table::UsedProofs,
         ];
         let (tag, key) = row_key.split_first()?;
         ALL.into_iter().find(|t| *t as u8 == *tag).map(|t| (t, key))
@@ -173,6 +184,10 @@ pub enum Lookup<'a> {
     Any(Table),
     /// The index row of an entry with the same SPIFFE ID, parent and selector set.
     Similar(&'a Entry),
+    /// An entry whose SPIFFE path is this path or below it.
+    EntryWithin(&'a str),
+    /// A swarm whose prefix is this path or above it.
+    SwarmCovering(&'a str),
 }
 
 /// Written rows; `None` removes a row.

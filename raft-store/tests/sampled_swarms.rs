@@ -1,7 +1,8 @@
-//! The commands and records of feature level 10, as their stored samples have them.
+//! The commands and records of swarms, as their stored samples have them.
 
 use chancery_raft_store::command::{
-    ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SetSwarm,
+    ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SetSwarm, UseProof,
+    WithdrawRevocation,
 };
 use chancery_raft_store::model::{
     AuthorityKind, BundleJwtKey, Entry, FederatedBundle, Revocation, Share, Swarm, SwarmQuota,
@@ -28,6 +29,7 @@ pub(crate) fn swarm() -> Swarm {
         audiences: vec!["https://as.example".into()],
         resources: vec!["https://tools.example".into()],
         scopes: vec!["read".into(), "write".into()],
+        require_bound_proofs: false,
     }
 }
 
@@ -43,6 +45,14 @@ pub(crate) fn commands() -> Vec<Command> {
             name: name.clone(),
             instance: 7,
             path: "/swarm/research/t1".into(),
+            minter: String::new(),
+        }),
+        Command::WithdrawRevocation(WithdrawRevocation {
+            path: "/swarm/research/t1".into(),
+        }),
+        Command::UseProof(UseProof {
+            digest: vec![7; 16],
+            expires_at: 1_800_000_300,
         }),
         Command::ClaimQuota(ClaimQuota {
             name,
@@ -66,6 +76,25 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         sequence: 9,
         revoked_at: 1_800_000_000,
         until: 1_800_000_690,
+        minter: String::new(),
+        withdrawn_at: 0,
+    };
+    let withdrawn = Revocation {
+        minter: "spiffe://example.org/supervisor".into(),
+        withdrawn_at: 1_800_000_100,
+        ..revocation.clone()
+    };
+    let strict = Swarm {
+        require_bound_proofs: true,
+        ..swarm()
+    };
+    let inherited = SwarmQuota {
+        last_end: 1_800_000_610,
+        ..SwarmQuota::default()
+    };
+    let of_minter = RevokeInSwarm {
+        minter: withdrawn.minter.clone(),
+        ..RevokeInSwarm::default()
     };
     let quota = SwarmQuota {
         milli_permits: -1_500,
@@ -79,6 +108,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
             permits: 10,
             lease_until_ms: 1_800_000_006_373,
         }],
+        last_end: 0,
     };
     let outcome = Outcome {
         grant: Some(Grant {
@@ -115,6 +145,10 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         ("record-swarm", message(swarm())),
         ("record-swarm-quota", message(quota)),
         ("record-revocation", message(revocation)),
+        ("record-revocation-withdrawn", message(withdrawn)),
+        ("record-revocation-by-minter", message(of_minter)),
+        ("record-swarm-with-bound-proofs", message(strict)),
+        ("record-swarm-quota-with-last-end", message(inherited)),
         ("record-entry-with-wit-ttl", message(entry)),
         ("record-federated-bundle-with-wit", message(bundle)),
         ("outcome-of-swarms", message(outcome)),

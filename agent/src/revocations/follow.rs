@@ -6,6 +6,7 @@ use chancery_api::chancery::swarm::v1::WatchRevocationsRequest;
 use chancery_api::chancery::swarm::v1::revocations_client::RevocationsClient;
 use chancery_base::environment::{self, Stopwatch};
 use chancery_client::servers::{Backoff, Servers, is_from_server};
+use chancery_conditions::catalogue::revocations::REVOCATIONS_NOT_RECEIVED;
 use tonic::{Code, Status};
 
 use super::Revocations;
@@ -20,6 +21,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 const UNIMPLEMENTED_PAUSE: Duration = Duration::from_secs(60);
 /// A stream that lasted this long resets the pauses.
 const STABLE_STREAM: Duration = Duration::from_secs(2);
+/// Time without a stream from which that is a condition. An election or a failover takes less.
+const OUTAGE_MIN: Duration = Duration::from_secs(3);
 
 /// Runs until the future is dropped. The manager handles a cluster that refuses this agent.
 pub(super) async fn run(revocations: &Revocations, servers: &Servers) {
@@ -27,17 +30,25 @@ pub(super) async fn run(revocations: &Revocations, servers: &Servers) {
     let mut has_retried = false;
     // The error is logged once for each outage.
     let mut logged = None;
+    let mut outage = Stopwatch::start();
     loop {
         let began = Stopwatch::start();
         let ended = watch(revocations, servers).await;
         if revocations.stop_watching() {
             logged = None;
+            outage = Stopwatch::start();
             if began.elapsed() > STABLE_STREAM {
                 backoff.reset();
                 has_retried = false;
             }
         }
         let code = ended.as_ref().err().map(Status::code);
+        if let Err(status) = &ended
+            && (outage.elapsed() >= OUTAGE_MIN || code == Some(Code::Unimplemented))
+        {
+            let cause = format!("the stream of revocations fails: {}", status.message());
+            REVOCATIONS_NOT_RECEIVED.raise("", cause);
+        }
         match ended {
             Err(_) if logged == code => {}
             Err(_) if code == Some(Code::Unimplemented) => {

@@ -1,8 +1,10 @@
-//! The revocations in the order of their arrival, by SPIFFE ID and by their end.
+//! The revocations and their withdrawals in the order of their arrival, by SPIFFE ID and by their end.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
 
-use chancery_api::chancery::swarm::v1::Revocation;
+use chancery_api::chancery::swarm::v1::{Revocation, Withdrawal};
+use chancery_conditions::catalogue::revocations::REVOCATIONS_DROPPED;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::jwt_svid::LEEWAY_SECONDS;
 use chancery_identity::swarm::ancestors;
@@ -10,9 +12,32 @@ use chancery_identity::swarm::ancestors;
 /// Twice as many as a cluster keeps.
 const REVOCATIONS_MAX: usize = 200_000;
 
+/// The last that the agent has heard about a SPIFFE ID.
+pub(super) enum Record {
+    Revoked(Revocation),
+    /// Kept for workloads that still have the revocation.
+    Withdrawn(Withdrawal),
+}
+
+impl Record {
+    fn id(&self) -> &str {
+        match self {
+            Self::Revoked(Revocation { id, .. }) | Self::Withdrawn(Withdrawal { id, .. }) => id,
+        }
+    }
+
+    fn until(&self) -> i64 {
+        match self {
+            Self::Revoked(Revocation { until, .. }) | Self::Withdrawn(Withdrawal { until, .. }) => {
+                *until
+            }
+        }
+    }
+}
+
 pub(super) struct RevocationList {
     /// By position, which starts at 1 and is never used again.
-    by_position: BTreeMap<u64, Revocation>,
+    by_position: BTreeMap<u64, Record>,
     positions: HashMap<String, u64>,
     /// `until` and position.
     ends: BTreeSet<(i64, u64)>,
@@ -33,24 +58,27 @@ impl Default for RevocationList {
 }
 
 impl RevocationList {
-    /// Adds revocations, and forgets those that have ended. If the list is full, it drops those
-    /// that end first.
-    pub(super) fn extend(&mut self, revocations: Vec<Revocation>, now: i64) {
+    /// Adds records, and forgets those that have ended. If the list is full, it drops those that end
+    /// first.
+    pub(super) fn extend(&mut self, records: impl IntoIterator<Item = Record>, now: i64) {
         let mut ignored = 0_usize;
-        for revocation in revocations {
-            match SpiffeId::parse(&revocation.id) {
-                Ok(_) => self.insert(revocation),
+        for record in records {
+            match SpiffeId::parse(record.id()) {
+                Ok(_) => self.insert(record),
                 Err(_) => ignored += 1,
             }
         }
         if ignored > 0 {
             tracing::warn!(ignored, "ignoring revocations with an invalid SPIFFE ID");
+            let cause = "the server sent revocations with an invalid SPIFFE ID";
+            REVOCATIONS_DROPPED.note("invalid", cause);
         }
-        let mut dropped = 0_usize;
+        let (mut dropped, mut last_end) = (0_usize, now);
         while let Some(&(until, position)) = self.ends.first()
             && (!applies(until, now) || self.ends.len() > self.max)
         {
             dropped += usize::from(applies(until, now));
+            last_end = until;
             self.remove(position);
         }
         if dropped > 0 {
@@ -60,6 +88,9 @@ impl RevocationList {
                 max,
                 "too many revocations; dropped those that end first"
             );
+            let missing_for = Duration::from_secs(last_end.abs_diff(now));
+            let cause = format!("the agent has more than {max} revocations, and dropped some");
+            REVOCATIONS_DROPPED.note_for(missing_for, "too many", cause);
         }
     }
 
@@ -67,44 +98,51 @@ impl RevocationList {
     pub(super) fn is_revoked(&self, id: &str, now: i64) -> bool {
         let positions = ancestors(id).filter_map(|id| self.positions.get(id));
         let mut found = positions.filter_map(|position| self.by_position.get(position));
-        found.any(|revocation| applies(revocation.until, now))
+        found.any(|record| matches!(record, Record::Revoked(r) if applies(r.until, now)))
     }
 
-    /// Number of revocations that have not ended.
+    /// Number of revocations that are in force.
     pub(super) fn count(&self, now: i64) -> usize {
-        self.ends.len() - self.ends.range(..=(now, u64::MAX)).count()
+        let records = self.after(0, now);
+        records
+            .filter(|(_, record)| matches!(record, Record::Revoked(_)))
+            .count()
     }
 
-    /// The revocations after a position that have not ended, with their positions.
-    pub(super) fn after(
-        &self,
-        position: u64,
-        now: i64,
-    ) -> impl Iterator<Item = (u64, &Revocation)> {
+    /// The records after a position that have not ended, with their positions.
+    pub(super) fn after(&self, position: u64, now: i64) -> impl Iterator<Item = (u64, &Record)> {
         let rest = self.by_position.range(position + 1..);
-        let rest = rest.map(|(position, revocation)| (*position, revocation));
-        rest.filter(move |(_, revocation)| now < revocation.until)
+        let rest = rest.map(|(position, record)| (*position, record));
+        rest.filter(move |(_, record)| now < record.until())
     }
 
-    /// For the same ID the latest `until` counts. Each new stream repeats all revocations.
-    fn insert(&mut self, revocation: Revocation) {
-        if let Some(&position) = self.positions.get(&revocation.id) {
-            if self.by_position[&position].until >= revocation.until {
+    /// Each new stream repeats all records, and a restored cluster may repeat old ones.
+    fn insert(&mut self, record: Record) {
+        if let Some(&position) = self.positions.get(record.id()) {
+            let is_news = match (&self.by_position[&position], &record) {
+                (Record::Revoked(known), Record::Revoked(new)) => new.until > known.until,
+                (Record::Revoked(known), Record::Withdrawn(new)) => {
+                    new.withdrawn_at >= known.revoked_at
+                }
+                (Record::Withdrawn(known), Record::Withdrawn(new)) => new != known,
+                (Record::Withdrawn(_), Record::Revoked(_)) => true,
+            };
+            if !is_news {
                 return;
             }
             self.remove(position);
         }
         self.last_position += 1;
         let position = self.last_position;
-        self.positions.insert(revocation.id.clone(), position);
-        self.ends.insert((revocation.until, position));
-        self.by_position.insert(position, revocation);
+        self.positions.insert(record.id().to_owned(), position);
+        self.ends.insert((record.until(), position));
+        self.by_position.insert(position, record);
     }
 
     fn remove(&mut self, position: u64) {
-        if let Some(revocation) = self.by_position.remove(&position) {
-            self.positions.remove(&revocation.id);
-            self.ends.remove(&(revocation.until, position));
+        if let Some(record) = self.by_position.remove(&position) {
+            self.positions.remove(record.id());
+            self.ends.remove(&(record.until(), position));
         }
     }
 }
@@ -122,16 +160,24 @@ mod tests {
         format!("spiffe://example.org/{path}")
     }
 
-    fn revocation(path: &str, until: i64) -> Revocation {
-        Revocation {
+    fn revocation(path: &str, until: i64) -> Record {
+        Record::Revoked(Revocation {
             id: id(path),
-            revoked_at: 0,
+            revoked_at: 2,
             until,
-        }
+        })
+    }
+
+    fn withdrawal(path: &str, withdrawn_at: i64) -> Record {
+        Record::Withdrawn(Withdrawal {
+            id: id(path),
+            withdrawn_at,
+            until: 10,
+        })
     }
 
     fn ends_after(list: &RevocationList, position: u64, now: i64) -> Vec<i64> {
-        list.after(position, now).map(|(_, r)| r.until).collect()
+        list.after(position, now).map(|(_, r)| r.until()).collect()
     }
 
     #[test]
@@ -173,13 +219,29 @@ mod tests {
     }
 
     #[test]
+    fn extend_with_a_withdrawal_ends_only_an_earlier_revocation_of_that_id() {
+        let mut list = RevocationList::default();
+        list.extend([revocation("a", 10), revocation("a/b", 10)], 0);
+        list.extend([withdrawal("a", 1)], 0);
+        assert!(
+            list.is_revoked(&id("a"), 0),
+            "a restored cluster repeats it"
+        );
+        list.extend([withdrawal("a", 2)], 0);
+        assert!(!list.is_revoked(&id("a/c"), 0) && list.is_revoked(&id("a/b"), 0));
+        assert_eq!((list.count(0), ends_after(&list, 2, 0)), (1, vec![10]));
+        list.extend([revocation("a", 10)], 0);
+        assert!(list.is_revoked(&id("a/c"), 0));
+    }
+
+    #[test]
     fn extend_when_full_drops_those_that_end_first() {
         let mut list = RevocationList {
             max: 2,
             ..RevocationList::default()
         };
         let three = [("a", 30), ("b", 10), ("c", 20)];
-        list.extend(three.map(|(id, until)| revocation(id, until)).into(), 0);
+        list.extend(three.map(|(id, until)| revocation(id, until)), 0);
         assert_eq!(ends_after(&list, 0, 0), [30, 20]);
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! [`follow`] receives them from a node and adds them to the [`list`]. The Workload API reads it.
 //!
-//! Promises: a revocation is kept until it ends, whatever happens to the servers. Readers wake as
-//! soon as it arrives.
+//! Promises: a revocation is kept until it ends or is withdrawn, whatever happens to the servers.
+//! Readers wake as soon as it arrives.
 
 mod follow;
 mod list;
@@ -13,9 +13,10 @@ use std::sync::Arc;
 use chancery_api::chancery::swarm::v1::WatchRevocationsResponse;
 use chancery_base::environment;
 use chancery_client::servers::Servers;
+use chancery_conditions::catalogue::revocations::REVOCATIONS_NOT_RECEIVED;
 use tokio::sync::watch;
 
-use list::RevocationList;
+use list::{Record, RevocationList};
 
 /// Revocations in one message to a workload. Few, since a slow reader leaves it in memory.
 const PAGE_MAX: usize = 250;
@@ -33,6 +34,8 @@ struct State {
     is_watching: bool,
     /// A stream has failed since the agent started.
     has_failed: bool,
+    /// From the last message of a node.
+    issuer_prefix: String,
 }
 
 impl Revocations {
@@ -53,7 +56,7 @@ impl Revocations {
         self.0.borrow().list.is_revoked(id, environment::now())
     }
 
-    /// Number of revocations that have not ended.
+    /// Number of revocations that are in force.
     pub(crate) fn count(&self) -> usize {
         self.0.borrow().list.count(environment::now())
     }
@@ -74,8 +77,16 @@ impl Revocations {
 
     /// Adds a message from a node.
     pub(crate) fn apply(&self, message: WatchRevocationsResponse) {
+        if message.current {
+            REVOCATIONS_NOT_RECEIVED.clear("");
+        }
+        let withdrawn = message.withdrawals.into_iter().map(Record::Withdrawn);
+        let revoked = message.revocations.into_iter().map(Record::Revoked);
         self.0.send_modify(|state| {
-            state.list.extend(message.revocations, environment::now());
+            state
+                .list
+                .extend(withdrawn.chain(revoked), environment::now());
+            state.issuer_prefix = message.issuer_prefix;
             state.confirmations += u64::from(message.current);
             state.is_watching |= message.current;
         });
@@ -115,12 +126,18 @@ impl Reader {
     fn read(&mut self) -> Option<WatchRevocationsResponse> {
         let state = self.states.borrow_and_update();
         let mut rest = state.list.after(self.position, environment::now());
-        let mut revocations = Vec::new();
-        for (position, revocation) in rest.by_ref().take(PAGE_MAX) {
+        let (mut revocations, mut withdrawals) = (Vec::new(), Vec::new());
+        for (position, record) in rest.by_ref().take(PAGE_MAX) {
             self.position = position;
-            revocations.push(revocation.clone());
+            match record {
+                Record::Revoked(revocation) => revocations.push(revocation.clone()),
+                Record::Withdrawn(withdrawal) => withdrawals.push(withdrawal.clone()),
+            }
         }
-        if revocations.is_empty() && self.confirmations == state.confirmations {
+        if revocations.is_empty()
+            && withdrawals.is_empty()
+            && self.confirmations == state.confirmations
+        {
             return None;
         }
         let current = state.confirmations > 0 && rest.next().is_none();
@@ -129,7 +146,10 @@ impl Reader {
         }
         Some(WatchRevocationsResponse {
             revocations,
+            withdrawals,
             current,
+            stale: !state.is_watching,
+            issuer_prefix: state.issuer_prefix.clone(),
         })
     }
 }
@@ -151,6 +171,7 @@ pub(crate) mod tests {
         WatchRevocationsResponse {
             revocations: revocations.collect(),
             current,
+            ..WatchRevocationsResponse::default()
         }
     }
 
@@ -174,6 +195,7 @@ pub(crate) mod tests {
         assert!(revocations.stop_watching() && !revocations.is_watching());
         assert_eq!(drain(&mut reader), []);
         assert_eq!(drain(&mut revocations.reader()), [(1, true)]);
+        assert!(revocations.reader().read().is_some_and(|first| first.stale));
     }
 
     #[test]

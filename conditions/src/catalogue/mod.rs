@@ -25,6 +25,7 @@ pub mod authorities;
 pub mod consensus;
 pub mod members;
 pub mod process;
+pub mod revocations;
 pub mod server;
 pub mod swarms;
 
@@ -43,5 +44,8 @@ pub fn of_server() -> impl Iterator<Item = &'static Kind> {
 
 /// The kinds that an agent can report.
 pub fn of_agent() -> impl Iterator<Item = &'static Kind> {
-    [agent::ALL, process::ALL].into_iter().flatten().copied()
+    [agent::ALL, revocations::ALL, process::ALL]
+        .into_iter()
+        .flatten()
+        .copied()
 }

@@ -1,3 +1,20 @@
 //! Conditions of swarms.
 
-kinds! {}
+kinds! {
+    SWARM_PREFIX_OVERLAP: "swarm_prefix_overlap", Warning,
+        meaning: "The SPIFFE ID of a registration entry is below the prefix of a swarm, so a revocation there can lock the workload out.",
+        remedy: "Give the entry another SPIFFE ID, or replace the swarm by one with another prefix.",
+        runbook: "swarms.md#prefixes";
+    REGISTERED_WORKLOAD_REVOKED: "registered_workload_revoked", Critical,
+        meaning: "A revocation of a swarm covers the SPIFFE ID of a registration entry, so verifiers refuse the workload.",
+        remedy: "Withdraw the revocation with `chancery swarm unrevoke -id ID`, or give the entry another SPIFFE ID.",
+        runbook: "swarms.md#withdraw-a-revocation";
+    REVOCATION_LIMIT_NEAR: "revocation_limit_near", Warning,
+        meaning: "The cluster or a minter has used 80 % of its limit of revocations.",
+        remedy: "Revoke tasks instead of single agents, and shorten the swarm's `-lifetime`. Remove a minter that revokes without cause.",
+        runbook: "swarms.md#limits-of-revocations";
+    REVOCATION_LIMIT_REACHED: "revocation_limit_reached", Critical,
+        meaning: "The cluster or a minter has reached its limit of revocations, and cannot revoke more tasks or agents.",
+        remedy: "Withdraw revocations that are not needed with `chancery swarm unrevoke`, or wait until some end. `chancery swarm revoke -all` always works.",
+        runbook: "swarms.md#limits-of-revocations";
+}

@@ -144,9 +144,38 @@ fn wpt_validate_each_violation_is_refused() {
 }
 
 #[test]
+fn wpt_validate_for_request_refuses_a_proof_of_another_request() {
+    let workload = Key::new();
+    let confirmation = Confirmation::of(workload.public()).unwrap();
+    let request = wpt::request_hash("/Renew", b"key");
+    let validate = |chancery_request| {
+        let bound = wpt::BoundClaims {
+            claims: wpt::Claims::new("wit", URL, NOW + 60, [7; 16]),
+            chancery_request,
+        };
+        let token = workload.sign(&bound.signing_input(JwtAlgorithm::Es256));
+        // Receivers that do not know the claim ignore it.
+        wpt::validate(&token, "wit", &confirmation, URL, NOW).unwrap();
+        wpt::validate_for_request(&token, "wit", &confirmation, URL, &request, NOW)
+            .map(|bound| bound.chancery_request.is_some())
+    };
+    assert_eq!(validate(None), Ok(false));
+    assert_eq!(validate(Some(request.clone())), Ok(true));
+    for other in [
+        wpt::request_hash("/Mint", b"key"),
+        wpt::request_hash("/Renew", b"other key"),
+        String::new(),
+    ] {
+        let refused = Err(TokenError::Claim("chancery_request"));
+        assert_eq!(validate(Some(other)), refused);
+    }
+}
+
+#[test]
 fn wag_signing_input_has_the_claims_of_the_draft() {
     let expected = json!({
-        "aud": URL, "exp": NOW + 1, "iat": NOW, "iss": "https://i", "jti": "j", "scope": "a b", "sub": "s",
+        "aud": URL, "exp": NOW + 1, "iat": NOW, "iss": "https://i", "jti": "j", "resource": [],
+        "scope": "a b", "sub": "s",
     });
     let mut claims: wag::Claims = serde_json::from_value(expected.clone()).unwrap();
     let (authority, header) = (Key::new(), header(wag::TYPE, JwtAlgorithm::Es256, "k"));

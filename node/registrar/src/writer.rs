@@ -79,6 +79,9 @@ impl Writer {
                 let ids: Vec<_> = self.failures.keys().filter(needs_it).cloned().collect();
                 return model.changed_entries.extend(ids);
             }
+            ChangeKind::SwarmRemoved => {
+                return model.changed_entries.extend(self.failures.keys().cloned());
+            }
             ChangeKind::FederatedBundleRemoved(_) | ChangeKind::StateReplaced => {
                 return self.mark_all(model);
             }
@@ -210,6 +213,9 @@ impl Writer {
                 Refusal::AlreadyExists => format!(
                     "the similar entry {other} exists; delete it, and the registrar creates its own"
                 ),
+                Refusal::EntryInSwarm => {
+                    "its SPIFFE ID is below the prefix of a swarm; change the ID, or delete the swarm".into()
+                }
                 refusal => format!("the registry refused the entry: {refusal:?}"),
             };
             self.failures.insert(id, why);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use chancery_issuance::upstream::Settings as Upstream;
 use chancery_plugin::Plugins;
 use chancery_web::bundle::BundleSource;
 use chancery_web::federation::{Federation, MemberLink};
@@ -58,8 +59,18 @@ impl Parts {
         let jwt_issuer = config.issuance.jwt_issuer.as_deref();
         let issuers =
             SwarmIssuers::new(cluster.state.clone(), jwt_issuer, config.web.introspection);
+        // An UpstreamAuthority plugin may lead to other servers of the trust domain too.
+        let is_downstream = matches!(
+            config.upstream,
+            Some(Upstream::Parent(_) | Upstream::Plugin)
+        );
         Self {
-            swarms: Swarms::new(cluster.state.clone(), members.clone(), issuers),
+            swarms: Swarms::new(
+                cluster.state.clone(),
+                members.clone(),
+                issuers,
+                is_downstream,
+            ),
             federation: Federation::new(
                 cluster.state.clone(),
                 members,

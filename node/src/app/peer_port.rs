@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::kubernetes::pod_membership;
 use super::parts::Parts;
 use crate::service::watch::AgentsKnown;
-use crate::swarm::IdentitiesService;
+use crate::swarm::SwarmPeerService;
 
 /// Serves the port on the runtime of consensus, until `stop`.
 pub(super) fn serve(
@@ -64,7 +64,7 @@ fn services(parts: &Parts) -> Services {
     );
     let certificates = CertificateService::new(peers.clone(), issuance.acme.clone());
     let federation = LeaderService::new(peers.clone(), parts.federation.clone());
-    let identities = IdentitiesService::new(peers.clone(), parts.swarms.clone());
+    let swarms = SwarmPeerService::new(peers.clone(), parts.swarms.clone());
     let admission = Admission::new(
         parts.node.plan.clone(),
         cluster.consensus.clone(),
@@ -88,7 +88,7 @@ fn services(parts: &Parts) -> Services {
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
         )
-        .with(SwarmPeerServer::new(identities).max_encoding_message_size(MESSAGE_BYTES_MAX))
+        .with(SwarmPeerServer::new(swarms).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .with(AgentsServer::new(agents).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .with(
             ControlServer::new(peers)

@@ -133,6 +133,7 @@ pub(super) const TABLE: &[Row] = &[
     row("/chancery.swarm.v1.Swarms/ListIdentities", ADMIN_OR_LOCAL, Named),
     row("/chancery.swarm.v1.Swarms/ListSwarms", ADMIN_OR_LOCAL, Shared),
     row("/chancery.swarm.v1.Swarms/Revoke", ADMIN_OR_LOCAL, Named),
+    row("/chancery.swarm.v1.Swarms/Unrevoke", ADMIN_OR_LOCAL, Named),
     row("/chancery.swarm.v1.Swarms/UpdateSwarm", ADMIN_OR_LOCAL, Named),
     row("/chancery.swarm.v1.WagAuthority/Activate", ADMIN_OR_LOCAL, Shared),
     row("/chancery.swarm.v1.WagAuthority/GetState", ADMIN_OR_LOCAL, Shared),

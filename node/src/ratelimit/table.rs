@@ -108,6 +108,7 @@ pub(super) const TABLE: &[Row] = &[
     free("/chancery.swarm.v1.Swarms/ListIdentities"),
     free("/chancery.swarm.v1.Swarms/ListSwarms"),
     free("/chancery.swarm.v1.Swarms/Revoke"),
+    free("/chancery.swarm.v1.Swarms/Unrevoke"),
     free("/chancery.swarm.v1.Swarms/UpdateSwarm"),
     free("/chancery.swarm.v1.WagAuthority/Activate"),
     free("/chancery.swarm.v1.WagAuthority/GetState"),

@@ -89,6 +89,17 @@ pub(super) fn refused(refusal: Refusal, subject: &str) -> Status {
             "{} revocations are in force, which is the limit; revoke the whole swarm, or wait until some end",
             Revocation::COUNT_MAX
         )),
+        Refusal::TooManyRevocationsOfMinter => Status::resource_exhausted(format!(
+            "{} revocations of this minter are in force, which is its limit; ask an administrator to revoke, \
+             or wait until some end",
+            Revocation::COUNT_OF_MINTER_MAX
+        )),
+        Refusal::PrefixCoversEntry => Status::already_exists(format!(
+            "the prefix of {subject} covers the SPIFFE ID of a registration entry; choose another prefix"
+        )),
+        Refusal::EntryInSwarm => Status::failed_precondition(
+            "the SPIFFE ID is below the prefix of a swarm; choose another ID (`chancery swarm list` shows the prefixes)",
+        ),
         Refusal::AuthorityGone => ledger::authority_gone(),
         // No request leads to these: it is a bug of this node.
         Refusal::None | Refusal::Malformed => {

@@ -6,11 +6,15 @@
 //! | `identities` | the live identities that it has minted, for `chancery swarm tree` |
 //! | `peers` | the same lists of the other members |
 //! | `proofs` | checks the WIT-SVID and proof token of a calling agent |
+//! | `single_use` | the leader's check that a proof token is used once in the whole cluster |
+//! | `conditions` | reports entries below a prefix, and used-up limits of revocations |
 
+mod conditions;
 mod identities;
 mod peers;
 mod proofs;
 mod quotas;
+mod single_use;
 
 use std::sync::Arc;
 
@@ -23,9 +27,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub(crate) use self::identities::{Identities, MintCall};
-pub(crate) use self::peers::{IdentitiesService, Peers};
-pub(crate) use self::proofs::{Member, Proofs};
+pub(crate) use self::peers::{Peers, SwarmPeerService};
+pub(crate) use self::proofs::{Member, Proofs, ProvedRequest};
 pub(crate) use self::quotas::Quotas;
+use self::single_use::SingleUse;
 
 /// The parts of a node that serve swarms. Cheap to clone.
 #[derive(Clone)]
@@ -36,25 +41,34 @@ pub struct Swarms {
     pub(crate) identities: Identities,
     pub(crate) peers: Peers,
     pub(crate) proofs: Arc<Proofs>,
-    /// Changes when there may be a new revocation.
+    /// Changes when there may be a new revocation or withdrawal.
     pub(crate) revoked: watch::Sender<()>,
     pub(crate) started: Instant,
+    /// Other clusters of the trust domain are above this one.
+    pub(crate) is_downstream: bool,
 }
 
 impl Swarms {
     /// Nothing is returned or forgotten until [`Swarms::run`] runs.
-    pub(crate) fn new(state: StateHandle, members: MemberLink, issuers: SwarmIssuers) -> Self {
+    pub(crate) fn new(
+        state: StateHandle,
+        members: MemberLink,
+        issuers: SwarmIssuers,
+        is_downstream: bool,
+    ) -> Self {
         let quotas = Quotas::new(state.clone());
         let identities = Identities::new(state.clone(), quotas.holder());
+        let single_use = SingleUse::new(state.clone(), members.clone());
         Self {
+            proofs: Arc::new(Proofs::new(state.clone(), single_use)),
             peers: Peers::new(state.clone(), members, identities.clone()),
             state,
             issuers,
             quotas,
             identities,
-            proofs: Arc::default(),
             revoked: watch::Sender::new(()),
             started: Instant::now(),
+            is_downstream,
         }
     }
 
@@ -63,6 +77,8 @@ impl Swarms {
         tokio::join!(
             self.quotas.run(),
             self.identities.run(),
+            self.proofs.single_use.run(),
+            conditions::run(&self.state),
             self.follow_revocations()
         );
     }

@@ -1,4 +1,5 @@
-//! Collects the live identities of a swarm from the members that minted them.
+//! Collects the live identities of a swarm from the members that minted them, and answers the other
+//! members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use chancery_api::chancery::swarm::v1::swarm_peer_server::SwarmPeer;
 use chancery_cluster::peers::MESSAGE_BYTES_MAX;
 use chancery_cluster::server::PeerServer;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_raft_store::command::UseProof;
 use chancery_raft_store::model::Swarm;
 use chancery_web::federation::MemberLink;
 use prost::Message as _;
@@ -122,12 +124,12 @@ impl Peers {
 }
 
 /// Answers the other members.
-pub(crate) struct IdentitiesService {
+pub(crate) struct SwarmPeerService {
     peers: PeerServer,
     swarms: Swarms,
 }
 
-impl IdentitiesService {
+impl SwarmPeerService {
     /// Serves the members that `peers` admits.
     pub(crate) fn new(peers: PeerServer, swarms: Swarms) -> Self {
         Self { peers, swarms }
@@ -135,7 +137,7 @@ impl IdentitiesService {
 }
 
 #[tonic::async_trait]
-impl SwarmPeer for IdentitiesService {
+impl SwarmPeer for SwarmPeerService {
     async fn list_own_identities(
         &self,
         request: Request<api::ListOwnIdentitiesRequest>,
@@ -146,5 +148,19 @@ impl SwarmPeer for IdentitiesService {
         let swarm = self.swarms.state.local().swarms().get(&page.swarm).cloned();
         let swarm = swarm.ok_or_else(|| Status::not_found("swarm not found"))?;
         Ok(Response::new(self.swarms.identities.list(&swarm, &page)))
+    }
+
+    async fn use_proof(
+        &self,
+        request: Request<api::UseProofRequest>,
+    ) -> Result<Response<api::UseProofResponse>, Status> {
+        let target = request.get_ref().target.as_ref();
+        self.peers.check(&request, target)?;
+        let api::UseProofRequest {
+            digest, expires_at, ..
+        } = request.into_inner();
+        let single_use = &self.swarms.proofs.single_use;
+        single_use.decide(UseProof { digest, expires_at }).await?;
+        Ok(Response::new(api::UseProofResponse {}))
     }
 }

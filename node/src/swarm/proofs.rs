@@ -1,4 +1,8 @@
 //! Authenticates an agent of a swarm by its WIT-SVID and a proof token.
+//!
+//! A copy of a request must be worthless to whoever records it. That is so if the proof is bound to
+//! the request, and the request asks only for credentials that need a private key. The node then
+//! decides alone. For all other proofs it asks the leader whether they are new ([`SingleUse`]).
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -11,9 +15,12 @@ use chancery_identity::jws::{TokenError, Unverified};
 use chancery_identity::swarm::Membership;
 use chancery_identity::wit_svid::{self, Confirmation};
 use chancery_identity::wpt;
+use chancery_raft_store::command::UseProof;
 use chancery_raft_store::model::AuthorityKind;
 use chancery_web::swarms::own_key;
 use tonic::Status;
+
+use super::single_use::{SingleUse, used_before};
 
 /// Most proof tokens that are remembered. Beyond that, those that expire first are forgotten.
 const SEEN_MAX: usize = 200_000;
@@ -24,26 +31,55 @@ pub(crate) struct Member {
     pub(crate) id: SpiffeId,
     pub(crate) confirmation: Confirmation,
     pub(crate) membership: Membership,
+    /// Lifetime of its WIT-SVID in seconds.
+    pub(crate) ttl: i64,
+    /// Its proof is bound to the request.
+    pub(crate) is_bound: bool,
+}
+
+/// The request that a proof came with.
+pub(crate) struct ProvedRequest<'a> {
+    /// [`wpt::request_hash`].
+    pub(crate) hash: String,
+    /// The requested kinds of credentials.
+    pub(crate) kinds: &'a [i32],
+}
+
+impl ProvedRequest<'_> {
+    fn has_bearer_token(&self) -> bool {
+        let with_key = [api::Kind::X509, api::Kind::Wit].map(i32::from);
+        self.kinds.iter().any(|kind| !with_key.contains(kind))
+    }
 }
 
 /// The proof tokens that this node has accepted, until they expire.
-#[derive(Default)]
 pub(crate) struct Proofs {
+    state: StateHandle,
+    pub(super) single_use: SingleUse,
     /// Expiry, and a digest of WIT-SVID and `jti`.
     seen: Mutex<BTreeSet<(i64, [u8; 16])>>,
 }
 
 impl Proofs {
+    pub(super) fn new(state: StateHandle, single_use: SingleUse) -> Self {
+        Self {
+            state,
+            single_use,
+            seen: Mutex::default(),
+        }
+    }
+
     /// Checks both tokens. Whether the agent is revoked is not checked.
     ///
     /// # Errors
-    /// UNAUTHENTICATED.
-    pub(crate) fn check(
+    /// UNAUTHENTICATED; UNAVAILABLE if the leader must confirm the proof and cannot.
+    pub(crate) async fn check(
         &self,
-        state: &StateHandle,
         trust_domain: &TrustDomain,
         proof: &api::Proof,
+        request: &ProvedRequest<'_>,
     ) -> Result<Member, Status> {
+        let state = &self.state;
         let invalid = |why: &dyn std::fmt::Display| {
             Status::unauthenticated(format!("invalid WIT-SVID: {why}"))
         };
@@ -61,34 +97,46 @@ impl Proofs {
 
         let server = SpiffeId::server(trust_domain);
         let (confirmation, audience) = (claims.confirmation, server.as_str());
-        let proved = wpt::validate(&proof.wpt, &proof.wit, &confirmation, audience, now);
+        let proved = wpt::validate_for_request(
+            &proof.wpt,
+            &proof.wit,
+            &confirmation,
+            audience,
+            &request.hash,
+            now,
+        );
         let proved = proved.map_err(|error| {
             Status::unauthenticated(match error {
                 TokenError::Claim("aud") => format!("invalid proof token: aud must be {audience}"),
+                TokenError::Claim("chancery_request") => {
+                    "invalid proof token: it is bound to another request; sign a new one for each call".into()
+                }
                 error => format!("invalid proof token: {error}"),
             })
         })?;
-        if !self.is_new(&proved, now) {
-            return Err(Status::unauthenticated(
-                "invalid proof token: it was used before; sign a new one for each call",
-            ));
+        let (digest, expires_at) = (digest(&proved.claims), proved.claims.exp);
+        if !self.is_new(digest, expires_at, now) {
+            return Err(used_before());
+        }
+        let is_bound = proved.chancery_request.is_some();
+        if !is_bound || request.has_bearer_token() {
+            let digest = digest.to_vec();
+            self.single_use
+                .check(UseProof { digest, expires_at })
+                .await?;
         }
         Ok(Member {
             id: claims.subject,
             confirmation,
             membership,
+            ttl: claims.expires_at.saturating_sub(claims.issued_at),
+            is_bound,
         })
     }
 
-    fn is_new(&self, proof: &wpt::Claims, now: i64) -> bool {
-        let mut digest = Context::new(&SHA256);
-        digest.update(proof.wth.as_bytes());
-        digest.update(proof.jti.as_bytes());
-        let mut key = [0; 16];
-        key.copy_from_slice(&digest.finish().as_ref()[..16]);
-
+    fn is_new(&self, digest: [u8; 16], expires_at: i64, now: i64) -> bool {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        if !seen.insert((proof.exp, key)) {
+        if !seen.insert((expires_at, digest)) {
             return false;
         }
         while seen.len() > SEEN_MAX || seen.first().is_some_and(|(exp, _)| *exp < now) {
@@ -96,4 +144,13 @@ impl Proofs {
         }
         true
     }
+}
+
+fn digest(proof: &wpt::Claims) -> [u8; 16] {
+    let mut digest = Context::new(&SHA256);
+    digest.update(proof.wth.as_bytes());
+    digest.update(proof.jti.as_bytes());
+    let mut short = [0; 16];
+    short.copy_from_slice(&digest.finish().as_ref()[..16]);
+    short
 }

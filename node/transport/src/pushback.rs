@@ -13,7 +13,11 @@ const TRAILER: &str = "grpc-retry-pushback-ms";
 
 /// `ResourceExhausted`, with the time after which the node expects to serve such a call.
 pub fn exhausted(message: impl Into<String>, retry_after: Duration) -> Status {
-    let mut status = Status::resource_exhausted(message);
+    with_pause(Status::resource_exhausted(message), retry_after)
+}
+
+/// Adds the time after which the call may be tried again to any error.
+pub fn with_pause(mut status: Status, retry_after: Duration) -> Status {
     let ms = MetadataValue::from(whole_ms(retry_after));
     status.metadata_mut().insert(TRAILER, ms);
     status

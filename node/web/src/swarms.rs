@@ -53,7 +53,12 @@ impl SwarmIssuers {
 
     /// The `iss` claim of a swarm's WIT-SVIDs and WAGs.
     pub fn issuer(&self, swarm: &str) -> Option<String> {
-        Some(format!("{}{SWARMS_PATH}{swarm}", self.base.as_ref()?))
+        Some(self.issuer_prefix()? + swarm)
+    }
+
+    /// What the issuers of all swarms begin with. The swarm's name follows.
+    pub fn issuer_prefix(&self) -> Option<String> {
+        Some(format!("{}{SWARMS_PATH}", self.base.as_ref()?))
     }
 
     /// The discovery document of a swarm.

@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::{Ruling, federation};
+use super::{Ruling, federation, swarm};
 use crate::command::{
     CreateEntries, DeleteEntries, EntryResult, EntryUpdate, Outcome, PruneEntries, Refusal,
     UpdateEntries,
@@ -40,6 +40,9 @@ pub(super) fn create_one(txn: &mut Txn<'_>, draft: &Entry) -> Result<EntryResult
     }
     if let Some(refused) = federation::unknown_bundle(txn, &draft.federates_with)? {
         return Ok(refused);
+    }
+    if swarm::reserves(txn, &draft.spiffe_path)? {
+        return Ok(refused(Refusal::EntryInSwarm));
     }
     let entry = Entry {
         sequence: txn.next_sequence()?,
@@ -82,6 +85,10 @@ fn update_one(txn: &mut Txn<'_>, update: &EntryUpdate) -> Result<EntryResult, St
     }
     if entry.encoded_len() > Entry::BYTES_MAX {
         return Ok(refused(Refusal::EntryTooLarge));
+    }
+    // An entry that is already below a swarm's prefix can still be changed, and moved out of it.
+    if entry.spiffe_path != before.spiffe_path && swarm::reserves(txn, &entry.spiffe_path)? {
+        return Ok(refused(Refusal::EntryInSwarm));
     }
     let federates_anew = update.fields.is_some_and(|fields| fields.federates_with);
     if federates_anew && let Some(refused) = federation::unknown_bundle(txn, &entry.federates_with)?

@@ -285,6 +285,10 @@ pub(super) fn raise_feature_level(txn: &mut Txn<'_>, command: &RaiseFeatureLevel
         cluster.ledger_from = cluster.last_sequence;
     }
     cluster.feature_level = command.level;
+    let had_swarm_guards = super::swarm::has_guards(txn)?;
     txn.put_cluster(&cluster);
+    if !had_swarm_guards && super::swarm::has_guards(txn)? {
+        txn.index_revocations()?;
+    }
     Ok(Ok(Outcome::default()))
 }

@@ -18,6 +18,7 @@ mod issuance;
 mod ledger;
 mod login;
 pub mod member;
+mod revocation;
 mod scope;
 mod swarm;
 mod upstream;
@@ -217,8 +218,10 @@ fn run(txn: &mut Txn<'_>, command: &Command) -> Ruling {
         Command::RaiseFeatureLevel(c) => member::raise_feature_level(txn, c),
         Command::CreateSwarm(c) => swarm::create(txn, c),
         Command::UpdateSwarm(c) => swarm::update(txn, c),
-        Command::DeleteSwarm(c) => swarm::delete(txn, c),
-        Command::RevokeInSwarm(c) => swarm::revoke(txn, c),
+        Command::DeleteSwarm(c) => revocation::delete_swarm(txn, c),
+        Command::RevokeInSwarm(c) => revocation::revoke(txn, c),
+        Command::WithdrawRevocation(c) => revocation::withdraw(txn, c),
+        Command::UseProof(c) => swarm::use_proof(txn, c),
         Command::ClaimQuota(c) => swarm::claim(txn, c),
         Command::SetClock(c) => clock::set(txn, c),
     }

@@ -1,18 +1,16 @@
-//! Swarms: templates, claims of quotas, and revocations.
+//! Swarms: templates, claims of quotas, and used proof tokens.
 
 use chancery_identity::swarm::is_within;
 
 use super::Ruling;
-use crate::command::{
-    ClaimQuota, DeleteSwarm, Lease, Outcome, Refusal, RevokeInSwarm, Revoked, SetSwarm,
-};
+use crate::command::{ClaimQuota, Outcome, Refusal, SWARM_GUARDS_LEVEL, SetSwarm, UseProof};
 use crate::model::{Revocation, Swarm, SwarmQuota};
 use crate::quota;
 use crate::store::StoreError;
 use crate::view::Txn;
 
-/// Ended revocations that one command removes.
-const FORGOTTEN_MAX: usize = 32;
+/// Ended revocations or proof tokens that one command removes.
+pub(super) const FORGOTTEN_MAX: usize = 32;
 
 pub(super) fn create(txn: &mut Txn<'_>, command: &SetSwarm) -> Ruling {
     let Some(draft) = command.swarm.as_ref().filter(|s| is_whole(s)) else {
@@ -30,6 +28,19 @@ pub(super) fn create(txn: &mut Txn<'_>, command: &SetSwarm) -> Ruling {
     }
     if others.len() >= Swarm::COUNT_MAX {
         return Ok(Err(Refusal::TooManySwarms));
+    }
+    if has_guards(txn)? {
+        if txn.has_entry_within(&draft.prefix)? {
+            return Ok(Err(Refusal::PrefixCoversEntry));
+        }
+        // Identities of a deleted swarm may still be live below this prefix.
+        if let Some(until) = txn.last_revocation_end(&draft.prefix)? {
+            let quota = SwarmQuota {
+                last_end: until.saturating_sub(Revocation::MARGIN),
+                ..SwarmQuota::default()
+            };
+            txn.put_swarm_quota(&draft.name, &quota);
+        }
     }
     let swarm = Swarm {
         instance: txn.next_sequence()?,
@@ -63,49 +74,15 @@ pub(super) fn update(txn: &mut Txn<'_>, command: &SetSwarm) -> Ruling {
     Ok(Ok(Outcome::default()))
 }
 
-/// Revokes the prefix for as long as the swarm has live identities.
-pub(super) fn delete(txn: &mut Txn<'_>, command: &DeleteSwarm) -> Ruling {
-    let Some(swarm) = txn.swarm(&command.name)? else {
-        return Ok(Err(Refusal::NotFound));
-    };
-    let quota = txn.swarm_quota(&swarm.name)?;
-    txn.remove_swarm(&swarm.name);
-    txn.forget_ended_revocations(FORGOTTEN_MAX)?;
-    let revocation = match last_end(&quota).filter(|end| *end >= txn.now()) {
-        Some(end) => Some(add_revocation(txn, &swarm.prefix, end)?),
-        None => None,
-    };
-    Ok(Ok(revoked(txn, &quota, revocation)))
-}
-
-pub(super) fn revoke(txn: &mut Txn<'_>, command: &RevokeInSwarm) -> Ruling {
-    let Some(mut swarm) = instance(txn, &command.name, command.instance)? else {
-        return Ok(Err(Refusal::NotFound));
-    };
-    if !is_within(&command.path, &swarm.prefix) {
-        return Ok(Err(Refusal::Malformed));
-    }
-    txn.forget_ended_revocations(FORGOTTEN_MAX)?;
-    if command.path == swarm.prefix {
-        swarm.revoked = true;
-        txn.put_swarm(&swarm);
-    } else if txn.cluster()?.map_or(0, |c| c.revocations) >= Revocation::COUNT_MAX {
-        return Ok(Err(Refusal::TooManyRevocations));
-    }
-    let quota = txn.swarm_quota(&swarm.name)?;
-    // The shares know of identities from before the lifetime was lowered. The lifetime covers those
-    // that a restored state has no share for.
-    let end = txn.now().saturating_add(swarm.lifetime.into());
-    let end = end.max(last_end(&quota).unwrap_or(0));
-    let revocation = add_revocation(txn, &command.path, end)?;
-    Ok(Ok(revoked(txn, &quota, Some(revocation))))
-}
-
 pub(super) fn claim(txn: &mut Txn<'_>, command: &ClaimQuota) -> Ruling {
     let Some(swarm) = instance(txn, &command.name, command.instance)? else {
         return Ok(Err(Refusal::NotFound));
     };
     let mut quota = txn.swarm_quota(&swarm.name)?;
+    if has_guards(txn)? {
+        // Verifiers accept credentials a little longer than their share lasts.
+        quota.last_end = last_end(&quota);
+    }
     let Some(grant) = quota::grant(&mut quota, &swarm, command, txn.now_ms()) else {
         return Ok(Err(Refusal::Conflict));
     };
@@ -117,45 +94,45 @@ pub(super) fn claim(txn: &mut Txn<'_>, command: &ClaimQuota) -> Ruling {
     }))
 }
 
-fn is_whole(swarm: &Swarm) -> bool {
-    !swarm.name.is_empty() && swarm.prefix.starts_with('/')
+pub(super) fn use_proof(txn: &mut Txn<'_>, command: &UseProof) -> Ruling {
+    if command.digest.len() != 16 || command.expires_at <= 0 {
+        return Ok(Err(Refusal::Malformed));
+    }
+    if txn.is_proof_used(command)? {
+        return Ok(Err(Refusal::AlreadyExists));
+    }
+    txn.forget_ended_proofs(FORGOTTEN_MAX)?;
+    txn.put_used_proof(command);
+    Ok(Ok(Outcome::default()))
 }
 
-fn instance(txn: &Txn<'_>, name: &str, instance: u64) -> Result<Option<Swarm>, StoreError> {
+/// Whether an entry must not get this SPIFFE path.
+pub(super) fn reserves(txn: &Txn<'_>, path: &str) -> Result<bool, StoreError> {
+    Ok(has_guards(txn)? && txn.is_in_swarm(path)?)
+}
+
+/// Whether the rules of [`SWARM_GUARDS_LEVEL`] apply.
+pub(super) fn has_guards(txn: &Txn<'_>) -> Result<bool, StoreError> {
+    Ok(txn.feature_level()? >= SWARM_GUARDS_LEVEL)
+}
+
+pub(super) fn instance(
+    txn: &Txn<'_>,
+    name: &str,
+    instance: u64,
+) -> Result<Option<Swarm>, StoreError> {
     Ok(txn.swarm(name)?.filter(|swarm| swarm.instance == instance))
 }
 
-/// The Unix second by which all identities of a swarm end, also those that a node may still mint
-/// before it applies this command.
-fn last_end(quota: &SwarmQuota) -> Option<i64> {
+/// The Unix second by which all identities that the quota knows of end, also those that a node may
+/// still mint before it applies this command. 0 if there are none.
+pub(super) fn last_end(quota: &SwarmQuota) -> i64 {
     let shares = quota.shares.iter().filter(|share| share.live > 0);
-    shares.map(|share| share.until).max()
+    shares
+        .map(|share| share.until)
+        .fold(quota.last_end, i64::max)
 }
 
-fn add_revocation(txn: &mut Txn<'_>, path: &str, end: i64) -> Result<Revocation, StoreError> {
-    let revocation = Revocation {
-        path: path.to_owned(),
-        sequence: txn.next_sequence()?,
-        revoked_at: txn.now(),
-        until: end.saturating_add(Revocation::MARGIN),
-    };
-    txn.insert_revocation(&revocation)?;
-    Ok(revocation)
-}
-
-fn revoked(txn: &Txn<'_>, quota: &SwarmQuota, revocation: Option<Revocation>) -> Outcome {
-    let leases = quota.shares.iter().filter_map(|share| {
-        let left_ms = share.lease_until_ms.saturating_sub(txn.now_ms());
-        Some(Lease {
-            node_id: share.node_id,
-            left_ms: u64::try_from(left_ms).ok()?,
-        })
-    });
-    Outcome {
-        revoked: Some(Revoked {
-            revocation,
-            leases: leases.collect(),
-        }),
-        ..Outcome::default()
-    }
+fn is_whole(swarm: &Swarm) -> bool {
+    !swarm.name.is_empty() && swarm.prefix.starts_with('/')
 }

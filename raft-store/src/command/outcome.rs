@@ -76,6 +76,12 @@ pub enum Refusal {
     TooManySwarms = 111,
     /// As many revocations are in force as the cluster may have.
     TooManyRevocations = 112,
+    /// As many revocations of this minter are in force as one minter may have.
+    TooManyRevocationsOfMinter = 113,
+    /// The prefix covers the SPIFFE ID of a registration entry.
+    PrefixCoversEntry = 114,
+    /// The entry's SPIFFE ID is below the prefix of a swarm.
+    EntryInSwarm = 115,
 }
 
 /// Result of one item of a batch.

@@ -4,6 +4,10 @@ use prost::{Enumeration, Message};
 
 use crate::model::{Revocation, Swarm};
 
+/// Feature level from which prefixes and entries must not overlap, a path has at most one revocation,
+/// revocations can be withdrawn, and templates can require bound proofs.
+pub const SWARM_GUARDS_LEVEL: u32 = 11;
+
 /// See [`super::Command::CreateSwarm`] and [`super::Command::UpdateSwarm`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SetSwarm {
@@ -32,6 +36,28 @@ pub struct RevokeInSwarm {
     /// Path of an agent or a task, or the swarm's prefix.
     #[prost(string, tag = "3")]
     pub path: String,
+    /// SPIFFE ID of the revoking minter; empty for an administrator. Ignored below feature level 11.
+    #[prost(string, tag = "4")]
+    pub minter: String,
+}
+
+/// See [`super::Command::WithdrawRevocation`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct WithdrawRevocation {
+    /// The revoked path. Its swarm may be deleted.
+    #[prost(string, tag = "1")]
+    pub path: String,
+}
+
+/// See [`super::Command::UseProof`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct UseProof {
+    /// 16 bytes that identify the proof token.
+    #[prost(bytes = "vec", tag = "1")]
+    pub digest: Vec<u8>,
+    /// Its expiry, Unix seconds.
+    #[prost(int64, tag = "2")]
+    pub expires_at: i64,
 }
 
 /// See [`super::Command::ClaimQuota`]. It replaces the node's share.

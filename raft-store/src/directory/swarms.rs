@@ -1,4 +1,4 @@
-//! Swarms, their quotas and the revocations, in memory.
+//! Swarms, their quotas, the revocations and the used proof tokens, in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,9 +6,10 @@ use std::sync::Arc;
 use chancery_identity::swarm::ancestors;
 
 use super::{text, value_of};
+use crate::command::UseProof;
 use crate::model::{Revocation, Swarm, SwarmQuota};
 use crate::store::StoreError;
-use crate::view::Table;
+use crate::view::{Table, used_proof_key};
 
 /// Everything about swarms.
 #[derive(Debug, Default)]
@@ -18,8 +19,10 @@ pub struct Swarms {
     quotas: BTreeMap<String, SwarmQuota>,
     /// By insertion sequence.
     revocations: BTreeMap<u64, Arc<Revocation>>,
-    /// End and insertion sequence of the revocations, by path.
+    /// End and insertion sequence of the revocations that are not withdrawn, by path.
     revoked: BTreeMap<String, BTreeSet<(i64, u64)>>,
+    /// Keys of their rows, which begin with the expiry.
+    used_proofs: BTreeSet<Vec<u8>>,
 }
 
 impl Swarms {
@@ -50,7 +53,8 @@ impl Swarms {
         self.revocations.get(sequence)
     }
 
-    /// Revocations that were inserted after `sequence`, in that order. Some may have ended.
+    /// Revocations that were inserted after `sequence`, in that order. Some may have ended or be
+    /// withdrawn.
     pub fn revocations_after(
         &self,
         sequence: u64,
@@ -59,7 +63,24 @@ impl Swarms {
         later.map(|(_, revocation)| revocation)
     }
 
-    /// Takes over a row of one of the three tables; `None` removes it.
+    /// Whether the log has this proof token as used.
+    pub fn is_proof_used(&self, proof: &UseProof) -> bool {
+        self.used_proofs.contains(&used_proof_key(proof))
+    }
+
+    /// Number of recorded proof tokens. Some may have expired.
+    pub fn used_proof_count(&self) -> usize {
+        self.used_proofs.len()
+    }
+
+    /// Whether recording a proof token at the Unix second `now` would remove an older one.
+    pub fn has_ended_proof(&self, now: i64) -> bool {
+        let ended = now.saturating_sub(Revocation::MARGIN).to_be_bytes();
+        let oldest = self.used_proofs.first();
+        oldest.is_some_and(|key| key.as_slice() < ended.as_slice())
+    }
+
+    /// Takes over a row of one of the four tables; `None` removes it.
     pub(super) fn absorb(
         &mut self,
         table: Table,
@@ -73,6 +94,12 @@ impl Swarms {
                 match value_of(table, value)? {
                     Some(quota) => self.quotas.insert(name, quota),
                     None => self.quotas.remove(&name),
+                };
+            }
+            Table::UsedProofs => {
+                match value {
+                    Some(_) => self.used_proofs.insert(key.to_vec()),
+                    None => self.used_proofs.remove(key),
                 };
             }
             _ => {
@@ -108,8 +135,10 @@ impl Swarms {
             }
         }
         if let Some(revocation) = revocation {
-            let of_path = self.revoked.entry(revocation.path.clone()).or_default();
-            of_path.insert((revocation.until, sequence));
+            if !revocation.is_withdrawn() {
+                let of_path = self.revoked.entry(revocation.path.clone()).or_default();
+                of_path.insert((revocation.until, sequence));
+            }
             self.revocations.insert(sequence, Arc::new(revocation));
         }
     }

@@ -123,7 +123,7 @@ pub struct Cluster {
     /// The last bundle that was taken over from the upstream. Since feature level 5.
     #[prost(message, optional, tag = "86")]
     pub upstream: Option<UpstreamSeen>,
-    /// Number of [`super::Revocation`]s. Since feature level 10.
+    /// Number of [`super::Revocation`]s that are not withdrawn. Since feature level 10.
     #[prost(uint64, tag = "100")]
     pub revocations: u64,
 }

@@ -19,7 +19,7 @@ pub struct Swarm {
     /// Unix seconds by the cluster clock.
     #[prost(int64, tag = "4")]
     pub created_at: i64,
-    /// The whole swarm was revoked and never mints again.
+    /// The whole swarm is revoked and mints nothing.
     #[prost(bool, tag = "5")]
     pub revoked: bool,
     /// Path that its identities begin with. It never changes, and overlaps no other swarm's.
@@ -55,11 +55,17 @@ pub struct Swarm {
     /// Allowed scopes.
     #[prost(string, repeated, tag = "16")]
     pub scopes: Vec<String>,
+    /// Agents must bind their proof tokens to the request. Since feature level 11.
+    #[prost(bool, tag = "17")]
+    pub require_bound_proofs: bool,
 }
 
 impl Swarm {
     /// Most swarms of a cluster.
     pub const COUNT_MAX: usize = 1_000;
+
+    /// Longest `lifetime` of any template, in seconds.
+    pub const LIFETIME_MAX: u32 = 7 * 24 * 3_600;
 }
 
 /// How a swarm's limits are divided among the nodes; see [`crate::quota`].
@@ -74,6 +80,10 @@ pub struct SwarmQuota {
     /// At most one for each start of a node.
     #[prost(message, repeated, tag = "3")]
     pub shares: Vec<Share>,
+    /// Unix second by which the identities of all earlier shares end, and those of deleted swarms
+    /// below this prefix. Since feature level 11.
+    #[prost(int64, tag = "4")]
+    pub last_end: i64,
 }
 
 /// What one start of a node holds of a swarm's limits.
@@ -117,12 +127,28 @@ pub struct Revocation {
     /// Unix second by which no verifier accepts a credential of these identities anyway.
     #[prost(int64, tag = "4")]
     pub until: i64,
+    /// SPIFFE ID of the minter whose limit it counts toward; empty for an administrator. Since
+    /// feature level 11.
+    #[prost(string, tag = "5")]
+    pub minter: String,
+    /// Unix second at which it was withdrawn; 0 while it is in force. The record stays until it ends,
+    /// so that agents that connect later learn of the withdrawal. Since feature level 11.
+    #[prost(int64, tag = "6")]
+    pub withdrawn_at: i64,
 }
 
 impl Revocation {
     /// Most revocations of agents and tasks. A whole swarm can always be revoked.
     pub const COUNT_MAX: u64 = 100_000;
 
+    /// Most revocations of one minter.
+    pub const COUNT_OF_MINTER_MAX: u64 = 10_000;
+
     /// Seconds that it outlasts the identities: verifiers tolerate 60 s, and clocks differ.
     pub const MARGIN: i64 = 90;
+
+    /// Whether an administrator has withdrawn it.
+    pub fn is_withdrawn(&self) -> bool {
+        self.withdrawn_at != 0
+    }
 }

@@ -190,6 +190,9 @@ fn check_row(header: &Header, table: Table, key: &[u8], value: &[u8]) -> Result<
             .map(|_| str::from_utf8(key))?
             .is_ok(),
         Table::Revocations => crate::view::revocation_key(&message(table, value)?) == key,
+        Table::RevocationPath => str::from_utf8(key).is_ok() && value.len() == 16,
+        Table::RevocationMinter => key.len() > 17 && value.is_empty(),
+        Table::UsedProofs => key.len() == 24 && value.is_empty(),
         Table::DeletedEntries => std::str::from_utf8(key).is_ok() && value.len() == 8,
         Table::EntrySequence | Table::AgentSequence => {
             key.len() == 8 && std::str::from_utf8(value).is_ok()

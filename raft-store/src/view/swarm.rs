@@ -1,8 +1,11 @@
-//! Swarms, their quotas, and revocations.
+//! Swarms, their quotas, and the used proof tokens of their agents.
 
-use super::{Table, Txn, decode};
+use chancery_identity::swarm::is_within;
+
+use super::{Lookup, Table, Txn, decode};
+use crate::command::UseProof;
 use crate::feed::ChangeKind;
-use crate::model::{Revocation, Swarm, SwarmQuota};
+use crate::model::{Entry, Revocation, Swarm, SwarmQuota};
 use crate::store::StoreError;
 
 impl Txn<'_> {
@@ -20,6 +23,32 @@ impl Txn<'_> {
             .collect()
     }
 
+    /// Whether `path` is the prefix of a swarm or below one.
+    pub fn is_in_swarm(&self, path: &str) -> Result<bool, StoreError> {
+        let none_before = self.base.is_absent(Lookup::SwarmCovering(path));
+        for (_, bytes) in self.pairs_unless(none_before, Table::Swarms, &[], Swarm::COUNT_MAX)? {
+            if is_within(path, &decode::<Swarm>(Table::Swarms, &bytes)?.prefix) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether the SPIFFE path of an entry is `prefix` or below it. If so, it reads all entries, so
+    /// the proposer should check its own state first.
+    pub fn has_entry_within(&self, prefix: &str) -> Result<bool, StoreError> {
+        let none_before = self.base.is_absent(Lookup::EntryWithin(prefix));
+        for (_, bytes) in self.pairs_unless(none_before, Table::Entries, &[], usize::MAX / 4)? {
+            if is_within(
+                &decode::<Entry>(Table::Entries, &bytes)?.spiffe_path,
+                prefix,
+            ) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Inserts or replaces a swarm.
     pub fn put_swarm(&mut self, swarm: &Swarm) {
         self.put(Table::Swarms, swarm.name.as_bytes(), swarm);
@@ -29,6 +58,7 @@ impl Txn<'_> {
     pub fn remove_swarm(&mut self, name: &str) {
         self.remove(Table::Swarms, name.as_bytes());
         self.remove(Table::SwarmQuotas, name.as_bytes());
+        self.changed(ChangeKind::SwarmRemoved);
     }
 
     /// Quota of a swarm; empty before the first claim.
@@ -42,33 +72,30 @@ impl Txn<'_> {
         self.put(Table::SwarmQuotas, name.as_bytes(), quota);
     }
 
-    /// Inserts a revocation.
-    pub fn insert_revocation(&mut self, revocation: &Revocation) -> Result<(), StoreError> {
-        self.put(Table::Revocations, &revocation_key(revocation), revocation);
-        self.changed(ChangeKind::RevocationAdded);
-        self.change_cluster(|cluster| cluster.revocations += 1)
+    /// Whether the proof token is recorded as used.
+    pub fn is_proof_used(&self, proof: &UseProof) -> Result<bool, StoreError> {
+        let found = self.get_bytes(Table::UsedProofs, &used_proof_key(proof))?;
+        Ok(found.is_some())
     }
 
-    /// Removes at most `limit` revocations that have ended, the oldest first.
-    pub fn forget_ended_revocations(&mut self, limit: usize) -> Result<(), StoreError> {
-        if self.cluster()?.is_none_or(|c| c.revocations == 0) {
-            return Ok(());
-        }
-        for (key, bytes) in self.pairs(Table::Revocations, &[], limit)? {
-            if decode::<Revocation>(Table::Revocations, &bytes)?.until >= self.now() {
-                break;
+    /// Records a proof token as used.
+    pub fn put_used_proof(&mut self, proof: &UseProof) {
+        self.put_bytes(Table::UsedProofs, &used_proof_key(proof), Vec::new());
+    }
+
+    /// Removes at most `limit` proof tokens that have expired by every node's clock.
+    pub fn forget_ended_proofs(&mut self, limit: usize) -> Result<(), StoreError> {
+        let ended = self.now().saturating_sub(Revocation::MARGIN).to_be_bytes();
+        for key in self.keys(Table::UsedProofs, &[], limit)? {
+            if key.as_slice() < ended.as_slice() {
+                self.remove(Table::UsedProofs, &key);
             }
-            self.remove(Table::Revocations, &key);
-            self.change_cluster(|c| c.revocations = c.revocations.saturating_sub(1))?;
         }
         Ok(())
     }
 }
 
-/// Key of a revocation in its table. Times are positive, so their bytes have the order of their values.
-pub(crate) fn revocation_key(revocation: &Revocation) -> Vec<u8> {
-    let Revocation {
-        until, sequence, ..
-    } = revocation;
-    [until.to_be_bytes(), sequence.to_be_bytes()].concat()
+/// Key of a proof token in its table. Times are positive, so their bytes have the order of their values.
+pub(crate) fn used_proof_key(proof: &UseProof) -> Vec<u8> {
+    [proof.expires_at.to_be_bytes().as_slice(), &proof.digest].concat()
 }

@@ -1,5 +1,7 @@
 //! Templates, claims and revocations of swarms.
 
+mod guards;
+
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{
     BeginKey, ClaimQuota, DeleteSwarm, Exceeded, FederatedBundles, Grant, RevokeInSwarm, SetSwarm,
@@ -55,10 +57,15 @@ impl World {
     }
 
     fn revoke(&mut self, path: &str) -> Outcome {
+        self.revoke_as("", path)
+    }
+
+    fn revoke_as(&mut self, minter: &str, path: &str) -> Outcome {
         self.run(Command::RevokeInSwarm(RevokeInSwarm {
             name: "s".into(),
             instance: self.swarm().instance,
             path: path.into(),
+            minter: minter.into(),
         }))
     }
 

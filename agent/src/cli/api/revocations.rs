@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::path::PathBuf;
 
-use chancery_api::chancery::swarm::v1::Revocation;
+use chancery_api::chancery::swarm::v1::{Revocation, Withdrawal};
 use chancery_base::printable;
 use chancery_client::workload::Updates;
 use clap::Args;
@@ -37,6 +37,8 @@ impl Watch {
             match update {
                 Ok(update) => {
                     let lines = update.revocations.iter().map(|r| line(r, self.output));
+                    let withdrawals = update.withdrawals.iter();
+                    let lines = lines.chain(withdrawals.map(|w| withdrawal_line(w, self.output)));
                     print(&lines.collect::<String>())?;
                     if update.current && !std::mem::replace(&mut is_current, true) {
                         writeln!(std::io::stderr(), "Waiting for new revocations.")?;
@@ -69,5 +71,14 @@ fn line(revocation: &Revocation, output: Output) -> String {
             let (id, from, until) = (printable(id), date(*revoked_at), date(*until));
             format!("{id} revoked at {from} until {until}\n")
         }
+    }
+}
+
+/// The JSON form has no `id`, so that a reader that knows only revocations cannot take it for one.
+fn withdrawal_line(withdrawal: &Withdrawal, output: Output) -> String {
+    let (id, at) = (&withdrawal.id, withdrawal.withdrawn_at);
+    match output {
+        Output::Json => json_line(json!({"withdrawn_id": id, "withdrawn_at": at.to_string()})),
+        Output::Pretty => format!("{} unrevoked at {}\n", printable(id), date(at)),
     }
 }

@@ -35,6 +35,7 @@ pub(super) fn template() -> Template {
         audiences: vec!["https://as.example".into()],
         resources: vec!["https://tools.example".into()],
         scopes: vec!["read".into(), "write".into()],
+        require_bound_proofs: None,
     }
 }
 
@@ -100,6 +101,15 @@ fn swarm_create_prefix_with_revocations_warns() {
 }
 
 #[test]
+fn swarm_create_server_ignores_require_bound_proofs_fails() {
+    let server = FakeServer::start([Answer::ok(CREATE, &swarm(template()))]);
+    let outcome = server.run("swarm create research -requireBoundProofs");
+    assert!(!outcome.success && outcome.err.contains("upgrade all servers"));
+    let request: CreateSwarmRequest = server.request(0);
+    assert_eq!(request.template.unwrap().require_bound_proofs, Some(true));
+}
+
+#[test]
 fn swarm_name_is_an_argument_in_any_position_or_a_flag() {
     for line in [
         "swarm show list -output json",
@@ -124,6 +134,8 @@ fn swarm_wrong_flags_fail_without_a_server() {
         ("update a -prefix /b", "--prefix"),
         ("revoke a", "--task <TASK>|--agent <ID>|--all"),
         ("revoke a -task t -all", "cannot be used with"),
+        ("unrevoke -task t", "<NAME>"),
+        ("unrevoke a -id spiffe://a/b", "cannot be used with"),
         ("mint a", "--task <TASK>|--parent <DIR>"),
         ("mint a -task t -count 0", "--count"),
         ("mint a -parent /nonexistent", "/nonexistent/wit is missing"),

@@ -1,7 +1,6 @@
 //! `chancery.swarm.v1.Swarms`: what administrators do with swarms.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use chancery_api::chancery::swarm::v1 as api;
 use chancery_api::chancery::swarm::v1::swarms_server::Swarms;
@@ -9,20 +8,18 @@ use chancery_cluster::state_handle::Freshness;
 use chancery_identity::swarm::is_within;
 use chancery_raft_store::command::SetSwarm;
 use chancery_raft_store::model::{AuthorityKind, Swarm};
-use chancery_raft_store::quota::LEASE;
 use chancery_raft_store::{Command, Refusal};
 use chancery_web::Document;
 use tonic::{Request, Response, Status};
 
-use super::{audit, find, not_found, revocation_message, revoke, rights, template};
+use super::{
+    audit, find, not_found, revocation_message, revoke, rights, template, wait_for_members,
+};
 use crate::service::audit::who;
 use crate::service::{Context, permit, status};
 
 /// Most revocations that are shown with a swarm.
 const REVOCATIONS_MAX: usize = 1_000;
-
-/// Longest wait for the other members to apply a template.
-const MEMBERS_WAIT: Duration = Duration::from_secs(1);
 
 pub(in crate::service) struct SwarmsService {
     context: Context,
@@ -40,12 +37,29 @@ impl SwarmsService {
         Ok((swarm.map_err(|e| freshness.mark_error(e))?, freshness))
     }
 
-    fn record(&self, template: Option<api::Template>) -> Result<Swarm, Status> {
+    fn record(&self, template: api::Template) -> Result<Swarm, Status> {
         let issuer = &self.context.issuer;
         let mut issued = AuthorityKind::ALL.to_vec();
         issued.retain(|kind| issuer.issues(*kind));
-        let template = template.unwrap_or_default();
         template::record(issuer.trust_domain(), &issued, template)
+    }
+
+    /// Names an entry that a new swarm's prefix would cover. `apply` refuses that too, but cannot name
+    /// the entry, and takes much longer to find it.
+    async fn check_entries(&self, draft: &Swarm) -> Result<(), Status> {
+        self.context.state.ensure_latest().await?;
+        let directory = self.context.state.local();
+        let is_new = directory.swarms().get(&draft.name).is_none();
+        match directory.entry_within(&draft.prefix).filter(|_| is_new) {
+            None => Ok(()),
+            Some(entry) => Err(Status::already_exists(format!(
+                "the prefix {} covers spiffe://{}{} of registration entry {}; choose another prefix",
+                draft.prefix,
+                directory.cluster().trust_domain,
+                entry.spiffe_path,
+                entry.id
+            ))),
+        }
     }
 
     /// Writes a template, and returns the swarm once the other members have it too.
@@ -69,11 +83,7 @@ impl SwarmsService {
         audit::template(event, caller, &draft);
         let swarm = find(&self.context.state.local(), &draft.name)?;
         // A member that does not confirm it needs a new lease soon, and has the template then.
-        let (members, index) = (
-            &self.context.members,
-            self.context.state.registry().applied_index(),
-        );
-        members.applied_everywhere(index, MEMBERS_WAIT, LEASE).await;
+        wait_for_members(&self.context).await;
         Ok(Response::new(self.details(&swarm)))
     }
 
@@ -107,7 +117,7 @@ impl SwarmsService {
         let newest = directory.swarms().revocations_after(0).rev();
         let revocations = newest
             .filter(|r| is_within(&r.path, &swarm.prefix) || is_within(&swarm.prefix, &r.path))
-            .filter(|revocation| revocation.until >= now)
+            .filter(|revocation| revocation.until >= now && !revocation.is_withdrawn())
             .take(REVOCATIONS_MAX)
             .map(|revocation| revocation_message(self.context.issuer.trust_domain(), revocation));
         api::Swarm {
@@ -125,7 +135,13 @@ impl Swarms for SwarmsService {
         request: Request<api::CreateSwarmRequest>,
     ) -> Result<Response<api::Swarm>, Status> {
         let caller = who(permit(&request)?);
-        let draft = self.record(request.into_inner().template)?;
+        let mut template = request.into_inner().template.unwrap_or_default();
+        if template.prefix.is_empty() && self.context.swarms.is_downstream {
+            let cluster_id = self.context.state.consensus().cluster_id();
+            template.prefix = template::downstream_prefix(cluster_id, &template.name);
+        }
+        let draft = self.record(template)?;
+        self.check_entries(&draft).await?;
         self.write(&caller, "swarm_created", Command::CreateSwarm, draft)
             .await
     }
@@ -165,10 +181,14 @@ impl Swarms for SwarmsService {
             return Err(Status::invalid_argument(text));
         }
         template.prefix.clone_from(&before.prefix);
+        // An older client drops the field, which must not turn the requirement off.
+        template
+            .require_bound_proofs
+            .get_or_insert(before.require_bound_proofs);
         let draft = Swarm {
             instance: before.instance,
             revision: request.revision,
-            ..self.record(Some(template))?
+            ..self.record(template)?
         };
         self.write(&caller, "swarm_updated", Command::UpdateSwarm, draft)
             .await
@@ -189,7 +209,19 @@ impl Swarms for SwarmsService {
     ) -> Result<Response<api::RevokeResponse>, Status> {
         let caller = who(permit(&request)?);
         let (swarm, _) = self.read(&request.get_ref().swarm).await?;
-        revoke::revoke(&self.context, &caller, &swarm, request.get_ref()).await
+        revoke::revoke(&self.context, &caller, None, &swarm, request.get_ref()).await
+    }
+
+    async fn unrevoke(
+        &self,
+        request: Request<api::UnrevokeRequest>,
+    ) -> Result<Response<api::UnrevokeResponse>, Status> {
+        let (caller, request) = (who(permit(&request)?), request.get_ref());
+        let swarm = match request.id.is_empty() {
+            true => Some(self.read(&request.swarm).await?.0),
+            false => None,
+        };
+        revoke::withdraw(&self.context, &caller, swarm.as_deref(), request).await
     }
 
     async fn list_identities(

@@ -69,6 +69,7 @@ pub(super) fn template(event: &'static str, caller: &str, swarm: &Swarm) {
         audiences = swarm.audiences.join(" "),
         resources = swarm.resources.join(" "),
         scopes = swarm.scopes.join(" "),
+        require_bound_proofs = swarm.require_bound_proofs,
     );
 }
 
@@ -88,4 +89,9 @@ pub(super) fn revoked(caller: &str, swarm: &str, revocation: &api::Revocation, r
         reason,
         until = revocation.until,
     );
+}
+
+/// A revocation was withdrawn. `swarm` is empty if no swarm has this ID any more.
+pub(super) fn unrevoked(caller: &str, swarm: &str, id: &str, reason: &str) {
+    tracing::warn!(target: TARGET, event = "swarm_unrevoked", caller, swarm, id, reason);
 }

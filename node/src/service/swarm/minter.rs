@@ -9,12 +9,14 @@ use chancery_api::chancery::swarm::v1 as api;
 use chancery_api::chancery::swarm::v1::minter_server::Minter;
 use chancery_base::environment;
 use chancery_identity::id::SpiffeId;
-use chancery_identity::swarm::{BATCH_MAX, LOCAL_MINTER, segment};
+use chancery_identity::swarm::{BATCH_MAX, LOCAL_MINTER, MINT_METHOD, RENEW_METHOD, segment};
+use chancery_identity::wpt::request_hash;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::Swarm;
 use chancery_raft_store::quota::Demand;
 use chancery_telemetry::rfc3339;
 use chancery_transport::Caller;
+use prost::Message as _;
 use tonic::{Code, Request, Response, Status};
 
 use super::rights::{self, Creator, Plan};
@@ -22,7 +24,7 @@ use super::sign::{self, Key};
 use super::{audit, find, revoke, template};
 use crate::authz::CallDeadline;
 use crate::service::{Context, deadline, gate, permit};
-use crate::swarm::{Member, MintCall};
+use crate::swarm::{Member, MintCall, ProvedRequest};
 
 pub(in crate::service) struct MinterService {
     context: Context,
@@ -73,10 +75,18 @@ struct Approved {
 impl Minter for MinterService {
     async fn mint(
         &self,
-        request: Request<api::MintRequest>,
+        mut request: Request<api::MintRequest>,
     ) -> Result<Response<api::MintResponse>, Status> {
-        let asked = request.get_ref();
-        let caller = self.authenticate(&request, asked.parent.as_ref())?;
+        permit(&request)?;
+        let (proof, asked) = (request.get_mut().parent.take(), request.get_ref());
+        // A proof counts before the connection, so that a supervisor can pass on its agents' calls.
+        let caller = match proof {
+            Some(proof) => {
+                let hash = request_hash(MINT_METHOD, &asked.encode_to_vec());
+                self.agent(&proof, hash, &asked.kinds).await?
+            }
+            None => self.minter(&request)?,
+        };
         let creator = match &caller {
             Principal::Agent(parent) => Creator::Parent(parent),
             minter => Creator::Minter(minter.name()),
@@ -98,10 +108,17 @@ impl Minter for MinterService {
 
     async fn renew(
         &self,
-        request: Request<api::RenewRequest>,
+        mut request: Request<api::RenewRequest>,
     ) -> Result<Response<api::MintResponse>, Status> {
-        let asked = request.get_ref();
-        let caller = self.authenticate(&request, asked.proof.as_ref())?;
+        permit(&request)?;
+        let (proof, asked) = (request.get_mut().proof.take(), request.get_ref());
+        let caller = match proof {
+            Some(proof) => {
+                let hash = request_hash(RENEW_METHOD, &asked.encode_to_vec());
+                self.agent(&proof, hash, &asked.kinds).await?
+            }
+            None => self.minter(&request)?,
+        };
         let Principal::Agent(member) = &caller else {
             let text = "proof is missing: only an agent itself can renew its credentials";
             return Err(Status::unauthenticated(text));
@@ -124,8 +141,8 @@ impl Minter for MinterService {
         &self,
         request: Request<api::RevokeRequest>,
     ) -> Result<Response<api::RevokeResponse>, Status> {
-        let asked = request.get_ref();
-        let caller = self.authenticate(&request, None)?;
+        permit(&request)?;
+        let (caller, asked) = (self.minter(&request)?, request.get_ref());
         let swarm = self.decide(&caller, &asked.swarm, |directory, swarm| {
             self.check_caller(directory, swarm, &caller)?;
             match asked.all {
@@ -136,7 +153,7 @@ impl Minter for MinterService {
             }
         });
         let swarm = swarm.await?;
-        revoke::revoke(&self.context, caller.name(), &swarm, asked).await
+        revoke::revoke(&self.context, caller.name(), caller.id(), &swarm, asked).await
     }
 }
 
@@ -145,19 +162,22 @@ impl MinterService {
         Self { context }
     }
 
-    /// A proof counts before the connection, so that a supervisor can pass on its agents' calls.
-    fn authenticate<T>(
+    /// The agent that a proof authenticates, for the request with this hash.
+    async fn agent(
         &self,
-        request: &Request<T>,
-        proof: Option<&api::Proof>,
+        proof: &api::Proof,
+        hash: String,
+        kinds: &[i32],
     ) -> Result<Principal, Status> {
-        permit(request)?;
+        let Context { swarms, issuer, .. } = &self.context;
+        let request = ProvedRequest { hash, kinds };
+        let member = swarms.proofs.check(issuer.trust_domain(), proof, &request);
+        Ok(Principal::Agent(Box::new(member.await?)))
+    }
+
+    /// The caller that the connection authenticates.
+    fn minter<T>(&self, request: &Request<T>) -> Result<Principal, Status> {
         let context = &self.context;
-        if let Some(proof) = proof {
-            let (proofs, trust_domain) = (&context.swarms.proofs, context.issuer.trust_domain());
-            let member = proofs.check(&context.state, trust_domain, proof)?;
-            return Ok(Principal::Agent(Box::new(member)));
-        }
         match request.extensions().get::<Caller>() {
             Some(Caller::Local(_)) => Ok(Principal::Local),
             Some(caller @ Caller::Certificate(svid)) if gate::is_signed_here(context, caller) => {
@@ -222,13 +242,22 @@ impl MinterService {
     }
 
     /// Checks that the caller is a minter or descends from one, and that it is not revoked: a minter
-    /// may be an agent of another swarm.
+    /// may be an agent of another swarm. An agent's proof must be as strong as the template requires.
     fn check_caller(
         &self,
         directory: &Directory,
         swarm: &Swarm,
         caller: &Principal,
     ) -> Result<(), Status> {
+        if swarm.require_bound_proofs
+            && matches!(caller, Principal::Agent(member) if !member.is_bound)
+        {
+            return Err(Status::permission_denied(format!(
+                "swarm {:?} requires proof tokens that are bound to the request; upgrade the client, \
+                 or add the claim chancery_request",
+                swarm.name
+            )));
+        }
         let minter = caller.minter();
         if minter != LOCAL_MINTER && !swarm.minters.iter().any(|known| known == minter) {
             return Err(Status::permission_denied(format!(
@@ -250,7 +279,7 @@ impl MinterService {
     ) -> Result<(), Status> {
         if swarm.revoked {
             return Err(Status::permission_denied(format!(
-                "swarm {:?} is revoked and never mints again; create another one",
+                "swarm {:?} is revoked and mints nothing; create another one",
                 swarm.name
             )));
         }

@@ -1,18 +1,21 @@
-//! Revokes agents, tasks and swarms: one log entry, and a wait until no node mints for them.
+//! Revokes agents, tasks and swarms: one log entry, and a wait until no node mints for them. Also
+//! withdraws revocations.
 
 use std::time::Duration;
 
 use chancery_api::chancery::swarm::v1 as api;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::swarm::Lineage;
-use chancery_raft_store::command::{DeleteSwarm, Lease, RevokeInSwarm, Revoked};
+use chancery_raft_store::command::{
+    DeleteSwarm, Lease, RevokeInSwarm, Revoked, WithdrawRevocation,
+};
 use chancery_raft_store::model::Swarm;
 use chancery_raft_store::quota::{LEASE, LEASE_ELSEWHERE};
 use chancery_raft_store::{Command, Refusal};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use super::{audit, not_found, revocation_message, rights};
+use super::{audit, not_found, revocation_message, rights, wait_for_members};
 use crate::service::{Context, status};
 
 const REASON_BYTES_MAX: usize = 256;
@@ -20,21 +23,21 @@ const REASON_BYTES_MAX: usize = 256;
 /// Interval at which members that have not confirmed are checked again.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// Revokes what the request names. `caller` may do that.
+/// Revokes what the request names. `caller` may do that; `minter` is its ID unless it acts as an
+/// administrator.
 pub(super) async fn revoke(
     context: &Context,
     caller: &str,
+    minter: Option<&SpiffeId>,
     swarm: &Swarm,
     request: &api::RevokeRequest,
 ) -> Result<Response<api::RevokeResponse>, Status> {
-    if request.reason.len() > REASON_BYTES_MAX {
-        let text = format!("reason is longer than {REASON_BYTES_MAX} bytes");
-        return Err(Status::invalid_argument(text));
-    }
+    check_reason(&request.reason)?;
     let command = Command::RevokeInSwarm(RevokeInSwarm {
         name: swarm.name.clone(),
         instance: swarm.instance,
-        path: path(context, swarm, request)?,
+        path: path(context, swarm, (&request.task, &request.agent, request.all))?,
+        minter: minter.map(SpiffeId::to_string).unwrap_or_default(),
     });
     let revoked = write(context, &swarm.name, command).await?;
     Ok(finish(context, caller, &swarm.name, &request.reason, revoked).await)
@@ -52,9 +55,65 @@ pub(super) async fn delete(
     Ok(finish(context, caller, name, "the swarm was deleted", revoked).await)
 }
 
-/// The path that a request names.
-fn path(context: &Context, swarm: &Swarm, request: &api::RevokeRequest) -> Result<String, Status> {
-    match (&*request.task, &*request.agent, request.all) {
+/// Withdraws the revocation that the request names: in `swarm`, or without one by its ID.
+pub(super) async fn withdraw(
+    context: &Context,
+    caller: &str,
+    swarm: Option<&Swarm>,
+    request: &api::UnrevokeRequest,
+) -> Result<Response<api::UnrevokeResponse>, Status> {
+    check_reason(&request.reason)?;
+    let trust_domain = context.issuer.trust_domain();
+    let target = (&*request.task, &*request.agent, request.all);
+    let path = match swarm {
+        Some(swarm) => path(context, swarm, target)?,
+        None => {
+            let is_alone = target == ("", "", false) && request.swarm.is_empty();
+            let id = SpiffeId::parse(&request.id).ok();
+            let id = id.filter(|id| is_alone && id.is_member_of(trust_domain));
+            id.map(|id| id.path().to_owned()).ok_or_else(|| {
+                Status::invalid_argument(format!(
+                    "id must be a SPIFFE ID of {trust_domain}, and come without swarm, task, agent and all"
+                ))
+            })?
+        }
+    };
+    let id = format!("spiffe://{trust_domain}{path}");
+    let command = Command::WithdrawRevocation(WithdrawRevocation { path: path.clone() });
+    let outcome = context.state.write(command).await?.accepted();
+    let (swarm, still_covered_by) = {
+        let (now, directory) = (context.state.earlier_clock(), context.state.local());
+        let swarm = directory.swarms().of_path(&path).map(|s| s.name.clone());
+        let covering = directory.swarms().revocation_of(&path, now);
+        (swarm, covering.map(|r| revocation_message(trust_domain, r)))
+    };
+    outcome.map_err(|refusal| match (refusal, &still_covered_by) {
+        (Refusal::NotFound, Some(other)) => Status::not_found(format!(
+            "{id} has no revocation of its own; that of {} covers it",
+            other.id
+        )),
+        (Refusal::NotFound, None) => Status::not_found(format!("{id} is not revoked")),
+        (refusal, _) => status::refused(refusal, "revocation"),
+    })?;
+    audit::unrevoked(caller, &swarm.unwrap_or_default(), &id, &request.reason);
+    wait_for_members(context).await;
+    Ok(Response::new(api::UnrevokeResponse {
+        id,
+        still_covered_by,
+    }))
+}
+
+fn check_reason(reason: &str) -> Result<(), Status> {
+    let too_long = || format!("reason is longer than {REASON_BYTES_MAX} bytes");
+    match reason.len() > REASON_BYTES_MAX {
+        true => Err(Status::invalid_argument(too_long())),
+        false => Ok(()),
+    }
+}
+
+/// The path that the fields `task`, `agent` and `all` of a request name.
+fn path(context: &Context, swarm: &Swarm, target: (&str, &str, bool)) -> Result<String, Status> {
+    match target {
         ("", "", true) => Ok(swarm.prefix.clone()),
         (task, "", false) if !task.is_empty() => {
             rights::check_task(task)?;

@@ -85,7 +85,11 @@ pub(super) fn mint(
         scopes: part("scope", most.scopes, &request.scopes)?,
         ..most
     };
-    let asked = (&*request.kinds, request.ttl, &*request.token_audience);
+    let ttl = match creator {
+        Creator::Minter(_) => at_most(request.ttl, swarm.ttl.into()),
+        Creator::Parent(parent) => at_most(request.ttl, parent.ttl),
+    };
+    let asked = (&*request.kinds, ttl, &*request.token_audience);
     let credentials = credentials(swarm, &membership, asked, now)?;
     if !credentials.kinds.contains(&AuthorityKind::Wit) {
         // It cannot be renewed, so it need not count as live for longer.
@@ -107,7 +111,8 @@ pub(super) fn renew(
     now: i64,
 ) -> Result<Plan, Status> {
     let (task, membership) = of_member(swarm, member, now)?;
-    let asked = (&*request.kinds, request.ttl, &*request.token_audience);
+    let ttl = at_most(request.ttl, member.ttl);
+    let asked = (&*request.kinds, ttl, &*request.token_audience);
     Ok(Plan {
         path: member.id.path().to_owned(),
         task: task.to_owned(),
@@ -177,7 +182,7 @@ fn of_member<'a>(
 fn credentials(
     swarm: &Swarm,
     membership: &Membership,
-    (kinds, ttl, audience): (&[i32], u32, &str),
+    (kinds, ttl, audience): (&[i32], i64, &str),
     now: i64,
 ) -> Result<Credentials, Status> {
     let kinds = template::kinds(kinds)?;
@@ -186,6 +191,9 @@ fn credentials(
     }
     if let Some(kind) = kinds.iter().find(|k| !swarm.kinds().any(|own| own == **k)) {
         return Err(not_allowed("kind", kind.as_str()));
+    }
+    if kinds.contains(&AuthorityKind::Wag) {
+        check_grant(swarm, membership)?;
     }
     let has_audience =
         |kind: &AuthorityKind| matches!(kind, AuthorityKind::Jwt | AuthorityKind::Wag);
@@ -205,9 +213,25 @@ fn credentials(
     };
     Ok(Credentials {
         kinds,
-        ttl: at_most(ttl, (membership.end - now).min(swarm.ttl.into())),
+        ttl: ttl.min(membership.end - now).min(swarm.ttl.into()),
         audience,
     })
+}
+
+/// Refuses a WAG for an identity that has none of the template's scopes or resources. OAuth servers
+/// may treat an empty value as a missing one (RFC 6749 §3.2), and then grant their default.
+fn check_grant(swarm: &Swarm, membership: &Membership) -> Result<(), Status> {
+    for (what, allowed, own) in [
+        ("scopes", &swarm.scopes, &membership.scopes),
+        ("resources", &swarm.resources, &membership.resources),
+    ] {
+        if own.is_empty() && !allowed.is_empty() {
+            return Err(Status::permission_denied(format!(
+                "an identity without {what} has no rights to put into a WAG; leave out the kind wag"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// The requested part of a list; all of it without a request.

@@ -8,6 +8,9 @@ use tonic::Status;
 const NAME_CHARS_MAX: usize = 63;
 const PREFIX_CHARS_MAX: usize = 256;
 
+/// Digits of the cluster's ID in the default prefix of a downstream cluster.
+const CLUSTER_DIGITS: usize = 12;
+
 /// Most items of each list.
 const ITEMS_MAX: usize = 64;
 
@@ -15,7 +18,7 @@ const ITEMS_MAX: usize = 64;
 const RIGHTS_BYTES_MAX: usize = 4_096;
 
 const TTL_DEFAULT: u32 = 300;
-const LIFETIME_MAX: u32 = 7 * 24 * 3_600;
+const LIFETIME_MAX: u32 = Swarm::LIFETIME_MAX;
 const LIVE_DEFAULT: u32 = 10_000;
 const LIVE_MAX: u32 = 100_000_000;
 const RATE_DEFAULT: u32 = 1_000;
@@ -34,6 +37,14 @@ pub(super) fn check_name(name: &str) -> Result<(), Status> {
              and must not begin with a dash"
         ))
     })
+}
+
+/// The default prefix in a downstream cluster. The clusters of a trust domain trust each other's keys
+/// but do not share revocations, so their swarms must not share IDs.
+pub(super) fn downstream_prefix(cluster_id: &str, name: &str) -> String {
+    let digits = cluster_id.chars().filter(char::is_ascii_alphanumeric);
+    let digits: String = digits.take(CLUSTER_DIGITS).collect();
+    format!("/cluster/{digits}/swarm/{name}")
 }
 
 /// The record of a template, without instance and revision. `issued` are the kinds of credentials
@@ -75,6 +86,7 @@ pub(super) fn record(
         resources: names("resources", template.resources)?,
         scopes: names("scopes", template.scopes)?,
         kinds: kinds.iter().copied().map(i32::from).collect(),
+        require_bound_proofs: template.require_bound_proofs.unwrap_or(false),
         name: template.name,
         ..Swarm::default()
     };
@@ -111,6 +123,7 @@ pub(super) fn message(swarm: &Swarm) -> api::Template {
         audiences: swarm.audiences.clone(),
         resources: swarm.resources.clone(),
         scopes: swarm.scopes.clone(),
+        require_bound_proofs: Some(swarm.require_bound_proofs),
     }
 }
 

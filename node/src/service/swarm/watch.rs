@@ -1,4 +1,5 @@
-//! `chancery.swarm.v1.Revocations`: pushes revocations as soon as this node has applied them.
+//! `chancery.swarm.v1.Revocations`: pushes revocations and their withdrawals as soon as this node has
+//! applied them.
 
 use std::time::Duration;
 
@@ -95,17 +96,34 @@ impl Stream {
         let (now, trust_domain) = (state.earlier_clock(), self.context.issuer.trust_domain());
         let directory = state.local();
         let mut later = directory.swarms().revocations_after(self.sent);
-        let mut revocations = Vec::new();
+        let (mut revocations, mut withdrawals) = (Vec::new(), Vec::new());
         for revocation in later.by_ref().take(MESSAGE_MAX) {
             self.sent = revocation.sequence;
-            if revocation.until >= now {
-                revocations.push(revocation_message(trust_domain, revocation));
+            if revocation.until < now {
+                continue;
+            }
+            let message = revocation_message(trust_domain, revocation);
+            match revocation.is_withdrawn() {
+                false => revocations.push(message),
+                true => withdrawals.push(api::Withdrawal {
+                    id: message.id,
+                    withdrawn_at: revocation.withdrawn_at,
+                    until: revocation.until,
+                }),
             }
         }
         self.is_current = later.next().is_none();
         Ok(Some(api::WatchRevocationsResponse {
             revocations,
+            withdrawals,
             current: self.is_current,
+            stale: false,
+            issuer_prefix: self
+                .context
+                .swarms
+                .issuers
+                .issuer_prefix()
+                .unwrap_or_default(),
         }))
     }
 }

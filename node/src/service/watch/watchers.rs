@@ -285,6 +285,7 @@ impl FeedChanges {
             | ChangeKind::RelationshipSet(_)
             | ChangeKind::RelationshipRemoved(_)
             | ChangeKind::TokenLoginChanged(_)
+            | ChangeKind::SwarmRemoved
             | ChangeKind::RevocationAdded => {}
         }
     }

@@ -188,10 +188,17 @@ impl Agent {
         })
     }
 
-    /// A proof for one call.
-    pub(super) fn proof(&self) -> Result<Proof, CliError> {
+    /// A proof for one call of `method` with this request, which has no proof yet.
+    pub(super) fn proof(
+        &self,
+        method: &str,
+        request: &impl prost::Message,
+    ) -> Result<Proof, CliError> {
+        let hash = wpt::request_hash(method, &request.encode_to_vec());
         let expires_at = environment::now() + wpt::TTL_SECONDS;
-        let wpt = self.key.prove(&self.wit, &self.server, expires_at);
+        let wpt = self
+            .key
+            .prove_request(&self.wit, &self.server, expires_at, hash);
         Ok(Proof {
             wit: self.wit.to_string(),
             wpt: wpt.map_err(key_failed)?,

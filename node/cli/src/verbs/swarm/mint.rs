@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use chancery_api::chancery::swarm::v1::minter_client::MinterClient;
 use chancery_api::chancery::swarm::v1::{MintRequest, Names, Template};
 use chancery_client::wit::{WitKey, WitKeyType};
-use chancery_identity::swarm::BATCH_MAX;
+use chancery_identity::swarm::{BATCH_MAX, MINT_METHOD};
 use clap::{ArgGroup, Args};
 use serde::Serialize;
 use tonic::transport::Channel;
@@ -51,10 +51,11 @@ pub(crate) struct Mint {
     )]
     count: u32,
     /// Kinds of credentials, separated by commas; by default those of the swarm, but jwt and wag only
-    /// if there is one audience for them
+    /// if there is one audience for them, and wag only if they have scopes and resources
     #[arg(long, value_name = "KINDS", value_delimiter = ',', ignore_case = true)]
     kind: Vec<Kind>,
-    /// Lifetime of the credentials, such as 1m; by default the longest allowed
+    /// Lifetime of the credentials, such as 1m; by default the longest allowed. It also limits renewals
+    /// and children
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     ttl: Option<u32>,
     /// Lifetime of the identities, with all renewals; by default the longest allowed
@@ -158,6 +159,10 @@ impl Mint {
         let mut kinds = Kind::all_of(&template.kinds);
         let audiences = values(&self.audience).map_or(template.audiences.len(), |own| own.len());
         let has_audience = self.token_audience.is_some() || audiences == 1;
+        let mut lists = [scopes(&self.scope), values(&self.resource)].into_iter();
+        if kinds.len() > 1 && lists.any(|list| list.is_some_and(|list| list.is_empty())) {
+            kinds.retain(|kind| *kind != Kind::Wag);
+        }
         // If the swarm has only bearer tokens, the server reports the missing audience.
         if !has_audience && kinds.iter().any(|kind| kind.has_key()) {
             kinds.retain(|kind| kind.has_key());
@@ -205,12 +210,12 @@ impl Mint {
             None => Vec::new(),
         };
         let names = |values| Names { values };
-        Ok(MintRequest {
+        let mut request = MintRequest {
             swarm: self.name.get(),
             task: self.task.clone().unwrap_or_default(),
             public_keys: keys.iter().map(public_key).collect(),
             kinds: Kind::numbers(kinds),
-            parent: parent.map(Agent::proof).transpose()?,
+            parent: None,
             ttl: self.ttl.unwrap_or(0),
             lifetime: self.lifetime.unwrap_or(0),
             audiences: values(&self.audience).map(names),
@@ -218,7 +223,11 @@ impl Mint {
             scopes: scopes(&self.scope).map(names),
             depth: self.depth.unwrap_or(0),
             token_audience: self.token_audience.clone().unwrap_or_default(),
-        })
+        };
+        if let Some(parent) = parent {
+            request.parent = Some(parent.proof(MINT_METHOD, &request)?);
+        }
+        Ok(request)
     }
 }
 

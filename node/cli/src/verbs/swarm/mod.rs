@@ -13,6 +13,7 @@ mod revoke;
 mod show;
 mod template;
 mod tree;
+mod unrevoke;
 
 use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
 use chancery_api::chancery::swarm::v1::{self as api, GetSwarmRequest, Swarm};
@@ -45,6 +46,8 @@ pub(crate) enum Verb {
     Tree(tree::Tree),
     /// Revokes an agent with its children, a task, or the whole swarm
     Revoke(revoke::Revoke),
+    /// Withdraws a revocation
+    Unrevoke(unrevoke::Unrevoke),
     /// Prints the keys that verify the swarm's tokens, or writes them for a static web host
     Jwks(jwks::Jwks),
 }
@@ -61,6 +64,7 @@ impl Verb {
             Verb::Renew(verb) => &verb.common,
             Verb::Tree(verb) => &verb.common,
             Verb::Revoke(verb) => &verb.common,
+            Verb::Unrevoke(verb) => &verb.common,
             Verb::Jwks(verb) => &verb.common,
         };
         Session::run(common, host, async |session| match &self {
@@ -73,6 +77,7 @@ impl Verb {
             Verb::Renew(verb) => verb.run(session).await,
             Verb::Tree(verb) => verb.run(session).await,
             Verb::Revoke(verb) => verb.run(session).await,
+            Verb::Unrevoke(verb) => verb.run(session).await,
             Verb::Jwks(verb) => verb.run(session).await,
         })
     }

@@ -78,6 +78,9 @@ pub(super) fn swarm(swarm: &Swarm, paint: Paint) -> Result<String, CliError> {
     if !template.scopes.is_empty() {
         line("Scopes", &template.scopes.join(" "));
     }
+    if template.require_bound_proofs() {
+        line("Bound proofs", "required");
+    }
     line("Revision", &swarm.revision.to_string());
     line("Created at", &text::date(swarm.created_at));
     Ok(page)
@@ -103,7 +106,7 @@ pub(super) fn inherited_revocations(revocations: &[Revocation], now_unix_s: i64)
         return String::new();
     }
     let mut warning = "warning: revocations of an earlier swarm with this prefix are in force; \
-        nothing is minted below these IDs:\n"
+        until they end or `chancery swarm unrevoke -id` withdraws them, nothing is minted below these IDs:\n"
         .to_owned();
     for revocation in revocations.iter().take(REVOCATIONS_NAMED) {
         let until = moment(revocation.until, now_unix_s);

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use chancery_api::chancery::swarm::v1::RenewRequest;
 use chancery_api::chancery::swarm::v1::minter_client::MinterClient;
+use chancery_identity::swarm::RENEW_METHOD;
 use clap::Args;
 use tonic::transport::Channel;
 
@@ -24,7 +25,7 @@ pub(crate) struct Renew {
     /// Folder of one identity
     #[arg(value_name = "DIR", required = true)]
     folders: Vec<PathBuf>,
-    /// Lifetime of the credentials, such as 1m; by default the longest allowed
+    /// Lifetime of the credentials, such as 1m; by default, and at most, that of the current WIT-SVID
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     ttl: Option<u32>,
     /// Audience of the JWT-SVID and WAG; by default their current one
@@ -83,13 +84,15 @@ impl Renew {
         let audience = self.token_audience.clone();
         let audience = audience.or_else(|| agent.token_audience());
         let message = || {
-            Ok(RenewRequest {
-                proof: Some(agent.proof()?),
+            let mut request = RenewRequest {
+                proof: None,
                 kinds: Kind::numbers(&kinds),
                 public_key: Vec::new(),
                 ttl: self.ttl.unwrap_or(0),
                 token_audience: audience.clone().unwrap_or_default(),
-            })
+            };
+            request.proof = Some(agent.proof(RENEW_METHOD, &request)?);
+            Ok(request)
         };
         let send = async |message| client.renew(request(message)).await;
         let mut renewed = self.retry.call(session, message, send).await?;

@@ -23,7 +23,7 @@ use crate::session::{Common, Session, request};
     chancery swarm revoke research -agent \"$(cat agent/id)\"\n  \
     chancery swarm revoke research -all -yes\n\n\
     When the command returns, no node mints or renews for these identities. A verifier that checks only signatures \
-    accepts their credentials until they expire. A revocation cannot be undone."
+    accepts their credentials until they expire. `swarm unrevoke` withdraws a revocation."
 )]
 pub(crate) struct Revoke {
     #[command(flatten)]
@@ -34,7 +34,7 @@ pub(crate) struct Revoke {
     /// Revokes an agent with its children: its SPIFFE ID, or the last segment as `swarm tree` shows it
     #[arg(long, value_name = "ID", group = "target")]
     agent: Option<String>,
-    /// Revokes the whole swarm, which never mints again; needs -yes
+    /// Revokes the whole swarm, which then mints nothing; needs -yes
     #[arg(long, group = "target")]
     all: bool,
     /// With -all: revokes it; without -yes the command only prints what it would do
@@ -66,9 +66,9 @@ pub(crate) struct Delete {
 impl Revoke {
     pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         if self.all && !self.yes {
-            return dry_run(session, &self.name, "stop the swarm for good").await;
+            return dry_run(session, &self.name, "revoke", "stop the swarm").await;
         }
-        let agent = self.agent_id(session).await?;
+        let agent = agent_id(session, &self.name, self.agent.as_deref()).await?;
         let mut client = client(session).await?;
         let call = client.revoke(request(RevokeRequest {
             swarm: self.name.get(),
@@ -89,21 +89,6 @@ impl Revoke {
             }
             _ => Ok(()),
         }
-    }
-
-    /// The SPIFFE ID of `-agent`; empty without the flag.
-    async fn agent_id(&self, session: &mut Session<'_, '_>) -> Result<String, CliError> {
-        let agent = self.agent.clone().unwrap_or_default();
-        if agent.is_empty() || agent.contains('/') {
-            return Ok(agent);
-        }
-        let mut identities = Identities::default();
-        identities.add_listed(session, &self.name, None).await?;
-        identities.find(&agent).map(str::to_owned).ok_or_else(|| {
-            CliError::Message(format!(
-                "no node lists an agent {agent:?}; give its whole SPIFFE ID"
-            ))
-        })
     }
 
     /// The server revokes any task, also one whose name is mistyped.
@@ -132,7 +117,7 @@ impl Revoke {
 impl Delete {
     pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         if !self.yes {
-            return dry_run(session, &self.name, "delete the swarm").await;
+            return dry_run(session, &self.name, "revoke", "delete the swarm").await;
         }
         let name = self.name.get();
         let done = format!("Deleted swarm {name}.\n");
@@ -143,13 +128,37 @@ impl Delete {
     }
 }
 
-/// Prints what `-yes` would do: revoke all identities, and `then`.
-async fn dry_run(session: &mut Session<'_, '_>, name: &Name, then: &str) -> Result<(), CliError> {
+/// The SPIFFE ID of `-agent`; empty without the flag.
+pub(super) async fn agent_id(
+    session: &mut Session<'_, '_>,
+    name: &Name,
+    flag: Option<&str>,
+) -> Result<String, CliError> {
+    let agent = flag.unwrap_or_default();
+    if agent.is_empty() || agent.contains('/') {
+        return Ok(agent.to_owned());
+    }
+    let mut identities = Identities::default();
+    identities.add_listed(session, name, None).await?;
+    identities.find(agent).map(str::to_owned).ok_or_else(|| {
+        CliError::Message(format!(
+            "no node lists an agent {agent:?}; give its whole SPIFFE ID"
+        ))
+    })
+}
+
+/// Prints what `-yes` would do: `verb` all identities, and `then`.
+pub(super) async fn dry_run(
+    session: &mut Session<'_, '_>,
+    name: &Name,
+    verb: &str,
+    then: &str,
+) -> Result<(), CliError> {
     let mut client = client(session).await?;
     let swarm = get_swarm(session, &mut client, name).await?;
     let template = template_of(&swarm)?;
     let advice = format!(
-        "Would revoke all identities of {} and {then}. Nothing was changed; repeat with -yes.\n",
+        "Would {verb} all identities of {} and {then}. Nothing was changed; repeat with -yes.\n",
         printable(&template.name)
     );
     if !session.is_json() {

@@ -22,7 +22,8 @@ const UPDATE_ATTEMPTS: usize = 5;
 pub(crate) struct Create {
     #[command(flatten)]
     name: Name,
-    /// Path that all its SPIFFE IDs begin with; by default /swarm/NAME. It cannot be changed later
+    /// Path that all its SPIFFE IDs begin with; by default /swarm/NAME, in a downstream cluster
+    /// /cluster/ID/swarm/NAME. It cannot be changed later
     #[arg(long, value_name = "PATH")]
     prefix: Option<String>,
     #[command(flatten)]
@@ -80,6 +81,15 @@ struct Fields {
     /// Allowed OAuth scopes, separated by spaces; may be repeated
     #[arg(long, value_name = "SCOPES")]
     scope: Vec<String>,
+    /// Refuses proof tokens that are not bound to their request; =false turns it off
+    #[arg(
+        long = "requireBoundProofs",
+        value_name = "BOOL",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true"
+    )]
+    require_bound_proofs: Option<bool>,
 }
 
 impl Fields {
@@ -101,6 +111,19 @@ impl Fields {
             audiences: values(&self.audience).unwrap_or(template.audiences),
             resources: values(&self.resource).unwrap_or(template.resources),
             scopes: scopes(&self.scope).unwrap_or(template.scopes),
+            require_bound_proofs: self.require_bound_proofs.or(template.require_bound_proofs),
+        }
+    }
+
+    /// Fails if the server has ignored a flag that it does not know.
+    fn check_applied(&self, swarm: &Swarm) -> Result<(), CliError> {
+        match self.require_bound_proofs == Some(true) && !template_of(swarm)?.require_bound_proofs() {
+            true => Err(CliError::Message(
+                "the swarm was saved without -requireBoundProofs, which this server does not know; upgrade \
+                 all servers, then set it with `chancery swarm update`"
+                    .to_owned(),
+            )),
+            false => Ok(()),
         }
     }
 }
@@ -117,7 +140,8 @@ impl Create {
         let swarm = session.call(call).await?;
         print(session, &swarm)?;
         let warning = pretty::inherited_revocations(&swarm.revocations, session.now_unix_s());
-        session.err(&warning)
+        session.err(&warning)?;
+        self.fields.check_applied(&swarm)
     }
 }
 
@@ -140,7 +164,11 @@ impl Update {
             match session.call(call).await {
                 Err(CliError::Refused(status))
                     if status.code() == Code::Aborted && attempts < UPDATE_ATTEMPTS => {}
-                updated => return print(session, &updated?),
+                updated => {
+                    let swarm = updated?;
+                    print(session, &swarm)?;
+                    return self.fields.check_applied(&swarm);
+                }
             }
         }
     }

@@ -51,6 +51,8 @@ fn member(plan: &Plan) -> Member {
         id: SpiffeId::parse(&id).unwrap(),
         confirmation: Confirmation::of(PublicKey::from_spki_der(&key).unwrap()).unwrap(),
         membership: plan.membership.clone(),
+        ttl: plan.credentials.ttl,
+        is_bound: true,
     }
 }
 
@@ -93,7 +95,8 @@ proptest! {
             prop_assert!(is_part(&got.resources, &most.resources));
             prop_assert!(is_part(&got.scopes, &most.scopes));
             prop_assert!((1..=most.depth).contains(&got.depth) && got.end <= most.end);
-            prop_assert!((1..=60).contains(&plan.credentials.ttl));
+            let most_ttl = parent.as_ref().map_or(60, |parent| parent.ttl);
+            prop_assert!((1..=most_ttl).contains(&plan.credentials.ttl));
             prop_assert!(now + plan.credentials.ttl <= got.end);
             parent = Some(member(&plan));
         }
