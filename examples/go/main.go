@@ -21,6 +21,7 @@ func main() {
 	listen := flag.String("listen", "127.0.0.1:8080", "address to listen on")
 	origin := flag.String("origin", "", "scheme and host by which clients call this server (default http://<listen>)")
 	domain := flag.String("trust-domain", "example.org", "trust domain of the callers")
+	issuer := flag.String("issuer", "", "accept only WITs with this iss claim, such as those of one swarm")
 	flag.Parse()
 
 	trustDomain, err := spiffeid.TrustDomainFromString(*domain)
@@ -42,6 +43,7 @@ func main() {
 	}
 
 	verifier := NewVerifier(keys, trustDomain)
+	verifier.Issuer = *issuer
 	handle := func(w http.ResponseWriter, r *http.Request) {
 		// The client chooses the Host header, so the expected audience must not come from it.
 		id, err := verifier.Verify(r.Header, *origin+r.URL.EscapedPath())

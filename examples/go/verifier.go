@@ -26,6 +26,9 @@ const (
 // Verifier checks WIT-SVIDs and their proof tokens. Replicas of a server must share `seen`, or each
 // accepts a proof once.
 type Verifier struct {
+	// Issuer is the iss claim that WITs must have, unless it is empty.
+	Issuer string
+
 	keys        witbundle.Source
 	trustDomain spiffeid.TrustDomain
 
@@ -58,6 +61,9 @@ func (v *Verifier) Verify(header http.Header, url string) (spiffeid.ID, error) {
 	}
 	if !wit.ID.MemberOf(v.trustDomain) {
 		return none, errors.New("invalid WIT: sub is in another trust domain")
+	}
+	if issuer, _ := wit.Claims["iss"].(string); v.Issuer != "" && issuer != v.Issuer {
+		return none, errors.New("invalid WIT: iss is another issuer")
 	}
 
 	algorithm := jose.SignatureAlgorithm(wit.ConfirmationAlgorithm())

@@ -1,5 +1,7 @@
 """One AI agent of a swarm: its key, its credentials, and what it does with them."""
 
+import base64
+import hashlib
 import secrets
 import time
 from typing import Any
@@ -8,7 +10,7 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from nodes import Nodes
+from nodes import MINTER, Nodes
 from protos import swarm
 from spiffe_tls import Svid
 from wit_verifier import token_hash
@@ -49,7 +51,8 @@ class Agent:
             request.scopes.CopyFrom(swarm.Names(values=scopes))
 
         def with_proof() -> Any:
-            request.parent.CopyFrom(self._proof())
+            request.ClearField("parent")
+            request.parent.CopyFrom(self._proof("Mint", request))
             return request
 
         response = await self._nodes.call("Mint", with_proof, swarm.MintResponse)
@@ -58,23 +61,36 @@ class Agent:
 
     async def renew(self) -> None:
         """Gets new credentials. Call it well before `identity.expires_at`: an expired WIT-SVID cannot renew."""
-        response = await self._nodes.call(
-            "Renew", lambda: swarm.RenewRequest(proof=self._proof(), kinds=self._kinds), swarm.MintResponse
-        )
+
+        def with_proof() -> Any:
+            request = swarm.RenewRequest(kinds=self._kinds)
+            request.proof.CopyFrom(self._proof("Renew", request))
+            return request
+
+        response = await self._nodes.call("Renew", with_proof, swarm.MintResponse)
         [self.identity] = response.identities
 
-    def _proof(self) -> Any:
-        return swarm.Proof(wit=self.identity.wit, wpt=self._proof_token(self._nodes.server_id))
+    def _proof(self, method: str, request: Any) -> Any:
+        """A proof that is valid only for this request, which must not have a proof yet."""
+        wpt = self._proof_token(self._nodes.server_id, chancery_request=request_hash(method, request))
+        return swarm.Proof(wit=self.identity.wit, wpt=wpt)
 
-    def _proof_token(self, audience: str) -> str:
+    def _proof_token(self, audience: str, **more_claims: str) -> str:
         """A Workload Proof Token (draft-ietf-wimse-wpt-02 §2)."""
         claims = {
             "aud": audience,
             "exp": int(time.time()) + PROOF_SECONDS,
             "jti": secrets.token_urlsafe(16),
             "wth": token_hash(self.identity.wit),
+            **more_claims,
         }
         return jwt.encode(claims, self._key, "ES256", headers={"typ": "wpt+jwt"})
+
+
+def request_hash(method: str, request: Any) -> str:
+    """The claim `chancery_request`."""
+    digest = hashlib.sha256(f"{MINTER}/{method}".encode() + request.SerializeToString(deterministic=True)).digest()
+    return base64.urlsafe_b64encode(digest).rstrip(b"=").decode()
 
 
 def new_keys(count: int) -> list[Key]:

@@ -17,6 +17,7 @@ from grpclib.exceptions import GRPCError, StreamTerminatedError
 import spiffe_tls
 from workload_api import X509Source
 
+MINTER = "/chancery.swarm.v1.Minter"
 CALL_SECONDS = 5
 RETRY_SECONDS = 20
 # How long other nodes are preferred after one has failed.
@@ -67,7 +68,7 @@ class Nodes:
             channel.close()
 
     async def _attempt(self, address: str, method: str, request: Any, response: Any) -> Any:
-        name = f"/chancery.swarm.v1.Minter/{method}"
+        name = f"{MINTER}/{method}"
         channel = self._channel(address)
         stream: Any = channel.request(name, Cardinality.UNARY_UNARY, type(request), response, timeout=CALL_SECONDS)
         # grpclib hides trailers that begin with `grpc-`. This puts all of them into `GRPCError.details`.

@@ -3,6 +3,7 @@
 import os
 import ssl
 from dataclasses import dataclass
+from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
@@ -18,18 +19,37 @@ class Svid:
 
 
 def client_context(roots: bytes, server_id: str, svid: Svid | None = None) -> ssl.SSLContext:
-    """For asyncio connections to the one server with this SPIFFE ID. `roots` is its trust domain's bundle, in DER."""
+    """For connections to the one server with this SPIFFE ID. `roots` is its trust domain's bundle, in DER."""
 
-    class Connection(ssl.SSLObject):
-        def do_handshake(self) -> None:
-            super().do_handshake()
-            found = spiffe_id(x509.load_der_x509_certificate(self.getpeercert(binary_form=True) or b""))
-            if found != server_id:
-                raise ssl.SSLCertVerificationError(1, f"the server is {found!r}, not {server_id!r}")
+    def with_id_check(base: Any) -> Any:
+        class Connection(base):
+            _is_checked = False
+
+            def do_handshake(self, *args: Any, **kwargs: Any) -> None:
+                super().do_handshake(*args, **kwargs)
+                found = spiffe_id(x509.load_der_x509_certificate(self.getpeercert(binary_form=True) or b""))
+                if found != server_id:
+                    raise ssl.SSLCertVerificationError(1, f"the server is {found!r}, not {server_id!r}")
+                self._is_checked = True
+
+        def after_check(name: str) -> Any:
+            def method(self: Connection, *args: Any, **kwargs: Any) -> Any:
+                if not self._is_checked:
+                    self.do_handshake()
+                return getattr(base, name)(self, *args, **kwargs)
+
+            return method
+
+        # OpenSSL would complete a handshake that the caller has left out in the first of these calls.
+        for name in ("read", "write", "send"):
+            if hasattr(base, name):
+                setattr(Connection, name, after_check(name))
+        return Connection
 
     context = _context(ssl.PROTOCOL_TLS_CLIENT, roots, svid)
     context.check_hostname = False  # OpenSSL still verifies the chain.
-    context.sslobject_class = Connection
+    context.sslobject_class = with_id_check(ssl.SSLObject)  # asyncio
+    context.sslsocket_class = with_id_check(ssl.SSLSocket)  # blocking clients, such as urllib
     return context
 
 

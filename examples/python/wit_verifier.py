@@ -34,7 +34,8 @@ class Refused(Exception):
 class Verifier:
     """Accepts callers of one trust domain. Replicas of a server must share `_seen`, or each accepts a proof once."""
 
-    def __init__(self, trust_domain: str) -> None:
+    def __init__(self, trust_domain: str, issuer: str | None = None) -> None:
+        self._issuer = issuer
         self._prefix = f"spiffe://{trust_domain}/"
         self._keys: dict[str, jwt.PyJWK] = {}
         self._lock = threading.Lock()
@@ -81,6 +82,7 @@ class Verifier:
             options: Options = {"require": ["exp", "sub", "cnf"], "verify_iat": False}
             claims: Claims = jwt.decode(token, authority.key, ALGORITHMS, options)
             require(claims["sub"].startswith(self._prefix), "invalid WIT: sub is in another trust domain")
+            require(not self._issuer or claims.get("iss") == self._issuer, "invalid WIT: iss is another issuer")
             require(claims["cnf"]["jwk"]["alg"] in ALGORITHMS, "invalid WIT: cnf.jwk.alg is not supported")
             return claims, jwt.PyJWK(claims["cnf"]["jwk"])
         except (jwt.PyJWTError, LookupError, ValueError, TypeError) as error:
@@ -118,8 +120,9 @@ def main() -> None:
     parser.add_argument("--listen", default="127.0.0.1:8080", help="address to listen on")
     parser.add_argument("--origin", help="scheme and host by which clients call this server (default http://<listen>)")
     parser.add_argument("--trust-domain", default="example.org", help="trust domain of the keys and the callers")
+    parser.add_argument("--issuer", help="accept only WITs with this `iss` claim, such as those of one swarm")
     args = parser.parse_args()
-    verifier = Verifier(args.trust_domain)
+    verifier = Verifier(args.trust_domain, args.issuer)
     try:
         verifier.set_keys(args.keys.read_bytes())
     except (OSError, ValueError, LookupError, TypeError, jwt.PyJWTError) as error:
