@@ -1,5 +1,7 @@
 //! The command line for swarms, WIT-SVIDs and their authorities, against a real server.
 
+mod limits;
+
 use std::path::Path;
 use std::time::Duration;
 

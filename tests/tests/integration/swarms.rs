@@ -1,8 +1,10 @@
 //! Swarms on real nodes, through their gRPC and HTTP APIs.
 
 mod credentials;
+mod examples;
 mod failures;
 mod nested;
+mod proofs;
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -23,6 +25,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 const LIMIT: Duration = Duration::from_secs(60);
+const SERVER: &str = "spiffe://example.org/spire/server";
 const SUPERVISOR: &str = "spiffe://example.org/supervisor";
 const ISSUER: &str = "https://oidc.test/tenant";
 const AUDIENCE: &str = "https://as.example";
@@ -135,11 +138,34 @@ struct Agent {
 }
 
 impl Agent {
+    /// A proof that is not bound to a request, as released clients send it.
     fn proof(&self) -> anyhow::Result<Option<api::Proof>> {
+        self.proof_lasting(60)
+    }
+
+    fn proof_lasting(&self, seconds: i64) -> anyhow::Result<Option<api::Proof>> {
         let wit = self.identity.wit.clone();
-        let server = "spiffe://example.org/spire/server";
-        let wpt = self.key.prove(&wit, server, now() + 60)?;
+        let wpt = self.key.prove(&wit, SERVER, now() + seconds)?;
         Ok(Some(api::Proof { wit, wpt }))
+    }
+
+    /// Renews with an unbound proof, which a leader refuses in the first second of its term. Returns
+    /// the request that has succeeded.
+    async fn renew_unbound(
+        &self,
+        client: &MinterClient<Channel>,
+        seconds: i64,
+    ) -> anyhow::Result<api::RenewRequest> {
+        eventually("a renewal", LIMIT, || async {
+            let request = api::RenewRequest {
+                proof: self.proof_lasting(seconds)?,
+                kinds: vec![api::Kind::Wit.into()],
+                ..api::RenewRequest::default()
+            };
+            client.clone().renew(request.clone()).await?;
+            Ok(Some(request))
+        })
+        .await
     }
 
     /// A request for children with a WIT-SVID.

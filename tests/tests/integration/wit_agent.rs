@@ -233,6 +233,23 @@ async fn revoke_reaches_watchers_and_validation_refuses_the_task() -> anyhow::Re
     watcher.kill()?;
     watcher.wait()?;
     assert_eq!(serde_json::from_str::<Value>(&line)?["id"], revocation.id);
+
+    cluster.json(node, &["swarm", "unrevoke", "research", "-task", "t1"])?;
+    let withdrawn = async {
+        loop {
+            if let Some(withdrawal) = next(&mut stream).await?.withdrawals.pop() {
+                return anyhow::Ok(withdrawal.id);
+            }
+        }
+    };
+    assert_eq!(
+        tokio::time::timeout(LIMIT, withdrawn).await??,
+        revocation.id
+    );
+    check(&revoked)?;
+    // A workload that was not connected may still have the revocation.
+    let list = next(&mut revocations(&host).await?).await?;
+    assert!(list.revocations.is_empty() && list.withdrawals.len() == 1 && !list.stale);
     Ok(())
 }
 

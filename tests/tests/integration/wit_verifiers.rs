@@ -73,6 +73,13 @@ async fn example_verifiers_accept_only_a_fresh_matching_proof() -> anyhow::Resul
     check(&host, in_go).context("Go")?;
     check(&host, in_python).context("Python")?;
 
+    for mut command in [in_go(), in_python()] {
+        command.args(["--issuer", "https://oidc.test/swarms/s"]);
+        let verifier = Verifier::start(command, "example.org")?;
+        let Headers { wit, proof } = Headers::fetch(&host, WEB, &verifier.url("/tool"))?;
+        verifier.expect("/tool", &[&wit, &proof], 401, "another issuer")?;
+    }
+
     let holder = Holder::mint(node).await?;
     check_claims(&holder, in_go()).context("Go")?;
     check_claims(&holder, in_python()).context("Python")

@@ -182,6 +182,7 @@ async fn mint_children_have_at_most_their_parents_rights_until_revoked() -> anyh
     };
     let agents = mint(&supervisor, 2, readers).await?;
     let (parent, sibling) = (&agents[0], &agents[1]);
+    sibling.renew_unbound(&anybody, 60).await?;
     let once = parent.children()?;
     let children = mint(&anybody, 500, once.clone()).await?;
     let child = &children[0];

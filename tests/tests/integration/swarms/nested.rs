@@ -1,4 +1,4 @@
-//! WIT keys in nested clusters.
+//! WIT keys and swarms in nested clusters.
 
 use chancery_tests::documents::bundle;
 use chancery_tests::nested::department;
@@ -46,5 +46,32 @@ async fn wit_key_of_downstream_cluster_is_trusted_upstream_until_revoked() -> an
     .await?;
     parent.authority(&parent.nodes()[0], "wit", "revoke", id)?;
     ensure!(!wit_keys(&parent).await?.iter().any(|key| key == id));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn create_swarm_in_downstream_cluster_has_a_prefix_of_its_own() -> anyhow::Result<()> {
+    let options = Options {
+        nodes: 1,
+        keys: "memory",
+        ..Options::default()
+    };
+    let parent = Cluster::start(&options)?;
+    let downstream = department(&parent, "agents", options).await?;
+    let prefix = |cluster: &Cluster, verb: &[&str]| {
+        let swarm = cluster.json(&cluster.nodes()[0], &[&["swarm"], verb].concat())?;
+        let prefix = swarm["template"]["prefix"].as_str();
+        prefix.map(str::to_owned).context("a prefix")
+    };
+    ensure!(prefix(&parent, &["create", "s"])? == "/swarm/s");
+    let status = downstream.status(&downstream.nodes()[0])?;
+    let id = status["cluster_id"]
+        .as_str()
+        .context("an ID")?
+        .replace('-', "");
+    let own = prefix(&downstream, &["create", "s"])?;
+    ensure!(own == format!("/cluster/{}/swarm/s", &id[..12]), "{own}");
+    ensure!(prefix(&downstream, &["update", "s", "-live", "5"])? == own);
+    ensure!(prefix(&downstream, &["create", "t", "-prefix", "/chosen"])? == "/chosen");
     Ok(())
 }
