@@ -66,8 +66,8 @@ pub trait Signer: Send + Sync + 'static {
         self.sign(key, algorithm, message).await
     }
 
-    /// Destroys a key permanently: both objects, or the one that a crash left. Used for abandoned
-    /// key intents.
+    /// Destroys a key permanently: both objects, or the one that a crash left. Used for keys
+    /// without an authority.
     ///
     /// # Errors
     /// [`SignerError::NotFound`], and [`SignerError::LabelMismatch`] if the key with this id has
@@ -114,6 +114,16 @@ impl BackendKind {
     #[must_use]
     pub const fn can_share(self) -> bool {
         matches!(self, Self::Pkcs11 | Self::SharedPlugin)
+    }
+
+    /// Most keys that the backend holds, or for a token that it lists; `None` for plugins.
+    #[must_use]
+    pub const fn keys_max(self) -> Option<usize> {
+        match self {
+            Self::Memory | Self::Disk => Some(crate::software::KEYS_MAX),
+            Self::Pkcs11 => Some(crate::pkcs11::LISTED_MAX),
+            Self::Plugin | Self::SharedPlugin => None,
+        }
     }
 
     /// Whether a KeyManager plugin has the keys.

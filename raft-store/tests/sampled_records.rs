@@ -184,6 +184,7 @@ pub(crate) fn child() -> Child {
         last_seen: 1_800_000_600,
         entry_id: entry().id,
         node_id: 2,
+        newest_root: 0,
     }
 }
 

@@ -39,6 +39,7 @@ use async_trait::async_trait;
 use chancery_base::environment;
 use tokio::sync::oneshot;
 
+pub(crate) use self::objects::LISTED_MAX;
 use crate::error::{SignerError, TokenName};
 use crate::public_key::PublicKeyInfo;
 use crate::signature::Signature;

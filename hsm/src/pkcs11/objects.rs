@@ -18,7 +18,7 @@ use crate::public_key::{P256_OID, P384_OID, PublicKeyInfo, RSA_EXPONENT, Verifyi
 use crate::signer::{KeyId, KeyListing, KeyRef, KeySpec, KeyType, SignatureAlgorithm};
 
 /// Objects that a listing reads at most: a token usually has dozens of keys.
-const LISTED_MAX: usize = 10_000;
+pub(crate) const LISTED_MAX: usize = 10_000;
 
 /// DigestInfo of SHA-256 before its digest (RFC 8017 §9.2, note 1).
 const SHA256_DIGEST_INFO: [u8; 19] = [

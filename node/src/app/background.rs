@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use chancery_issuance::authority::{
-    Driver, UpstreamTasks, keep_foreign_roots, keep_intermediates, keep_own_roots,
-    keep_server_svid, keep_upstream_bundle,
+    Driver, KeyCleanup, UpstreamTasks, keep_foreign_roots, keep_intermediates, keep_own_roots,
+    keep_server_svid, keep_upstream_bundle, report_conditions,
 };
 use tokio::task::JoinSet;
 
@@ -44,7 +44,11 @@ pub(super) fn spawn_authority_tasks(
         upstream.cloned(),
     );
     tasks.spawn(driver.run());
+    let may_delete = parts.config.keys.deletes_expired();
+    tasks.spawn(KeyCleanup::new(state.clone(), issuance.ca_keys.clone(), may_delete).run());
     let (issuer, tls) = (&issuance.issuer, &issuance.tls);
+    let refresh_hint = parts.config.web.bundle.as_ref().map(|b| b.refresh_hint);
+    tasks.spawn(report_conditions(issuer.clone(), refresh_hint));
     tasks.spawn(keep_server_svid(
         issuer.clone(),
         state.clone(),

@@ -31,6 +31,15 @@ impl Keys {
     pub fn can_share(&self) -> bool {
         matches!(self, Self::Pkcs11(_) | Self::Plugin { shared: true, .. })
     }
+
+    /// Whether the keys of expired authorities are deleted automatically.
+    pub fn deletes_expired(&self) -> bool {
+        match self {
+            Self::Memory | Self::Disk(_) => true,
+            Self::Pkcs11(token) => token.delete_expired_keys,
+            Self::Plugin { .. } => false,
+        }
+    }
 }
 
 /// Keys in files.
@@ -66,6 +75,8 @@ pub struct Pkcs11 {
     pub deadline: Duration,
     /// Most signatures that wait for a session.
     pub queue: u32,
+    /// Whether the keys of expired authorities are deleted automatically.
+    pub delete_expired_keys: bool,
 }
 
 /// How a token is found.
@@ -159,6 +170,8 @@ fn token(file: &mut ConfigFile, backend: &Switch) -> Option<Pkcs11> {
         "Longest time for a signature; then the caller gets an error.");
     let queue = file.or("keys.pkcs11.queue", integer(1, 65_536), "1024",
         "Most signatures that may wait for a session; further ones are refused at once.");
+    let delete_expired_keys = file.or("keys.pkcs11.delete_expired_keys", boolean(), "false",
+        "Deletes the key of an authority from the HSM [a day after it has expired](keys.md#expired-keys). Keys on disk or in memory are always deleted then.");
     if backend.choice != "pkcs11" {
         return None;
     }
@@ -170,7 +183,7 @@ fn token(file: &mut ConfigFile, backend: &Switch) -> Option<Pkcs11> {
         (None, None) => backend.needs(file, "keys.pkcs11.token_label", " (or token_serial)", None),
     };
     let pin = pin_source(file, backend, pin_file, pin_credential);
-    Some(Pkcs11 { module: module?, token: token?, pin: pin?, sessions, deadline, queue })
+    Some(Pkcs11 { module: module?, token: token?, pin: pin?, sessions, deadline, queue, delete_expired_keys })
 }
 
 fn pin_source(

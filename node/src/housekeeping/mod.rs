@@ -19,6 +19,7 @@ use std::time::Duration;
 use chancery_base::duration::format_duration;
 use chancery_cluster::ProposeError;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_conditions::catalogue::authorities::PRUNING_FAILING;
 use chancery_identity::id::TrustDomain;
 use chancery_issuance::authority::events::pruned_authority;
 use chancery_raft_store::Directory;
@@ -37,6 +38,9 @@ const HOLDERS_MAX: usize = 2048;
 /// How long an expired join token is kept. An agent that uses it in this time receives the error
 /// that it has expired, later that it does not exist.
 const JOIN_TOKENS_KEPT: Duration = Duration::from_secs(24 * 3_600);
+
+/// How long a failed run is a condition: until the next run of the frequent jobs.
+const FAILURE_REPORTED_FOR: Duration = Duration::from_secs(6 * 60);
 
 /// Which agents are deleted because their SVID expired long ago.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,7 +182,17 @@ impl Housekeeping {
                 self.intervals.children,
             ),
         };
-        if let Err(error) = result {
+        let subject = format!("{job:?}");
+        let Err(error) = result else {
+            return PRUNING_FAILING.clear(&subject);
+        };
+        let cause = format!("{failed}: {error}");
+        PRUNING_FAILING.note_for(FAILURE_REPORTED_FOR, &subject, cause);
+        if let PruneError::Refused(Refusal::LastAuthority) = error {
+            tracing::warn!(
+                "Pruning halted; all known CA certificates or all known JWT signing keys have expired"
+            );
+        } else {
             let retry_interval = format_duration(interval);
             tracing::error!(%error, retry_interval, "{failed}");
         }
@@ -248,22 +262,12 @@ impl Housekeeping {
         let Some(command) = self.candidates(expired_authorities) else {
             return Ok(());
         };
-        match self.propose(Command::PruneBundle(command)).await {
-            Ok(outcome) => {
-                outcome.pruned.iter().for_each(pruned_authority);
-                if !outcome.pruned.is_empty() {
-                    tracing::debug!("Expired certificates were successfully pruned from bundle");
-                }
-                Ok(())
-            }
-            Err(PruneError::Refused(Refusal::LastAuthority)) => {
-                tracing::warn!(
-                    "Pruning halted; all known CA certificates or all known JWT signing keys have expired"
-                );
-                Ok(())
-            }
-            Err(error) => Err(error),
+        let outcome = self.propose(Command::PruneBundle(command)).await?;
+        outcome.pruned.iter().for_each(pruned_authority);
+        if !outcome.pruned.is_empty() {
+            tracing::debug!("Expired certificates were successfully pruned from bundle");
         }
+        Ok(())
     }
 
     async fn prune_children(&self) -> Result<(), PruneError> {

@@ -16,6 +16,9 @@ use crate::model::{
 use crate::store::StoreError;
 use crate::view::Txn;
 
+/// Feature level from which on the authorities of a removed member are retired.
+const RETIRES_REMOVED_LEVEL: u32 = 11;
+
 pub(super) fn begin_key(txn: &mut Txn<'_>, command: &BeginKey) -> Ruling {
     let seen = txn.intent(&command.slot)?.unwrap_or_default();
     if seen.node_id != 0 || command.epoch != seen.epoch + 1 {
@@ -195,6 +198,42 @@ pub(super) fn revoke(txn: &mut Txn<'_>, command: &AuthorityName) -> Ruling {
     txn.put_authority(&authority);
     txn.bundle_changed()?;
     Ok(Ok(Outcome::default()))
+}
+
+/// Retires the authorities of nodes that are no longer members. An active one becomes old, so that
+/// it can be tainted and revoked. A prepared one has signed nothing and leaves the bundle.
+pub(super) fn retire_of_removed(txn: &mut Txn<'_>) -> Result<(), StoreError> {
+    if txn.feature_level()? < RETIRES_REMOVED_LEVEL {
+        return Ok(());
+    }
+    let mut left_bundle = false;
+    for kind in AuthorityKind::ALL {
+        for mut authority in txn.authorities(kind.into())? {
+            if authority.node_id == 0 || txn.member(authority.node_id)?.is_some() {
+                continue;
+            }
+            match authority.status() {
+                AuthorityStatus::Active => {
+                    authority.set_status(AuthorityStatus::Old);
+                    authority.tainted |= authority.upstream_tainted;
+                }
+                AuthorityStatus::Prepared => {
+                    left_bundle |= authority.is_in_bundle();
+                    authority.set_status(AuthorityStatus::Revoked);
+                }
+                _ => continue,
+            }
+            txn.put_authority(&authority);
+            // Otherwise a late step of the node could still record a successor.
+            if let Some(open) = txn.intent(&authority.slot)?.filter(|i| i.node_id != 0) {
+                txn.put_intent(&KeyIntent { node_id: 0, ..open });
+            }
+        }
+    }
+    if left_bundle {
+        txn.bundle_changed()?;
+    }
+    Ok(())
 }
 
 /// Forgets authorities that expired at least a day ago by the cluster clock, whatever their status:

@@ -268,6 +268,7 @@ pub(super) fn remove(txn: &mut Txn<'_>, command: &RemoveMember) -> Ruling {
         return Ok(Err(Refusal::Conflict));
     }
     txn.remove_member(&member, REMOVED_KEPT)?;
+    super::authority::retire_of_removed(txn)?;
     Ok(Ok(Outcome::default()))
 }
 
@@ -286,5 +287,6 @@ pub(super) fn raise_feature_level(txn: &mut Txn<'_>, command: &RaiseFeatureLevel
     }
     cluster.feature_level = command.level;
     txn.put_cluster(&cluster);
+    super::authority::retire_of_removed(txn)?;
     Ok(Ok(Outcome::default()))
 }

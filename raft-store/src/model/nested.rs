@@ -43,9 +43,15 @@ pub struct Child {
     /// Node that it last reported to.
     #[prost(uint64, tag = "8")]
     pub node_id: u64,
+    /// Insertion sequence of the newest root of the trust bundle that it has; 0 if it reported
+    /// none. Since [`Child::NEWEST_ROOT_LEVEL`].
+    #[prost(uint64, tag = "9")]
+    pub newest_root: u64,
 }
 
 impl Child {
+    /// Feature level from which on every member knows `newest_root`.
+    pub const NEWEST_ROOT_LEVEL: u32 = 11;
     /// Records at most.
     pub const COUNT_MAX: usize = 4096;
     /// Records of one SPIFFE ID at most; the most recently seen ones stay.

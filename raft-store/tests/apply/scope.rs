@@ -1,7 +1,8 @@
 //! `authority_scope`, and the transition between the scopes.
 
 use chancery_raft_store::command::{
-    AuthorityName, BeginKey, Found, RecordAuthority, RetireAuthorities, SetAuthorityScope,
+    AuthorityName, BeginKey, ChangeMembers, Found, RaiseFeatureLevel, RecordAuthority,
+    RemoveMember, RetireAuthorities, SetAuthorityScope,
 };
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityScope, AuthorityStatus};
 use chancery_raft_store::{ChangeKind, Command, Refusal};
@@ -177,4 +178,43 @@ fn retire_authorities_revokes_prepared_and_closes_the_slot() {
     assert_eq!((intent.node_id, intent.epoch), (0, 3));
     world.ok(retire(&["x509/node-2-1"]));
     assert_eq!(world.changes, [], "said again");
+}
+
+/// Node 2 has an active and a prepared authority and an open intent, and is then removed.
+fn remove_node_2_at(feature_level: u32) -> World {
+    let mut world = World::new();
+    world.change_cluster(|cluster| cluster.feature_level = feature_level);
+    world.ok(Command::AdmitMember(admission(2)));
+    sign(&mut world, OF_2, 1);
+    world.ok(begin(OF_2, 2));
+    world.ok(record(OF_2, 2));
+    world.ok(begin(OF_2, 3));
+    world.ok(Command::ChangeMembers(ChangeMembers {
+        remove: vec![2],
+        ..ChangeMembers::default()
+    }));
+    world.ok(Command::RemoveMember(RemoveMember { node_id: 2 }));
+    world
+}
+
+fn statuses_of_2(world: &World) -> [AuthorityStatus; 2] {
+    [1, 2].map(|epoch| status(world, &format!("{OF_2}-{epoch}")))
+}
+
+#[test]
+fn remove_member_retires_its_authorities() {
+    let mut world = remove_node_2_at(11);
+    let retired = [AuthorityStatus::Old, AuthorityStatus::Revoked];
+    assert_eq!(statuses_of_2(&world), retired);
+    assert_eq!(world.refused(record(OF_2, 3)), Refusal::Conflict);
+}
+
+#[test]
+fn raise_feature_level_retires_authorities_of_members_removed_before() {
+    let mut world = remove_node_2_at(10);
+    let unchanged = [AuthorityStatus::Active, AuthorityStatus::Prepared];
+    assert_eq!(statuses_of_2(&world), unchanged);
+    world.ok(Command::RaiseFeatureLevel(RaiseFeatureLevel { level: 11 }));
+    let retired = [AuthorityStatus::Old, AuthorityStatus::Revoked];
+    assert_eq!(statuses_of_2(&world), retired);
 }

@@ -1,6 +1,8 @@
 //! Manual and automatic rotation of authorities on clusters of real processes, with keys in
 //! SoftHSM.
 
+pub(crate) mod conditions;
+mod outages;
 mod restarts;
 mod rotation;
 

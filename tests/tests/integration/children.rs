@@ -121,7 +121,7 @@ fn attach_request(keys: &[&str]) -> AttachRequest {
         name: "payments".into(),
         version: "9.9".into(),
         jwt_key_ids: keys.iter().map(|key| (*key).into()).collect(),
-        x509_key_ids: Vec::new(),
+        ..AttachRequest::default()
     }
 }
 

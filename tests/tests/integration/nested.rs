@@ -2,6 +2,7 @@
 //! and the downstream bundles stay small and equal.
 
 mod handshakes;
+mod lockout;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

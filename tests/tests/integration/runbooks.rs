@@ -114,6 +114,9 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     client.append_bundle(published).await?;
     let revoke = pages.block(rotation, "chancery localauthority jwt taint")?;
     one.run(&revoke.replace("KEY_ID", "downstream"))?;
+    for start in ["export SPIRE_SERVER", "chancery bundle", "chancery token"] {
+        one.run(&pages.block("cold-start.md", start)?)?;
+    }
 
     for joining in [&four, &five] {
         one.run(&token.replace("token >", "token -learner >"))?;

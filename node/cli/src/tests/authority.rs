@@ -286,6 +286,10 @@ fn changes() -> Vec<Change> {
     ]
 }
 
+fn no_children() -> Answer {
+    Answer::ok("/chancery.cluster.v1.Cluster/ListChildren", &())
+}
+
 #[test]
 fn localauthority_changes_print_the_authority() {
     for change in changes() {
@@ -307,9 +311,11 @@ fn localauthority_changes_print_the_authority() {
         ];
         // A revocation asks for holders first. Here there are none.
         let asks = verb == "revoke";
-        let server = FakeServer::start(answers.into_iter().flat_map(|answer| {
+        let server = FakeServer::start(answers.into_iter().enumerate().flat_map(|(at, answer)| {
             let before = asks.then(|| holders(vec![held("some-id", 0, false, &[])], &[]));
-            before.into_iter().chain([answer])
+            // After a root was tainted, the command lists the downstream clusters.
+            let after = ((kind, verb) == ("X.509", "taint") && at < 2).then(no_children);
+            before.into_iter().chain([answer]).chain(after)
         }));
         let upstream = match kind {
             "X.509" => "  Upstream authority ID: No upstream authority\n",
@@ -562,6 +568,7 @@ fn upstreamauthority_taint_and_revoke_send_the_subject_key_id() {
     };
     let server = FakeServer::start([
         Answer::ok(TAINT, &tainted),
+        no_children(),
         Answer::ok(REVOKE, &revoked),
         Answer::ok(REVOKE, &revoked),
         Answer::refusal(TAINT, 13, "internal server error"),
@@ -592,7 +599,7 @@ fn upstreamauthority_taint_and_revoke_send_the_subject_key_id() {
     }
     let request: TaintX509UpstreamAuthorityRequest = server.request(0);
     assert_eq!(request.subject_key_id, "0ba1f6c9");
-    let request: RevokeX509UpstreamAuthorityRequest = server.request(1);
+    let request: RevokeX509UpstreamAuthorityRequest = server.request(2);
     assert_eq!(request.subject_key_id, "0ba1f6c9");
 }
 

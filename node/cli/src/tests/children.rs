@@ -30,6 +30,7 @@ fn children() -> ListChildrenResponse {
         last_seen: LONG_AGO,
         node_id: "2".into(),
         has_entry: true,
+        lacks_root: false,
     };
     let server = Child {
         spiffe_id: "spiffe://example.org/spire".into(),

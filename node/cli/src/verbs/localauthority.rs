@@ -1,6 +1,7 @@
 //! `localauthority`: the authorities that sign for this trust domain, for each kind of credential.
 
 mod calls;
+pub(super) mod downstream;
 mod holders;
 mod migrate;
 
@@ -189,7 +190,7 @@ struct Words {
     credentials: &'static str,
     /// Start of the error of `show`, if SPIRE's command has one.
     show_failed: Option<&'static str>,
-    /// Whether an upstream CA may have signed it.
+    /// Whether it is a CA, which may have upstream and downstream CAs.
     has_upstream: bool,
 }
 

@@ -7,6 +7,7 @@ use chancery_api::spire::api::server::localauthority::v1::{
 use clap::{Args, Subcommand};
 use tonic::transport::Channel;
 
+use super::localauthority::downstream::warn_without_root;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
@@ -79,7 +80,8 @@ impl One {
             "spire.api.server.localauthority.v1.TaintX509UpstreamAuthorityResponse",
             &tainted,
             || Ok(said("Tainted", &tainted.upstream_authority_subject_key_id)),
-        )
+        )?;
+        warn_without_root(session).await
     }
 
     async fn revoke(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {

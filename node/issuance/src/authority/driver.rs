@@ -1,6 +1,7 @@
 //! Carries out the planner's steps on this node.
 
 mod keys;
+mod report;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,12 +18,13 @@ use chancery_raft_store::command::{
     RetireAuthorities, SWARMS_LEVEL,
 };
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityScope, AuthorityStatus};
-use chancery_telemetry::rfc3339;
 
 pub(super) use self::keys::jwt_key_id;
+use self::report::{Problem, Report};
 use super::events::{log_activated, pruned_authority};
 use super::intermediate::NotCertified;
-use super::plan::{self, Missing, Overdue, PlanInput, Step};
+use super::key_check::KeyError;
+use super::plan::{self, PlanInput, Step};
 use super::upstream_tasks::{UpstreamTaskError, UpstreamTasks, knows_upstreams};
 use super::{CaKeys, change, key_ref};
 use crate::composer::Composers;
@@ -34,11 +36,6 @@ use crate::upstream::UpstreamError;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The interval while the keys are unusable or the clock is not compared yet. Agents wait for both.
 const INTERVAL_NOT_READY: Duration = Duration::from_millis(100);
-/// A problem that lasts this long is a warning. At a start there is no leader and no token for some
-/// seconds, and two nodes may take the same step.
-const PROBLEM_LASTS: Duration = Duration::from_secs(10);
-const WRONG_CLOCK: &str =
-    "this node's clock is wrong, so it does not rotate authorities; correct its time source";
 
 /// Settings for new authorities.
 #[derive(Clone)]
@@ -83,12 +80,8 @@ enum StepError {
     Clock(#[from] ClockError),
     #[error("another node was first: {0:?}")]
     Refused(Refusal),
-    #[error("the recorded key id of the authority is invalid")]
-    NoKeyId,
-    #[error("the token's key is not the one that is recorded for the authority")]
-    OtherKey,
-    #[error("the token's signature does not verify with the recorded key")]
-    BadSignature,
+    #[error(transparent)]
+    Key(#[from] KeyError),
     #[error("its intermediate could not be certified")]
     Intermediate(#[source] NotCertified),
     #[error("the new certificate cannot be made")]
@@ -126,8 +119,7 @@ impl Driver {
         let mut feed = self.state.registry().subscribe();
         let started = self.state.consensus().clock().boottime();
         let mut scope = (self.scope(), started);
-        let (mut logged, mut warned) = (String::new(), String::new());
-        let mut failing_since = None;
+        let mut report = Report::new(started);
         let mut replaced = String::new();
         loop {
             if scope.0 != self.scope() {
@@ -135,17 +127,11 @@ impl Driver {
             }
             let (input, clock_error) = self.input(started, scope.1).await;
             log_tainted_root(&input, &mut replaced);
-            let warning = match clock_error {
-                Some(ClockError::Wrong { .. }) => WRONG_CLOCK.to_owned(),
-                None | Some(ClockError::NotCompared) => {
-                    let overdue = input.kinds.iter().filter_map(|k| measure(&input, *k));
-                    overdue.collect::<Vec<_>>().join("; ")
-                }
-            };
-            if warning != warned && !warning.is_empty() {
-                tracing::warn!("{warning}");
-            }
-            warned = warning;
+            report.progress(
+                &input,
+                clock_error,
+                self.state.consensus().clock().boottime(),
+            );
 
             let mut problems = Vec::new();
             let usable = self.ca_keys.signer().health().usable;
@@ -161,42 +147,20 @@ impl Driver {
                     && let Some(slot) = UpstreamTasks::slot_of(&step)
                 {
                     self.start_task(upstream_tasks, slot, &step);
-                    problems.extend(
-                        upstream_tasks
-                            .last_error(slot)
-                            .map(|why| format!("{slot}: {why}")),
-                    );
+                    let why = upstream_tasks.last_error(slot);
+                    problems.extend(why.map(|why| Problem::of_upstream(step.clone(), why)));
                     continue;
                 }
                 let Err(error) = self.act(&step).await else {
                     continue;
                 };
-                problems.push(format!(
-                    "{step:?}: {}",
-                    chancery_base::errors::chain(&error)
-                ));
+                problems.push(Problem::new(step, &error));
                 // Without a leader every further step would time out too.
                 if matches!(error, StepError::Write(_) | StepError::NoQuorum(_)) {
                     break;
                 }
             }
-            let problem = problems.join("; ");
-            let now = self.state.consensus().clock().boottime();
-            if problem.is_empty() {
-                (failing_since, logged) = (None, String::new());
-            } else if problem != logged {
-                // A warning is logged once, not at every interval.
-                let since = *failing_since.get_or_insert(now);
-                if now.saturating_sub(since) < PROBLEM_LASTS {
-                    tracing::debug!(
-                        problem,
-                        "cannot create or rotate an authority yet; retrying"
-                    );
-                } else {
-                    tracing::warn!(problem, "cannot create or rotate an authority; retrying");
-                    logged = problem;
-                }
-            }
+            report.problems(&problems, self.state.consensus().clock().boottime());
             let interval = if usable && clock_error != Some(ClockError::NotCompared) {
                 INTERVAL
             } else {
@@ -310,6 +274,7 @@ impl Driver {
         let now = checked.unwrap_or_else(|_| clock.now_unix_ms());
         let now = now.div_euclid(1000);
         let directory = self.state.local();
+        self.ca_keys.forget_removed(&directory);
         let mode = self.ca_keys.mode(directory.cluster());
         let can_sign = |a: &&Authority| self.ca_keys.can_sign(a, mode, now);
         let usable = authorities.iter().filter(can_sign);
@@ -421,8 +386,7 @@ impl Driver {
         }
     }
 
-    /// Removes expired authorities. Their keys stay in the token, and are logged: a cluster whose
-    /// clocks were wrong, or that is restored, may need one again.
+    /// Removes expired authorities. Their keys are logged, and left to `key_cleanup`.
     async fn prune(&self, authorities: &[AuthorityName]) -> Result<(), StepError> {
         let before = AuthorityKind::ALL.map(|kind| self.state.local().authorities(kind));
         let command = Command::PruneAuthorities(PruneAuthorities {
@@ -443,7 +407,7 @@ impl Driver {
                 slot = authority.slot,
                 key_id = hex::encode(&authority.key_id),
                 key_label = authority.key_label,
-                "removed an authority that expired long ago; its key was not deleted"
+                "removed an authority that expired long ago"
             );
         }
         Ok(())
@@ -468,34 +432,6 @@ fn waits_for_clock(step: &Step, error: ClockError) -> bool {
         | Step::Retire { .. }
         | Step::Prune { .. } => true,
     }
-}
-
-/// Exports metrics of the authority that signs here, and returns a warning if a successor is
-/// overdue.
-fn measure(input: &PlanInput, kind: AuthorityKind) -> Option<String> {
-    let name = kind.as_str();
-    let left = plan::signs_until(input, kind).map(|end| end.saturating_sub(input.now));
-    let overdue = plan::overdue(input, kind);
-    chancery_telemetry::authority(name, left.unwrap_or(0), overdue.is_some());
-    let Overdue {
-        id,
-        expires_at,
-        missing,
-    } = overdue?;
-    let why = match missing {
-        Missing::Successor => "the key of the next one could not be made".to_owned(),
-        Missing::Proofs(by) => {
-            let nodes: Vec<_> = by.iter().map(u64::to_string).collect();
-            format!(
-                "the next one's key has not signed on node {}",
-                nodes.join(", ")
-            )
-        }
-    };
-    let end = rfc3339(expires_at);
-    Some(format!(
-        "{name} authority {id} ends at {end} and no other one can take over: {why}"
-    ))
 }
 
 fn whole_seconds(duration: Duration) -> i64 {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chancery_base::environment::Stopwatch;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_conditions::catalogue::authorities::ISSUANCE_FAILING;
 use chancery_hsm::{BackendKind, SignerError};
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::{SpiffeId, TrustDomain};
@@ -34,6 +35,9 @@ use crate::issue::{
 /// Seconds for agents to learn about a new authority if the server SVID must be replaced because
 /// its issuer is tainted: one sync interval and some delay.
 const LEARNING_SECONDS_TAINTED: i64 = 8;
+
+/// How long a failed request is reported as a condition.
+const FAILURE_REPORTED_FOR: Duration = Duration::from_secs(15);
 
 /// Default lifetimes in seconds, for entries and requests without their own, and settings of
 /// tokens.
@@ -128,6 +132,7 @@ impl From<IssueFailed> for Status {
                 ..
             }) => busy(*retry_after),
             IssueFailed::NoIntermediate(_) => {
+                note_failure(&failed);
                 // Only logged: the reason may contain names of tokens, files and modules.
                 tracing::warn!(error = %chancery_base::errors::chain(&failed), "cannot sign: this node has no intermediate CA");
                 Self::unavailable("this node has no intermediate CA to sign with; try another node")
@@ -135,6 +140,7 @@ impl From<IssueFailed> for Status {
             IssueFailed::Issue(IssueError::Signer(error)) => match error {
                 SignerError::Busy { retry_after } => busy(*retry_after),
                 _ => {
+                    note_failure(&failed);
                     tracing::warn!(error = %chancery_base::errors::chain(&failed), "signing failed");
                     Self::unavailable(
                         "the signing key cannot be used on this node now; try another node",
@@ -146,6 +152,7 @@ impl From<IssueFailed> for Status {
                 message,
                 is_unavailable,
             }) => {
+                note_failure(&failed);
                 tracing::warn!(error = message, "a credential composer failed");
                 match is_unavailable {
                     true => Self::unavailable(format!("{message}; try another node")),
@@ -162,11 +169,18 @@ impl From<IssueFailed> for Status {
                 Self::invalid_argument(chancery_base::errors::chain(error))
             }
             IssueFailed::Issue(_) | IssueFailed::Invalid(_) => {
+                note_failure(&failed);
                 tracing::error!(error = %chancery_base::errors::chain(&failed), "issuance failed");
                 Self::internal("issuance failed; see the log of this node")
             }
         }
     }
+}
+
+fn note_failure(failed: &IssueFailed) {
+    let why = chancery_base::errors::chain(failed);
+    let cause = format!("a request for an SVID failed: {why}");
+    ISSUANCE_FAILING.note_for(FAILURE_REPORTED_FOR, "", cause);
 }
 
 /// The error if the signer's queue is full.
@@ -268,16 +282,16 @@ impl Issuer {
         self.inner.ca_keys.another_usable().await;
     }
 
-    /// Seconds until agents can be expected to know the authority that signs on this
-    /// node; 0 if there are no agents. `served` is the issuer of the server SVID in use
-    /// until then.
+    /// Seconds until agents can be expected to know `signing`, the authority of the next server
+    /// SVID; 0 if there are no agents. `served` is the issuer of the server SVID in use until then.
     ///
     /// A stock agent exits if it does not know the server's root, and it fetches the bundle
     /// every five seconds.
-    pub(super) fn seconds_unknown_to_agents(&self, served: Option<&str>) -> i64 {
-        let Some(signing) = self.svid_authority() else {
-            return 0;
-        };
+    pub(super) fn seconds_unknown_to_agents(
+        &self,
+        signing: &Authority,
+        served: Option<&str>,
+    ) -> i64 {
         // A renewed SVID of the same authority: agents know it.
         if served == Some(signing.id.as_str()) {
             return 0;
@@ -326,16 +340,17 @@ impl Issuer {
         if let Some(authority) = cached.as_ref().filter(|a| a.id() == record.id) {
             return Ok(Arc::clone(authority));
         }
-        let key = key_ref(&record)
-            .ok_or_else(|| IssueFailed::Invalid("authority without a key id".into()))?;
-        let authority = Arc::new(X509Authority::new(
-            &self.inner.trust_domain,
-            key,
-            record.certificate.clone(),
-            chain_of(&record),
-        )?);
+        let authority = self.parse(&record)?;
         *cached = Some(Arc::clone(&authority));
         Ok(authority)
+    }
+
+    pub(super) fn parse(&self, record: &Authority) -> Result<Arc<X509Authority>, IssueFailed> {
+        let key = key_ref(record)
+            .ok_or_else(|| IssueFailed::Invalid("authority without a key id".into()))?;
+        let (der, chain) = (record.certificate.clone(), chain_of(record));
+        let authority = X509Authority::new(&self.inner.trust_domain, key, der, chain)?;
+        Ok(Arc::new(authority))
     }
 
     /// Signs the X.509-SVID of a workload, with the contents of its registration entry.
@@ -396,7 +411,7 @@ impl Issuer {
             issued.is_ok(),
             watch.elapsed(),
         );
-        let issued = issued?;
+        let issued = issued.inspect_err(|_| self.ca_keys().signing_failed(AuthorityKind::X509))?;
         Ok(X509Svid {
             id: issued.facts.id,
             serial: issued.facts.serial.to_string(),
@@ -462,6 +477,14 @@ impl Issuer {
 
     /// Generates a key and signs this server's own SVID. Returns the SVID and the key (PKCS#8 DER).
     pub async fn sign_server_svid(&self) -> Result<(X509Svid, Zeroizing<Vec<u8>>), IssueFailed> {
+        self.sign_server_svid_by(&self.svid_ca().await?).await
+    }
+
+    /// The same with a given CA.
+    pub(super) async fn sign_server_svid_by(
+        &self,
+        ca: &SigningCa,
+    ) -> Result<(X509Svid, Zeroizing<Vec<u8>>), IssueFailed> {
         let bad = |e: &dyn std::fmt::Display| IssueFailed::Invalid(format!("server key: {e}"));
         let pair =
             rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|e| bad(&e))?;
@@ -474,8 +497,7 @@ impl Issuer {
             subject: Subject::of_svids(),
             ttl_seconds: self.inner.lifetimes.server,
         };
-        let ca = self.svid_ca().await?;
-        let svid = self.sign_certificate(&ca, request).await?;
+        let svid = self.sign_certificate(ca, request).await?;
         Ok((svid, Zeroizing::new(pair.serialize_der())))
     }
 
@@ -536,7 +558,11 @@ impl Issuer {
             let authority = self
                 .signing_authority(AuthorityKind::X509)
                 .map(|a| a.expires_at);
-            let server_svid = self.inner.server_svid.not_after();
+            let server_svid = match self.inner.server_svid.has_earlier_root() {
+                // When that root expires, the active authority signs a new one.
+                true => authority.map(|end| end.min(now + self.inner.lifetimes.server)),
+                false => self.inner.server_svid.not_after(),
+            };
             ends.push(("authority", left(authority)));
             ends.push(("server_svid", left(server_svid)));
         }

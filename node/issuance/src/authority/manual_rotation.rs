@@ -150,11 +150,13 @@ impl ManualRotation {
     }
 
     /// The authorities of a kind that concern this node, from local state. Shared ones concern
-    /// every node. Those of single nodes concern all nodes that share authorities now.
+    /// every node. Those of single nodes concern all nodes that share authorities now, and those
+    /// of former members concern every node.
     pub fn slot(&self, kind: AuthorityKind) -> Slot {
         let (name, shared) = self.slot_name(kind);
-        let all = self.state.local().authorities(kind);
-        Slot::of(&name, all, |a| shared || a.node_id == 0)
+        let directory = self.state.local();
+        let concerns = |a: &Authority| shared || directory.member(a.node_id).is_none();
+        Slot::of(&name, directory.authorities(kind), concerns)
     }
 
     /// A JWT or WIT key in the trust bundle that does not belong to this node's slot.

@@ -4,11 +4,14 @@
 //! The authorities are replicated state. [`CaKeys`] knows which of them this node can use: a key
 //! counts only after it has signed here since the process started.
 
+mod conditions;
 mod driver;
 pub mod events;
 mod foreign_roots;
 mod intermediate;
 mod issuer;
+mod key_check;
+mod key_cleanup;
 pub mod keys;
 mod logins;
 mod manual_rotation;
@@ -33,10 +36,12 @@ use tokio::sync::{Notify, broadcast};
 
 use chancery_cluster::state_handle::StateHandle;
 
+pub use conditions::report_conditions;
 pub use driver::{AuthoritySettings, Driver};
 pub use foreign_roots::keep_foreign_roots;
 pub use intermediate::{Certifier, Intermediate, Intermediates, keep_intermediates};
 pub use issuer::{IssueFailed, Issuer, Lifetimes, Mint, SignedToken, Term, WagRequest, X509Svid};
+pub use key_cleanup::KeyCleanup;
 pub use logins::Logins;
 pub use manual_rotation::{ManualRotation, OtherKey, Slot, StepFailed};
 pub use own_roots::keep_own_roots;
@@ -52,6 +57,8 @@ pub struct CaKeys {
     usable: Arc<RwLock<BTreeSet<String>>>,
     last_creation_failure: Arc<Mutex<Option<CreationFailed>>>,
     became_usable: Arc<Notify>,
+    /// Kinds for which a signature has failed since they were last taken.
+    failed_kinds: Arc<Mutex<BTreeSet<AuthorityKind>>>,
     intermediates: Intermediates,
 }
 
@@ -73,6 +80,7 @@ impl CaKeys {
             usable: Arc::default(),
             last_creation_failure: Arc::default(),
             became_usable: Arc::default(),
+            failed_kinds: Arc::default(),
             intermediates,
         }
     }
@@ -171,15 +179,31 @@ impl CaKeys {
             .contains(id)
     }
 
-    fn set_usable(&self, id: &str, usable: bool) {
+    fn set_usable(&self, id: &str) {
         let mut ids = self.usable.write().unwrap_or_else(PoisonError::into_inner);
-        if usable {
-            if ids.insert(id.to_owned()) {
-                self.became_usable.notify_one();
-            }
-        } else {
-            ids.remove(id);
+        if ids.insert(id.to_owned()) {
+            self.became_usable.notify_one();
         }
+    }
+
+    /// Forgets authorities that the cluster has removed.
+    fn forget_removed(&self, directory: &Directory) {
+        let kinds = AuthorityKind::ALL.into_iter();
+        let all = kinds.flat_map(|kind| directory.authorities_of(kind));
+        let known: BTreeSet<_> = all.map(|a| &a.id).collect();
+        let mut ids = self.usable.write().unwrap_or_else(PoisonError::into_inner);
+        ids.retain(|id| known.contains(id));
+    }
+
+    /// Records a failed signature, so that the key is tested.
+    fn signing_failed(&self, kind: AuthorityKind) {
+        let kinds = self.failed_kinds.lock();
+        kinds.unwrap_or_else(PoisonError::into_inner).insert(kind);
+    }
+
+    fn take_failed_kinds(&self) -> BTreeSet<AuthorityKind> {
+        let kinds = self.failed_kinds.lock();
+        std::mem::take(&mut *kinds.unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Records why the key for an intent could not be created.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use chancery_conditions::catalogue::authorities::AUTHORITY_UNREADABLE;
 use chancery_identity::bundle::{AuthorityError, Bundle, JwtAuthority, X509Authority};
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Directory;
@@ -67,6 +68,7 @@ impl Sources {
 /// The authorities of the cluster, and those that were appended or published, in the order of their
 /// creation. A certificate that occurs twice is listed once.
 fn own_bundle(trust_domain: &TrustDomain, directory: &Directory) -> Bundle {
+    AUTHORITY_UNREADABLE.replace([]);
     let mut bundle = Bundle::new(trust_domain.clone());
     bundle.sequence = directory.cluster().bundle_sequence;
     for (id, authority) in roots(directory) {
@@ -143,6 +145,7 @@ fn is_told(bundle: &Bundle, root: &X509Authority) -> bool {
 
 /// One invalid record must not remove the others from the bundle.
 fn unreadable(id: &str, error: &AuthorityError) {
+    AUTHORITY_UNREADABLE.raise(id, format!("authority {id} cannot be read: {error}"));
     tracing::error!(
         authority = id,
         error = %chancery_base::errors::chain(error),

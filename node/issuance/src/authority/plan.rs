@@ -20,6 +20,7 @@
 //!
 //! This module does not know keys, tokens or the network.
 
+mod lapse;
 #[cfg(test)]
 mod model;
 mod scope_change;
@@ -36,11 +37,12 @@ use chancery_raft_store::model::{
     Authority, AuthorityKind, AuthorityScope, AuthorityStatus, BundleAuthority, KeyIntent,
 };
 
+pub(super) use self::lapse::{Lapse, lapse};
 pub use self::scope_change::{Left, left};
-pub(super) use self::thresholds::{LEARNING, PROVERS_SEEN_WITHIN};
+pub(super) use self::thresholds::{LEARNING, PROVERS_SEEN_WITHIN, made_at, notice};
 use self::thresholds::{
-    PRESENT_WITHIN, activate_at, is_current, learned_at, made_at, patience, prepare_at,
-    provers_seen_within, takes_over_at,
+    PRESENT_WITHIN, activate_at, is_current, learned_at, patience, prepare_at, provers_seen_within,
+    takes_over_at,
 };
 
 /// A node that has just started waits this many seconds for the other members' status.
@@ -245,6 +247,11 @@ pub fn overdue(input: &PlanInput, kind: AuthorityKind) -> Option<Overdue> {
     Slot::outside(input, kind)
         .overdue()
         .or_else(|| of_scope.overdue())
+}
+
+/// A successor that is not overdue yet, but has made no progress for much longer than it needs.
+pub fn stalled(input: &PlanInput, kind: AuthorityKind) -> Option<Overdue> {
+    Slot::of(input, kind).stalled()
 }
 
 /// Expiry of the authority that signs here, Unix seconds.
@@ -486,6 +493,33 @@ impl<'a> Slot<'a> {
         input.scope_for >= wait && input.now.saturating_sub(wait) >= due.max(closed)
     }
 
+    fn stalled(&self) -> Option<Overdue> {
+        let input = self.input;
+        // Longer than the wait for the key of a node that has failed.
+        let wait = 2 * patience(self.last);
+        let signing = self.active().or(self.before)?;
+        if !self.in_charge() || input.scope_for < wait {
+            return None;
+        }
+        let (since, missing) = match self.next() {
+            None => (self.active().map_or(0, prepare_at), Missing::Successor),
+            Some(next) => {
+                let mut by = self.unproved(next);
+                // A member that is down does not delay the rotation for long.
+                by.retain(|id| input.is_present(*id));
+                (
+                    made_at(next),
+                    (!by.is_empty()).then_some(Missing::Proofs(by))?,
+                )
+            }
+        };
+        (input.now - wait >= since).then(|| Overdue {
+            id: signing.id.clone(),
+            expires_at: signing.expires_at,
+            missing,
+        })
+    }
+
     fn overdue(&self) -> Option<Overdue> {
         let last = self
             .last
@@ -506,17 +540,19 @@ impl<'a> Slot<'a> {
 }
 
 /// Removes authorities that expired more than a day ago, whichever node owns them. The last one of
-/// its kind in the trust bundle stays: the command would be refused.
+/// its kind in the trust bundle stays: the command would be refused. The last one before a
+/// [`Lapse`] stays for a day more, so that every node can report the lapse.
 fn prune(input: &PlanInput, kind: AuthorityKind) -> Option<Step> {
     if !input.leader || !input.prunes {
         return None;
     }
     let before = input.now.saturating_sub(BundleAuthority::KEPT_AFTER_END);
+    let shows_lapse = lapse(input.authorities.iter(), input.now).map(|lapse| &lapse.last.id);
     let (ended, kept): (Vec<&Authority>, Vec<&Authority>) = input
         .authorities
         .iter()
         .filter(|a| a.kind() == kind)
-        .partition(|a| a.expires_at <= before);
+        .partition(|a| a.expires_at <= before && shows_lapse != Some(&a.id));
     let shrinks = ended.iter().any(|a| a.is_in_bundle());
     let stays = !shrinks || kept.iter().any(|a| a.is_in_bundle());
     let authorities: Vec<_> = ended

@@ -1,20 +1,25 @@
 //! The server SVID for agents. Its key is in memory. It is renewed at half of its lifetime, and at
-//! once if another authority signs or the issuance mode changes.
+//! once if another authority is to sign it ([`earlier`]) or the issuance mode changes.
 
+mod earlier;
+
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_conditions::catalogue::authorities::SERVER_SVID_RENEWAL_FAILING;
 use chancery_raft_store::ChangeKind;
-use chancery_raft_store::model::{AuthorityKind, IssuanceMode};
+use chancery_raft_store::model::{Authority, AuthorityKind, IssuanceMode};
 use chancery_transport::{ServerIdentity, TlsState};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
+use self::earlier::Earlier;
 use super::change;
+use super::conditions::Lasting;
 use super::driver::record_server_svid;
 use super::issuer::{IssueFailed, Issuer};
-use super::signing_ca::SvidIssuer;
 use crate::issue::BACKDATE_SECONDS;
 
 /// How often its age and issuer are checked.
@@ -24,6 +29,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone, Default)]
 pub struct ServerSvid {
     current: Arc<RwLock<Option<Current>>>,
+    has_earlier_root: Arc<AtomicBool>,
 }
 
 #[derive(Clone)]
@@ -36,6 +42,15 @@ struct Current {
     not_after: i64,
 }
 
+/// The issuer of a server SVID.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct SvidIssuer {
+    /// Id of the cluster's authority.
+    authority_id: String,
+    /// Issuance mode of this node.
+    mode: IssuanceMode,
+}
+
 impl Current {
     fn is_valid(&self, now: i64) -> bool {
         (self.made_at - BACKDATE_SECONDS..self.not_after).contains(&now)
@@ -44,6 +59,11 @@ impl Current {
     /// Half of its lifetime has passed, or it was issued while the clock was ahead.
     fn is_due(&self, now: i64) -> bool {
         now < self.made_at || now >= self.made_at + (self.not_after - self.made_at) / 2
+    }
+
+    /// Less than a quarter of its lifetime is left.
+    fn ends_soon(&self, now: i64) -> bool {
+        self.not_after - now <= (self.not_after - self.made_at) / 4
     }
 }
 
@@ -56,6 +76,11 @@ impl ServerSvid {
     /// Its certificates, leaf first and without the root; `None` if there is no SVID.
     pub fn chain(&self) -> Option<Arc<Vec<Vec<u8>>>> {
         self.get().map(|c| c.chain)
+    }
+
+    /// Whether an authority signs it that no longer signs other SVIDs.
+    pub(super) fn has_earlier_root(&self) -> bool {
+        self.has_earlier_root.load(Ordering::Relaxed)
     }
 
     fn get(&self) -> Option<Current> {
@@ -78,20 +103,27 @@ pub async fn keep_server_svid(
     served: ServerSvid,
 ) {
     let mut feed = state.registry().subscribe();
-    let mut logged = String::new();
+    let clock = state.consensus().clock();
+    let mut renewal = Renewal {
+        issuer: &issuer,
+        tls: &tls,
+        served: &served,
+        earlier: Earlier::default(),
+        logged: String::new(),
+    };
+    let mut failing = Lasting::new(&SERVER_SVID_RENEWAL_FAILING, clock.boottime());
     let mut recorded = String::new();
     let mut tainted = String::new();
     loop {
-        let pause = environment::until_next(&**state.consensus().clock(), INTERVAL);
+        let pause = environment::until_next(&**clock, INTERVAL);
         tokio::select! {
             // A timeout is a reason to check, too.
             _ = tokio::time::timeout(pause, change(&mut feed, matters)) => {}
             // The first usable authority opens the agent port.
             () = issuer.another_usable() => {}
         }
-        let now = state.consensus().clock().now_unix_ms().div_euclid(1000);
         let current = served.get();
-        if current.as_ref().is_some_and(|c| !c.is_valid(now)) {
+        if current.as_ref().is_some_and(|c| !c.is_valid(issuer.now())) {
             // With an SVID that has expired or is not valid yet, agents would fail with a less
             // clear error.
             tls.set_identity(None);
@@ -107,42 +139,9 @@ pub async fn keep_server_svid(
                 "Server SVID signed using a tainted authority, forcing rotation of the Server SVID"
             );
         }
-        let Some(wanted) = issuer.svid_issuer() else {
-            continue;
-        };
-        let due = current
-            .as_ref()
-            .is_none_or(|c| c.source != wanted || c.is_due(now));
-        let shown = current.as_ref().map(|c| c.source.authority_id.as_str());
-        let unknown_for = issuer.seconds_unknown_to_agents(shown);
-        if due && unknown_for > 0 {
-            if logged.is_empty() {
-                logged = "waiting for agents to learn the new authority".into();
-                tracing::info!(seconds = unknown_for, authority = %wanted.authority_id, "{logged}");
-            }
-            continue;
-        }
-        if due {
-            match renew(&issuer, &tls, wanted.mode, now).await {
-                Ok(next) => {
-                    tracing::info!(authority = %next.source.authority_id, mode = next.source.mode.as_str(), expires_at = next.not_after, "server SVID issued");
-                    // SPIRE's message for the same event.
-                    let id = chancery_identity::id::SpiffeId::server(issuer.trust_domain());
-                    let expiration = chancery_telemetry::rfc3339(next.not_after);
-                    tracing::debug!(spiffe_id = %id, expiration, "Signed X509 SVID");
-                    logged.clear();
-                    served.set(Some(next));
-                }
-                Err(error) => {
-                    let text = chancery_base::errors::chain(&error);
-                    if text != logged {
-                        tracing::warn!(error = %text, "cannot issue the server SVID; retrying");
-                        logged = text;
-                    }
-                    continue;
-                }
-            }
-        }
+        let error = renewal.renew_if_due(current.as_ref()).await.err();
+        let cause = error.map(|why| format!("the server SVID cannot be renewed: {why}"));
+        failing.update(clock.boottime(), cause.map(|cause| (String::new(), cause)));
         let served_by = served.get().map(|c| c.source.authority_id);
         let Some(served_by) = served_by.filter(|id| *id != recorded) else {
             continue;
@@ -150,6 +149,81 @@ pub async fn keep_server_svid(
         if record_server_svid(&state, &served_by).await {
             recorded = served_by;
         }
+    }
+}
+
+/// Replaces the server SVID.
+struct Renewal<'a> {
+    issuer: &'a Issuer,
+    tls: &'a TlsState,
+    served: &'a ServerSvid,
+    earlier: Earlier,
+    /// The last reason for not renewing that was logged.
+    logged: String,
+}
+
+impl Renewal<'_> {
+    /// Returns the error if a renewal is due and has failed.
+    async fn renew_if_due(&mut self, current: Option<&Current>) -> Result<(), String> {
+        let (issuer, state) = (self.issuer, self.issuer.state());
+        let Some(signing) = issuer.svid_authority() else {
+            return Ok(());
+        };
+        let shown = current.map(|c| c.source.authority_id.as_str());
+        // Each pass skips one earlier authority, so the last one uses `signing`.
+        loop {
+            let (now, me) = (issuer.now(), state.consensus().me());
+            let earlier = self.earlier.select(&state.local(), &signing, me, now);
+            self.served
+                .has_earlier_root
+                .store(earlier.is_some(), Ordering::Relaxed);
+            let authority = earlier.as_ref().unwrap_or(&signing);
+            let wanted = SvidIssuer {
+                authority_id: authority.id.clone(),
+                mode: issuer.mode(),
+            };
+            if current.is_some_and(|c| c.source == wanted && !c.is_due(now)) {
+                return Ok(());
+            }
+            let unknown_for = issuer.seconds_unknown_to_agents(authority, shown);
+            if unknown_for > 0 {
+                if self.logged.is_empty() {
+                    self.logged = "waiting for agents to learn the new authority".into();
+                    tracing::info!(seconds = unknown_for, authority = %authority.id, "{}", self.logged);
+                }
+                return Ok(());
+            }
+            let error = match renew(issuer, self.tls, earlier.as_deref(), wanted.mode, now).await {
+                Ok(next) => {
+                    self.serve(next);
+                    return Ok(());
+                }
+                Err(error) => chancery_base::errors::chain(&error),
+            };
+            // A short failure must not move the SVID to a root that some agents lack.
+            let can_wait =
+                shown == Some(&*authority.id) && current.is_some_and(|c| !c.ends_soon(now));
+            if earlier.is_some() && !can_wait {
+                tracing::debug!(error, authority = %authority.id, "an earlier authority cannot sign the server SVID");
+                self.earlier.skip(&authority.id);
+                continue;
+            }
+            if error != self.logged {
+                tracing::warn!(error = %error, "cannot issue the server SVID; retrying");
+                self.logged.clone_from(&error);
+            }
+            return Err(error);
+        }
+    }
+
+    fn serve(&mut self, next: Current) {
+        tracing::info!(authority = %next.source.authority_id, mode = next.source.mode.as_str(), expires_at = next.not_after, "server SVID issued");
+        // SPIRE's message for the same event.
+        let id = chancery_identity::id::SpiffeId::server(self.issuer.trust_domain());
+        let expiration = chancery_telemetry::rfc3339(next.not_after);
+        tracing::debug!(spiffe_id = %id, expiration, "Signed X509 SVID");
+        self.logged.clear();
+        self.served.set(Some(next));
     }
 }
 
@@ -168,13 +242,21 @@ fn matters(kind: &ChangeKind) -> bool {
     )
 }
 
+/// Signs a new SVID, by default with the CA that signs other SVIDs, and serves it.
 async fn renew(
     issuer: &Issuer,
     tls: &TlsState,
+    earlier: Option<&Authority>,
     mode: IssuanceMode,
     now: i64,
 ) -> Result<Current, IssueFailed> {
-    let (svid, key) = issuer.sign_server_svid().await?;
+    let (svid, key) = match earlier {
+        Some(record) => {
+            let ca = issuer.earlier_ca(record, earlier::margin(record)).await?;
+            issuer.sign_server_svid_by(&ca).await?
+        }
+        None => issuer.sign_server_svid().await?,
+    };
     let chain = svid
         .chain
         .iter()

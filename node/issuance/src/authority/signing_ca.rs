@@ -8,6 +8,7 @@ use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Issu
 
 use super::intermediate::Intermediate;
 use super::issuer::{IssueFailed, Issuer};
+use super::key_check::KeyError;
 use crate::issue::X509Authority;
 
 /// A CA with its key.
@@ -51,15 +52,6 @@ impl SigningCa {
     }
 }
 
-/// Which issuer signs an SVID now.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SvidIssuer {
-    /// Id of the cluster's authority.
-    pub(super) authority_id: String,
-    /// Whether an intermediate of it signs.
-    pub(super) mode: IssuanceMode,
-}
-
 impl Issuer {
     /// Issuance mode of this node; see [`CaKeys::mode`](super::CaKeys::mode).
     pub(super) fn mode(&self) -> IssuanceMode {
@@ -82,13 +74,6 @@ impl Issuer {
             let signs = a.status() == AuthorityStatus::Active && !a.tainted;
             a.node_id == 0 && signs && a.expires_at > now
         })
-    }
-
-    /// The issuer of an SVID that is signed now; `None` if nothing can sign.
-    pub(super) fn svid_issuer(&self) -> Option<SvidIssuer> {
-        let mode = self.mode();
-        let authority_id = self.svid_authority()?.id.clone();
-        Some(SvidIssuer { authority_id, mode })
     }
 
     /// The authority of the cluster for X.509-SVIDs that are signed now, by itself or by an
@@ -125,6 +110,28 @@ impl Issuer {
         let held = ca_keys.signing_intermediate(self.state());
         held.map(SigningCa::intermediate)
             .ok_or(IssueFailed::NoAuthority("X.509"))
+    }
+
+    /// The CA of an authority that no longer signs workloads' SVIDs: this node's intermediate if it
+    /// is valid for `margin` more seconds, otherwise the authority itself.
+    pub(super) async fn earlier_ca(
+        &self,
+        record: &Authority,
+        margin: i64,
+    ) -> Result<SigningCa, IssueFailed> {
+        let ca_keys = self.ca_keys();
+        if let Some(held) = ca_keys.intermediates().of(&record.id, self.now() + margin) {
+            return Ok(SigningCa::intermediate(held));
+        }
+        if let Some(why) = self.signer_trouble() {
+            return Err(IssueFailed::Invalid(why));
+        }
+        let unusable = |error: KeyError| IssueFailed::Invalid(error.to_string());
+        let (key, public) = ca_keys.find_key(record).await.map_err(unusable)?;
+        if !ca_keys.is_usable(&record.id) {
+            ca_keys.try_key(&key, &public).await.map_err(unusable)?;
+        }
+        Ok(SigningCa::authority(self.parse(record)?, ca_keys.signer()))
     }
 
     /// Why this node cannot sign X.509-SVIDs, if it cannot.
@@ -170,11 +177,11 @@ impl Issuer {
         ))
     }
 
-    fn lacks_token(&self) -> bool {
+    pub(super) fn lacks_token(&self) -> bool {
         self.ca_keys().lacks_token(self.state().local().cluster())
     }
 
-    fn signer_trouble(&self) -> Option<String> {
+    pub(super) fn signer_trouble(&self) -> Option<String> {
         let health = self.ca_keys().signer().health();
         if health.usable {
             return None;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
+use chancery_conditions::catalogue::authorities::UPSTREAM_BUNDLE_INCOMPLETE;
 use chancery_identity::bundle::{Bundle, JwtAuthority};
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
 use chancery_raft_store::{ChangeKind, Directory};
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 use super::change;
 use super::driver::jwt_key_id;
 use super::plan::slot;
-use super::upstream_tasks::{UpstreamTasks, knows_upstreams};
+use super::upstream_tasks::{UpstreamTaskError, UpstreamTasks, knows_upstreams};
 use crate::ledger::Ledger;
 use crate::upstream::{KeysInUse, UpstreamError};
 
@@ -172,13 +173,19 @@ impl BundleFollower<'_> {
             was_old && survey.holders(&directory, authority, now).is_none()
         });
         let known = done_with.get_or_insert_default();
+        known.retain(|id| before.iter().any(|authority| authority.id == *id));
         known.extend(settled.map(|authority| authority.id.clone()));
     }
 
     /// Records the bundle and returns the time until the next record.
     async fn record(&self, bundle: &Bundle) -> Duration {
         if let Err(error) = self.upstream_tasks.record_bundle(self.state, bundle).await {
-            tracing::warn!(error = %chancery_base::errors::chain(&error), "the upstream's trust bundle is not recorded yet");
+            let why = chancery_base::errors::chain(&error);
+            tracing::warn!(error = %why, "the upstream's trust bundle is not recorded yet");
+            // A lost quorum has its own condition.
+            if !matches!(error, UpstreamTaskError::Write(_)) {
+                UPSTREAM_BUNDLE_INCOMPLETE.note_for(INTERVAL * 5, "record", why);
+            }
             return INTERVAL;
         }
         let seen = self.state.local().cluster().upstream;
@@ -240,7 +247,10 @@ fn keys_in_use_of(directory: &Directory, done_with: Option<&BTreeSet<String>>) -
         let needed = own.filter(|a| !done_with.contains(&a.id));
         needed.map(|a| a.id.clone()).collect()
     });
+    let roots = directory.federation().authorities_of(AuthorityKind::X509);
+    let roots = roots.iter().filter(|root| root.upstream);
     KeysInUse {
+        root_ids: roots.map(|root| root.id.clone()).collect(),
         jwt_key_ids: ids.into_iter().collect(),
         x509_key_ids: cas.unwrap_or_default(),
     }

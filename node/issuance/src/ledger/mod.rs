@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
+use chancery_conditions::catalogue::authorities::LEDGER_FAILING;
 use chancery_identity::id::SpiffeId;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{AuthorityName, Command, NoteHolders};
@@ -346,6 +347,7 @@ impl Ledger {
             let owed = self.inner.unrecorded.add(authority, svid.expires_at).await;
             owed.map_err(|error| {
                 tracing::error!(%error, "cannot record on disk which SVIDs leave without a quorum");
+                LEDGER_FAILING.note("", format!("holders cannot be recorded on disk: {error}"));
                 Status::unavailable("this node cannot record who holds its SVIDs; try another node")
             })?;
         }
@@ -412,6 +414,7 @@ impl Ledger {
                 Ok(Ok(outcome)) => Some(outcome.holders().collect()),
                 Ok(Err(refusal)) => {
                     tracing::warn!(?refusal, "the log refused to record holders of SVIDs");
+                    LEDGER_FAILING.note("", format!("the log refused holders: {refusal:?}"));
                     None
                 }
                 Err(error) => {
@@ -434,6 +437,8 @@ impl Ledger {
             .await;
         if let Err(error) = paid {
             tracing::warn!(%error, "cannot remove the file with unrecorded holders");
+            let cause = format!("the file with unrecorded holders cannot be removed: {error}");
+            LEDGER_FAILING.note("", cause);
         }
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use chancery_base::environment::Clock;
 use chancery_base::errors::chain as with_causes;
+use chancery_conditions::catalogue::authorities::UPSTREAM_BUNDLE_INCOMPLETE;
 use chancery_hsm::{KeyId, KeyRef, ReconnectingSigner};
 use chancery_identity::bundle::{self, Bundle, JwtAuthority};
 use chancery_identity::csr::{Csr, CsrError};
@@ -273,6 +274,15 @@ impl Files {
         for error in ignored.iter().filter(|error| !reported.contains(error)) {
             let path = self.roots_path().display();
             tracing::warn!(%path, %error, "ignoring a root certificate of the upstream CA");
+        }
+        let path = self.roots_path().display();
+        match ignored.first() {
+            // Noted, because only the leader keeps reading the file.
+            Some(error) => {
+                let cause = format!("a root certificate in {path} is ignored: {error}");
+                UPSTREAM_BUNDLE_INCOMPLETE.note("file", cause);
+            }
+            None => UPSTREAM_BUNDLE_INCOMPLETE.clear("file"),
         }
         *reported = ignored;
     }

@@ -130,6 +130,8 @@ pub struct KeysInUse {
     /// Subject key ids of CAs that sign, will sign, or have signed SVIDs that may be in use. Empty
     /// if this is not known yet.
     pub x509_key_ids: Vec<String>,
+    /// Subject key ids of the upstream's roots that this cluster has recorded.
+    pub root_ids: Vec<String>,
 }
 
 /// Why a call to an upstream failed.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use chancery_raft_store::model::Child;
 use chancery_raft_store::{Change, ChangeKind};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
@@ -19,8 +20,8 @@ const STREAMS_PER_ID_MAX: usize = 32;
 #[derive(Clone)]
 pub(in crate::service) struct ChildClusters {
     changes: watch::Sender<()>,
-    /// Number of streams by the path of the caller.
-    streams: Arc<Mutex<BTreeMap<String, usize>>>,
+    /// The cluster ID of each stream, by the path of the caller.
+    streams: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
 }
 
 impl ChildClusters {
@@ -30,6 +31,7 @@ impl ChildClusters {
             changes: watch::Sender::new(()),
             streams: Arc::default(),
         };
+        tokio::spawn(super::conditions::report(state.clone(), clusters.clone()));
         tokio::spawn(follow(state, clusters.changes.clone()));
         clusters
     }
@@ -43,28 +45,36 @@ impl ChildClusters {
     ///
     /// # Errors
     /// `ResourceExhausted` if the node or the SPIFFE ID has too many streams.
-    pub(super) fn open(&self, path: &str) -> Result<ChildStream, Status> {
+    pub(super) fn open(&self, path: &str, cluster_id: &str) -> Result<ChildStream, Status> {
         let mut streams = self.streams();
-        if streams.values().sum::<usize>() >= STREAMS_MAX {
+        if count(&streams) >= STREAMS_MAX {
             return Err(Status::resource_exhausted(format!(
                 "{STREAMS_MAX} clusters are attached to this node, which is the limit; attach to another node"
             )));
         }
         let own = streams.entry(path.to_owned()).or_default();
-        if *own >= STREAMS_PER_ID_MAX {
+        if own.len() >= STREAMS_PER_ID_MAX {
             return Err(Status::resource_exhausted(format!(
                 "{STREAMS_PER_ID_MAX} streams of this SPIFFE ID are open on this node, which is the limit"
             )));
         }
-        *own += 1;
-        chancery_telemetry::children_attached(streams.values().sum());
+        own.push(cluster_id.to_owned());
+        chancery_telemetry::children_attached(count(&streams));
         Ok(ChildStream {
             clusters: self.clone(),
             path: path.to_owned(),
+            cluster_id: cluster_id.to_owned(),
         })
     }
 
-    fn streams(&self) -> MutexGuard<'_, BTreeMap<String, usize>> {
+    /// Whether a cluster has a stream to this node.
+    pub(super) fn is_attached(&self, child: &Child) -> bool {
+        let streams = self.streams();
+        let own = streams.get(&child.path);
+        own.is_some_and(|ids| ids.contains(&child.cluster_id))
+    }
+
+    fn streams(&self) -> MutexGuard<'_, BTreeMap<String, Vec<String>>> {
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -73,6 +83,7 @@ impl ChildClusters {
 pub(super) struct ChildStream {
     clusters: ChildClusters,
     path: String,
+    cluster_id: String,
 }
 
 impl ChildStream {
@@ -86,13 +97,19 @@ impl Drop for ChildStream {
     fn drop(&mut self) {
         let mut streams = self.clusters.streams();
         if let Some(own) = streams.get_mut(&self.path) {
-            *own -= 1;
-            if *own == 0 {
+            if let Some(at) = own.iter().position(|id| *id == self.cluster_id) {
+                own.swap_remove(at);
+            }
+            if own.is_empty() {
                 streams.remove(&self.path);
             }
         }
-        chancery_telemetry::children_attached(streams.values().sum());
+        chancery_telemetry::children_attached(count(&streams));
     }
+}
+
+fn count(streams: &BTreeMap<String, Vec<String>>) -> usize {
+    streams.values().map(Vec::len).sum()
 }
 
 /// Forwards relevant changes of the feed to the streams.

@@ -10,9 +10,11 @@ use uuid::Uuid;
 
 use chancery_issuance::upstream::CLUSTER_METADATA;
 
+use super::roots::newest_root;
+
 /// Seconds after which an unchanged report is recorded again, to update when the cluster was last
 /// seen.
-const CONTACT_INTERVAL: i64 = 5 * 60;
+pub(super) const CONTACT_INTERVAL: i64 = 5 * 60;
 
 /// The last report of a downstream cluster.
 #[derive(Debug, PartialEq)]
@@ -21,6 +23,7 @@ pub(super) struct ChildReport {
     child: Child,
     jwt_key_ids: Vec<String>,
     x509_key_ids: Vec<String>,
+    root_ids: Vec<String>,
 }
 
 impl ChildReport {
@@ -42,6 +45,7 @@ impl ChildReport {
         for (what, ids) in [
             ("JWT keys", &request.jwt_key_ids),
             ("CAs", &request.x509_key_ids),
+            ("roots", &request.root_ids),
         ] {
             let (count, max) = (ids.len(), Child::KEYS_MAX);
             if count > max {
@@ -66,6 +70,7 @@ impl ChildReport {
             },
             jwt_key_ids: request.jwt_key_ids,
             x509_key_ids: request.x509_key_ids,
+            root_ids: request.root_ids,
         })
     }
 
@@ -84,6 +89,10 @@ impl ChildReport {
 
     pub(super) fn cluster_id(&self) -> &str {
         &self.child.cluster_id
+    }
+
+    pub(super) fn root_ids(&self) -> &[String] {
+        &self.root_ids
     }
 
     /// Whether the report differs from the recorded state, or the last contact is too long ago.
@@ -141,6 +150,10 @@ impl ChildReport {
         Child {
             entry_id: entry.map(|entry| entry.id.clone()).unwrap_or_default(),
             node_id,
+            newest_root: match directory.cluster().feature_level >= Child::NEWEST_ROOT_LEVEL {
+                true => newest_root(directory, &self.root_ids),
+                false => 0,
+            },
             ..self.child.clone()
         }
     }
@@ -191,6 +204,7 @@ mod tests {
             version: "1".into(),
             jwt_key_ids: vec!["k".into()],
             x509_key_ids: Vec::new(),
+            root_ids: Vec::new(),
         }
     }
 
@@ -215,6 +229,7 @@ mod tests {
         assert!(refused(&|r| r.jwt_key_ids = vec!["k".into(); 4097]).contains("4097"));
         assert!(refused(&|r| r.jwt_key_ids = vec!["k".repeat(256)]).contains("255"));
         assert!(refused(&|r| r.x509_key_ids = vec![String::new()]).contains("CAs"));
+        assert!(refused(&|r| r.root_ids = vec![String::new()]).contains("roots"));
         let report = ChildReport::new("/nested", request()).unwrap();
         let other = AttachRequest {
             cluster_id: CLUSTER.replace('5', "6"),

@@ -9,6 +9,7 @@ use chancery_raft_store::command::{Command, RetireChild};
 use chancery_raft_store::model::{Child, DownstreamCa};
 use tonic::Status;
 
+use super::roots::lacks_root;
 use crate::authz::Permit;
 use crate::service::{Context, audit, status};
 
@@ -71,6 +72,7 @@ pub(in crate::service) fn list(
         api::Child {
             spiffe_id: format!("spiffe://{trust_domain}{path}"),
             has_entry: directory.downstream_entry(&path).is_some(),
+            lacks_root: server.child.is_some() && lacks_root(directory, &child),
             cluster_id,
             name: child.name,
             version: child.version,

@@ -10,12 +10,15 @@
 mod child_clusters;
 mod child_report;
 pub(super) mod children;
+mod conditions;
+mod roots;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_api::chancery::nested::v1 as api;
 use chancery_api::chancery::nested::v1::nested_server::Nested;
+use chancery_conditions::catalogue::authorities::DOWNSTREAM_NOT_RECORDED;
 use chancery_identity::bundle::Bundle;
 use chancery_raft_store::command::{Command, Outcome, SyncUpstream};
 use chancery_raft_store::{Directory, Refusal};
@@ -87,7 +90,10 @@ impl Nested for NestedService {
         let attachment = Attachment {
             // Subscribed before the state is read, so that no change in between is missed.
             changes: self.context.child_clusters.changes(),
-            stream: self.context.child_clusters.open(&path)?,
+            stream: self
+                .context
+                .child_clusters
+                .open(&path, report.cluster_id())?,
             context: self.context.clone(),
             authorization,
             leaving: leaving.unwrap_or_default(),
@@ -95,6 +101,7 @@ impl Nested for NestedService {
             report,
             sent: None,
             write: None,
+            has_other_roots: false,
             record_from: Instant::now(),
             read_from: Instant::now(),
             checks,
@@ -120,7 +127,9 @@ struct Attachment {
     sent: Option<Arc<Bundle>>,
     /// The report that is being written to the log.
     write: Option<BoxFuture<'static, Result<Outcome, Status>>>,
-    /// No report is written before this time.
+    /// The cluster has reported other roots since the last write. `taint` waits for that record.
+    has_other_roots: bool,
+    /// No other report is written before this time.
     record_from: Instant,
     /// No request is read before this time.
     read_from: Instant,
@@ -135,7 +144,9 @@ impl Attachment {
             if let Some(response) = self.bundle() {
                 return Ok(Some(response));
             }
-            if must_be_recorded && self.write.is_none() && self.record_from <= Instant::now() {
+            let may_write = self.has_other_roots || self.record_from <= Instant::now();
+            if must_be_recorded && self.write.is_none() && may_write {
+                self.has_other_roots = false;
                 self.write = Some(self.record());
             }
             tokio::select! {
@@ -150,6 +161,7 @@ impl Attachment {
                 outcome = finished(&mut self.write) => self.recorded(outcome),
                 request = next_request(&mut self.requests, self.read_from) => match request {
                     Ok(Some(request)) => {
+                        self.has_other_roots |= request.root_ids != self.report.root_ids();
                         self.report = self.report.next(request)?;
                         self.read_from = Instant::now() + READ_INTERVAL;
                     }
@@ -225,6 +237,9 @@ impl Attachment {
                 let why = super::status::refused(refusal, "downstream cluster");
                 let why = why.message();
                 tracing::warn!(path, cluster, why, "Downstream cluster was not recorded");
+                let cause =
+                    format!("downstream cluster {cluster} ({path}) was not recorded: {why}");
+                DOWNSTREAM_NOT_RECORDED.note(cluster, cause);
             }
             Err(error) => {
                 let why = error.message();

@@ -57,6 +57,7 @@ struct ChildReport<'a> {
     last_seen: Option<i64>,
     node_id: Option<&'a str>,
     has_entry: bool,
+    lacks_root: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -85,6 +86,7 @@ impl<'a> From<&'a Child> for ChildReport<'a> {
             last_seen: non_zero(child.last_seen),
             node_id: present(&child.node_id),
             has_entry: child.has_entry,
+            lacks_root: child.lacks_root,
         }
     }
 }

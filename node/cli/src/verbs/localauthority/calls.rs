@@ -5,6 +5,7 @@ use chancery_api::chancery::swarm::v1::wag_authority_client::WagAuthorityClient;
 use chancery_api::spire::api::server::localauthority::v1 as api;
 use chancery_api::spire::api::server::localauthority::v1::local_authority_client::LocalAuthorityClient;
 
+use super::downstream::warn_without_root;
 use super::{Verb, Words, print, show};
 use crate::error::CliError;
 use crate::session::{ANSWER_BYTES_MAX, Session, request};
@@ -57,7 +58,11 @@ macro_rules! calls {
                     let call = client.$taint(request(api::$Taint { authority_id }));
                     let answer = session.call(call).await.map_err(failed("taint", words))?;
                     let state = answer.tainted_authority.as_ref();
-                    print(session, words, "Taint", &answer, state)
+                    print(session, words, "Taint", &answer, state)?;
+                    match words.has_upstream {
+                        true => warn_without_root(session).await,
+                        false => Ok(()),
+                    }
                 }
                 Verb::Revoke(_) => {
                     let call = client.$revoke(request(api::$Revoke { authority_id }));

@@ -1,6 +1,6 @@
 //! The steps that use a key: creating it with its authority, proving it, and deleting an unused one.
 
-use chancery_base::environment::random;
+use chancery_conditions::catalogue::authorities::KEY_DELETION_FAILING;
 use chancery_hsm::{KeyId, KeyRef, KeySpec, PublicKeyInfo, SignerError};
 use chancery_identity::bundle::JwtAuthority;
 use chancery_identity::id::SpiffeId;
@@ -13,12 +13,9 @@ use chancery_raft_store::model::{Authority, AuthorityKind, KeyIntent};
 
 use super::{Driver, StepError};
 use crate::authority::events::log_prepared;
-use crate::authority::key_ref;
+use crate::authority::key_check::KeyError;
 use crate::authority::upstream_tasks::{KeyToCertify, UpstreamTasks};
 use crate::issue::{CertificateRequest, Draw, IssueError, IssuedCertificate, prepare_self_signed};
-
-/// Bytes that a new key signs as a test.
-const TRIAL_BYTES: usize = 32;
 
 impl Driver {
     /// Deletes the key of a cancelled intent of this node. Otherwise an upstream CA that refuses
@@ -40,6 +37,8 @@ impl Driver {
             }
             Err(SignerError::NotFound { .. } | SignerError::PluginLacks { .. }) => {}
             Err(why) => {
+                let cause = format!("the unused key {key} cannot be deleted: {why}");
+                KEY_DELETION_FAILING.note(&intent.slot, cause);
                 tracing::warn!(%key, %why, "unused CA key could not be deleted; run `chancery hsm keys -sweep -yes`")
             }
         }
@@ -59,7 +58,7 @@ impl Driver {
             .key_id
             .as_slice()
             .try_into()
-            .map_err(|_| StepError::NoKeyId)?;
+            .map_err(|_| KeyError::NoKeyId)?;
         let key = KeyRef {
             id: KeyId::new(id),
             label: intent.key_label.clone(),
@@ -79,7 +78,7 @@ impl Driver {
             Err(SignerError::AlreadyExists { .. }) => signer.public_key(&key).await?,
             generated => generated?,
         };
-        self.try_key(&key, &public).await?;
+        self.ca_keys.try_key(&key, &public).await?;
         // The clock may have changed while the key was generated.
         let now = consensus.checked_now_ms()?.div_euclid(1000);
         let mut authority = Authority {
@@ -131,7 +130,7 @@ impl Driver {
             authority: Some(authority.clone()),
         }))
         .await?;
-        self.ca_keys.set_usable(&authority.id, true);
+        self.ca_keys.set_usable(&authority.id);
         log_prepared(&authority);
         Ok(())
     }
@@ -209,13 +208,9 @@ impl Driver {
             return Ok(());
         };
         if !self.ca_keys.asks_others(authority) {
-            let key = key_ref(authority).ok_or(StepError::NoKeyId)?;
-            let public = self.ca_keys.signer().public_key(&key).await?;
-            if public.spki_der != authority.public_key {
-                return Err(StepError::OtherKey);
-            }
-            self.try_key(&key, &public).await?;
-            self.ca_keys.set_usable(id, true);
+            let (key, public) = self.ca_keys.find_key(authority).await?;
+            self.ca_keys.try_key(&key, &public).await?;
+            self.ca_keys.set_usable(id);
         }
         // The proof must be for what will sign: the intermediate, if intermediates sign.
         let mode = self.ca_keys.mode(self.state.local().cluster());
@@ -245,17 +240,6 @@ impl Driver {
             .await?;
         }
         Ok(())
-    }
-
-    async fn try_key(&self, key: &KeyRef, public: &PublicKeyInfo) -> Result<(), StepError> {
-        let algorithm = public.key_type.algorithm();
-        let message = random::<TRIAL_BYTES>();
-        let signature = self.ca_keys.signer().sign(key, algorithm, &message).await?;
-        if chancery_hsm::verify(&public.spki_der, algorithm, &message, &signature) {
-            Ok(())
-        } else {
-            Err(StepError::BadSignature)
-        }
     }
 }
 

@@ -273,6 +273,9 @@ impl Issuer {
     }
 
     fn measure(&self, kind: AuthorityKind, authority_id: &str, ok: bool, watch: Stopwatch) {
+        if !ok {
+            self.ca_keys().signing_failed(kind);
+        }
         let backend = self.key_backend().as_str();
         let signatures = &self.inner.signatures;
         signatures.made(kind.as_str(), authority_id, backend, ok, watch.elapsed());

@@ -496,3 +496,24 @@ fn plan_upstream_unreachable_leaves_key_to_others() {
     s.upstream_away = false;
     assert!(matches!(x509(&s)[..], [Step::Make { .. }]));
 }
+
+#[test]
+fn stalled_successor_missing_or_unproved_for_a_minute_is_reported() {
+    let missing = |s: &PlanInput| stalled(s, AuthorityKind::X509).map(|late| late.missing);
+    let mut s = input(true);
+    s.authorities = vec![authority("a", AuthorityStatus::Active, &[1, 2, 3])];
+    s.now = prepare_at(&s.authorities[0]) + 59;
+    assert_eq!(missing(&s), None);
+    s.now += 1;
+    assert_eq!(missing(&s), Some(Missing::Successor));
+    s.authorities.push(Authority {
+        issued_at: s.now,
+        ..authority("b", AuthorityStatus::Prepared, &[1])
+    });
+    assert_eq!(missing(&s), None);
+    s.now += 70;
+    s.seen.insert(3, 6);
+    assert_eq!(missing(&s), Some(Missing::Proofs([2].into())));
+    s.leader = false;
+    assert_eq!(missing(&s), None);
+}

@@ -5,7 +5,7 @@ use chancery_raft_store::model::{Authority, AuthorityKind};
 
 use crate::issue::BACKDATE_SECONDS;
 
-const DAY: i64 = 24 * 60 * 60;
+pub(super) const DAY: i64 = 24 * 60 * 60;
 /// The successor is created at most this long before the expiry.
 const PREPARE_BEFORE_MAX: i64 = 30 * DAY;
 /// The successor becomes active at most this long before the expiry.
@@ -38,8 +38,13 @@ pub(super) fn activate_at(authority: &Authority) -> i64 {
     authority.expires_at - (life(authority) / 6).min(ACTIVATE_BEFORE_MAX)
 }
 
+/// How long its successor is in the trust bundle before it signs, in a scheduled rotation.
+pub(in crate::authority) fn notice(authority: &Authority) -> i64 {
+    activate_at(authority) - prepare_at(authority)
+}
+
 /// When an authority was created. Certificates are backdated.
-pub(super) fn made_at(authority: &Authority) -> i64 {
+pub(in crate::authority) fn made_at(authority: &Authority) -> i64 {
     match authority.kind() {
         AuthorityKind::Jwt | AuthorityKind::Wit | AuthorityKind::Wag => authority.issued_at,
         AuthorityKind::X509 | AuthorityKind::Unspecified => {

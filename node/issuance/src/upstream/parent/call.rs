@@ -10,6 +10,7 @@ use chancery_api::spire::api::server::svid::v1::NewDownstreamX509caRequest;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_api::spire::api::types;
 use chancery_client::attest::{get_bundle, own_bundle};
+use chancery_client::servers::is_from_server;
 use chancery_client::tls::is_stranger;
 use chancery_identity::bundle::JwtAuthority;
 use tonic::{Code, Status};
@@ -25,7 +26,7 @@ pub(super) async fn reach(parent: &Parent) -> Result<(), UpstreamError> {
     within(CALL_LIMIT, async {
         let servers = parent.identity.servers().await?;
         let bundle = servers.call(get_bundle).await;
-        bundle.map(drop).map_err(|status| trouble(&status))
+        bundle.map(drop).map_err(|status| refused(parent, &status))
     })
     .await
 }
@@ -136,6 +137,9 @@ async fn within<T>(
 pub(super) fn refused(parent: &Parent, status: &Status) -> UpstreamError {
     if status.code() == Code::PermissionDenied {
         return parent.identity.refused(status.message());
+    }
+    if !is_from_server(status) {
+        parent.identity.disconnected();
     }
     trouble(status)
 }

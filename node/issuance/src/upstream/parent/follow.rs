@@ -176,6 +176,7 @@ impl Follower<'_> {
             version: self.parent.version.clone(),
             jwt_key_ids: keys_in_use.jwt_key_ids,
             x509_key_ids: keys_in_use.x509_key_ids,
+            root_ids: keys_in_use.root_ids,
         }
     }
 

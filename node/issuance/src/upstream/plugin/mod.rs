@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use chancery_conditions::catalogue::authorities::UPSTREAM_BUNDLE_INCOMPLETE;
 use chancery_identity::bundle::{Bundle, JwtAuthority, X509Authority};
 use chancery_identity::id::TrustDomain;
 use chancery_plugin::Plugin;
@@ -83,6 +84,8 @@ impl PluginUpstream {
             if let Some(error) = error {
                 let error = error.message();
                 tracing::warn!(error, "a stream of the upstream authority plugin failed");
+                let cause = format!("a stream of the UpstreamAuthority plugin failed: {error}");
+                UPSTREAM_BUNDLE_INCOMPLETE.note("plugin", cause);
             }
             at_end(&updates);
         });

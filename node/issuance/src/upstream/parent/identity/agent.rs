@@ -17,8 +17,9 @@ pub(super) async fn keep(keeper: Keeper, socket: PathBuf) {
     loop {
         let answer = updates.next().await;
         let answer = answer.map_err(|error| trouble(&error, &socket, &keeper.trust_domain));
-        if let Err(trouble) = answer.and_then(|answer| take(&keeper, &socket, &answer)) {
-            keeper.failed(trouble);
+        match answer.and_then(|answer| take(&keeper, &socket, &answer)) {
+            Ok(()) => keeper.succeeded(),
+            Err(trouble) => keeper.failed(trouble),
         }
     }
 }

@@ -6,19 +6,24 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chancery_api::spire::api::server::agent::v1 as api;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
+use chancery_api::spire::api::types;
 use chancery_base::environment;
 use chancery_client::attest::x509pop::{Files, Holder};
 use chancery_client::attest::{self, AttestError, get_bundle, own_bundle};
 use chancery_client::credentials::{self, Svid};
 use chancery_client::servers::{self, Backoff, Servers};
 use chancery_client::state::{Kept, Keys, State, Store};
-use chancery_client::tls::ClientIdentity;
+use chancery_client::tls::{ClientIdentity, is_stranger};
 use chancery_client::wire;
+use chancery_conditions::catalogue::authorities::PARENT_IDENTITY_NOT_STORED;
 use chancery_identity::bundle::X509Authority;
+use chancery_identity::x509_svid::{Purpose, VerifyError, read_validity, verify_chain};
+use rustls_pki_types::CertificateDer;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
@@ -106,10 +111,12 @@ impl Direct {
         loop {
             let pause = match self.check().await {
                 Ok(()) => {
+                    self.keeper.succeeded();
                     backoff.reset();
                     CHECK_INTERVAL
                 }
                 Err(trouble) => {
+                    self.keeper.is_disconnected.store(true, Ordering::Relaxed);
                     self.keeper.failed(trouble);
                     backoff.next(environment::fraction())
                 }
@@ -141,6 +148,12 @@ impl Direct {
         if self.is_unsaved {
             self.save();
         }
+        let now = environment::now();
+        self.agent.take_if(|agent| agent.svid.has_expired(now));
+        let is_disconnected = self.keeper.is_disconnected.swap(false, Ordering::Relaxed);
+        if is_disconnected && self.agent.is_some() {
+            self.reconnect().await?;
+        }
         let agent = self.ensure_agent().await;
         // An agent's SVID that cannot be renewed now is valid until it expires.
         if self.agent.is_some() {
@@ -159,6 +172,47 @@ impl Direct {
             }
         }
         agent
+    }
+
+    /// Catches up with roots that the parent has replaced. The bundle is requested without a client
+    /// certificate, because the servers refuse an SVID of a revoked root in the handshake.
+    async fn reconnect(&mut self) -> Result<(), UpstreamError> {
+        let known = self.agent.as_ref().map(|agent| agent.roots.clone());
+        let known = known.unwrap_or_default();
+        let mut bundle = self.public_bundle(known.clone()).await?;
+        if bundle.as_ref().is_err_and(is_stranger) {
+            let newer = not_older(self.configured_roots()?, &known);
+            bundle = self.public_bundle(newer).await?;
+        }
+        self.adopt_bundle(&bundle.map_err(|status| trouble(&status))?)?;
+        let Some(agent) = &self.agent else {
+            return Ok(());
+        };
+        let is_revoked = |svid: &Svid| {
+            let chain: Vec<_> = svid
+                .chain
+                .iter()
+                .map(|der| CertificateDer::from(&der[..]))
+                .collect();
+            let (domain, now) = (&self.keeper.trust_domain, environment::now());
+            let verified = verify_chain(&chain, domain, &agent.roots, Purpose::Either, now);
+            matches!(verified, Err(VerifyError::UnknownIssuer(_)))
+        };
+        self.svid.take_if(|svid| is_revoked(svid));
+        // The agent's SVID stays until there is another: the server may only have been behind.
+        match is_revoked(&agent.svid) {
+            true => self.attest().await,
+            false => Ok(()),
+        }
+    }
+
+    /// Requests the bundle from servers below `roots`. The inner error is that of the call.
+    async fn public_bundle(
+        &self,
+        roots: Vec<Vec<u8>>,
+    ) -> Result<Result<types::Bundle, Status>, UpstreamError> {
+        let servers = self.servers.as_nobody(Some(self.keeper.trust(roots)));
+        Ok(servers.map_err(tls)?.call(get_bundle).await)
     }
 
     fn doubt_agent(&mut self) {
@@ -181,8 +235,6 @@ impl Direct {
 
     /// Ensures that there is a valid agent SVID.
     async fn ensure_agent(&mut self) -> Result<(), UpstreamError> {
-        let now = environment::now();
-        self.agent.take_if(|agent| agent.svid.has_expired(now));
         let Some(agent) = &self.agent else {
             return self.attest().await;
         };
@@ -201,7 +253,10 @@ impl Direct {
                 Err(status) => return Err(trouble(&status)),
             }
         }
-        self.attest().await
+        let attested = self.attest().await;
+        // The next check tries again, so that a new join token works at once.
+        self.is_doubted = attested.is_err();
+        attested
     }
 
     async fn renew(&self, agent: &State) -> Result<State, Status> {
@@ -306,13 +361,20 @@ impl Direct {
             tracing::error!(%error, "cannot store this node's identity at the parent; after a restart it must attest again");
         }
         self.is_unsaved = saved.is_err();
+        let cause = saved
+            .err()
+            .map(|why| format!("the identity at the parent cannot be stored: {why}"));
+        PARENT_IDENTITY_NOT_STORED.set("", cause);
     }
 
     /// Requests the upstream's trust bundle and trusts it from now on.
     async fn fetch_bundle(&mut self) -> Result<(), UpstreamError> {
         let bundle = self.servers.call(get_bundle).await;
-        let bundle = bundle.map_err(|status| trouble(&status))?;
-        let bundle = own_bundle(&bundle, &self.keeper.trust_domain);
+        self.adopt_bundle(&bundle.map_err(|status| trouble(&status))?)
+    }
+
+    fn adopt_bundle(&mut self, bundle: &types::Bundle) -> Result<(), UpstreamError> {
+        let bundle = own_bundle(bundle, &self.keeper.trust_domain);
         let bundle =
             bundle.map_err(|why| UpstreamError::Refused(format!("the parent's bundle: {why}")))?;
         let tainted = bundle.x509_authorities.iter().filter(|a| a.is_tainted());
@@ -348,6 +410,15 @@ impl Direct {
         self.svid = Some(svid);
         Ok(())
     }
+}
+
+/// The `configured` roots that are not older than every `known` one. A file that was never updated
+/// has older roots, which the parent may have revoked because their key was stolen.
+fn not_older(mut configured: Vec<Vec<u8>>, known: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let not_before = |der: &Vec<u8>| read_validity(der).ok().map(|(not_before, _)| not_before);
+    let oldest = known.iter().filter_map(not_before).min();
+    configured.retain(|root| not_before(root) >= oldest);
+    configured
 }
 
 fn identity(svid: &Svid) -> ClientIdentity {
@@ -396,4 +467,23 @@ fn not_attested(error: &AttestError, proof: &Proof) -> UpstreamError {
 
 fn unusable(error: impl ToString) -> UpstreamError {
     UpstreamError::Unusable(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn root(year: i32) -> Vec<u8> {
+        let mut params = rcgen::CertificateParams::default();
+        params.not_before = rcgen::date_time_ymd(year, 1, 1);
+        let root = params.self_signed(&rcgen::KeyPair::generate().unwrap());
+        root.unwrap().der().to_vec()
+    }
+
+    #[test]
+    fn not_older_root_from_before_the_known_ones_is_dropped() {
+        let (revoked, known, new) = (root(2020), root(2021), root(2022));
+        let configured = vec![revoked, new.clone()];
+        assert_eq!(not_older(configured, &[known]), [new]);
+    }
 }

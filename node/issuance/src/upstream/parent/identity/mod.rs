@@ -10,10 +10,12 @@ mod entry;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use chancery_base::environment;
 use chancery_client::servers::Servers;
 use chancery_client::tls::{ClientIdentity, Trust};
+use chancery_conditions::catalogue::authorities::{PARENT_LOCKED_OUT, PARENT_UNREACHABLE};
 use chancery_identity::id::TrustDomain;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -27,6 +29,8 @@ struct IdentityStatus {
     known: Option<Known>,
     /// The last error since then.
     trouble: Option<UpstreamError>,
+    /// Errors in a row.
+    failures: u32,
 }
 
 /// An identity that the upstream servers accept.
@@ -54,6 +58,7 @@ pub(super) struct Identity {
     servers: Arc<Servers>,
     status: watch::Receiver<IdentityStatus>,
     doubts: Arc<Notify>,
+    is_disconnected: Arc<AtomicBool>,
     /// Origin of the SVID, for error messages.
     source: &'static str,
     /// The task ends when this is dropped.
@@ -78,9 +83,11 @@ impl Identity {
             servers: Arc::new(servers),
             status,
             doubts: Arc::new(Notify::new()),
+            is_disconnected: Arc::default(),
         };
         let servers = Arc::clone(&keeper.servers);
         let doubts = Arc::clone(&keeper.doubts);
+        let is_disconnected = Arc::clone(&keeper.is_disconnected);
         let mut task = JoinSet::new();
         let source = match identity {
             ParentIdentity::Agent(socket) => {
@@ -100,6 +107,7 @@ impl Identity {
             servers,
             status: seen,
             doubts,
+            is_disconnected,
             source,
             _keeper: task,
         })
@@ -121,6 +129,11 @@ impl Identity {
                 return Err(UpstreamError::Unusable(why.into()));
             }
         }
+    }
+
+    /// Reports a failed connection. The cause may be that one side no longer trusts the other's root.
+    pub(super) fn disconnected(&self) {
+        self.is_disconnected.store(true, Ordering::Relaxed);
     }
 
     /// The error for a call that requires a downstream entry. It also triggers a check of the
@@ -153,6 +166,8 @@ struct Keeper {
     status: watch::Sender<IdentityStatus>,
     /// A call was refused.
     doubts: Arc<Notify>,
+    /// A connection or a check has failed.
+    is_disconnected: Arc<AtomicBool>,
 }
 
 impl Keeper {
@@ -168,10 +183,8 @@ impl Keeper {
         self.servers.become_known(trust, identity).map_err(tls)?;
         tracing::info!(id, expires_at, "authenticated to the parent");
         let id = id.to_owned();
-        self.status.send_replace(IdentityStatus {
-            known: Some(Known { id, expires_at }),
-            trouble: None,
-        });
+        self.status
+            .send_modify(|status| status.known = Some(Known { id, expires_at }));
         Ok(())
     }
 
@@ -182,11 +195,32 @@ impl Keeper {
         }
     }
 
-    /// Records an error.
+    /// Records an error. It becomes a condition when it repeats.
     fn failed(&self, trouble: UpstreamError) {
-        tracing::warn!(error = %trouble, "cannot renew this node's identity at the parent; retrying");
+        let (is_unreachable, why) = (
+            matches!(trouble, UpstreamError::Unreachable(_)),
+            trouble.to_string(),
+        );
+        let before = self.status.borrow().clone();
+        if before.trouble.is_none_or(|last| last.to_string() != why) {
+            tracing::warn!(error = %why, "cannot renew this node's identity at the parent; retrying");
+        }
+        let failures = before.failures.saturating_add(1);
+        // A busy parent, or one that elects a leader, fails for a moment.
+        PARENT_UNREACHABLE.set("", (is_unreachable && failures > 2).then_some(&why));
+        PARENT_LOCKED_OUT.set("", (!is_unreachable && failures > 1).then_some(&why));
         self.status
-            .send_modify(|status| status.trouble = Some(trouble));
+            .send_modify(|status| (status.trouble, status.failures) = (Some(trouble), failures));
+    }
+
+    /// Records that the identity is current.
+    fn succeeded(&self) {
+        if self.status.borrow().trouble.is_some() {
+            PARENT_UNREACHABLE.clear("");
+            PARENT_LOCKED_OUT.clear("");
+            self.status
+                .send_modify(|status| (status.trouble, status.failures) = (None, 0));
+        }
     }
 }
 
@@ -207,7 +241,14 @@ mod tests {
                 expires_at: 100,
             })
         };
-        let judge = |known, trouble, now| IdentityStatus { known, trouble }.judge(now);
+        let judge = |known, trouble, now| {
+            IdentityStatus {
+                known,
+                trouble,
+                failures: 0,
+            }
+            .judge(now)
+        };
         assert!(judge(None, None, 1).is_none(), "the first try goes on");
         assert!(matches!(judge(None, trouble(), 1), Some(Err(_))));
         assert!(matches!(judge(known(), trouble(), 99), Some(Ok(()))));

@@ -1,0 +1,191 @@
+//! Conditions of downstream clusters.
+//!
+//! The record of a cluster names the node that it is attached to. That node reports within seconds
+//! that the stream has ended. If that node is down too, the leader reports the missing contact.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chancery_cluster::state_handle::StateHandle;
+use chancery_conditions::catalogue::authorities::{DOWNSTREAM_DETACHED, DOWNSTREAM_KEY_LIMIT_NEAR};
+use chancery_raft_store::Directory;
+use chancery_raft_store::model::{BundleBounds, Child};
+use chancery_telemetry::rfc3339;
+
+use super::ChildClusters;
+use super::child_report::CONTACT_INTERVAL;
+use super::roots::lacks_root;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Time for a downstream cluster to elect a leader and attach again.
+const REATTACH: Duration = Duration::from_secs(4);
+/// Time for downstream clusters to notice that this node has started.
+const STARTING: Duration = Duration::from_secs(30);
+/// Seconds without a recorded contact after which a cluster is attached to no node.
+const SILENT_AFTER: i64 = CONTACT_INTERVAL + 60;
+
+/// Keeps the conditions current. Never returns.
+pub(super) async fn report(state: StateHandle, clusters: ChildClusters) {
+    let consensus = state.consensus();
+    let started = consensus.clock().boottime();
+    let started_at = consensus.clock().now_unix_ms().div_euclid(1000);
+    let mut since: BTreeMap<String, Duration> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let (me, is_leader) = (consensus.me(), consensus.is_leader());
+        let boottime = consensus.clock().boottime();
+        let now = consensus.clock().now_unix_ms().div_euclid(1000);
+        let directory = state.local();
+        let has_started = boottime >= started + STARTING;
+        let is_detached = |child: &Child| match child.node_id == me {
+            true => !clusters.is_attached(child) && (has_started || child.last_seen >= started_at),
+            false => is_leader && has_started && child.last_seen + SILENT_AFTER <= now,
+        };
+        let children = directory.children().map(|child| &**child);
+        let detached = expected(children.filter(|c| is_detached(c)).collect(), &directory);
+        let mut found: BTreeMap<_, _> = detached
+            .into_iter()
+            .map(|child| (child.cluster_id.clone(), cause(child, &directory)))
+            .collect();
+        since.retain(|id, _| found.contains_key(id));
+        found.retain(|id, _| boottime >= *since.entry(id.clone()).or_insert(boottime) + REATTACH);
+        DOWNSTREAM_DETACHED.replace(found);
+        DOWNSTREAM_KEY_LIMIT_NEAR.replace(near_key_limit(&directory, now));
+    }
+}
+
+/// Keeps the clusters that still have their entry, and were not replaced by one with the same SPIFFE
+/// ID, as after a restore.
+fn expected<'a>(mut children: Vec<&'a Child>, directory: &Directory) -> Vec<&'a Child> {
+    let mut newest: BTreeMap<&str, i64> = children.iter().map(|c| (&*c.path, 0)).collect();
+    for other in directory.children() {
+        if let Some(first_seen) = newest.get_mut(&*other.path) {
+            *first_seen = other.first_seen.max(*first_seen);
+        }
+    }
+    children.retain(|child| {
+        let newest = newest.get(&*child.path).copied().unwrap_or(0);
+        let is_replaced = newest > child.first_seen && newest >= child.last_seen;
+        !is_replaced && directory.downstream_entry(&child.path).is_some()
+    });
+    children
+}
+
+fn cause(child: &Child, directory: &Directory) -> String {
+    let name = match &*child.name {
+        "" => &*child.cluster_id,
+        name => name,
+    };
+    let root = match lacks_root(directory, child) {
+        true => "; it has not confirmed the current root, so it may be locked out",
+        false => "",
+    };
+    format!(
+        "downstream cluster {name} (spiffe://{}{}) is not attached; its last recorded contact was at {}{root}",
+        directory.cluster().trust_domain,
+        child.path,
+        rfc3339(child.last_seen)
+    )
+}
+
+/// Publishers, and all of them together, that have nine tenths of the keys that they may have.
+fn near_key_limit(directory: &Directory, now: i64) -> Vec<(String, String)> {
+    let cluster = directory.cluster();
+    let bounds = match BundleBounds::at(cluster.feature_level) {
+        bounds if cluster.upstream.is_some() => bounds.below_upstream(),
+        bounds => bounds,
+    };
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    let keys = directory.federation().authorities();
+    for key in keys.filter(|key| key.is_published_key() && !key.is_spent(now)) {
+        *counts.entry(&key.publisher).or_default() += 1;
+    }
+    let total = ("", counts.values().sum::<usize>(), bounds.published);
+    let each = counts
+        .iter()
+        .map(|(path, n)| (*path, *n, bounds.published_by_one));
+    let near = each
+        .chain([total])
+        .filter(|(_, n, limit)| n * 10 >= limit * 9);
+    near.map(|(path, count, limit)| {
+        let who = match path {
+            "" => "all downstream servers together have".to_owned(),
+            path => format!("spiffe://{}{path} has", cluster.trust_domain),
+        };
+        let cause = format!("{who} published {count} of at most {limit} keys");
+        (path.to_owned(), cause)
+    })
+    .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use chancery_raft_store::model::{AuthorityKind, BundleAuthority, Entry};
+    use chancery_raft_store::view::Table;
+    use prost::Message;
+
+    use super::*;
+
+    fn put(directory: &mut Directory, table: Table, key: &[u8], row: &impl Message) {
+        let row = row.encode_to_vec();
+        directory.absorb_row(&table.key(key), Some(&row)).unwrap();
+    }
+
+    #[test]
+    fn expected_without_entry_or_after_replacement_is_dropped() {
+        let is_expected =
+            |child: &Child, directory: &Directory| expected(vec![child], directory).len() == 1;
+        let mut directory = Directory::default();
+        let child = |cluster_id: &str, first_seen| Child {
+            path: "/a".into(),
+            cluster_id: cluster_id.into(),
+            first_seen,
+            last_seen: first_seen + 100,
+            ..Child::default()
+        };
+        assert!(!is_expected(&child("1", 0), &directory));
+        let entry = Entry {
+            id: "e".into(),
+            sequence: 1,
+            spiffe_path: "/a".into(),
+            downstream: true,
+            ..Entry::default()
+        };
+        put(&mut directory, Table::Entries, b"e", &entry);
+        put(&mut directory, Table::Children, b"/a\x002", &child("2", 50));
+        assert!(is_expected(&child("1", 0), &directory), "both ran at once");
+        put(
+            &mut directory,
+            Table::Children,
+            b"/a\x003",
+            &child("3", 200),
+        );
+        assert!(!is_expected(&child("1", 0), &directory));
+    }
+
+    #[test]
+    fn near_key_limit_nine_tenths_names_the_publisher() {
+        let mut directory = Directory::default();
+        // Feature level 0 allows 16 keys for one SPIFFE ID.
+        for sequence in 1..=15_u64 {
+            assert_eq!(near_key_limit(&directory, 0), []);
+            let key = BundleAuthority {
+                kind: AuthorityKind::Jwt.into(),
+                id: sequence.to_string(),
+                sequence,
+                publisher: "/a".into(),
+                expires_at: 1_000,
+                ..BundleAuthority::default()
+            };
+            let row = sequence.to_be_bytes();
+            put(&mut directory, Table::BundleAuthorities, &row, &key);
+        }
+        let [(subject, cause)] = &near_key_limit(&directory, 0)[..] else {
+            panic!("not one condition");
+        };
+        assert!(
+            subject == "/a" && cause.contains("15 of at most 16"),
+            "{cause}"
+        );
+    }
+}

@@ -1,0 +1,37 @@
+//! Which roots of the trust bundle a downstream cluster has.
+//!
+//! A cluster receives the whole bundle each time. So if it has a root, it has every earlier one,
+//! and its record needs only the insertion sequence of its newest root.
+
+use chancery_issuance::issue::BACKDATE_SECONDS;
+use chancery_raft_store::Directory;
+use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Child};
+
+/// Insertion sequence of the newest root with one of these IDs; 0 if the bundle has none of them.
+pub(super) fn newest_root(directory: &Directory, ids: &[String]) -> u64 {
+    let own = directory.authorities_of(AuthorityKind::X509);
+    let own = own
+        .filter(|a| a.is_in_bundle())
+        .map(|a| (&a.id, a.sequence));
+    let others = directory.federation().authorities();
+    let others = others.filter(|a| a.kind() == AuthorityKind::X509);
+    own.chain(others.map(|a| (&a.id, a.sequence)))
+        .filter(|(id, _)| ids.contains(id))
+        .map(|(_, sequence)| sequence)
+        .max()
+        .unwrap_or(0)
+}
+
+/// Whether a cluster has not confirmed the root of every active authority.
+pub(super) fn lacks_root(directory: &Directory, child: &Child) -> bool {
+    let lacks = |authority: &Authority| match child.newest_root {
+        // Older versions report no roots.
+        0 => child.last_seen <= authority.issued_at + BACKDATE_SECONDS,
+        newest if authority.has_upstream_root() => {
+            newest < newest_root(directory, std::slice::from_ref(&authority.upstream_root))
+        }
+        newest => newest < authority.sequence,
+    };
+    let mut authorities = directory.authorities_of(AuthorityKind::X509);
+    authorities.any(|a| a.status() == AuthorityStatus::Active && lacks(a))
+}

@@ -1,0 +1,205 @@
+//! Hours and weeks pass on one node: rotations that were missed, and keys that pile up.
+
+use std::collections::BTreeSet;
+
+use chancery_hsm::{DiskConfig, DiskSigner, KeyId, KeyRef, KeySpec, KeyType, Signer as _};
+use chancery_tests::cluster::{eventually, text};
+
+use super::conditions::{LIMIT, until_conditions};
+use super::*;
+
+const HOUR: i64 = 3_600;
+const DAY: i64 = 24 * HOUR;
+const KILL: i32 = 9;
+
+/// One node whose authorities last a day, and its clock.
+struct Scene {
+    cluster: Cluster,
+    clock: tempfile::TempDir,
+}
+
+impl Scene {
+    /// Starts with a clock that is `ahead` seconds ahead.
+    fn start(keys: &str, ahead: i64) -> anyhow::Result<Self> {
+        let clock = tempfile::tempdir()?;
+        std::fs::write(clock.path().join("all"), (ahead * 1000).to_string())?;
+        let cluster = Cluster::start(&Options {
+            nodes: 1,
+            keys,
+            env: &[("CHANCERY_FAULT_CLOCK_DIR", &clock.path().to_string_lossy())],
+            extra: "\n[issuance]\nca_ttl = \"24h\"\n",
+            ..Options::default()
+        })?;
+        Ok(Self { cluster, clock })
+    }
+
+    fn node(&self) -> &Node {
+        &self.cluster.nodes()[0]
+    }
+
+    fn set_clock(&self, ahead: i64) -> anyhow::Result<()> {
+        let new = self.clock.path().join("new");
+        std::fs::write(&new, (ahead * 1000).to_string())?;
+        Ok(std::fs::rename(new, self.clock.path().join("all"))?)
+    }
+
+    fn kill(&self) -> anyhow::Result<()> {
+        self.cluster.signal(&self.node().id, KILL)
+    }
+
+    fn restart(&mut self) -> anyhow::Result<()> {
+        let clock = self.clock.path().to_string_lossy();
+        self.cluster
+            .restart("all", &[("CHANCERY_FAULT_CLOCK_DIR", &clock)])
+    }
+
+    /// Labels of the node's keys.
+    fn keys(&self) -> anyhow::Result<BTreeSet<String>> {
+        let listed = self.cluster.json(self.node(), &["hsm", "keys"])?;
+        let keys = listed["keys"].as_array().context("keys")?.iter();
+        Ok(keys
+            .filter_map(|key| key["label"].as_str().map(str::to_owned))
+            .collect())
+    }
+
+    /// Waits until the node has, or no longer has, a key whose label ends with `end`.
+    async fn until_key(&self, end: &str, exists: bool) -> anyhow::Result<()> {
+        eventually(&format!("key {end} exists: {exists}"), LIMIT, || async {
+            let keys = self.keys()?;
+            let is_found = keys.iter().any(|label| label.ends_with(end));
+            Ok((is_found == exists).then_some(()))
+        })
+        .await
+    }
+
+    /// Adds keys with a cluster's ID in their labels, until the node has room for one more.
+    async fn fill(&mut self, cluster_id: &str) -> anyhow::Result<()> {
+        let config = std::fs::read_to_string(&self.node().config)?;
+        let value = |key: &str| {
+            let line = config.lines().find(|line| line.starts_with(key));
+            line.and_then(|line| line.split('"').nth(1)).map(Into::into)
+        };
+        let config = DiskConfig {
+            directory: value("directory").context("a directory")?,
+            passphrase_file: value("passphrase_file"),
+        };
+        self.kill()?;
+        let open = || async { Ok(Some(DiskSigner::open(config.clone()).await?)) };
+        let signer = eventually("the keys are unlocked", LIMIT, open).await?;
+        for number in signer.list("").await?.len()..1_023 {
+            let key = KeyRef {
+                id: KeyId::new((number as u128).to_be_bytes()),
+                label: format!("chancery/{cluster_id}/jwt/node-1/{}", 1_000 + number),
+            };
+            let key_type = KeyType::EcP256;
+            signer.generate(&KeySpec { key, key_type }).await?;
+        }
+        drop(signer);
+        self.restart()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connect_with_old_root_after_missed_rotation_works_until_taint() -> anyhow::Result<()> {
+    let mut scene = Scene::start("disk", -21 * HOUR)?;
+    let old_trust = scene.cluster.trust()?;
+    let [old, ..] = show(scene.node()).await?;
+    scene.kill()?;
+    scene.set_clock(-60)?;
+    scene.restart()?;
+    let is_shown = async |scene: &Scene, at: usize| Ok(show(scene.node()).await?[at].clone());
+    eventually("a prepared authority", LIMIT, || is_shown(&scene, 1)).await?;
+    scene.set_clock(0)?;
+    eventually("an old authority", LIMIT, || is_shown(&scene, 2)).await?;
+    // After a restart the server SVID is certainly newer than the rotation.
+    scene.restart()?;
+    let node = scene.node();
+    connect(&node.api, &old_trust, None, None).await?;
+    until_conditions(node, &[]).await?;
+
+    taint(node, &old.context("an authority")?).await??;
+    eventually("the server leaves the tainted root", LIMIT, || async {
+        Ok(connect(&node.api, &old_trust, None, None).await.err())
+    })
+    .await?;
+    connect(&node.api, &scene.cluster.trust_of(node)?, None, None).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_authorities_expired_is_reported_until_no_agent_is_missing() -> anyhow::Result<()> {
+    let scene = Scene::start("disk", 0)?;
+    let (cluster, node) = (&scene.cluster, scene.node());
+    let token = cluster.token(node).await?;
+    let agent = Agent::attest(&node.api, &cluster.trust()?, &token, None).await?;
+    scene.set_clock(21 * DAY)?;
+    scene.until_key("/jwt/node-1/1", false).await?;
+    until_conditions(node, &["authorities_expired", "1 agent has"]).await?;
+    let output = cluster.cli(node, &["agent", "evict", "-spiffeID", &agent.svid.id])?;
+    ensure!(output.status.success(), "{}", text(&output));
+    // Without any agent it is reported for an hour.
+    scene.set_clock(21 * DAY + 2 * HOUR)?;
+    until_conditions(node, &[]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_with_a_full_directory_of_own_orphans_deletes_them() -> anyhow::Result<()> {
+    let mut scene = Scene::start("disk", 0)?;
+    scene.until_key("/jwt/node-1/1", true).await?;
+    let before = scene.keys()?;
+    let status = scene.cluster.status(scene.node())?;
+    let cluster_id = status["cluster_id"].as_str().context("an ID")?;
+    scene.fill(cluster_id).await?;
+    eventually("only keys in use are left", LIMIT, || async {
+        Ok((scene.keys()? == before).then_some(()))
+    })
+    .await?;
+    until_conditions(scene.node(), &[]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_key_limit_stops_jwt_rotation_names_cause_and_effects() -> anyhow::Result<()> {
+    let mut scene = Scene::start("disk", 0)?;
+    scene.fill("another-cluster").await?;
+    until_conditions(scene.node(), &["key_limit_near", "1023 of at most 1024"]).await?;
+    // The X.509 authority takes the last place.
+    scene.set_clock(25 * HOUR)?;
+    let expected = [
+        "key_limit_reached",
+        "rotation_failing JWT",
+        "rotation_stalled JWT",
+        "signing_stopped JWT",
+    ];
+    until_conditions(scene.node(), &expected).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expired_keys_in_a_token_are_deleted_only_if_configured() -> anyhow::Result<()> {
+    let mut scene = Scene::start("softhsm", 0)?;
+    scene.until_key("/jwt/1", true).await?;
+    // Each step removes the JWT authority from before it.
+    for (step, key) in [(1, "/jwt/2"), (2, "/jwt/3")] {
+        scene.set_clock(step * 3 * DAY)?;
+        scene.until_key(key, true).await?;
+        eventually("one JWT key in the bundle", LIMIT, || async {
+            let listed = scene.cluster.json(scene.node(), &["hsm", "keys"])?;
+            let keys = listed["keys"].as_array().context("keys")?.iter();
+            let orphans = keys.filter(|key| key["owner"] == "orphan");
+            let jwt =
+                orphans.filter(|key| key["label"].as_str().is_some_and(|l| l.contains("/jwt/")));
+            ensure!(i64::try_from(jwt.count())? == step, "{listed}");
+            Ok(Some(()))
+        })
+        .await?;
+    }
+    let config = &scene.node().config;
+    let allowed = "[keys.pkcs11]\ndelete_expired_keys = true\n";
+    let changed = std::fs::read_to_string(config)?.replace("[keys.pkcs11]\n", allowed);
+    std::fs::write(config, changed)?;
+    scene.restart()?;
+    scene.set_clock(9 * DAY)?;
+    for key in ["/jwt/1", "/jwt/2", "/jwt/3", "/x509/1"] {
+        scene.until_key(key, false).await?;
+    }
+    scene.until_key("/jwt/4", true).await
+}
