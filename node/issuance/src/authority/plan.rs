@@ -552,11 +552,12 @@ fn prune(input: &PlanInput, kind: AuthorityKind) -> Option<Step> {
         .authorities
         .iter()
         .filter(|a| a.kind() == kind)
-        .partition(|a| a.expires_at <= before && shows_lapse != Some(&a.id));
+        .partition(|a| a.expires_at <= before);
     let shrinks = ended.iter().any(|a| a.is_in_bundle());
     let stays = !shrinks || kept.iter().any(|a| a.is_in_bundle());
     let authorities: Vec<_> = ended
         .into_iter()
+        .filter(|a| shows_lapse != Some(&a.id))
         .take(PRUNED_MAX)
         .map(|a| AuthorityName {
             kind: kind.into(),

@@ -110,6 +110,7 @@ impl BundleFollower<'_> {
         let (mut done_with, mut look_at) = (None, Instant::now());
         let mut recorded_at: Option<Instant> = None;
         let mut is_first = true;
+        let mut in_use = roots_in_use(&self.state.local());
         while speaks(self.state) {
             tokio::select! {
                 bundle = received.recv() => {
@@ -134,6 +135,11 @@ impl BundleFollower<'_> {
                 *last = keys_in_use;
                 differs
             });
+            // A root that the upstream has revoked stays only while an active authority needs it.
+            let before = std::mem::replace(&mut in_use, roots_in_use(&self.state.local()));
+            if !before.is_subset(&in_use) {
+                record_at = Instant::now();
+            }
             let Some(bundle) = &latest else { continue };
             if Instant::now() >= record_at {
                 record_at = Instant::now() + self.record(bundle).await;
@@ -214,6 +220,13 @@ impl BundleFollower<'_> {
             }
         }
     }
+}
+
+/// Ids of the upstream's roots below which an authority signs.
+fn roots_in_use(directory: &Directory) -> BTreeSet<String> {
+    let authorities = directory.authorities_of(AuthorityKind::X509);
+    let active = authorities.filter(|a| a.status() == AuthorityStatus::Active);
+    active.map(|a| a.upstream_root.clone()).collect()
 }
 
 async fn key_changed(feed: &mut broadcast::Receiver<chancery_raft_store::Change>) {

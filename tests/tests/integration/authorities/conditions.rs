@@ -68,7 +68,7 @@ async fn status_partners_would_learn_a_root_late_is_reported() -> anyhow::Result
         ports.first()
     );
     let mut cluster = Cluster::start(&Options {
-        nodes: 2,
+        nodes: 3,
         keys: "memory",
         extra: &extra,
         ..Options::default()
