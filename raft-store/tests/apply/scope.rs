@@ -183,7 +183,10 @@ fn retire_authorities_revokes_prepared_and_closes_the_slot() {
 /// Node 2 has an active and a prepared authority and an open intent, and is then removed.
 fn remove_node_2_at(feature_level: u32) -> World {
     let mut world = World::new();
-    world.change_cluster(|cluster| cluster.feature_level = feature_level);
+    world.change_cluster(|cluster| {
+        cluster.feature_level = feature_level;
+        cluster.founding_peers = vec![admission(1).peer_address];
+    });
     world.ok(Command::AdmitMember(admission(2)));
     sign(&mut world, OF_2, 1);
     world.ok(begin(OF_2, 2));
