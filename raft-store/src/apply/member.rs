@@ -268,6 +268,7 @@ pub(super) fn remove(txn: &mut Txn<'_>, command: &RemoveMember) -> Ruling {
         return Ok(Err(Refusal::Conflict));
     }
     txn.remove_member(&member, REMOVED_KEPT)?;
+    super::authority::retire_of_removed(txn)?;
     Ok(Ok(Outcome::default()))
 }
 
@@ -290,5 +291,6 @@ pub(super) fn raise_feature_level(txn: &mut Txn<'_>, command: &RaiseFeatureLevel
     if !had_swarm_guards && super::swarm::has_guards(txn)? {
         txn.index_revocations()?;
     }
+    super::authority::retire_of_removed(txn)?;
     Ok(Ok(Outcome::default()))
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
+use chancery_conditions::catalogue::authorities::UPSTREAM_BUNDLE_INCOMPLETE;
 use chancery_identity::bundle::{Bundle, JwtAuthority};
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
 use chancery_raft_store::{ChangeKind, Directory};
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 use super::change;
 use super::driver::jwt_key_id;
 use super::plan::slot;
-use super::upstream_tasks::{UpstreamTasks, knows_upstreams};
+use super::upstream_tasks::{UpstreamTaskError, UpstreamTasks, knows_upstreams};
 use crate::ledger::Ledger;
 use crate::upstream::{KeysInUse, UpstreamError};
 
@@ -109,6 +110,7 @@ impl BundleFollower<'_> {
         let (mut done_with, mut look_at) = (None, Instant::now());
         let mut recorded_at: Option<Instant> = None;
         let mut is_first = true;
+        let mut in_use = roots_in_use(&self.state.local());
         while speaks(self.state) {
             tokio::select! {
                 bundle = received.recv() => {
@@ -133,6 +135,11 @@ impl BundleFollower<'_> {
                 *last = keys_in_use;
                 differs
             });
+            // A root that the upstream has revoked stays only while an active authority needs it.
+            let before = std::mem::replace(&mut in_use, roots_in_use(&self.state.local()));
+            if !before.is_subset(&in_use) {
+                record_at = Instant::now();
+            }
             let Some(bundle) = &latest else { continue };
             if Instant::now() >= record_at {
                 record_at = Instant::now() + self.record(bundle).await;
@@ -172,13 +179,19 @@ impl BundleFollower<'_> {
             was_old && survey.holders(&directory, authority, now).is_none()
         });
         let known = done_with.get_or_insert_default();
+        known.retain(|id| before.iter().any(|authority| authority.id == *id));
         known.extend(settled.map(|authority| authority.id.clone()));
     }
 
     /// Records the bundle and returns the time until the next record.
     async fn record(&self, bundle: &Bundle) -> Duration {
         if let Err(error) = self.upstream_tasks.record_bundle(self.state, bundle).await {
-            tracing::warn!(error = %chancery_base::errors::chain(&error), "the upstream's trust bundle is not recorded yet");
+            let why = chancery_base::errors::chain(&error);
+            tracing::warn!(error = %why, "the upstream's trust bundle is not recorded yet");
+            // A lost quorum has its own condition.
+            if !matches!(error, UpstreamTaskError::Write(_)) {
+                UPSTREAM_BUNDLE_INCOMPLETE.note_for(INTERVAL * 5, "record", why);
+            }
             return INTERVAL;
         }
         let seen = self.state.local().cluster().upstream;
@@ -207,6 +220,13 @@ impl BundleFollower<'_> {
             }
         }
     }
+}
+
+/// Ids of the upstream's roots below which an authority signs.
+fn roots_in_use(directory: &Directory) -> BTreeSet<String> {
+    let authorities = directory.authorities_of(AuthorityKind::X509);
+    let active = authorities.filter(|a| a.status() == AuthorityStatus::Active);
+    active.map(|a| a.upstream_root.clone()).collect()
 }
 
 async fn key_changed(feed: &mut broadcast::Receiver<chancery_raft_store::Change>) {
@@ -240,7 +260,10 @@ fn keys_in_use_of(directory: &Directory, done_with: Option<&BTreeSet<String>>) -
         let needed = own.filter(|a| !done_with.contains(&a.id));
         needed.map(|a| a.id.clone()).collect()
     });
+    let roots = directory.federation().authorities_of(AuthorityKind::X509);
+    let roots = roots.iter().filter(|root| root.upstream);
     KeysInUse {
+        root_ids: roots.map(|root| root.id.clone()).collect(),
         jwt_key_ids: ids.into_iter().collect(),
         x509_key_ids: cas.unwrap_or_default(),
     }
