@@ -17,7 +17,7 @@ kinds! {
         meaning: "A node cannot get a new intermediate CA. It signs X.509-SVIDs until the current one expires.",
         remedy: "Restore access to the HSM. Do not restart the node until then, because it would lose its intermediate CA.",
         runbook: "authorities.md#if-the-hsm-is-unavailable";
-    KEY_BACKEND_FAILING: "key_backend_failing", Critical,
+    KEYS_UNUSABLE: "keys_unusable", Critical,
         meaning: "A node's HSM or KeyManager plugin fails, does not answer, has rejected the PIN, or has lost the key of an active authority.",
         remedy: "Check the HSM or the plugin, and the connection to it. After a rejected PIN, correct it and run `chancery hsm retry`. If a call hangs for good, restart the node.",
         runbook: "keys.md#if-the-hsm-is-unavailable";
@@ -37,7 +37,7 @@ kinds! {
         meaning: "A node keeps failing to create a new authority, or to use its key.",
         remedy: "Check the key backend or the upstream CA that the cause names. The node retries by itself.",
         runbook: "authorities.md#if-a-rotation-fails-or-stalls";
-    ROTATION_STALLED: "rotation_stalled", Warning,
+    ROTATION_OVERDUE: "rotation_overdue", Warning,
         meaning: "The next authority is due, but it does not exist or a member cannot use it. Signing stops when the active authority expires.",
         remedy: "Check the named node's access to the HSM. With `chancery cluster transfer-leader`, another node creates a shared key.",
         runbook: "authorities.md#if-a-rotation-fails-or-stalls";

@@ -2,6 +2,7 @@
 //! one list.
 
 use chancery_api::chancery::cluster::v1 as api;
+use chancery_conditions::catalogue::consensus::{DATA_DIR_OUTDATED, LOG_DIVERGED};
 use chancery_conditions::catalogue::members::{
     CLOCK_WRONG, DISK_FULL, MEMBER_DOWN, NOT_ISSUING, SIGNING_LIMITED,
 };
@@ -47,7 +48,17 @@ pub(super) fn of_cluster(
             now_ms,
         )
     });
-    merged(own.into_iter().chain(of_members).chain(silent))
+    let mut all = merged(own.into_iter().chain(of_members).chain(silent));
+    // Such a member has closed its peer port, so advice about the network would mislead.
+    let is_absence =
+        |c: &&api::Condition| [DATA_DIR_OUTDATED.name, LOG_DIVERGED.name].contains(&&*c.name);
+    let absent: Vec<_> = all
+        .iter()
+        .filter(is_absence)
+        .map(|c| c.subject.clone())
+        .collect();
+    all.retain(|c| c.name != MEMBER_DOWN.name || !absent.contains(&c.subject));
+    all
 }
 
 /// The conditions of a report as one sentence each, for clients that do not know conditions.

@@ -86,7 +86,7 @@ impl KeyCleanup {
     /// whether nothing remains to be deleted.
     async fn pass(&self, limit: usize) -> (Option<usize>, bool) {
         let signer = self.ca_keys.signer();
-        // `key_backend_failing` reports a backend that does not work.
+        // `keys_unusable` reports a backend that does not work.
         if !signer.health().usable {
             return (None, false);
         }

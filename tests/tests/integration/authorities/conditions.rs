@@ -52,7 +52,7 @@ async fn status_idle_token_fails_or_hangs_is_reported() -> anyhow::Result<()> {
     for (fault, cause) in [(absent, "cannot be reached"), (hangs, "does not answer")] {
         let began = Instant::now();
         scene.steering.set(&fault)?;
-        until_conditions(node, &["key_backend_failing", "signing_stopped JWT", cause]).await?;
+        until_conditions(node, &["keys_unusable", "signing_stopped JWT", cause]).await?;
         println!("{cause}: reported after {:?}", began.elapsed());
         scene.steering.set(&Control::default())?;
         until_conditions(node, &[]).await?;

@@ -167,7 +167,7 @@ async fn status_key_limit_stops_jwt_rotation_names_cause_and_effects() -> anyhow
     let expected = [
         "key_limit_reached",
         "rotation_failing JWT",
-        "rotation_stalled JWT",
+        "rotation_overdue JWT",
         "signing_stopped JWT",
     ];
     until_conditions(scene.node(), &expected).await

@@ -100,13 +100,13 @@ impl Lasting {
 
 #[cfg(test)]
 mod tests {
-    use chancery_conditions::catalogue::authorities::ROTATION_STALLED;
+    use chancery_conditions::catalogue::authorities::ROTATION_OVERDUE;
 
     use super::*;
 
     #[test]
     fn update_lists_only_problems_that_last_after_the_start() {
-        let mut lasting = Lasting::new(&ROTATION_STALLED, Duration::ZERO);
+        let mut lasting = Lasting::new(&ROTATION_OVERDUE, Duration::ZERO);
         let listed = [
             (0, true),
             (9, true),
@@ -119,7 +119,7 @@ mod tests {
             let problem = is_found.then(|| ("x".to_owned(), "why".to_owned()));
             lasting.update(Duration::from_secs(second), problem);
             let current = chancery_conditions::current();
-            current.iter().any(|c| c.kind.name == ROTATION_STALLED.name)
+            current.iter().any(|c| c.kind.name == ROTATION_OVERDUE.name)
         });
         assert_eq!(listed, [false, false, true, false, false, true]);
     }

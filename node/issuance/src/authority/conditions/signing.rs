@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use chancery_base::errors::chain;
 use chancery_conditions::catalogue::authorities::{
-    INTERMEDIATE_RENEWAL_FAILING, KEY_BACKEND_FAILING, SIGNING_STOPPED,
+    INTERMEDIATE_RENEWAL_FAILING, KEYS_UNUSABLE, SIGNING_STOPPED,
 };
 use chancery_hsm::SignerError;
 use chancery_raft_store::command::SWARMS_LEVEL;
@@ -29,7 +29,7 @@ pub(super) async fn watch(issuer: &Issuer) {
         issuer,
         failures: BTreeMap::new(),
         suspects: BTreeSet::new(),
-        backend: Lasting::new(&KEY_BACKEND_FAILING, started),
+        backend: Lasting::new(&KEYS_UNUSABLE, started),
         stopped: Lasting::new(&SIGNING_STOPPED, started),
         intermediates: Lasting::new(&INTERMEDIATE_RENEWAL_FAILING, started),
     };

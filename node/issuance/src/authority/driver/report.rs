@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chancery_cluster::time::ClockError;
-use chancery_conditions::catalogue::authorities::{ROTATION_FAILING, ROTATION_STALLED};
+use chancery_conditions::catalogue::authorities::{ROTATION_FAILING, ROTATION_OVERDUE};
 use chancery_raft_store::model::AuthorityKind;
 use chancery_telemetry::rfc3339;
 
@@ -77,7 +77,7 @@ impl Report {
     pub(super) fn new(started: Duration) -> Self {
         Self {
             failing: Lasting::new(&ROTATION_FAILING, started),
-            stalled: Lasting::new(&ROTATION_STALLED, started),
+            stalled: Lasting::new(&ROTATION_OVERDUE, started),
             failing_since: None,
             logged_problem: String::new(),
             logged_warning: String::new(),
