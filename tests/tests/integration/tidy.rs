@@ -1,6 +1,8 @@
 //! Rules that clippy cannot check: dependencies between crates, one TLS stack, no leftovers, plain
 //! words.
 
+mod warnings;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
