@@ -1,4 +1,4 @@
-# Prometheus rules. The servers of one cluster must have the same `job` label.
+# Prometheus rules, generated from conditions/src/catalogue. The servers of one cluster must have the same `job` label.
 groups:
   - name: chancery
     rules:
@@ -9,69 +9,6 @@ groups:
         annotations:
           summary: No server reports metrics.
           runbook_url: docs/kubernetes.md#troubleshooting
-      - alert: ChanceryNoLeader
-        expr: sum by (job) (chancery_leader) == 0
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: The cluster has no leader and accepts no writes.
-          runbook_url: docs/runbooks/recover-from-one-survivor.md#what-works-without-a-majority
-      - alert: ChanceryNotIssuing
-        expr: chancery_ready == 0
-        for: 2m
-        labels: {severity: critical}
-        annotations:
-          summary: Server {{ $labels.instance }} cannot issue SVIDs.
-          runbook_url: docs/telemetry.md#health
-      - alert: ChanceryStateStale
-        expr: chancery_freshness_seconds > 120
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: Server {{ $labels.instance }} reaches no quorum and will stop issuing.
-          runbook_url: docs/runbooks/recover-from-one-survivor.md#what-works-without-a-majority
-      - alert: ChanceryMemberDown
-        expr: max by (job) (chancery_members - chancery_members_reachable) > 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: A member does not answer.
-          runbook_url: docs/kubernetes.md#members-and-volumes
-      - alert: ChanceryVoterMissing
-        expr: max by (job) (chancery_voters_expected - chancery_voters) > 0
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: A voter has not joined or caught up.
-          runbook_url: docs/runbooks/change-members.md#errors
-      - alert: ChanceryKeysUnusable
-        expr: chancery_signer_usable == 0
-        for: 2m
-        labels: {severity: critical}
-        annotations:
-          summary: Server {{ $labels.instance }} cannot use its CA keys.
-          runbook_url: docs/keys.md#if-the-hsm-is-unavailable
-      - alert: ChanceryRotationOverdue
-        expr: chancery_authority_overdue == 1
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: The next authority cannot take over.
-          runbook_url: docs/authorities.md#if-a-rotation-is-overdue
-      - alert: ChanceryDiskFull
-        expr: chancery_disk_short == 1
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: Server {{ $labels.instance }} refuses writes because its disk is full.
-          runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md#writes-are-refused-because-of-low-disk-space
-      - alert: ChanceryClockWrong
-        expr: abs(chancery_clock_offset_seconds) > 5
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: The clock of {{ $labels.instance }} differs from the others.
-          runbook_url: docs/runbooks/clocks.md
       - alert: ChanceryBackupOld
         expr: time() - max by (job) (chancery_last_backup_timestamp_seconds) > 172800
         for: 1h
@@ -79,31 +16,539 @@ groups:
         annotations:
           summary: The cluster has had no backup for two days.
           runbook_url: docs/runbooks/back-up-and-restore.md
-      - alert: ChanceryOverloaded
-        expr: sum by (job) (rate(chancery_signing_refused_total[5m])) > 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: Servers refuse calls because too many SVIDs wait.
-          runbook_url: docs/pacing.md#metrics-to-watch
-      - alert: ChanceryPluginFails
-        expr: chancery_plugin_up == 0 or increase(chancery_plugin_restarts_total[10m]) > 2
+      - alert: ChanceryQuorumLost
+        expr: max by (job) (chancery_condition{name="quorum_lost"}) == 1
         for: 2m
-        labels: {severity: warning}
-        annotations:
-          summary: The plugin {{ $labels.name }} does not run, or is restarted again and again.
-          runbook_url: docs/plugins.md#failures
-      - alert: ChanceryRegistrarCannotWatch
-        expr: rate(chancery_registrar_watch_errors_total[3m]) > 0
-        for: 5m
         labels: {severity: critical}
         annotations:
-          summary: New pods of cluster {{ $labels.cluster }} get no identity.
-          runbook_url: docs/kubernetes/registrar.md#outages
-      - alert: ChanceryResourceInvalid
-        expr: chancery_registrar_resource_errors > 0 and on (job, instance) chancery_leader == 1
+          summary: "Fewer than a majority of the voters answer. Nothing can be written, and issuance will stop."
+          description: "Bring voters back. If they are lost for good, recover from one survivor."
+          runbook_url: docs/runbooks/recover-from-one-survivor.md#what-works-without-a-majority
+      - alert: ChanceryNoLeader
+        expr: max by (job) (chancery_condition{name="no_leader"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A majority of the voters answers, but there is no leader. Writes wait."
+          description: "An election takes a second or two. If this lasts, look at the other conditions and at the network between the voters."
+          runbook_url: docs/runbooks/recover-from-one-survivor.md#what-works-without-a-majority
+      - alert: ChanceryStateStale
+        expr: max by (job) (chancery_condition{name="state_stale"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "There is a leader, but no quorum confirms a node's state. Writes fail there, and its issuance will stop."
+          description: "Check the network between the voters, and their disks and load."
+          runbook_url: docs/runbooks/recover-from-one-survivor.md#what-works-without-a-majority
+      - alert: ChanceryNotIssuing
+        expr: max by (job) (chancery_condition{name="not_issuing"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A node cannot issue X.509-SVIDs; its `/ready` fails."
+          description: "Correct the cause. Agents that know other nodes use those."
+          runbook_url: docs/telemetry.md#health
+      - alert: ChancerySigningLimited
+        expr: max by (job) (chancery_condition{name="signing_limited"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A node issues X.509-SVIDs, but cannot sign something else, such as JWT-SVIDs."
+          description: "Correct the cause; `chancery localauthority jwt show` shows the node's JWT authorities."
+          runbook_url: docs/authorities.md
+      - alert: ChanceryDiskFull
+        expr: max by (job) (chancery_condition{name="disk_full"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A node refuses writes because its disk is nearly full."
+          description: "Free disk space. The node continues by itself."
+          runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md#writes-are-refused-because-of-low-disk-space
+      - alert: ChanceryMemberDown
+        expr: max by (job) (chancery_condition{name="member_down"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A custom resource of cluster {{ $labels.cluster }} has an error.
+          summary: "A member does not answer within a second."
+          description: "Check that it runs and that its peer port is reachable. If it moved, run `chancery cluster update ID -peerAddress HOST:PORT`; if it is lost, replace it."
+          runbook_url: docs/runbooks/change-members.md#replace-a-lost-node
+      - alert: ChanceryMemberSlow
+        expr: max by (job) (chancery_condition{name="member_slow"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A member answers much more slowly than usual."
+          description: "Check the network between the nodes for delays and lost packets, and the load of both."
+          runbook_url: docs/capacity.md
+      - alert: ChanceryVoterMissing
+        expr: max by (job) (chancery_condition{name="voter_missing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has fewer voters than its peer list names."
+          description: "Start the missing peers."
+          runbook_url: docs/runbooks/change-members.md#create-a-cluster
+      - alert: ChanceryMembershipChanging
+        expr: max by (job) (chancery_condition{name="membership_changing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A change of members is recorded, but not complete."
+          description: "Wait until the member has caught up, and make sure that the voters answer."
+          runbook_url: docs/runbooks/change-members.md#errors
+      - alert: ChanceryClockWrong
+        expr: max by (job) (chancery_condition{name="clock_wrong"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node's clock is more than a second off those of the majority."
+          description: "Correct its time source. Beyond 5 s it does not lead, beyond 10 s it does not sign."
+          runbook_url: docs/runbooks/clocks.md
+      - alert: ChanceryClusterClockAhead
+        expr: max by (job) (chancery_condition{name="cluster_clock_ahead"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster's time is ahead of its members' clocks."
+          description: "Run `chancery cluster clock set`."
+          runbook_url: docs/runbooks/clocks.md#set-the-clusters-time
+      - alert: ChanceryLogDiverged
+        expr: max by (job) (chancery_condition{name="log_diverged"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A node has confirmed writes that the other nodes have lost. It keeps its data and has stopped taking part."
+          description: "Do not delete its data. Stop all nodes, and run `chancery cluster recover` on the node whose writes you want to keep."
+          runbook_url: docs/runbooks/recover-from-one-survivor.md#the-logs-have-diverged
+      - alert: ChanceryDataDirOutdated
+        expr: max by (job) (chancery_condition{name="data_dir_outdated"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The data directory of a node is an older copy. The node neither votes nor issues until it has copied the state of another node."
+          description: "Start the nodes that are down. If the other voters can never be a majority, run `chancery cluster recover` on the node with the newest data."
+          runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md#the-data-directory-is-an-older-copy
+      - alert: ChanceryTooManyOutdatedNodes
+        expr: max by (job) (chancery_condition{name="too_many_outdated_nodes"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "So many voters have an older copy of their data directory that the others are no majority. The cluster does not heal by itself."
+          description: "Stop all nodes, and run `chancery cluster recover` on the node with the newest data."
+          runbook_url: docs/runbooks/recover-from-one-survivor.md#recover
+      - alert: ChanceryClusterSetBack
+        expr: max by (job) (chancery_condition{name="cluster_set_back"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An agent had received a later state than the cluster has: the cluster has lost confirmed writes. The agent has fetched the whole state again."
+          description: "Check whether the disks of a majority were restored. Repeat lost changes from the audit log, bans and revocations first."
+          runbook_url: docs/runbooks/back-up-and-restore.md#if-the-disks-of-all-nodes-were-restored
+      - alert: ChanceryLeftBehind
+        expr: max by (job) (chancery_condition{name="left_behind"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster was restored or recovered without this node."
+          description: "Stop the node, run `chancery cluster rejoin -yes`, and start it again."
+          runbook_url: docs/runbooks/back-up-and-restore.md#if-a-node-of-the-old-cluster-starts-again
+      - alert: ChanceryDiskStalled
+        expr: max by (job) (chancery_condition{name="disk_stalled"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A write to the disk of a node takes longer than twice the election timeout. The node does not lead until the disk answers."
+          description: "Check the disk of the data directory."
+          runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-does-not-answer
+      - alert: ChanceryDiskCheckFailing
+        expr: max by (job) (chancery_condition{name="disk_check_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node cannot measure the free space of its disk, or cannot create its reserve file."
+          description: "Check the file system and the permissions of the data directory."
+          runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-is-full
+      - alert: ChanceryBackupFailed
+        expr: max by (job) (chancery_condition{name="backup_failed"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node could not finish a backup, or could not record its time, within the last minute."
+          description: "Run `chancery backup save` again, and check the node's log."
+          runbook_url: docs/runbooks/back-up-and-restore.md#back-up
+      - alert: ChancerySigningStopped
+        expr: max by (job) (chancery_condition{name="signing_stopped"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A node cannot sign a kind of credential: it has no valid authority for it, or cannot use that authority's key."
+          description: "Resolve the node's other conditions first. If the key is lost, run `chancery localauthority KIND prepare`, then `activate`."
+          runbook_url: docs/authorities.md#if-signing-stops
+      - alert: ChanceryIssuanceFailing
+        expr: max by (job) (chancery_condition{name="issuance_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A request for an SVID failed in the last 15 seconds because of the key backend, a CredentialComposer plugin or an internal error."
+          description: "Check the part that the cause names. The node's log has every failure."
+          runbook_url: docs/authorities.md#if-signing-stops
+      - alert: ChanceryServerSvidRenewalFailing
+        expr: max by (job) (chancery_condition{name="server_svid_renewal_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node cannot renew its server SVID. Its agent port closes when the current one expires."
+          description: "Check the node's access to its keys, and its CredentialComposer plugins."
+          runbook_url: docs/authorities.md#if-signing-stops
+      - alert: ChanceryIntermediateRenewalFailing
+        expr: max by (job) (chancery_condition{name="intermediate_renewal_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node cannot get a new intermediate CA. It signs X.509-SVIDs until the current one expires."
+          description: "Restore access to the HSM. Do not restart the node until then, because it would lose its intermediate CA."
+          runbook_url: docs/authorities.md#if-the-hsm-is-unavailable
+      - alert: ChanceryKeysUnusable
+        expr: max by (job) (chancery_condition{name="keys_unusable"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A node's HSM or KeyManager plugin fails, does not answer, has rejected the PIN, or has lost the key of an active authority."
+          description: "Check the HSM or the plugin, and the connection to it. After a rejected PIN, correct it and run `chancery hsm retry`. If a call hangs for good, restart the node."
+          runbook_url: docs/keys.md#if-the-hsm-is-unavailable
+      - alert: ChanceryKeyLimitNear
+        expr: max by (job) (chancery_condition{name="key_limit_near"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node's key backend holds three quarters of the keys that it can hold or list."
+          description: "Run `chancery hsm keys` on the node. Delete orphans with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first."
+          runbook_url: docs/keys.md#list-and-delete-keys
+      - alert: ChanceryKeyLimitReached
+        expr: max by (job) (chancery_condition{name="key_limit_reached"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A node cannot create another key. It stops signing when its authorities expire."
+          description: "Run `chancery hsm keys` on the node. Delete orphans with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first."
+          runbook_url: docs/keys.md#list-and-delete-keys
+      - alert: ChanceryKeyDeletionFailing
+        expr: max by (job) (chancery_condition{name="key_deletion_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node cannot delete a key that no authority uses."
+          description: "Check that the node may delete keys in its directory or HSM, then run `chancery hsm keys -sweep -yes`."
+          runbook_url: docs/keys.md#expired-keys
+      - alert: ChanceryRotationFailing
+        expr: max by (job) (chancery_condition{name="rotation_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node keeps failing to create a new authority, or to use its key."
+          description: "Check the key backend or the upstream CA that the cause names. The node retries by itself."
+          runbook_url: docs/authorities.md#if-a-rotation-fails-or-stalls
+      - alert: ChanceryRotationOverdue
+        expr: max by (job) (chancery_condition{name="rotation_overdue"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The next authority is due, but it does not exist or a member cannot use it. Signing stops when the active authority expires."
+          description: "Check the named node's access to the HSM. With `chancery cluster transfer-leader`, another node creates a shared key."
+          runbook_url: docs/authorities.md#if-a-rotation-fails-or-stalls
+      - alert: ChanceryAuthoritiesExpired
+        expr: max by (job) (chancery_condition{name="authorities_expired"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "All X.509 authorities expired before a successor existed, for example while the cluster was off. Agents from before cannot connect."
+          description: "Give agents and partners the output of `chancery bundle show`, and agents with a join token a new token. Evict agents that will not return."
+          runbook_url: docs/runbooks/cold-start.md
+      - alert: ChanceryAuthorityUnreadable
+        expr: max by (job) (chancery_condition{name="authority_unreadable"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A recorded certificate or key cannot be parsed, so the trust bundle lacks it."
+          description: "Run the same version on all nodes. If it is an authority of this cluster, rotate it."
+          runbook_url: docs/runbooks/rotate-an-authority.md
+      - alert: ChanceryPartnersLearnLate
+        expr: max by (job) (chancery_condition{name="partners_learn_late"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Federation partners may fetch a new authority only after it has begun to sign. Until then they reject its SVIDs."
+          description: "Lower `federation.bundle_endpoint.refresh_hint` or raise `issuance.ca_ttl`. If the authority signs already, ask partners to fetch the bundle now."
+          runbook_url: docs/authorities.md#federation-partners
+      - alert: ChanceryLedgerFailing
+        expr: max by (job) (chancery_condition{name="ledger_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node cannot record who holds its SVIDs. Without a quorum it then returns none."
+          description: "Check the free space and the permissions of the node's data directory."
+          runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md
+      - alert: ChanceryPruningFailing
+        expr: max by (job) (chancery_condition{name="pruning_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader could not remove expired records."
+          description: "Resolve the other conditions: pruning needs a quorum, free disk space and a valid authority. The leader retries by itself."
+          runbook_url: docs/authorities.md#what-is-removed-automatically
+      - alert: ChanceryUpstreamBundleIncomplete
+        expr: max by (job) (chancery_condition{name="upstream_bundle_incomplete"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The trust bundle may lack a root or a key of the upstream CA."
+          description: "Correct the file or the plugin that the cause names."
+          runbook_url: docs/nested.md#if-a-cluster-loses-its-upstream
+      - alert: ChanceryParentUnreachable
+        expr: max by (job) (chancery_condition{name="parent_unreachable"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node reaches no server of the parent cluster. The cluster signs until its CA certificate expires."
+          description: "Check the parent cluster, the network, and `upstream.parent.servers`."
+          runbook_url: docs/nested.md#if-a-cluster-loses-its-upstream
+      - alert: ChanceryParentLockedOut
+        expr: max by (job) (chancery_condition{name="parent_locked_out"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The parent cluster refuses a node, or the node does not trust the parent's servers. The cluster signs until its CA certificate expires."
+          description: "Put the parent's current bundle into `upstream.parent.trust_bundle_path` and a new join token into `join_token_file`, and check the downstream entry. No restart is needed."
+          runbook_url: docs/nested.md#if-a-cluster-loses-its-upstream
+      - alert: ChanceryParentIdentityNotStored
+        expr: max by (job) (chancery_condition{name="parent_identity_not_stored"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node cannot store its identity at the parent cluster. After a restart it must attest again."
+          description: "Check the free space and the permissions of the node's data directory."
+          runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md
+      - alert: ChanceryDownstreamDetached
+        expr: max by (job) (chancery_condition{name="downstream_detached"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A downstream cluster is not attached: it is down, cut off or locked out."
+          description: "Run `chancery cluster status` in that cluster. If it is gone for good, delete its downstream entry and run `chancery cluster retire-child`."
+          runbook_url: docs/nested.md#if-a-cluster-loses-its-upstream
+      - alert: ChanceryDownstreamNotRecorded
+        expr: max by (job) (chancery_condition{name="downstream_not_recorded"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The report of a downstream cluster was refused, so `chancery cluster children` is incomplete."
+          description: "Retire downstream clusters that are gone, with `chancery cluster retire-child`."
+          runbook_url: docs/nested.md#retiring-a-department
+      - alert: ChanceryDownstreamKeyLimitNear
+        expr: max by (job) (chancery_condition{name="downstream_key_limit_near"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Downstream servers have published nine tenths of the keys that they may publish. At the limit their JWT authorities cannot rotate."
+          description: "Retire downstream clusters that are gone. In the others, raise `issuance.ca_ttl` or let the nodes share authorities."
+          runbook_url: docs/nested.md#jwt-keys-of-downstream-servers
+      - alert: ChancerySwarmPrefixOverlap
+        expr: max by (job) (chancery_condition{name="swarm_prefix_overlap"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The SPIFFE ID of a registration entry is below the prefix of a swarm, so a revocation there can lock the workload out."
+          description: "Give the entry another SPIFFE ID, or replace the swarm by one with another prefix."
+          runbook_url: docs/swarms.md#prefixes
+      - alert: ChanceryRegisteredWorkloadRevoked
+        expr: max by (job) (chancery_condition{name="registered_workload_revoked"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A revocation of a swarm covers the SPIFFE ID of a registration entry, so verifiers refuse the workload."
+          description: "Withdraw the revocation with `chancery swarm unrevoke -id ID`, or give the entry another SPIFFE ID."
+          runbook_url: docs/swarms.md#withdraw-a-revocation
+      - alert: ChanceryRevocationLimitNear
+        expr: max by (job) (chancery_condition{name="revocation_limit_near"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster or a minter has used 80 % of its limit of revocations."
+          description: "Revoke tasks instead of single agents, and shorten the swarm's `-lifetime`. Remove a minter that revokes without cause."
+          runbook_url: docs/swarms.md#limits-of-revocations
+      - alert: ChanceryRevocationLimitReached
+        expr: max by (job) (chancery_condition{name="revocation_limit_reached"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster or a minter has reached its limit of revocations, and cannot revoke more tasks or agents."
+          description: "Withdraw revocations that are not needed with `chancery swarm unrevoke`, or wait until some end. `chancery swarm revoke -all` always works."
+          runbook_url: docs/swarms.md#limits-of-revocations
+      - alert: ChanceryUpstreamFailing
+        expr: max by (job) (chancery_condition{name="upstream_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Requests to the upstream CA fail. Issuance stops when its certificate for this cluster expires."
+          description: "Bring the upstream CA back, or correct the credentials for it."
+          runbook_url: docs/nested.md
+      - alert: ChanceryDiskSlow
+        expr: max by (job) (chancery_condition{name="disk_slow"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Three synced writes in a row took 100 ms or more each. Writes of the cluster may wait as long."
+          description: "Give the data directory a faster disk, or one that it does not share."
+          runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-does-not-answer
+      - alert: ChanceryOverloaded
+        expr: max by (job) (chancery_condition{name="overloaded"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node refuses calls because too many SVIDs wait to be signed."
+          description: "Add nodes or a faster HSM, or use issuance mode `intermediate`."
+          runbook_url: docs/pacing.md#signing-order
+      - alert: ChanceryOpenFilesLow
+        expr: max by (job) (chancery_condition{name="open_files_low"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A node is close to its limit of open files and refuses agents."
+          description: "Raise the limit, for example with `LimitNOFILE`."
+          runbook_url: docs/pacing.md#memory
+      - alert: ChanceryMemoryLimitReached
+        expr: max by (job) (chancery_condition{name="memory_limit_reached"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node has reached `api.max_memory_mib` and refuses more agents."
+          description: "Raise the limit, or add nodes."
+          runbook_url: docs/pacing.md#memory
+      - alert: ChanceryAdminSocketExposed
+        expr: max by (job) (chancery_condition{name="admin_socket_exposed"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Other users can replace the admin socket, because they can write to its directory or one above it."
+          description: "Set `api.admin_socket` to a path below a directory that only root and the server can change."
+          runbook_url: docs/install.md#ports-and-files-to-protect
+      - alert: ChanceryFederationFailing
+        expr: max by (job) (chancery_condition{name="federation_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The bundle of another trust domain cannot be fetched. Its SVIDs will be refused after its next rotation."
+          description: "Correct the relationship or the endpoint, then run `chancery federation refresh -id TRUST_DOMAIN`."
+          runbook_url: docs/federation.md#when-bundles-are-fetched
+      - alert: ChanceryFederationKeysIgnored
+        expr: max by (job) (chancery_condition{name="federation_keys_ignored"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The bundle of another trust domain has keys that cannot be used."
+          description: "Send the cause to its operator."
+          runbook_url: docs/federation.md#fetch-the-bundles-of-other-trust-domains
+      - alert: ChanceryFederationConfigDiffers
+        expr: max by (job) (chancery_condition{name="federation_config_differs"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A member's `federation.federates_with` differs from the leader's."
+          description: "Set the same on every node."
+          runbook_url: docs/federation.md#relationships-in-the-configuration
+      - alert: ChanceryWebCertificateFailing
+        expr: max by (job) (chancery_condition{name="web_certificate_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of the bundle endpoint or of OIDC discovery cannot be renewed or loaded."
+          description: "Correct the cause before the current certificate expires."
+          runbook_url: docs/federation.md#publish-the-trust-bundle
+      - alert: ChanceryBundleNotPublished
+        expr: max by (job) (chancery_condition{name="bundle_not_published"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The trust bundle cannot be written to a ConfigMap or sent to a plugin."
+          description: "Correct the cause before the next authority is activated."
+          runbook_url: docs/plugins.md#notifier-and-bundlepublisher
+      - alert: ChancerySshAuthorityIgnored
+        expr: max by (job) (chancery_condition{name="ssh_authority_ignored"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "`sshpop` ignores a key, because its line is for certain hosts only or has restrictions."
+          description: "List only CAs that may vouch for every host, each as in its `.pub` file, and restart."
+          runbook_url: docs/node-attestation.md#sshpop
+      - alert: ChanceryRegistrarCannotWatch
+        expr: max by (job) (chancery_condition{name="registrar_cannot_watch"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The registrar cannot list or watch objects of Kubernetes. New pods get no identity."
+          description: "Check the API server, the server's role there, and the CustomResourceDefinitions."
+          runbook_url: docs/kubernetes/registrar.md#outages
+      - alert: ChanceryRegistrarCannotWrite
+        expr: max by (job) (chancery_condition{name="registrar_cannot_write"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The registrar cannot write entries, or the status of custom resources."
+          description: "Correct the cause. The registrar retries."
+          runbook_url: docs/kubernetes/registrar.md#outages
+      - alert: ChanceryResourceInvalid
+        expr: max by (job) (chancery_condition{name="resource_invalid"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A custom resource of Kubernetes has an error."
+          description: "Correct the resource; `kubectl describe` shows the error too."
           runbook_url: docs/kubernetes/registrar.md#status
+      - alert: ChanceryReplicasNotFollowed
+        expr: max by (job) (chancery_condition{name="replicas_not_followed"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The members cannot follow `spec.replicas` of the StatefulSet."
+          description: "Check the API server and the server's role there."
+          runbook_url: docs/kubernetes.md#members-and-volumes
+      - alert: ChanceryLogBlocked
+        expr: max by (job) (chancery_condition{name="log_blocked"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The log cannot be written: nothing reads its pipe, or its disk is full. Lines and audit events wait in memory or are lost."
+          description: "Restart the program that reads the log, or free disk space."
+          runbook_url: docs/telemetry.md#if-the-log-is-blocked
+      - alert: ChanceryLogNotReopened
+        expr: max by (job) (chancery_condition{name="log_not_reopened"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The log file could not be opened again; the log continues in the old file."
+          description: "Correct the path or its permissions, and send SIGHUP again."
+          runbook_url: docs/telemetry.md#logs
+      - alert: ChanceryConnectionsRefused
+        expr: max by (job) (chancery_condition{name="connections_refused"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A port or socket has reached its limit of connections, or cannot accept any."
+          description: "Raise the limit, or look for a client that does not close its connections."
+          runbook_url: docs/pacing.md#refused-calls
+      - alert: ChanceryServerNameUnresolved
+        expr: max by (job) (chancery_condition{name="server_name_unresolved"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The name of a server, or of a server of the parent cluster, cannot be resolved."
+          description: "Correct `servers`, or the name in DNS."
+          runbook_url: docs/agent.md#nodes
+      - alert: ChanceryPluginFails
+        expr: max by (job) (chancery_condition{name="plugin_fails"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An external plugin does not run, or refuses its new configuration."
+          description: "Read the plugin's lines in the log. It is restarted automatically."
+          runbook_url: docs/plugins.md#failures
