@@ -332,6 +332,7 @@ mod tests {
             outage_budget(&[("freshness", a_while)]);
             clock_offset(-3);
             ready(true);
+            conditions();
             authority("x509", 60, false);
             ledger(1, 1);
             old_authority_holders("x509", 1);

@@ -423,6 +423,7 @@ mod tests {
             activated("x509");
             activated("jwt");
             pruned(2);
+            fetched_bundle("other.org", Some(true), Duration::from_millis(5));
         });
         let text = recorder.handle().render();
         let has = |start: &str, label: &str, end: &str| {
