@@ -83,6 +83,12 @@ impl Members {
         });
     }
 
+    /// This node, and the members that status shows as reachable.
+    pub fn answering(&self) -> Vec<u64> {
+        let others = self.latest_answers().into_keys();
+        others.chain([self.consensus.me()]).collect()
+    }
+
     fn latest_answers(&self) -> Answers {
         let others = self.others().into_iter();
         let seen = others.filter_map(|id| Some((id, self.seen_lately(id)?)));

@@ -1,7 +1,6 @@
 //! `chancery.cluster.v1.Cluster`: status of the cluster, changes of its members and settings.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use chancery_api::chancery::cluster::v1 as api;
 use chancery_api::chancery::cluster::v1::cluster_server::Cluster;
@@ -34,8 +33,6 @@ const TTL_DEFAULT: i64 = 3_600;
 const TTL_MAX: i64 = 604_800;
 /// Node IDs in one request.
 const IDS_MAX: usize = 64;
-/// A voter counts as reachable if it answered within this time.
-const SEEN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Serves `chancery.cluster.v1.Cluster`.
 pub struct ClusterService {
@@ -150,7 +147,7 @@ impl ClusterService {
     /// Checks that a majority of the remaining voters is reachable. Without it the change could not
     /// be completed, and nothing could be written any more.
     fn check_majority(&self, change: &ChangeMembers) -> Result<(), Status> {
-        let seen = self.context.members.seen_within(SEEN_WITHIN);
+        let seen = self.context.members.answering();
         let state = self.context.state.local();
         let founding = &state.cluster().founding_peers;
         let voters: Vec<u64> = state
