@@ -20,7 +20,8 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 8: members report their peer address at each start.
 /// * 9: attestations that succeed only for a new agent (trust on first use).
 /// * 10: swarms; authorities for WIT-SVIDs and WAGs.
-/// * 11: see `docs/releases.md`.
+/// * 11: repeats of a join token; authorities of removed members become old; withdrawn revocations,
+///   bound proofs, and prefixes of swarms that do not overlap entries.
 pub const FEATURE_LEVEL: u32 = 11;
 
 /// Feature level of swarms, WIT-SVIDs and WAGs.

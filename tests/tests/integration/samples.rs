@@ -110,6 +110,17 @@ const LEVEL_10: Sample = Sample {
            [issuance]\nenable_wit_svids = true\nenable_wags = true\njwt_issuer = \"https://oidc.example.org\"",
 };
 
+/// Like [`LEVEL_10`], with feature level 11. Its swarm requires bound proofs, and the revocation of a
+/// second task is withdrawn.
+const LEVEL_11: Sample = Sample {
+    archive: "level-11.tar.gz",
+    peer: "127.0.0.1:19751",
+    cluster: "ab7d2725-3e28-4bf7-864c-50e837c63955",
+    applied: 30,
+    written: 1_798_286_937,
+    ..LEVEL_10
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -316,6 +327,25 @@ async fn swarm_show_level_10_data_and_backup_keep_template_and_revocation() -> a
     Ok(())
 }
 
+#[tokio::test]
+async fn server_run_level_11_data_serves_all_entries() -> anyhow::Result<()> {
+    serves_all(&LEVEL_11).await
+}
+
+#[tokio::test]
+async fn swarm_show_level_11_data_keeps_withdrawal_and_bound_proofs() -> anyhow::Result<()> {
+    let opened = Opened::unpack(&LEVEL_11)?;
+    let (_server, _) = opened.serve().await?;
+    let swarm = opened.cli(&["swarm", "show", "research"])?;
+    ensure!(swarm["template"]["require_bound_proofs"] == true, "{swarm}");
+    let revoked = swarm["revocations"].to_string();
+    ensure!(
+        revoked.contains("/t1") && !revoked.contains("/t2"),
+        "{swarm}"
+    );
+    Ok(())
+}
+
 async fn restores_all(sample: &Sample) -> anyhow::Result<()> {
     let opened = Opened::unpack(sample)?;
     opened.restore()?;
@@ -350,6 +380,11 @@ async fn backup_restore_level_9_file_restores_all_entries() -> anyhow::Result<()
 #[tokio::test]
 async fn backup_restore_level_10_file_restores_all_entries() -> anyhow::Result<()> {
     restores_all(&LEVEL_10).await
+}
+
+#[tokio::test]
+async fn backup_restore_level_11_file_restores_all_entries() -> anyhow::Result<()> {
+    restores_all(&LEVEL_11).await
 }
 
 async fn agent_keeps_its_identity(sample: &Sample) -> anyhow::Result<()> {
@@ -413,6 +448,11 @@ async fn agent_run_level_10_state_keeps_identity() -> anyhow::Result<()> {
     agent_keeps_its_identity(&LEVEL_10).await
 }
 
+#[tokio::test]
+async fn agent_run_level_11_state_keeps_identity() -> anyhow::Result<()> {
+    agent_keeps_its_identity(&LEVEL_11).await
+}
+
 #[test]
 fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
     let mut archives = Vec::new();
@@ -425,6 +465,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
             == [
                 LEVEL_0.archive,
                 LEVEL_10.archive,
+                LEVEL_11.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,
