@@ -55,6 +55,9 @@ pub(super) struct Direct {
     agent: Option<State>,
     /// The stored state is older than `agent`.
     is_unsaved: bool,
+    /// The key of the last attestation, if that failed. The parent may have used the join token for
+    /// this key, and accepts only the same key again.
+    failed_key: Option<credentials::KeyAndCsr>,
     /// Roots in the servers' last trust bundle (DER); without them the configured bundle is
     /// trusted.
     roots: Option<Vec<Vec<u8>>>,
@@ -92,6 +95,7 @@ impl Direct {
             local_cluster,
             agent: None,
             is_unsaved: false,
+            failed_key: None,
             roots: None,
             tainted: BTreeSet::new(),
             svid: None,
@@ -304,8 +308,14 @@ impl Direct {
                 attest::Proof::Attestor(Box::new(Holder::load(&files).map_err(unusable)?))
             }
         };
-        let key = credentials::generate().map_err(unusable)?;
-        let attested = attest::attest(&servers, &proof, key, &self.keeper.trust_domain).await;
+        let key = self
+            .failed_key
+            .take()
+            .map_or_else(credentials::generate, Ok);
+        let key = key.map_err(unusable)?;
+        let trust_domain = &self.keeper.trust_domain;
+        let attested = attest::attest(&servers, &proof, key.clone(), trust_domain).await;
+        self.failed_key = attested.is_err().then_some(key);
         let attested = attested.map_err(|error| {
             if error.is_stranger() {
                 // The roots were replaced while this node was offline: use the configured bundle.
