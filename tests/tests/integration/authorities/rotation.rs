@@ -120,7 +120,8 @@ async fn authority_one_day_after_expiry_is_removed_from_bundle() -> anyhow::Resu
         Ok((active.as_ref() != Some(&first) && sizes == [2, 2]).then_some(()))
     })
     .await?;
-    ahead(49)?;
+    // An authority that expired without a successor stays until a day after that was noticed.
+    ahead(55)?;
     eventually("the removal of the expired authority", LIMIT, || async {
         let names = bundle(node).await?.x509_authorities;
         let [active, prepared, old] = show(node).await?;
