@@ -29,7 +29,7 @@ pub use self::upstream::watch_upstream;
 use crate::http_status::{Findings, StatusSource};
 
 /// Writes count as possible if a quorum has answered within this time.
-const QUORUM_WITHIN: Duration = Duration::from_secs(2);
+const QUORUM_WITHIN: Duration = Duration::from_secs(3);
 
 /// The subsystems, by the names of SPIRE's health pages.
 mod subsystem {

@@ -13,7 +13,7 @@ pub(super) const CLOCK_WITHIN_MS: u64 = 1_000;
 /// The same for the cluster's time, which the clock of any leader may have set.
 const CLUSTER_CLOCK_WITHIN_MS: i64 = 5_000;
 /// A quorum confirms the state every second. After this time it is a condition.
-const CONFIRMED_WITHIN_MS: u64 = 3_000;
+pub(super) const CONFIRMED_WITHIN_MS: u64 = 3_000;
 
 /// What this node knows.
 pub(super) struct View<'a> {

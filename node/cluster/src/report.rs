@@ -8,7 +8,7 @@ use chancery_raft_store::model::{AuthorityKind, AuthorityStatus, Member, MemberR
 use chancery_telemetry::Voters;
 use futures::future::join_all;
 
-use super::status::{Members, SEEN_WITHIN, Seen, SelfStatus};
+use super::status::{Members, Seen, SelfStatus};
 use super::{Leadership, conditions, member_conditions};
 
 /// The status of the other members that answer.
@@ -38,7 +38,7 @@ impl Members {
         let present = |id: u64| {
             if id == self.consensus.me() {
                 own.freshness_ms
-                    .is_some_and(|age| u128::from(age) <= SEEN_WITHIN.as_millis())
+                    .is_some_and(|age| age <= member_conditions::CONFIRMED_WITHIN_MS)
             } else {
                 answers.contains_key(&id)
             }
