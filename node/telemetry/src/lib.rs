@@ -12,6 +12,7 @@ mod logging;
 pub mod names;
 mod process;
 mod recorder;
+mod signature_counts;
 mod signatures;
 pub mod spire;
 mod store;
@@ -38,6 +39,7 @@ pub use store::MeteredStore;
 /// The page of `/metrics`.
 pub fn page(metrics: &PrometheusHandle) -> String {
     let mut page = metrics.render();
+    signature_counts::write(&mut page);
     process::write(&mut page);
     page
 }

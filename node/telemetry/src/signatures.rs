@@ -3,9 +3,9 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use metrics::{Counter, Histogram, counter, histogram};
+use metrics::{Counter, Histogram, histogram};
 
-use super::{names, spire};
+use super::{names, signature_counts, spire};
 
 /// Records signatures of this node's issuer. The meters of successful ones are looked up only once
 /// for each authority, because the lookup took a noticeable part of the time of a signature.
@@ -29,7 +29,7 @@ impl Meters {
     fn of(kind: &'static str, authority: &str, backend: &'static str, ok: bool) -> Self {
         let result = if ok { "ok" } else { "error" };
         Self {
-            count: counter!(names::SIGNATURES, "kind" => kind, "authority" => authority.to_owned(), "backend" => backend, "result" => result),
+            count: signature_counts::counter(kind, authority, backend, result),
             seconds: histogram!(names::SIGNATURE_SECONDS, "kind" => kind, "backend" => backend),
             spire: ok.then(|| spire::signed(kind)).flatten(),
             kind,
@@ -106,7 +106,7 @@ mod tests {
                 signatures.made(kind, authority, "memory", ok, Duration::from_millis(1));
             }
         });
-        let text = recorder.handle().render();
+        let text = crate::page(&recorder.handle());
         let count = |kind: &str, authority: &str, result: &str| {
             let labels = [
                 format!("kind=\"{kind}\""),
