@@ -7,6 +7,7 @@
 //! is for `chancery cluster recover`.
 
 use chancery_api::chancery::peer::v1 as wire;
+use chancery_raft_store::types::Vote;
 use chancery_raft_store::{History, Types};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
@@ -26,31 +27,48 @@ impl Consensus {
         rpc: &AppendEntriesRequest<Types>,
         start_id: u64,
     ) -> Result<(), Status> {
-        let guard = &self.inner.network.rollback;
         let committed = self.committed();
         let entries = rpc.entries.iter().map(|entry| &entry.log_id);
         let mut ids = entries.chain(&rpc.prev_log_id).chain(&rpc.leader_commit);
         let contradicts = ids.any(|id| committed.iter().any(|own| own.contradicts(id)));
-        if !(contradicts || guard.leads_twice(&rpc.vote, start_id)) {
-            return Ok(());
-        }
-        // A deposed leader may have other log entries. Raft refuses its message.
-        let vote = self.inner.raft.with_raft_state(|state| *state.vote_ref());
-        let vote = vote.await.map_err(super::server::fatal)?;
-        if rpc.vote.leader_id >= vote.leader_id {
-            guard.diverged(rpc.vote.leader_id.node_id);
-        }
-        guard.may_take_part()
+        self.check_leader(&rpc.vote, start_id, contradicts).await
     }
 
-    /// Checks a snapshot from node `from` before it is installed.
+    /// Checks a snapshot of the leader with this `vote` before it is installed.
     ///
     /// # Errors
     /// The logs have diverged; this node stops.
-    pub(super) fn check_snapshot(&self, from: u64, snapshot: &Snapshot) -> Result<(), Status> {
+    pub(super) async fn check_snapshot(
+        &self,
+        vote: &Vote,
+        start_id: u64,
+        snapshot: &Snapshot,
+    ) -> Result<(), Status> {
         let guard = &self.inner.network.rollback;
         if self.committed().iter().any(|own| diverges(own, snapshot)) {
-            guard.diverged(from);
+            guard.diverged(vote.leader_id.node_id);
+        }
+        // A snapshot can arrive before the leader's first heartbeat.
+        self.check_leader(vote, start_id, false).await?;
+        guard.may_take_part()
+    }
+
+    /// Stops this node if a current leader `contradicts` its log, or has led the same term before.
+    async fn check_leader(
+        &self,
+        vote: &Vote,
+        start_id: u64,
+        contradicts: bool,
+    ) -> Result<(), Status> {
+        let guard = &self.inner.network.rollback;
+        if !(contradicts || guard.leads_twice(vote, start_id)) {
+            return Ok(());
+        }
+        // A deposed leader may have other log entries. Raft refuses its message.
+        let own = self.inner.raft.with_raft_state(|state| *state.vote_ref());
+        let own = own.await.map_err(super::server::fatal)?;
+        if vote.leader_id >= own.leader_id {
+            guard.diverged(vote.leader_id.node_id);
         }
         guard.may_take_part()
     }
