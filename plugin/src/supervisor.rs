@@ -114,7 +114,10 @@ impl Supervisor {
                 ?pause,
                 "a plugin failed; restarting it"
             );
-            PLUGIN_FAILS.raise(&subject, format!("the plugin {subject} failed: {error}"));
+            PLUGIN_FAILS.raise(
+                &subject,
+                format!("the plugin {subject} does not run: {error}"),
+            );
             has_failed = true;
             self.state.send_replace(State::Failed(error));
             self.stop.run_until_cancelled(sleep(pause)).await;
@@ -124,7 +127,7 @@ impl Supervisor {
     }
 
     fn subject(&self) -> String {
-        format!("{} {}", self.config.kind.as_str(), self.config.name)
+        format!("{} {:?}", self.config.kind.as_str(), self.config.name)
     }
 
     async fn start(&self, metrics: &Arc<HostMetrics>) -> Result<Instance, String> {
