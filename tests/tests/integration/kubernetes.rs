@@ -329,17 +329,15 @@ fn chart_names_existing_metrics_runbooks_and_version() -> anyhow::Result<()> {
         );
     }
     for alert in alerts.split("- alert: ").skip(1) {
-        let link = alert
-            .split("runbook_url: ")
-            .nth(1)
-            .context(alert.to_owned())?
-            .trim();
+        let link = alert.split("runbook_url: ").nth(1);
+        let link = link.context(alert.to_owned())?.trim();
         let (page, anchor) = link.split_once('#').unwrap_or((link, ""));
+        // Anchors leave out punctuation.
+        let page = read(page)?
+            .to_lowercase()
+            .replace(['\'', ',', '`', ':'], "");
         ensure!(
-            read(page)?
-                .to_lowercase()
-                .replace(' ', "-")
-                .contains(&format!("#-{anchor}")),
+            page.replace(' ', "-").contains(&format!("#-{anchor}")),
             "{link}"
         );
     }

@@ -120,13 +120,18 @@ async fn follower_behind_2_mbit_link_catches_up_by_log_and_by_snapshot() -> anyh
     }
     catches_up(created).await?.kill().await?;
 
-    for n in 0..220 {
-        write(cluster, &leader, &format!("/small/{n}")).await?;
+    // The leader does not purge log entries while it tries to send them, so a round may go by log.
+    for _ in 0..4 {
+        for _ in 0..220 {
+            write(cluster, &leader, &format!("/small/{created}")).await?;
+            created += 1;
+        }
+        let mut process = catches_up(created).await?;
+        process.start_kill()?;
+        let log = process.wait_with_output().await?.stderr;
+        if String::from_utf8_lossy(&log).contains("snapshot installed") {
+            return Ok(());
+        }
     }
-    let mut process = catches_up(created + 220).await?;
-    process.start_kill()?;
-    let log = process.wait_with_output().await?.stderr;
-    let log = String::from_utf8_lossy(&log);
-    ensure!(log.contains("snapshot installed"), "{log}");
-    Ok(())
+    anyhow::bail!("the follower never received a snapshot")
 }

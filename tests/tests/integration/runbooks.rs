@@ -229,7 +229,8 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
         backups,
         "export SPIRE_SERVER_PRIVATE_SOCKET=/run/chancery/api.sock\nchancery entry count",
     )?)?;
-    ensure!(checked.contains("1 registration entry"), "{checked}");
+    // One of them is the alias of the join token in the cold start.
+    ensure!(checked.contains("2 registration entries"), "{checked}");
 
     // No agent runs on these servers: a server's trust bundle stands for an agent's.
     let append = pages.block(backups, "chancery-agent api fetch bundles")?;
