@@ -42,6 +42,7 @@ use chancery_base::log_file::LogFile;
 use chancery_client::log_upkeep;
 use chancery_client::process::no_core_dumps;
 use chancery_cluster::formation::VERSION;
+use chancery_conditions::catalogue::members::NOT_ISSUING;
 use chancery_telemetry::{LogLevels, PrometheusHandle};
 use chancery_transport::Limits;
 use futures::FutureExt as _;
@@ -302,6 +303,11 @@ fn log_started(parts: &Parts) {
 /// Logs why the server stops, and reports it to the service manager. `None` is a signal.
 fn report_stop(parts: &Parts, reason: Option<&anyhow::Error>) {
     let manager = &parts.host.service_manager;
+    if let Some(error) = reason {
+        // The other members can ask for this node's status until its calls have ended.
+        let me = parts.node.record.node_id;
+        NOT_ISSUING.raise("stop", format!("node {me} is stopping: {error:#}"));
+    }
     match reason {
         None => {
             manager.stopping("Stopping: handing over leadership and finishing calls");

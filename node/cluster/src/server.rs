@@ -311,7 +311,7 @@ impl RaftService for PeerServer {
             .message()
             .await?
             .ok_or_else(|| Status::invalid_argument("empty snapshot stream"))?;
-        let from = self.check_target(&connection, first.target.as_ref())?;
+        self.check_target(&connection, first.target.as_ref())?;
         let vote = convert::vote_from(first.vote.as_ref()).map_err(bad)?;
         // The process ends after a failed write: the disk may have lost data.
         let rollback = self.consensus.inner.network.rollback.clone();

@@ -64,7 +64,7 @@ impl Injection for TamperedSync {
     fn conditions(&self) -> &'static [&'static str] {
         match self.sync {
             Sync::Slow(_) => &["disk_slow"],
-            Sync::Fails(_) => &["member_down"],
+            Sync::Fails(_) => &["not_issuing", "member_down"],
         }
     }
 

@@ -13,7 +13,7 @@ const ONCE: &str = "
     agent/src/workload/mod.rs agent/src/workload/socket.rs client/src/attest/files.rs
     client/src/attest/tpm_devid/device.rs client/src/attest/x509pop.rs client/src/process.rs
     client/src/service_manager.rs client/src/state.rs hsm/src/pkcs11/mod.rs node/cluster/src/disk/reserve.rs
-    node/cluster/src/lib.rs node/src/app.rs node/src/app/ca_keys.rs node/src/app/data_dir.rs
+    node/cluster/src/lib.rs node/src/app/ca_keys.rs node/src/app/data_dir.rs
     node/src/app/faults.rs node/src/app/founding.rs node/src/app/joining.rs node/src/app/own_files.rs
     node/src/service/audit.rs node/src/service/keys.rs node/src/service/trust_domain.rs
     node/transport/src/limits.rs node/web/src/acme/store.rs raft-store/src/log/mod.rs
