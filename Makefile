@@ -108,10 +108,11 @@ scaling: setup ## signing rate of 1, 2 and 4 downstream clusters of one root
 	@scripts/progress $(CARGO) build --release --bins -p chancery-node -p chancery-agent -p chancery-tests
 	@$$(scripts/bin-dir)/chancery-scaling $(ARGS)
 
-lint: setup-build ## rustfmt, dependencies (licences, advisories), clippy
+lint: setup-build ## rustfmt, dependencies (licences, advisories), clippy, ruff
 	@$(CARGO) fmt --all --check
 	@scripts/deny
 	@$(CARGO) clippy $(DEV) --all-targets -- -D warnings
+	@ruff="$$(scripts/wheel-program ruff)" && "$$ruff" check --quiet --no-cache
 
 fmt: setup ## format
 	@$(CARGO) fmt --all

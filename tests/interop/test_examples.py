@@ -11,13 +11,12 @@ from contextlib import suppress
 from typing import Any
 from unittest import mock
 
+import spiffe_tls
+import tool_server
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
-
-import spiffe_tls
-import tool_server
 from protos import swarm
 
 TOOLS = "spiffe://example.org/tools"
@@ -26,7 +25,7 @@ ISSUERS = "https://oidc.test/swarms/"
 
 
 def self_signed(spiffe_id: str) -> spiffe_tls.Svid:
-    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.timezone.utc)
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.UTC)
     name, day = x509.Name.from_rfc4514_string("O=test"), datetime.timedelta(days=1)
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
