@@ -1,4 +1,4 @@
-//! Conditions of authorities that no step reports, because nothing fails while nobody asks.
+//! Conditions of authorities that no step reports, because nothing fails without requests.
 
 mod expired;
 mod partners;
