@@ -288,8 +288,7 @@ async fn healed(world: &Arc<World>, random: Random) -> Result<(), Stuck> {
         operator.join(true, stranded).await;
     }
     world.until_none(HEALED_WITHIN, || unsettled(world)).await?;
-    let members = members(world);
-    for id in &members {
+    for id in &members(world) {
         let outcome = world
             .write(
                 *id,
@@ -303,17 +302,16 @@ async fn healed(world: &Arc<World>, random: Random) -> Result<(), Stuck> {
             )));
         }
     }
-    let digests = || -> BTreeMap<u64, (u64, String)> {
-        let all = members
-            .iter()
-            .filter_map(|id| Some((*id, world.running(*id)?.consensus.registry().digest())));
-        all.collect()
-    };
     let differ = || {
         if let Some(what) = unsettled(world) {
             return Some(what);
         }
-        let digests = digests();
+        // A removal that is under way may end while the last writes run.
+        let members = members(world);
+        let digests: BTreeMap<u64, (u64, String)> = members
+            .iter()
+            .filter_map(|id| Some((*id, world.running(*id)?.consensus.registry().digest())))
+            .collect();
         let reached = world.observer().facts(|facts| facts.reference.next());
         let mut values = digests.values();
         let first = values.next();
@@ -323,7 +321,7 @@ async fn healed(world: &Arc<World>, random: Random) -> Result<(), Stuck> {
         (!equal).then(|| format!("states of one log entry: {digests:?}, the log ends at {reached}"))
     };
     world.until_none(HEALED_WITHIN, differ).await?;
-    for id in &members {
+    for id in &members(world) {
         compare_rows(world, *id)?;
     }
     world.observer().end();
