@@ -344,14 +344,14 @@ fn attach(
             }
             changes.borrow_and_update();
             let bundle = Some(world.lock().unwrap().bundle());
-            let told = frame(
+            let message = frame(
                 &AttachResponse {
                     bundle,
                     confirmed: None,
                 }
                 .encode_to_vec(),
             );
-            Some((told, (false, changes, world, hearing)))
+            Some((message, (false, changes, world, hearing)))
         },
     );
     told.boxed()
