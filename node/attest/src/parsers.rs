@@ -84,7 +84,7 @@ mod tests {
         ];
         let read = |name: &str| {
             std::fs::read(format!(
-                "../../fuzz/corpus/node_evidence/{}",
+                "../../tests/fuzz/corpus/node_evidence/{}",
                 name.replace(' ', "_")
             ))
         };

@@ -12,22 +12,22 @@ use chancery_tests::cluster::root;
 type Target = (&'static str, fn(&[u8]));
 
 #[allow(unreachable_pub)] // public in the crate that they are a part of, as below
-#[path = "../../../fuzz/src/agent.rs"]
+#[path = "../../fuzz/src/agent.rs"]
 mod agent;
 #[allow(unreachable_pub)]
-#[path = "../../../fuzz/src/authorities.rs"]
+#[path = "../../fuzz/src/authorities.rs"]
 mod authorities;
 #[allow(unreachable_pub)]
-#[path = "../../../fuzz/src/hsm.rs"]
+#[path = "../../fuzz/src/hsm.rs"]
 mod hsm;
 #[allow(unreachable_pub)]
-#[path = "../../../fuzz/src/identity.rs"]
+#[path = "../../fuzz/src/identity.rs"]
 mod identity;
 #[allow(unreachable_pub)]
-#[path = "../../../fuzz/src/node.rs"]
+#[path = "../../fuzz/src/node.rs"]
 mod node;
 #[allow(unreachable_pub)]
-#[path = "../../../fuzz/src/raft_store.rs"]
+#[path = "../../fuzz/src/raft_store.rs"]
 mod raft_store;
 
 /// Mutated inputs per target; a long run has 50 times as many.
@@ -48,9 +48,9 @@ fn targets() -> impl Iterator<Item = &'static Target> {
     .flatten()
 }
 
-/// Files under `fuzz/`, sorted by name.
+/// Files under `tests/fuzz/`, sorted by name.
 fn files(folder: impl AsRef<Path>) -> anyhow::Result<Vec<PathBuf>> {
-    let folder = root().join("fuzz").join(folder);
+    let folder = root().join("tests/fuzz").join(folder);
     let listed = std::fs::read_dir(&folder).with_context(|| folder.display().to_string())?;
     let mut files: Vec<PathBuf> = listed
         .map(|file| file.map(|file| file.path()))
@@ -171,8 +171,8 @@ fn fuzz_targets_have_corpus_and_documentation() -> anyhow::Result<()> {
         Ok(files(folder)?.iter().filter_map(stem).collect())
     };
     let bodies: BTreeSet<String> = targets().map(|(name, _)| (*name).to_owned()).collect();
-    ensure!(named("fuzz_targets")? == bodies, "fuzz/fuzz_targets");
-    ensure!(named("corpus")? == bodies, "fuzz/corpus");
+    ensure!(named("fuzz_targets")? == bodies, "tests/fuzz/fuzz_targets");
+    ensure!(named("corpus")? == bodies, "tests/fuzz/corpus");
     let page = std::fs::read_to_string(root().join("docs/testing.md"))?;
     for name in bodies {
         ensure!(

@@ -412,10 +412,9 @@ fn discouraged_phrases_are_absent() -> anyhow::Result<()> {
         ("where there", "is none", "if it is missing"),
     ]
     .map(|(start, end, better)| (format!("{start} {end}"), better));
-    let test_folders = ["tests", "fuzz"].map(|folder| root().join(folder));
+    let tests = root().join("tests");
     for path in files()? {
-        let is_code =
-            ends_with(&path, &["rs"]) && !test_folders.iter().any(|f| path.starts_with(f));
+        let is_code = ends_with(&path, &["rs"]) && !path.starts_with(&tests);
         if !is_code && !ends_with(&path, &["md"]) {
             continue;
         }
@@ -464,7 +463,7 @@ fn unsafe_code_is_allowed_only_in_pkcs11_modules() -> anyhow::Result<()> {
         .iter()
         .filter(|p| p.ends_with("Cargo.toml") && p.parent() != Some(root().as_path()))
         // A workspace of its own; its code is also built and linted as part of `fuzz_smoke`.
-        .filter(|p| !p.starts_with(root().join("fuzz")))
+        .filter(|p| !p.starts_with(root().join("tests/fuzz")))
     {
         let text = std::fs::read_to_string(path)?;
         ensure!(

@@ -1,4 +1,4 @@
-# Prometheus rules, generated from conditions/src/catalogue. The servers of one cluster must have the same `job` label.
+# Prometheus rules, generated from lib/conditions/src/catalogue. The servers of one cluster must have the same `job` label.
 groups:
   - name: chancery
     rules:

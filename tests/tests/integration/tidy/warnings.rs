@@ -10,9 +10,9 @@ use super::{ends_with, files};
 /// Logged once for each start, stop or command of an administrator.
 const ONCE: &str = "
     agent/src/attest/used.rs agent/src/cli/run.rs agent/src/lock.rs agent/src/svid_store/written.rs
-    agent/src/workload/mod.rs agent/src/workload/socket.rs client/src/attest/files.rs
-    client/src/attest/tpm_devid/device.rs client/src/attest/x509pop.rs client/src/process.rs
-    client/src/service_manager.rs client/src/state.rs hsm/src/pkcs11/mod.rs node/cluster/src/disk/reserve.rs
+    agent/src/workload/mod.rs agent/src/workload/socket.rs lib/client/src/attest/files.rs
+    lib/client/src/attest/tpm_devid/device.rs lib/client/src/attest/x509pop.rs lib/client/src/process.rs
+    lib/client/src/service_manager.rs lib/client/src/state.rs hsm/src/pkcs11/mod.rs node/cluster/src/disk/reserve.rs
     node/cluster/src/lib.rs node/src/app/ca_keys.rs node/src/app/data_dir.rs
     node/src/app/faults.rs node/src/app/founding.rs node/src/app/joining.rs node/src/app/own_files.rs
     node/src/service/audit.rs node/src/service/keys.rs node/src/service/trust_domain.rs
@@ -28,12 +28,12 @@ const OF_A_REQUEST: &str = "
 
 /// Conditions that other code raises for the same cause.
 const COVERED: &[(&str, &str)] = &[
-    ("authority_unreadable", "client/src/wire.rs node/transport/src/roots_file.rs"),
+    ("authority_unreadable", "lib/client/src/wire.rs node/transport/src/roots_file.rs"),
     ("clock_wrong", "node/cluster/src/time.rs"),
     (
         "cluster_call_failing",
         "agent/src/attest/mod.rs agent/src/attest/source.rs agent/src/manager/agent/unknown_servers.rs
-         client/src/attest/http_challenge.rs",
+         lib/client/src/attest/http_challenge.rs",
     ),
     (
         "data_dir_outdated",
@@ -52,7 +52,7 @@ const COVERED: &[(&str, &str)] = &[
     ),
     ("not_issuing", "node/cluster/src/status.rs node/src/health/service.rs"),
     ("open_files_low", "raft-store/src/log/durable.rs"),
-    ("plugin_fails", "plugin/src/instance.rs plugin/src/output.rs"),
+    ("plugin_fails", "lib/plugin/src/instance.rs lib/plugin/src/output.rs"),
     ("rotation_failing", "hsm/src/pkcs11/objects.rs"),
     ("voter_missing", "node/cluster/src/formation.rs"),
     (
@@ -78,7 +78,7 @@ fn warnings_that_can_repeat_belong_to_a_condition() -> anyhow::Result<()> {
         .flat_map(str::split_whitespace)
         .map(|file| root().join(file))
         .collect();
-    let tools = ["tests", "loadtest", "fuzz"].map(|folder| root().join(folder));
+    let tools = ["tests", "loadtest"].map(|folder| root().join(folder));
     for path in files()?.iter().filter(|path| ends_with(path, &["rs"])) {
         let text = std::fs::read_to_string(path)?;
         let code = text

@@ -288,9 +288,9 @@ fn parse_invalid_document_is_refused() {
 }
 
 /// A bundle as another program wrote it: `x5c` has a second certificate.
-const TWO_X5C: &str = include_str!("../../../tests/vectors/bundle-two-x5c.json");
+const TWO_X5C: &str = include_str!("../../../../tests/vectors/bundle-two-x5c.json");
 /// A root certificate of X.509 version 1.
-const VERSION_1: &str = include_str!("../../../tests/vectors/x509-v1-root.pem");
+const VERSION_1: &str = include_str!("../../../../tests/vectors/x509-v1-root.pem");
 
 #[test]
 fn parse_several_certificates_uses_the_first() {

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::*;
 
 fn vectors() -> Value {
-    serde_json::from_slice(&std::fs::read("../tests/vectors/x509pop.json").unwrap()).unwrap()
+    serde_json::from_slice(&std::fs::read("../../tests/vectors/x509pop.json").unwrap()).unwrap()
 }
 
 fn certificate(value: &Value) -> Certificate {

@@ -11,7 +11,7 @@ use crate::{Kind, Severity};
 
 /// The beginning of the chart's rules, with the alerts that no server can raise as a condition.
 const OTHER_ALERTS: &str = "\
-# Prometheus rules, generated from conditions/src/catalogue. The servers of one cluster must have the same `job` label.
+# Prometheus rules, generated from lib/conditions/src/catalogue. The servers of one cluster must have the same `job` label.
 groups:
   - name: chancery
     rules:
@@ -105,7 +105,7 @@ fn kinds_have_unique_names_and_whole_sentences() {
 fn runbooks_name_existing_headings() {
     for kind in of_server().chain(of_agent()) {
         let (page, anchor) = kind.runbook.split_once('#').unwrap_or((kind.runbook, ""));
-        let text = std::fs::read_to_string(format!("../docs/{page}")).expect(kind.runbook);
+        let text = std::fs::read_to_string(format!("../../docs/{page}")).expect(kind.runbook);
         let headings = text.lines().filter(|line| line.starts_with('#'));
         let mut anchors = headings.map(|heading| {
             let words = heading.trim_start_matches(['#', ' ']).to_lowercase();
