@@ -10,23 +10,6 @@ use url::{Position, Url};
 /// One for the process, so that the next attempt obeys a `Retry-After`.
 static CLIENT: LazyLock<Client> = LazyLock::new(|| Client::builder().bytes_max(4 << 20).build());
 
-const NOT_HTTPS: &str = "must be a URL that begins with https://";
-
-/// Parses a URL for [`get`].
-///
-/// # Errors
-/// What it must be. The text does not repeat the URL, which may contain a secret.
-pub(crate) fn parse_url(text: &str) -> Result<Url, &'static str> {
-    let url = Url::parse(text).map_err(|_| NOT_HTTPS)?;
-    if url.scheme() != "https" {
-        return Err(NOT_HTTPS);
-    }
-    if !url.username().is_empty() || url.password().is_some() {
-        return Err("must not contain a user or a password");
-    }
-    Ok(url)
-}
-
 /// The URL without its query, which may contain a secret.
 pub(super) fn shown(url: &Url) -> &str {
     &url[..Position::AfterPath]

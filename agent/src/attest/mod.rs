@@ -30,7 +30,6 @@ use tonic::Code;
 use zeroize::Zeroizing;
 
 pub(crate) use built_in::check_built_in;
-pub(crate) use https::parse_url;
 pub(crate) use source::{check_bundle, new_trust_bundle, note_configured_bundle};
 pub(crate) use unknown_servers::{Action as UnknownServersAction, UnknownServers};
 pub(crate) use used::Used;

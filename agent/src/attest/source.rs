@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn shown_url_omits_the_query() {
-        let url = https::parse_url("https://a.example:8443/roots.pem?signature=secret");
+        let url = url::Url::parse("https://a.example:8443/roots.pem?signature=secret");
         let url = url.expect("is good");
         assert_eq!(https::shown(&url), "https://a.example:8443/roots.pem");
     }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use chancery_base::environment::Stopwatch;
-use chancery_client::log_upkeep;
-use chancery_client::process::no_core_dumps;
-use chancery_client::service_manager::ServiceManager;
+use chancery_base::process::no_core_dumps;
+use chancery_base::service_manager::ServiceManager;
+use chancery_conditions::log_upkeep;
 use clap::Args;
 use futures::future::OptionFuture;
 use tokio::task::JoinSet;
@@ -131,7 +131,7 @@ async fn serve(
     };
     service.status("Waiting for a server to send the registration entries of this host");
     let (snapshots, demand) = (manager.subscribe(), manager.demand());
-    let settings = workload::Settings::of(&config, &plugins.all);
+    let settings = config.workload_settings(&plugins.all);
     let revocations = config.watch_revocations.then(Revocations::default);
     let follower = revocations.clone().map(|all| all.follow(manager.servers()));
     let _follower: JoinSet<()> = follower.into_iter().collect();

@@ -3,12 +3,16 @@
 //!
 //! `read` and the modules beside it declare the keys. A test compares them with the list in
 //! `docs/agent.md`.
+//!
+//! Settings flow one way. `workload`, `svid_store` and `telemetry` declare the types of their
+//! settings and never import this module, which fills them in.
 
 mod attestors;
 mod endpoints;
 mod kubernetes;
 mod node_attestors;
 mod read;
+mod services;
 mod stores;
 
 use std::path::{Path, PathBuf};

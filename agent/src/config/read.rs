@@ -16,7 +16,6 @@ use url::Url;
 
 use super::{Bootstrap, Cache, Config, Overrides, Rebootstrap, RebootstrapMode};
 use super::{attestors, endpoints, kubernetes, stores};
-use crate::attest::parse_url;
 use crate::workload::{Limits, Rates, SocketFolders, Unix};
 
 /// Largest number of servers in a file.
@@ -241,8 +240,15 @@ fn trust_domain(value: Value) -> Result<TrustDomain, String> {
     TrustDomain::parse(&text(value)?).map_err(|e| e.to_string())
 }
 
+/// Errors do not repeat the URL, which may contain a secret.
 fn https(value: Value) -> Result<Url, String> {
-    Ok(parse_url(&text(value)?)?)
+    let url = Url::parse(&text(value)?).ok();
+    let url = url.filter(|url| url.scheme() == "https");
+    let url = url.ok_or("must be a URL that begins with https://")?;
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err("must not contain a user or a password".to_owned());
+    }
+    Ok(url)
 }
 
 fn mode(value: Value) -> Result<RebootstrapMode, String> {

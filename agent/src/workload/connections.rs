@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_client::process::raise_open_files;
+use chancery_base::process::raise_open_files;
 use chancery_conditions::catalogue::process::CONNECTIONS_REFUSED;
 use chancery_http2::DrainedBody;
 use http::Request;

@@ -54,15 +54,12 @@ use std::sync::Arc;
 use chancery_api::chancery::workload::v1::conditions_server::ConditionsServer;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
 use chancery_client::servers::Servers;
-use chancery_plugin::{Kind, Plugins};
 use tokio::net::UnixListener;
 use tonic::service::Routes;
 
-use crate::config::Config;
 use crate::revocations::Revocations;
 use crate::snapshot::{Demand, Snapshots};
-use attest::External;
-use attest::{Attestor, Docker, K8s, Systemd};
+use attest::Attestor;
 pub(crate) use attest::{DockerSettings, K8sSettings, PodSource, SystemdSettings, Unix};
 use conditions::ConditionsService;
 pub(crate) use connections::accept;
@@ -103,32 +100,6 @@ pub(crate) struct Settings {
     pub(crate) sds: Option<SdsSettings>,
     /// SPIFFE IDs that may use the Delegated Identity API.
     pub(crate) authorized_delegates: Vec<String>,
-}
-
-impl Settings {
-    pub(crate) fn of(config: &Config, plugins: &Plugins) -> Self {
-        let mut attestors = vec![Attestor::Unix(config.unix.clone())];
-        let k8s = config.k8s.clone().map(K8s::new);
-        attestors.extend(k8s.map(|k8s| Attestor::K8s(Arc::new(k8s))));
-        let docker = config.docker.clone().map(Docker::new);
-        attestors.extend(docker.map(|docker| Attestor::Docker(Arc::new(docker))));
-        let systemd = config.systemd.clone().map(Systemd::new);
-        attestors.extend(systemd.map(|systemd| Attestor::Systemd(Arc::new(systemd))));
-        attestors.retain(|built_in| !plugins.has(Kind::WorkloadAttestor, built_in.name()));
-        let external = plugins.of(Kind::WorkloadAttestor).map(External);
-        attestors.extend(external.map(Attestor::External));
-        Self {
-            attestors,
-            sds: config.sds.clone(),
-            authorized_delegates: config.authorized_delegates.clone(),
-            limits: config.limits.clone(),
-            jwt_svids_max: config.cache.jwt_svids,
-            wit_svids_max: config.enable_wit_svids.then_some(config.cache.wit_svids),
-            enable_proof_tokens: config.enable_proof_tokens,
-            allow_unauthenticated_verifiers: config.allow_unauthenticated_verifiers,
-            allowed_foreign_jwt_claims: config.allowed_foreign_jwt_claims.clone(),
-        }
-    }
 }
 
 impl Workloads {

@@ -10,13 +10,15 @@
 //! | [`own_files`] | resets permissions of a program's own files |
 //! | [`replace_file()`] | replaces a private file atomically |
 //! | [`duration`], [`cidr`] | durations in Go's notation, and IP ranges |
+//! | [`process`] | disables core dumps and raises the limit of open files |
+//! | [`service_manager`] | notifies systemd |
 //! | [`process_metrics`] | CPU time, memory and open files of this process |
 //! | [`spire_snake_case`] | a method's name in SPIRE's metrics |
 //! | [`errors`] | an error with its causes |
 //! | [`printable`] | text from outside, for terminals and logs |
 //! | [`verify_handshake_signatures`] | what verifiers of TLS certificates have in common |
 //!
-//! It depends on no other crate of the workspace, logs nothing and knows no configuration.
+//! It depends on no other crate of the workspace and knows no configuration.
 
 pub mod cidr;
 pub mod duration;
@@ -28,10 +30,12 @@ pub mod golden;
 pub mod log_file;
 pub mod own_files;
 pub mod printable;
+pub mod process;
 pub mod process_metrics;
 mod replace_file;
 pub mod secret_file;
 pub mod secrets;
+pub mod service_manager;
 mod snake_case;
 mod tls_signatures;
 pub mod unix_socket;

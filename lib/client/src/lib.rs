@@ -11,22 +11,19 @@
 //! | [`state`] | stores an agent's SVID and trust bundle on disk |
 //! | [`wire`] | request deadlines, and conversion of API messages |
 //! | [`workload`] | client of the Workload API |
-//! | [`process`] | disables core dumps and raises the limit of open files |
-//! | [`log_upkeep`] | reopens the log on a signal, and reports a blocked log |
-//! | [`service_manager`] | notifies systemd |
 //!
 //! The crate reads no configuration. The caller decides what to do, and when.
 
 pub mod attest;
 pub mod credentials;
-pub mod http_client;
-pub mod log_upkeep;
-pub mod process;
 pub mod proxy;
 pub mod servers;
-pub mod service_manager;
 pub mod state;
 pub mod tls;
 pub mod wire;
 pub mod wit;
 pub mod workload;
+
+// Released under these paths.
+pub use chancery_base::{process, service_manager};
+pub use chancery_http_client::one_request as http_client;

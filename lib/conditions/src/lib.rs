@@ -19,6 +19,7 @@ pub mod catalogue;
 mod generated;
 mod kind;
 mod list;
+pub mod log_upkeep;
 
 pub use kind::{Kind, Scoped, Severity};
 pub use list::{Condition, NOTED_FOR, current};

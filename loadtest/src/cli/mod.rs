@@ -8,8 +8,8 @@ mod swarm;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
+use chancery_base::process::raise_open_files;
 use chancery_cli::Flags;
-use chancery_client::process::raise_open_files;
 use clap::{CommandFactory as _, FromArgMatches as _};
 
 use crate::capacity::Search;

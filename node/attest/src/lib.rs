@@ -19,7 +19,6 @@ pub mod k8s_psat;
 pub mod parsers;
 pub mod signed_here;
 pub mod sshpop;
-pub mod template;
 pub mod tpm_devid;
 pub mod x509pop;
 

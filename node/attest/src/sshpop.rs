@@ -14,8 +14,8 @@ use chancery_client::attest::sshpop::{
 use chancery_identity::id::TrustDomain;
 
 use crate::evidence::{Context as _, attestation, challenge, internal, json};
-use crate::template::AgentPath;
 use crate::{AttestError, Attestation, Challenger, Node, NodeAttestor};
+use chancery_template::AgentPath;
 
 /// The node attestor. As in SPIRE, all its refusals have the code `Internal`.
 pub struct SshPop {

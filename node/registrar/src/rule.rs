@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use chancery_attest::template::{PodData, PodTemplate};
 use chancery_raft_store::model::Entry;
+use chancery_template::{PodData, PodTemplate};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::core::Selector;
 use serde::Deserialize;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use chancery_attest::template::PodTemplate;
 use chancery_identity::id::TrustDomain;
+use chancery_template::PodTemplate;
 use regex::RegexSet;
 use serde::Deserialize;
 

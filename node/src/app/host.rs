@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use chancery_base::environment::{Clock, SystemClock};
-use chancery_client::process::raise_open_files;
-use chancery_client::service_manager::ServiceManager;
+use chancery_base::process::raise_open_files;
+use chancery_base::service_manager::ServiceManager;
 use chancery_transport::Descriptors;
 use tokio::runtime::Handle;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chancery_client::service_manager::ServiceManager;
+use chancery_base::service_manager::ServiceManager;
 use chancery_cluster::state_handle::StateHandle;
 
 use super::parts::Parts;

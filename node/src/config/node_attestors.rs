@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use chancery_attest::template::Template;
 use chancery_attest::x509pop::Settings;
 use chancery_config::{ConfigFile, boolean, integer, one_of, path, text, texts};
+use chancery_template::Template;
 use chancery_transport::roots_file::read_roots;
 
 use super::Problem;

@@ -8,7 +8,6 @@ use std::sync::OnceLock;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_attest::join_token::JoinToken;
-use chancery_attest::template::{Data, OUTPUT_BYTES_MAX, Template};
 use chancery_attest::x509pop::{Settings, read_payload, wire};
 use chancery_base::duration::{format_duration, parse_duration};
 use chancery_cluster::token::NodeToken;
@@ -22,6 +21,7 @@ use chancery_node::migrate::{expand, translate};
 use chancery_node::service::fuzzing;
 use chancery_node::service::page::PageRequest;
 use chancery_node::service::timestamp;
+use chancery_template::{Data, OUTPUT_BYTES_MAX, Template};
 use chancery_transport::proxy::{HEADER_BYTES_MAX, Parsed, parse};
 
 /// The targets of this module.

@@ -78,6 +78,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         ("chancery-conditions", &["chancery-base"]),
         ("chancery-identity", &[]),
         ("chancery-cli", &[]),
+        ("chancery-template", &["chancery-identity"]),
         ("chancery-http2", &[]),
         ("chancery-http-client", &["chancery-base"]),
         (
@@ -92,6 +93,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-registrar",
             &[
+                "chancery-template",
                 "chancery-attest",
                 "chancery-base",
                 "chancery-cluster",
@@ -146,6 +148,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-attest",
             &[
+                "chancery-template",
                 "chancery-client",
                 "chancery-http-client",
                 "chancery-kubernetes",
@@ -211,6 +214,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-node",
             &[
+                "chancery-template",
                 "chancery-plugin",
                 "chancery-kubernetes",
                 "chancery-registrar",
@@ -261,6 +265,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-tests",
             &[
+                "chancery-template",
                 "chancery-plugin",
                 "chancery-kubernetes",
                 "chancery-registrar",
@@ -495,6 +500,33 @@ fn markdown_links_point_to_existing_files() -> anyhow::Result<()> {
                 path.display()
             );
         }
+    }
+    Ok(())
+}
+
+/// `config` fills in the settings that these modules declare, so they must not import it.
+#[test]
+fn agent_config_imports_no_module_that_imports_it() -> anyhow::Result<()> {
+    let source = root().join("agent/src");
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for path in files()? {
+        let Ok(relative) = path.strip_prefix(&source) else {
+            continue;
+        };
+        let module = relative.iter().next().map(Path::new);
+        let module = module.and_then(Path::file_stem).context("a module")?;
+        let text = std::fs::read_to_string(&path)?;
+        let names = text.split("crate::").skip(1).filter_map(|rest| {
+            let mut words = rest.split(|c: char| !c.is_alphanumeric() && c != '_');
+            words.next().map(str::to_owned)
+        });
+        let module = module.to_string_lossy().into_owned();
+        imports.entry(module).or_default().extend(names);
+    }
+    ensure!(imports["config"].contains("workload"), "{imports:?}");
+    for module in imports["config"].iter().filter(|name| *name != "config") {
+        let imports_config = imports.get(module).is_some_and(|of| of.contains("config"));
+        ensure!(!imports_config, "`config` and `{module}` import each other");
     }
     Ok(())
 }

@@ -11,6 +11,7 @@
 //! | `throttle` | reads and remembers `Retry-After` |
 //! | `tls` | [`Tls`] and [`Roots`]: which servers are trusted |
 //! | `error`, `tls_failure` | [`Error`]: what went wrong, in an operator's words |
+//! | [`one_request`] | the functions that `chancery-client` offers as `http_client` |
 //!
 //! The client speaks HTTP/1.1 and keeps no idle connections. A request that is not safe to repeat
 //! therefore never fails because the server has just closed one.
@@ -18,6 +19,7 @@
 mod client;
 mod error;
 mod exchange;
+pub mod one_request;
 mod proxy;
 mod request;
 mod route;

@@ -30,8 +30,8 @@ use self::organization::Accounts;
 pub use self::organization::{Organization, read_account_list};
 use crate::cloud::Endpoint;
 use crate::evidence::{Context as _, attestation, internal};
-use crate::template::AgentPath;
 use crate::{AttestError, Attestation, Challenger, Node, NodeAttestor};
+use chancery_template::AgentPath;
 
 /// The configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]

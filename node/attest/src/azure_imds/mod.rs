@@ -22,8 +22,8 @@ use self::login::Tenant;
 use self::machine::Resources;
 use crate::cloud::{Endpoint, Web};
 use crate::evidence::{Context as _, attestation, denied, json};
-use crate::template::AgentPath;
 use crate::{AttestError, Attestation, Challenger, Node, NodeAttestor};
+use chancery_template::AgentPath;
 
 /// The configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]

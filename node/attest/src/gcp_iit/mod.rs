@@ -16,8 +16,8 @@ pub use self::compute::ServiceAccount;
 use self::token::{Keys, Token};
 use crate::cloud::{Cached, Endpoint, Web, get};
 use crate::evidence::{Context as _, attestation, denied};
-use crate::template::AgentPath;
 use crate::{AttestError, Attestation, Challenger, Node, NodeAttestor};
+use chancery_template::AgentPath;
 
 /// Google publishes a key long before it signs with it. Seconds.
 const KEYS_SECONDS: i64 = 300;

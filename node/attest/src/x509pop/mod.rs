@@ -27,9 +27,9 @@ use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 use self::proof::Challenge;
-use super::template::{Data, Template};
 use super::{AttestError, Attestation, Challenger, Node, NodeAttestor};
 use crate::signed_here::signed_here;
+use chancery_template::{Data, Template};
 
 /// Name of the method.
 pub const NAME: &str = "x509pop";

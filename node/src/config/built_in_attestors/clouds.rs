@@ -7,12 +7,12 @@ use chancery_attest::aws_iid::{self, AccessKey, Organization};
 use chancery_attest::azure_imds::{self, TenantSettings};
 use chancery_attest::cloud::Endpoint;
 use chancery_attest::gcp_iit;
-use chancery_attest::template::Method;
 use chancery_config::WhenAbsent::{Absent, Required};
 use chancery_config::{
     ConfigFile, DAY, Key, Kind, MINUTE, boolean, duration, integer, key, one_of, other, path,
     tables, text, texts,
 };
+use chancery_template::Method;
 use toml::Value;
 
 use super::{agent_path, or};

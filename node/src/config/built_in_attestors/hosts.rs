@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use chancery_attest::http_challenge::{FIRST_USER_PORT, Pattern, Settings};
 use chancery_attest::sshpop::PublicKey;
-use chancery_attest::template::{AgentPath, Method};
 use chancery_conditions::catalogue::server::SSH_AUTHORITY_IGNORED;
 use chancery_config::{ConfigFile, boolean, integer, path, read_text, text, texts};
+use chancery_template::{AgentPath, Method};
 
 use super::{agent_path, or};
 

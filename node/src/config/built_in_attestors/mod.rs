@@ -6,11 +6,11 @@ mod hosts;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use chancery_attest::template::{AgentPath, Method};
 use chancery_attest::{Attestors, aws_iid, azure_imds, gcp_iit, http_challenge, sshpop, tpm_devid};
 use chancery_config::{ConfigFile, Type, text};
 use chancery_identity::id::TrustDomain;
 use chancery_identity::pki::Certificate;
+use chancery_template::{AgentPath, Method};
 use chancery_transport::roots_file::read_roots;
 
 use super::Problem;

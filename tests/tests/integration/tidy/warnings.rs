@@ -11,8 +11,8 @@ use super::{ends_with, files};
 const ONCE: &str = "
     agent/src/attest/used.rs agent/src/cli/run.rs agent/src/lock.rs agent/src/svid_store/written.rs
     agent/src/workload/mod.rs agent/src/workload/socket.rs lib/client/src/attest/files.rs
-    lib/client/src/attest/tpm_devid/device.rs lib/client/src/attest/x509pop.rs lib/client/src/process.rs
-    lib/client/src/service_manager.rs lib/client/src/state.rs hsm/src/pkcs11/mod.rs node/cluster/src/disk/reserve.rs
+    lib/client/src/attest/tpm_devid/device.rs lib/client/src/attest/x509pop.rs lib/base/src/process.rs
+    lib/base/src/service_manager.rs lib/client/src/state.rs hsm/src/pkcs11/mod.rs node/cluster/src/disk/reserve.rs
     node/cluster/src/lib.rs node/src/app/ca_keys.rs node/src/app/data_dir.rs
     node/src/app/faults.rs node/src/app/founding.rs node/src/app/joining.rs node/src/app/own_files.rs
     node/src/service/audit.rs node/src/service/keys.rs node/src/service/trust_domain.rs
@@ -86,7 +86,13 @@ fn warnings_that_can_repeat_belong_to_a_condition() -> anyhow::Result<()> {
             .next()
             .unwrap_or_default();
         let warns = code.contains("warn!(") || code.contains("error!(");
-        let raises = code.contains("chancery_conditions") || code.contains("note_accept_error");
+        let raises = [
+            "chancery_conditions",
+            "crate::catalogue",
+            "note_accept_error",
+        ]
+        .iter()
+        .any(|name| code.contains(name));
         ensure!(
             !warns || raises || listed.contains(path) || tools.iter().any(|f| path.starts_with(f)),
             "{} logs a warning; raise a condition there, or list the file in this test",

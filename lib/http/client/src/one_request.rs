@@ -1,10 +1,9 @@
-//! Sends one HTTP/1.1 request over a new connection. [`chancery_http_client::Client`] also has time
+//! Sends one HTTP/1.1 request over a new connection. [`crate::Client`] also has time
 //! limits, retries and redirects.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chancery_http_client::{Roots, Tls};
 use http::request::Builder;
 use http::{Method, Request, Response, header};
 use rustls::pki_types::ServerName;
@@ -12,7 +11,7 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite};
 use url::{Host, Position, Url};
 
-use crate::proxy::Proxy;
+use crate::{Proxy, Roots, Tls};
 
 /// The CA certificates that this machine trusts for the web.
 ///
@@ -74,6 +73,6 @@ pub async fn send(
     bytes_max: usize,
 ) -> Result<Response<Bytes>, String> {
     let request = request.body(body).map_err(|e| e.to_string())?;
-    let response = chancery_http_client::send_over(stream, request, bytes_max).await;
+    let response = crate::send_over(stream, request, bytes_max).await;
     response.map_err(|e| e.to_string())
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use chancery_base::environment::{self, SystemClock};
 use chancery_base::log_file::LogFile;
-use chancery_conditions::catalogue::process::{LOG_BLOCKED, LOG_NOT_REOPENED};
 use tokio::signal::unix::{SignalKind, signal};
+
+use crate::catalogue::process::{LOG_BLOCKED, LOG_NOT_REOPENED};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -61,11 +61,7 @@ impl AgentPath {
     }
 
     /// The agent's ID. `fields` is an object with all fields of the method.
-    pub(crate) fn agent_id(
-        &self,
-        trust_domain: &TrustDomain,
-        fields: &Json,
-    ) -> Result<SpiffeId, String> {
+    pub fn agent_id(&self, trust_domain: &TrustDomain, fields: &Json) -> Result<SpiffeId, String> {
         let path = run::run(&self.0.nodes, &Evidence(fields));
         let path = path.map_err(|why| format!("template: agent-path: {why}"))?;
         SpiffeId::agent(trust_domain, &path)
