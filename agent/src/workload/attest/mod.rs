@@ -86,7 +86,7 @@ pub(crate) enum Attestor {
 }
 
 impl Attestor {
-    pub(super) fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Unix(_) => "unix",
             Self::K8s(_) => "k8s",
