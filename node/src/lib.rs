@@ -16,7 +16,6 @@ pub mod authz;
 pub mod backup;
 pub mod config;
 pub mod health;
-pub mod housekeeping;
 pub mod http_status;
 pub mod local_verbs;
 pub mod migrate;
@@ -24,7 +23,6 @@ pub mod pacing;
 mod plugins;
 pub mod ratelimit;
 pub mod service;
-pub mod swarm;
 
 /// The command line, for the fuzz targets: they use all of the server's parsers from this crate.
 pub use chancery_server_cli as cli;

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use super::parts::Parts;
 use super::settings::{agent_pruning, new_authorities};
 use crate::health::watch_upstream;
-use crate::housekeeping::{Housekeeping, Intervals};
+use chancery_housekeeping::{Housekeeping, Intervals};
 
 /// Creates and rotates authorities, and keeps what depends on them up to date: intermediates, the
 /// server's own SVID, and the roots that verify clients.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chancery_cluster::Storage;
 
-use crate::housekeeping::Intervals;
+use chancery_housekeeping::Intervals;
 
 /// Lets tests request faults in a folder of the data directory while the server runs.
 pub(super) fn arm(data_dir: &Path) {

@@ -17,7 +17,7 @@ use super::node::Node;
 use crate::config::Config;
 use crate::health::{AgentPort, Health};
 use crate::service::watch::Watches;
-use crate::swarm::Swarms;
+use chancery_swarm::Swarms;
 
 pub(super) struct Parts {
     pub(super) config: Config,

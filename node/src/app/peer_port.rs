@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::kubernetes::pod_membership;
 use super::parts::Parts;
 use crate::service::watch::AgentsKnown;
-use crate::swarm::SwarmPeerService;
+use chancery_swarm::SwarmPeerService;
 
 /// Serves the port on the runtime of consensus, until `stop`.
 pub(super) fn serve(

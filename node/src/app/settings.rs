@@ -12,8 +12,8 @@ use chancery_raft_store::model::AuthorityKind;
 use zeroize::Zeroizing;
 
 use crate::config::{CaKeyType, CaSubject, Config, DiskKeys, Keys, Pkcs11, Problem, TokenName};
-use crate::housekeeping::AgentPruning;
 use crate::pacing::Pacing;
+use chancery_housekeeping::AgentPruning;
 
 /// Settings of the configured PKCS#11 token.
 ///

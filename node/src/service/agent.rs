@@ -24,8 +24,8 @@ pub(super) use self::versions::AgentVersions;
 use super::page::{self, PageRequest};
 use super::status::{self, Subject};
 use super::{Context, permit, propagation, wire};
-use crate::housekeeping::events;
 use crate::pacing::Class;
+use chancery_housekeeping::events;
 
 pub(super) struct AgentService {
     context: Context,

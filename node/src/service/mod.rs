@@ -81,7 +81,7 @@ use self::watch::Watches;
 use crate::authz::{CallDeadline, Permit};
 use crate::pacing::{Pacing, Slots};
 use crate::ratelimit::{Allowance, RateLimits};
-use crate::swarm::Swarms;
+use chancery_swarm::Swarms;
 
 /// What the services share; one per node. Cheap to clone.
 #[derive(Clone)]

@@ -200,6 +200,29 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-transport",
             ],
         ),
+        (
+            "chancery-swarm",
+            &[
+                "chancery-api",
+                "chancery-base",
+                "chancery-cluster",
+                "chancery-identity",
+                "chancery-raft-store",
+                "chancery-telemetry",
+                "chancery-transport",
+                "chancery-web",
+            ],
+        ),
+        (
+            "chancery-housekeeping",
+            &[
+                "chancery-base",
+                "chancery-cluster",
+                "chancery-identity",
+                "chancery-issuance",
+                "chancery-raft-store",
+            ],
+        ),
         // Never the server's crates: their changes must not rebuild the command line and its tests.
         (
             "chancery-server-cli",
@@ -214,6 +237,8 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-node",
             &[
+                "chancery-housekeeping",
+                "chancery-swarm",
                 "chancery-template",
                 "chancery-plugin",
                 "chancery-kubernetes",

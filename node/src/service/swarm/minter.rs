@@ -24,7 +24,7 @@ use super::sign::{self, Key};
 use super::{audit, find, revoke, template};
 use crate::authz::CallDeadline;
 use crate::service::{Context, deadline, gate, permit};
-use crate::swarm::{Member, MintCall, ProvedRequest};
+use chancery_swarm::{Member, MintCall, ProvedRequest};
 
 pub(in crate::service) struct MinterService {
     context: Context,

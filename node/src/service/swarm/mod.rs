@@ -1,6 +1,6 @@
 //! `chancery.swarm.v1`: templates of swarms, their identities, and revocations.
 //!
-//! A mint call passes `minter` (who calls), `rights` (what it gets), `crate::swarm` (the quota) and
+//! A mint call passes `minter` (who calls), `rights` (what it gets), `chancery_swarm` (the quota) and
 //! `sign`. It writes nothing to the Raft log unless this node needs more quota.
 
 mod admin;

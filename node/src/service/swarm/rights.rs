@@ -7,7 +7,7 @@ use chancery_raft_store::model::{AuthorityKind, Swarm};
 use tonic::Status;
 
 use super::template;
-use crate::swarm::Member;
+use chancery_swarm::Member;
 
 /// Characters of a caller's text that an error repeats.
 const QUOTED_MAX: usize = 100;

@@ -27,22 +27,25 @@ const SEEN_MAX: usize = 200_000;
 
 /// An agent that has proved its identity.
 #[derive(Debug)]
-pub(crate) struct Member {
-    pub(crate) id: SpiffeId,
-    pub(crate) confirmation: Confirmation,
-    pub(crate) membership: Membership,
+pub struct Member {
+    /// Its SPIFFE ID.
+    pub id: SpiffeId,
+    /// The key that its WIT-SVID is bound to.
+    pub confirmation: Confirmation,
+    /// Its swarm, lineage and rights.
+    pub membership: Membership,
     /// Lifetime of its WIT-SVID in seconds.
-    pub(crate) ttl: i64,
+    pub ttl: i64,
     /// Its proof is bound to the request.
-    pub(crate) is_bound: bool,
+    pub is_bound: bool,
 }
 
 /// The request that a proof came with.
-pub(crate) struct ProvedRequest<'a> {
+pub struct ProvedRequest<'a> {
     /// [`wpt::request_hash`].
-    pub(crate) hash: String,
+    pub hash: String,
     /// The requested kinds of credentials.
-    pub(crate) kinds: &'a [i32],
+    pub kinds: &'a [i32],
 }
 
 impl ProvedRequest<'_> {
@@ -53,7 +56,7 @@ impl ProvedRequest<'_> {
 }
 
 /// The proof tokens that this node has accepted, until they expire.
-pub(crate) struct Proofs {
+pub struct Proofs {
     state: StateHandle,
     pub(super) single_use: SingleUse,
     /// Expiry, and a digest of WIT-SVID and `jti`.
@@ -73,7 +76,7 @@ impl Proofs {
     ///
     /// # Errors
     /// UNAUTHENTICATED; UNAVAILABLE if the leader must confirm the proof and cannot.
-    pub(crate) async fn check(
+    pub async fn check(
         &self,
         trust_domain: &TrustDomain,
         proof: &api::Proof,

@@ -15,7 +15,7 @@ pub(super) fn pruned_entry(trust_domain: &TrustDomain, entry: &Entry) {
 
 /// An entry was deleted with its agent: it was the alias of an agent that attested with a join
 /// token.
-pub(crate) fn cascade_deleted(trust_domain: &TrustDomain, entry: &Entry) {
+pub fn cascade_deleted(trust_domain: &TrustDomain, entry: &Entry) {
     tracing::info!(
         spiffe_id = id(trust_domain, &entry.spiffe_path),
         parent_id = id(trust_domain, &entry.parent_path),

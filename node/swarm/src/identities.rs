@@ -25,19 +25,20 @@ const FORGET_EVERY: Duration = Duration::from_secs(10);
 const FORGOTTEN_AT_ONCE: usize = 1_024;
 
 /// What the identities of one call have in common.
-pub(crate) struct MintCall {
+pub struct MintCall {
     /// [`Swarm::instance`].
-    pub(crate) instance: u64,
-    pub(crate) minter: String,
+    pub instance: u64,
+    /// SPIFFE ID of the caller.
+    pub minter: String,
     /// Unix seconds.
-    pub(crate) minted_at: i64,
+    pub minted_at: i64,
     /// Unix seconds.
-    pub(crate) end: i64,
+    pub end: i64,
 }
 
 /// The identities. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Identities {
+pub struct Identities {
     state: StateHandle,
     /// The number that marks the quota shares of this process.
     holder: u64,
@@ -62,7 +63,7 @@ impl Identities {
     }
 
     /// Remembers the identities of a call.
-    pub(crate) fn add(&self, call: MintCall, ids: &[SpiffeId]) {
+    pub fn add(&self, call: MintCall, ids: &[SpiffeId]) {
         let mut known = self.known();
         if known.by_id.len() + ids.len() > COUNT_MAX {
             let until = known.left_out.entry(call.instance).or_default();

@@ -11,7 +11,7 @@
 //! and an additional one does no harm.
 
 mod children;
-pub(crate) mod events;
+pub mod events;
 mod schedule;
 
 use std::time::Duration;

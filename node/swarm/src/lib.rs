@@ -1,4 +1,4 @@
-//! What a node keeps in memory for swarms. Their gRPC services are in `service::swarm`.
+//! What a node keeps in memory for swarms. Their gRPC services are in `node/src/service/swarm`.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -26,31 +26,37 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-pub(crate) use self::identities::{Identities, MintCall};
-pub(crate) use self::peers::{Peers, SwarmPeerService};
-pub(crate) use self::proofs::{Member, Proofs, ProvedRequest};
-pub(crate) use self::quotas::Quotas;
+pub use self::identities::{Identities, MintCall};
+pub use self::peers::{Peers, SwarmPeerService};
+pub use self::proofs::{Member, Proofs, ProvedRequest};
+pub use self::quotas::Quotas;
 use self::single_use::SingleUse;
 
 /// The parts of a node that serve swarms. Cheap to clone.
 #[derive(Clone)]
 pub struct Swarms {
     state: StateHandle,
-    pub(crate) issuers: SwarmIssuers,
-    pub(crate) quotas: Quotas,
-    pub(crate) identities: Identities,
-    pub(crate) peers: Peers,
-    pub(crate) proofs: Arc<Proofs>,
+    /// The issuers of WIT-SVIDs and WAGs.
+    pub issuers: SwarmIssuers,
+    /// This node's shares of the templates' limits.
+    pub quotas: Quotas,
+    /// The live identities that this node has minted.
+    pub identities: Identities,
+    /// Asks the other members for theirs.
+    pub peers: Peers,
+    /// Checks the credentials of calling agents.
+    pub proofs: Arc<Proofs>,
     /// Changes when there may be a new revocation or withdrawal.
-    pub(crate) revoked: watch::Sender<()>,
-    pub(crate) started: Instant,
-    /// Other clusters of the trust domain are above this one.
-    pub(crate) is_downstream: bool,
+    pub revoked: watch::Sender<()>,
+    /// When this node began to record identities.
+    pub started: Instant,
+    /// Whether this cluster has a parent cluster.
+    pub is_downstream: bool,
 }
 
 impl Swarms {
     /// Nothing is returned or forgotten until [`Swarms::run`] runs.
-    pub(crate) fn new(
+    pub fn new(
         state: StateHandle,
         members: MemberLink,
         issuers: SwarmIssuers,
@@ -73,7 +79,7 @@ impl Swarms {
     }
 
     /// The background work. Never returns.
-    pub(crate) async fn run(self) {
+    pub async fn run(self) {
         tokio::join!(
             self.quotas.run(),
             self.identities.run(),

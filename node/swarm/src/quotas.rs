@@ -26,7 +26,7 @@ const CLAIMS_APART: Duration = Duration::from_millis(20);
 
 /// This node's shares. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Quotas {
+pub struct Quotas {
     inner: Arc<Inner>,
 }
 
@@ -55,7 +55,7 @@ impl Held {
 
 /// What a call has taken from the quota. Dropping it frees the identities.
 #[must_use = "dropping it frees the identities"]
-pub(crate) struct Taken {
+pub struct Taken {
     held: Arc<Held>,
     demand: Demand,
     lease_end: Duration,
@@ -66,7 +66,7 @@ impl Taken {
     ///
     /// # Errors
     /// UNAVAILABLE if the lease has ended meanwhile: a revocation no longer waits for this node.
-    pub(crate) fn keep(mut self, state: &StateHandle) -> Result<(), Status> {
+    pub fn keep(mut self, state: &StateHandle) -> Result<(), Status> {
         if state.consensus().clock().boottime() >= self.lease_end {
             return Err(Status::unavailable(
                 "this node's quota expired while it was signing; try again",
@@ -107,7 +107,7 @@ impl Quotas {
     ///
     /// # Errors
     /// RESOURCE_EXHAUSTED at a limit of the template; UNAVAILABLE without a quorum.
-    pub(crate) async fn take(&self, swarm: &Swarm, demand: Demand) -> Result<Taken, Status> {
+    pub async fn take(&self, swarm: &Swarm, demand: Demand) -> Result<Taken, Status> {
         let held = self.held(swarm);
         let take = || {
             let (now, mut local) = (self.now(), held.local());

@@ -28,7 +28,7 @@ const PAGE_BYTES_MAX: usize = 3 << 20;
 
 /// All members, this node included. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Peers {
+pub struct Peers {
     state: StateHandle,
     members: MemberLink,
     own: Identities,
@@ -44,7 +44,7 @@ impl Peers {
     }
 
     /// A page of the identities of all nodes.
-    pub(crate) async fn list(
+    pub async fn list(
         &self,
         swarm: &Swarm,
         request: &api::ListIdentitiesRequest,
@@ -123,14 +123,14 @@ impl Peers {
 }
 
 /// Answers the other members.
-pub(crate) struct SwarmPeerService {
+pub struct SwarmPeerService {
     peers: PeerServer,
     swarms: Swarms,
 }
 
 impl SwarmPeerService {
     /// Serves the members that `peers` admits.
-    pub(crate) fn new(peers: PeerServer, swarms: Swarms) -> Self {
+    pub fn new(peers: PeerServer, swarms: Swarms) -> Self {
         Self { peers, swarms }
     }
 }
