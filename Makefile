@@ -1,7 +1,7 @@
 # Every target first installs missing tools and libraries (scripts/setup), which takes a
 # fraction of a second when nothing is missing.
 
-.PHONY: help setup setup-build setup-demo setup-demo-swarm build servers dist bin-dir demo demo-nested demo-swarm test test-long faults reliability sim planted bench cluster-bench token-rate scaling lint fmt clean
+.PHONY: help setup setup-build setup-lint setup-demo setup-demo-swarm setup-basic build servers dist bin-dir demo demo-nested demo-swarm test test-integrations test-long faults reliability sim planted bench cluster-bench token-rate scaling lint fmt clean
 
 # One feature set for every development build: cargo then builds nothing twice.
 # `faults` is among them, and never part of `make build`.
@@ -30,14 +30,8 @@ help: ## this list
 setup: ## install everything that the build and the tests need; compile RocksDB once
 	@scripts/setup
 
-setup-build:
-	@scripts/setup build
-
-setup-demo:
-	@scripts/setup demo
-
-setup-demo-swarm:
-	@scripts/setup demo-swarm
+setup-build setup-lint setup-demo setup-demo-swarm setup-basic:
+	@scripts/setup $(@:setup-%=%)
 
 build: setup-build ## every program, release mode
 	@scripts/progress $(CARGO) build --release --bins $(RELEASE)
@@ -64,14 +58,18 @@ demo-nested: servers ## nested clusters: a root and two downstream clusters; the
 demo-swarm: setup-demo-swarm servers ## 1,000 AI agents call a tool server; the leader is killed, a task revoked
 	@CHANCERY_BIN_DIR="$${CHANCERY_BIN_DIR:-$$(scripts/bin-dir debug)}" scripts/demo-swarm
 
-test: setup ## every test, small counts (ONLY=text: those with it in their name)
+test: setup-basic ## the tests that need only SoftHSM, without root (ONLY=text: those with it in their name)
 	@scripts/progress $(CARGO) build $(TESTED)
-	@scripts/test $(DEV) $(ONLY)
+	@scripts/test --profile basic $(DEV) $(ONLY)
 
-test-long: setup ## every test, full counts
+test-integrations: setup ## the tests with other people's programs, and those that need root (ONLY=text)
+	@scripts/progress $(CARGO) build $(TESTED)
+	@scripts/test --profile integrations $(DEV) $(ONLY)
+
+test-long: setup ## both with full counts, planted bugs and `make reliability`; takes hours
 	@scripts/progress $(CARGO) build $(TESTED)
 	@CHANCERY_TEST_LONG=1 scripts/test --profile long $(DEV)
-	@$(MAKE) --no-print-directory reliability
+	@$(MAKE) --no-print-directory planted reliability
 
 reliability: setup ## a fixed number of rounds of every fault; resumes after an interruption (SEED=n)
 	@scripts/progress $(CARGO) build $(FAULTS)
@@ -82,13 +80,12 @@ faults: setup ## faults on real processes for a quarter of an hour; needs root (
 	@scripts/progress $(CARGO) build $(FAULTS)
 	@$$(scripts/bin-dir faults)/chancery-faults $(ARGS)
 
-sim: setup ## simulated clusters: SEED=n runs one again, SEEDS=n that many
+sim: setup-build ## simulated clusters: SEED=n runs one again, SEEDS=n that many
 	@CHANCERY_SIM_SEED=$(SEED) CHANCERY_SIM_SEEDS=$(SEEDS) \
 		$(CARGO) test $(DEV) -p chancery-sim --test simulation -- --nocapture seeds_keep_every_invariant
 
 planted: setup ## planted bugs: each must be caught (ONLY=name,name: these)
-	@CHANCERY_PLANTED=$(or $(ONLY),all) \
-		$(CARGO) test $(DEV) -p chancery-tests --test integration -- --nocapture planted_bugs_are_caught
+	@CHANCERY_PLANTED=$(or $(ONLY),all) $(CARGO) test $(DEV) --test planted -- --nocapture
 
 bench: build ## benchmarks of every component and the machine's limits, into docs/capacity.md
 	@scripts/progress $(CARGO) bench $(BENCHES) --no-run
@@ -108,14 +105,14 @@ scaling: setup ## signing rate of 1, 2 and 4 downstream clusters of one root
 	@scripts/progress $(CARGO) build --release --bins -p chancery-node -p chancery-agent -p chancery-tests
 	@$$(scripts/bin-dir)/chancery-scaling $(ARGS)
 
-lint: setup-build ## rustfmt, dependencies (licences, advisories), clippy, ruff, shellcheck
+lint: setup-lint ## rustfmt, dependencies (licences, advisories), shell, Python and Go files, clippy, rustdoc
 	@$(CARGO) fmt --all --check
 	@scripts/deny
-	@$(CARGO) clippy $(DEV) --all-targets -- -D warnings
-	@ruff="$$(scripts/wheel-program ruff)" && "$$ruff" check --quiet --no-cache
-	@scripts/lint-shell
+	@scripts/lint-scripts
+	@$(CARGO) clippy $(DEV) --all-targets --test planted -- -D warnings
+	@RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(DEV) --no-deps --quiet
 
-fmt: setup ## format
+fmt: ## format
 	@$(CARGO) fmt --all
 
 clean: ## remove build output, not the RocksDB archive

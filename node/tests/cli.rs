@@ -12,6 +12,8 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
+
 /// Runs the program in an environment without its variables.
 fn chancery(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_chancery"))
@@ -51,10 +53,8 @@ fn a_failure_is_on_standard_error_with_code_1() {
 struct Server(Child);
 
 impl Server {
-    fn signal(&self, name: &str) {
-        let pid = self.0.id().to_string();
-        let sent = Command::new("kill").args([name, &pid]).status();
-        assert!(sent.expect("there is a program kill").success());
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.0), signal).expect("the server runs");
     }
 
     /// Waits until `path` holds `text`.
@@ -113,11 +113,11 @@ fn a_log_file_is_opened_again_when_who_renamed_it_says_so() {
     assert!(first.contains("\"filename\":\"node/src/"), "{first}");
 
     fs::rename(&log, &rotated).unwrap();
-    server.signal("-USR2");
+    server.signal(Signal::USR2);
     server.until(&log, "\"log file opened again\"");
     assert!(fs::read_to_string(&rotated).unwrap().starts_with(&first));
 
-    server.signal("-TERM");
+    server.signal(Signal::TERM);
     let deadline = Instant::now() + Duration::from_secs(60);
     let ended = loop {
         if let Some(status) = server.0.try_wait().unwrap() {

@@ -16,6 +16,7 @@ use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::server::entry::v1::{BatchCreateEntryRequest, ListEntriesRequest};
 use chancery_api::spire::api::types;
 use rustix::fs::{FlockOperation, flock};
+use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -170,6 +171,12 @@ impl Ports {
         }
         bail!("no 50 consecutive ports are free between 20000 and 30000")
     }
+}
+
+/// Sends a signal to a process.
+pub fn kill(pid: u32, signal: Signal) -> anyhow::Result<()> {
+    let process = Pid::from_raw(pid.try_into()?).context("process 0")?;
+    kill_process(process, signal).with_context(|| format!("kill {pid}"))
 }
 
 /// Calls `check` until it returns a value, for at most `limit`.
@@ -358,13 +365,8 @@ impl Cluster {
 
     /// Sends a signal to a node.
     pub fn signal(&self, id: &str, signal: i32) -> anyhow::Result<()> {
-        let pid = self.node(id)?.pid.to_string();
-        let output = Command::new("kill")
-            .arg(format!("-{signal}"))
-            .arg(pid)
-            .output()?;
-        ensure!(output.status.success(), "kill: {}", text(&output));
-        Ok(())
+        let signal = Signal::from_named_raw(signal).context("an unknown signal")?;
+        kill(self.node(id)?.pid, signal)
     }
 
     /// Restarts a node (`all`: every node) with `env` and waits until it is ready.
@@ -523,10 +525,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         // A process stopped by SIGSTOP does not handle SIGTERM.
         for node in &self.file.nodes {
-            let _ = Command::new("kill")
-                .arg("-CONT")
-                .arg(node.pid.to_string())
-                .output();
+            let _ = kill(node.pid, Signal::CONT);
         }
         let down = Command::new(root().join("deploy/local/down"))
             .arg("--dir")

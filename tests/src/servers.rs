@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context as _, ensure};
-use rustix::process::geteuid;
+use rustix::process::{Signal, geteuid};
 
 use crate::cluster::{Ports, bin_dir, root, text};
 
@@ -107,8 +107,9 @@ impl Servers {
 impl Drop for Servers {
     fn drop(&mut self) {
         for server in self.all() {
-            if let Ok(pid) = fs::read_to_string(server.dir.join("run/pid")) {
-                let _ = Command::new("kill").args(["-KILL", pid.trim()]).output();
+            let pid = fs::read_to_string(server.dir.join("run/pid")).unwrap_or_default();
+            if let Ok(pid) = pid.trim().parse() {
+                let _ = crate::cluster::kill(pid, Signal::KILL);
             }
         }
     }

@@ -563,7 +563,7 @@ mod tests {
         assert_eq!(other.expect_err("no server").message(), "no server");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn get_valid_token_while_servers_hang_returns_it_at_once() {
         let (entry, bundle) = entry(Host::default().entry("a", &["unix:uid:1"], ""));
         let (server, tokens) = fake_server(1);
@@ -575,7 +575,7 @@ mod tests {
         for _ in 0..3 {
             let began = Instant::now();
             assert_eq!(get().await.expect("is valid"), first);
-            assert!(began.elapsed() < Duration::from_secs(2));
+            assert!(began.elapsed() < 2 * RENEWAL_WAIT);
         }
         // The renewal continues in the background.
         server.issued_at.store(environment::now(), Ordering::SeqCst);
@@ -624,7 +624,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn get_all_while_servers_hang_returns_the_valid_tokens() {
         let host = Host::default()
             .entry("a", &["unix:uid:1"], "")

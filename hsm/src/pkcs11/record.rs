@@ -571,12 +571,13 @@ mod tests {
             .lock()
             .expect_err("a directory has the name of the record file");
         assert!(error.to_string().contains("pin.tried"), "{error}");
-        if rustix::process::geteuid().is_root() {
-            return;
-        }
         std::fs::remove_dir(locked.join("pin.tried")).expect("removes");
         std::fs::set_permissions(&locked, PermissionsExt::from_mode(0o500)).expect("locks");
-        assert_eq!(lock(&places).path(), data.join("pin.tried"));
+        // Root with its capabilities can still write there; `make test` drops them.
+        let is_writable = tempfile::tempfile_in(&locked).is_ok();
+        let folder = if is_writable { &locked } else { &data };
+        assert_eq!(lock(&places).path(), folder.join("pin.tried"));
+        std::fs::set_permissions(&locked, PermissionsExt::from_mode(0o700)).expect("unlocks");
     }
 
     #[test]

@@ -19,7 +19,7 @@ use chancery_tests::tls::connect_admin;
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::Value;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
 
@@ -204,7 +204,7 @@ async fn downstream_cluster_attach_then_retire_updates_cluster_list() -> anyhow:
     ensure!(refused.code() == Code::PermissionDenied, "{refused:?}");
     ensure!(children(&cluster, first)?.is_empty());
 
-    // The first answer is the bundle; a change on another node arrives within a second.
+    // The first answer is the bundle; a change on another node is pushed.
     for key in ["kept", "given-up"] {
         department.publish(first, key).await?;
     }
@@ -212,17 +212,21 @@ async fn downstream_cluster_attach_then_retire_updates_cluster_list() -> anyhow:
     let mut attached = department.attach(second, &["kept", "given-up"]).await??;
     let keys = attached.keys().await?;
     ensure!(has(&keys, "kept") && has(&keys, "given-up"), "{keys:?}");
-    let request = bundle_api::AppendBundleRequest {
-        jwt_authorities: vec![jwt_key("appended")?],
-        ..Default::default()
+    let mut admin = BundleClient::new(connect_admin(&third.admin_socket).await?);
+    // The stream's periodic check, every 5 s, could not deliver this many in time.
+    let changes = async {
+        for key in (0..12).map(|n| format!("appended-{n}")) {
+            let request = bundle_api::AppendBundleRequest {
+                jwt_authorities: vec![jwt_key(&key)?],
+                ..Default::default()
+            };
+            admin.append_bundle(request).await?;
+            while !has(&attached.keys().await?, &key) {}
+        }
+        anyhow::Ok(())
     };
-    let admin = connect_admin(&third.admin_socket).await?;
-    BundleClient::new(admin).append_bundle(request).await?;
-    let written = Instant::now();
-    while !has(&attached.keys().await?, "appended") {}
-    let took = written.elapsed();
-    println!("a bundle change arrived after {took:?}");
-    ensure!(took < Duration::from_secs(1), "arrived after {took:?}");
+    let pushed = timeout(LIMIT, changes).await;
+    pushed.context("changes of the bundle are not pushed")??;
 
     // Every node lists the cluster with its CA certificates and keys.
     department.request_ca(first).await?;

@@ -250,9 +250,8 @@ async fn restart_both(
         let is_meant = |node: &&String| node.lines().any(|line| line == format!("id={id}"));
         let node = nodes.iter().find(is_meant).context("the node")?;
         let pid = node.lines().find_map(|line| line.strip_prefix("pid="));
-        let mut kill = std::process::Command::new("kill");
-        let killed = kill.arg("-9").arg(pid.context("a process")?).status()?;
-        ensure!(killed.success(), "node {id} did not run");
+        let pid = pid.context("a process")?.parse()?;
+        chancery_tests::cluster::kill(pid, rustix::process::Signal::KILL)?;
     }
     let restarts = [up(ids[0])?, up(ids[1])?];
     let done = meanwhile.await;

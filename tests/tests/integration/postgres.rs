@@ -13,6 +13,7 @@ use chancery_tests::cluster::{Cluster, Options, bin_dir, count, eventually, text
 use chancery_tests::host::Host;
 use chancery_tests::notify::Manager;
 use chancery_tests::pages::Pages;
+use rustix::process::{Pid, Signal, kill_process_group};
 
 const PAGE: &str = "docs/postgresql.md";
 /// An SVID is renewed after half its life of 30 s; the test polls for it.
@@ -287,14 +288,13 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         // This signal ends PostgreSQL's processes at once.
-        kill_group(&mut self.process, "-QUIT");
+        kill_group(&mut self.process, Signal::QUIT);
     }
 }
 
 /// Ends a process group.
-fn kill_group(process: &mut Child, signal: &str) {
-    let group = format!("-{}", process.id());
-    let _ = Command::new("kill").args([signal, "--", &group]).output();
+fn kill_group(process: &mut Child, signal: Signal) {
+    let _ = kill_process_group(Pid::from_child(process), signal);
     let _ = process.wait();
 }
 
@@ -332,7 +332,7 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         // On SIGTERM the agent removes the SVID files.
-        kill_group(&mut self.process, "-TERM");
+        kill_group(&mut self.process, Signal::TERM);
     }
 }
 

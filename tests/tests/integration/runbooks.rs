@@ -242,15 +242,14 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     members(&one, 3, 0).await?;
     belongs_to_service(&one)?;
     // A file that root left there.
-    if rustix::process::geteuid().is_root() {
-        two.run("systemctl stop chancery; chown 0 /var/lib/chancery/identity")?;
-        let refused = text(&two.output("systemctl start chancery")?);
-        ensure!(refused.contains("identity belongs to root"), "{refused}");
-        let (_, advice) = refused.split_once("; run `").context("a command")?;
-        let (repair, _) = advice.split_once('`').context("its end")?;
-        let repair = repair.replace(&two.dir().display().to_string(), "");
-        two.run(&format!("{repair}; systemctl start chancery"))?;
-    }
+    ensure!(rustix::process::geteuid().is_root(), "needs root");
+    two.run("systemctl stop chancery; chown 0 /var/lib/chancery/identity")?;
+    let refused = text(&two.output("systemctl start chancery")?);
+    ensure!(refused.contains("identity belongs to root"), "{refused}");
+    let (_, advice) = refused.split_once("; run `").context("a command")?;
+    let (repair, _) = advice.split_once('`').context("its end")?;
+    let repair = repair.replace(&two.dir().display().to_string(), "");
+    two.run(&format!("{repair}; systemctl start chancery"))?;
     pages.finish()
 }
 

@@ -202,5 +202,9 @@ fn check_environment_reports_key_files_that_others_can_access() {
     assert_eq!(refused(), [directory, passphrase]);
     mode("keys", 0o2770);
     mode("pass", 0o440);
-    assert_eq!(refused(), [] as [&str; 0]);
+    // A group may read only files of root, as systemd and Kubernetes provide them.
+    match rustix::process::geteuid().is_root() {
+        true => assert_eq!(refused(), [] as [&str; 0]),
+        false => assert_eq!(refused(), [passphrase]),
+    }
 }

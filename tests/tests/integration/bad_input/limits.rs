@@ -51,13 +51,13 @@ async fn attest_agent_is_limited_to_one_per_second_per_address() -> anyhow::Resu
     let first = attest(channel.clone(), patient).await;
     assert_eq!(first.message(), MALFORMED);
     // The next attestation is allowed a second later, after this call's deadline: it fails at once.
+    // Had it waited, the client would have ended the call with another status.
     let watch = Instant::now();
     let second = attest(channel.clone(), hasty).await;
     assert_eq!(
         (second.code(), second.message()),
         (Code::ResourceExhausted, TOO_LATE)
     );
-    ensure!(watch.elapsed() < hasty, "it waited {:?}", watch.elapsed());
     let other = attest(from(loopback(3)).await?, hasty).await;
     assert_eq!(other.message(), MALFORMED, "another address");
     // A new connection from the first address waits for the rate limit and succeeds.

@@ -9,7 +9,7 @@ use chancery_api::workload::X509svidRequest;
 use chancery_api::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
 use chancery_tests::agent::Agent;
 use chancery_tests::cluster::{Cluster, Options, count};
-use chancery_tests::host::Host;
+use chancery_tests::host::{Host, Setup};
 use chancery_tests::tls::connect_admin;
 use chancery_tests::workload::{ids, request};
 
@@ -53,7 +53,7 @@ async fn fill(cluster: &Cluster, entries: usize) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_entry_reaches_workload_within_limit() -> anyhow::Result<()> {
+async fn new_entry_without_polling_reaches_workload() -> anyhow::Result<()> {
     let (agents, entries, rounds) = (count(30, 500), count(2_000, 100_000), count(20, 300));
     let cluster = Cluster::start(&Options {
         keys: "memory",
@@ -64,7 +64,12 @@ async fn new_entry_reaches_workload_within_limit() -> anyhow::Result<()> {
     for number in 0..agents {
         watching.push(simulated(&cluster, number).await?);
     }
-    let host = Host::start(&cluster).await?;
+    // An entry that is not pushed never arrives.
+    let setup = Setup {
+        more: "sync_interval = '1h'\n",
+        ..Setup::of(&cluster)
+    };
+    let host = Host::join(&cluster, setup).await?;
     let uid = rustix::process::geteuid().as_raw();
     let entry = |n: usize| host.entry(&cluster, &format!("/pushed/{n}"), uid);
     cluster.create(&cluster.nodes()[0], vec![entry(0)]).await?;
@@ -109,8 +114,6 @@ async fn new_entry_reaches_workload_within_limit() -> anyhow::Result<()> {
         "push: {agents} agents watch, {entries} entries: from the return of the creation to the SVID in a workload's \
          hand p50 {p50:.1?}, p99 {p99:.1?} of {rounds}"
     );
-    // The goal is 100 ms in a release build on an otherwise idle machine.
-    ensure!(p99 < Duration::from_secs(5), "{waits:?}");
     for task in watching {
         ensure!(!task.is_finished(), "an agent stopped watching");
         task.abort();
