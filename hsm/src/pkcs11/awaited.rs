@@ -187,6 +187,7 @@ impl Shared {
     /// Tries to open the token until it is open or the signer is dropped.
     fn open(&self, runtime: &Handle) {
         let mut told = String::new();
+        let mut has_failed = false;
         loop {
             lock(&self.opening).began = Some(environment::instant());
             let opened = Pkcs11Signer::open_blocking(&self.config, self.council.get().cloned());
@@ -201,10 +202,16 @@ impl Shared {
                 Err(error) => error,
             };
             let text = error.to_string();
-            if text != told {
+            // SoftHSM cannot describe a token while another process that shares it logs in.
+            let may_pass =
+                matches!(&error, SignerError::Call { call, .. } if call == "C_GetTokenInfo");
+            if may_pass && !has_failed {
+                tracing::info!(%error, "the token is not ready; trying again");
+            } else if text != told {
                 tracing::error!(%error, "the token cannot be used; trying again");
                 told = text;
             }
+            has_failed = true;
             restart_if_lost(&self.config.module, &error);
             let mut opening = lock(&self.opening);
             opening.began = None;

@@ -87,6 +87,34 @@ async fn sign_token_replaced_by_its_backup_needs_no_restart() -> anyhow::Result<
     Ok(())
 }
 
+/// SoftHSM fails like this while another process that shares the token logs in.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_token_info_fails_once_logs_no_error() -> anyhow::Result<()> {
+    const ERROR: &str = "the token cannot be used";
+    let failing = |rule| Control {
+        rules: vec![rule],
+        ..Control::default()
+    };
+    let rule = || Rule::fails(Call::GetTokenInfo, "CKR_GENERAL_ERROR");
+    let mut bench = Bench::new(1, RIGHT)?;
+    bench.set_all(&failing(rule().times(1)))?;
+    bench.start_all()?;
+    until_signs(&bench, 0).await?;
+    let log = bench.nodes[0].log()?;
+    ensure!(
+        log.contains("C_GetTokenInfo") && !log.contains(ERROR),
+        "{log}"
+    );
+
+    bench.nodes[0].kill();
+    bench.set_all(&failing(rule()))?;
+    bench.start_all()?;
+    eventually("the error of a lasting failure", LIMIT, || async {
+        Ok(bench.nodes[0].log()?.contains(ERROR).then_some(()))
+    })
+    .await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn login_device_error_is_no_wrong_pin_and_is_tried_once() -> anyhow::Result<()> {
     let mut bench = Bench::new(3, RIGHT)?;
