@@ -38,7 +38,7 @@ enum Section {
 #[tokio::main]
 #[allow(
     clippy::print_stdout,
-    reason = "prints rows that are not written to the page"
+    reason = "prints the targets, which are not written to the page"
 )]
 async fn main() -> anyhow::Result<()> {
     let (name, text) = match Args::parse().section {
@@ -48,13 +48,16 @@ async fn main() -> anyhow::Result<()> {
         }
         Section::Cluster { only, seconds } => {
             let table = ratios::table(&only, seconds).await?;
+            println!("{table}");
             if !only.is_empty() {
-                println!("{table}");
                 return Ok(());
             }
             let command = format!("make cluster-bench ARGS='--seconds {seconds}'");
             let settings = Settings::now(&command, "`make dist`", &std::env::temp_dir());
-            ("cluster", format!("{table}\n{settings}"))
+            (
+                "cluster",
+                format!("{}\n{settings}", table.without_targets()),
+            )
         }
     };
     let path = root().join("docs/capacity.md");

@@ -1,12 +1,10 @@
-//! The text below the figures of a section: command, date, version and machine of the measurement.
+//! The text below the figures of a section: command, version and machine of the measurement.
 
 use std::fmt;
 use std::path::Path;
 use std::process::Command;
 
-use chancery_base::environment;
 use chancery_load::report::Machine;
-use time::OffsetDateTime;
 
 use crate::cluster::root;
 
@@ -14,7 +12,6 @@ use crate::cluster::root;
 pub struct Settings {
     command: String,
     build: &'static str,
-    date: String,
     machine: Machine,
     file_system: String,
     commit: String,
@@ -25,11 +22,9 @@ impl Settings {
     /// Settings of a measurement that `command` has just made, with programs built by `build` and
     /// data in `folder`.
     pub fn now(command: &str, build: &'static str, folder: &Path) -> Self {
-        let today = OffsetDateTime::from_unix_timestamp(environment::now());
         Self {
             command: command.into(),
             build,
-            date: today.map_or_else(|_| "an unknown day".into(), |day| day.date().to_string()),
             machine: Machine::own(),
             file_system: file_system(folder).unwrap_or_else(|| "an unknown file system".into()),
             commit: said(Command::new("git").args(["describe", "--always", "--dirty"])),
@@ -48,9 +43,8 @@ impl fmt::Display for Settings {
         } = &self.machine;
         writeln!(
             f,
-            "`{}` on {}: {cpu}, {cores} cores, {} GiB of memory, {system}, data on {}.",
+            "`{}`: {cpu}, {cores} cores, {} GiB of memory, {system}, data on {}.",
             self.command,
-            self.date,
             memory_bytes >> 30,
             self.file_system,
         )?;

@@ -14,7 +14,7 @@ mod million;
 mod registry;
 mod signing;
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use clap::ValueEnum;
 use loads::Loads;
@@ -53,14 +53,47 @@ pub enum Part {
     Million,
 }
 
+/// Measured figures. `Display` writes them with their targets.
+#[derive(Debug)]
+pub struct Table(Vec<Ratio>);
+
+impl Table {
+    /// The table for the manual, which has no targets.
+    #[must_use]
+    pub fn without_targets(&self) -> String {
+        let mut lines = vec![
+            "| measurement | result | limit | ratio |\n| --- | ---: | ---: | ---: |\n".to_owned(),
+        ];
+        for row in &self.0 {
+            let Ratio {
+                what,
+                figure,
+                limit,
+                ratio,
+                ..
+            } = row;
+            // In a row without a limit, the ratio compares the figure with its target.
+            let ratio = if limit.is_empty() { "" } else { ratio.as_str() };
+            lines.push(format!("| {what} | {figure} | {limit} | {ratio} |\n"));
+        }
+        lines.concat()
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "| measurement | result | limit | ratio | target | met |")?;
+        writeln!(f, "| --- | ---: | ---: | ---: | ---: | --- |")?;
+        self.0.iter().try_for_each(|row| writeln!(f, "{row}"))
+    }
+}
+
 /// The table of these parts, or of all if `only` is empty.
 ///
 /// # Errors
 /// A measurement failed.
-pub async fn table(only: &[Part], seconds: u64) -> anyhow::Result<String> {
-    let mut table = String::from(
-        "| measurement | result | limit | ratio | target | met |\n| --- | ---: | ---: | ---: | ---: | --- |\n",
-    );
+pub async fn table(only: &[Part], seconds: u64) -> anyhow::Result<Table> {
+    let mut table = Vec::new();
     for part in Part::value_variants() {
         if !only.is_empty() && !only.contains(part) {
             continue;
@@ -83,11 +116,9 @@ pub async fn table(only: &[Part], seconds: u64) -> anyhow::Result<String> {
             Part::Fleet => fleet::rows(&loads).await?,
             Part::Million => million::rows(loads).await?,
         };
-        for row in rows {
-            writeln!(table, "{row}")?;
-        }
+        table.extend(rows);
     }
-    Ok(table)
+    Ok(Table(table))
 }
 
 impl fmt::Display for Ratio {
@@ -166,6 +197,17 @@ mod tests {
             missed.to_string(),
             "| x | 9,999 /s | 20,000 /s | 50 % | 50 % | **no** |"
         );
+    }
+
+    #[test]
+    fn without_targets_row_without_limit_has_no_ratio() {
+        let table = Table(vec![
+            part("x", "/s", 1.0, 4.0, 0.5, "50 %"),
+            bound("y", "6 s".into(), 6.0, 5.0, "5 s"),
+        ]);
+        let page = table.without_targets();
+        let rows: Vec<_> = page.lines().skip(2).collect();
+        assert_eq!(rows, ["| x | 1 /s | 4 /s | 25 % |", "| y | 6 s |  |  |"]);
     }
 
     #[test]
