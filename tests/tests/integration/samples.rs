@@ -1,5 +1,5 @@
-//! Opens data that released versions wrote. `docs/releases.md` names the commit of each feature
-//! level.
+//! Opens data that released versions wrote. `docs/releases.md` names the commit of each released
+//! feature level.
 
 use std::fs::File;
 use std::process::{Child, Command, Stdio};
@@ -31,7 +31,7 @@ struct Sample {
     keys: &'static str,
 }
 
-/// Written by the last version without feature levels, with keys in memory.
+/// Written by the last version without feature levels (commit `72712cf`), with keys in memory.
 const LEVEL_0: Sample = Sample {
     archive: "level-0.tar.gz",
     peer: "127.0.0.1:19732",
@@ -474,7 +474,8 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
         "{archives:?}"
     );
     let page = std::fs::read_to_string(root().join("docs/releases.md"))?;
-    for level in 0..=FEATURE_LEVEL {
+    // The first release has level 6.
+    for level in 6..=FEATURE_LEVEL {
         ensure!(
             page.contains(&format!("\n| {level} | ")),
             "docs/releases.md has no row for feature level {level}"
