@@ -43,6 +43,15 @@ pub fn become_plugin_if_requested() {
     std::process::exit(127);
 }
 
+/// A command for `program`, which the kernel kills when the thread that spawns it ends.
+pub fn dependent_command(program: &Path) -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command
+        .arg(program)
+        .env(PARENT_VARIABLE, std::process::id().to_string());
+    command
+}
+
 /// Checks that other users cannot change the program, and its checksum.
 pub(crate) fn check(config: &PluginConfig) -> Result<(), String> {
     let path = config.command.display();
@@ -91,11 +100,9 @@ impl Process {
         config: &PluginConfig,
         folder: &Path,
     ) -> Result<(Self, [pipe::Receiver; 2]), String> {
-        let mut command = Command::new("/proc/self/exe");
+        let mut command = dependent_command(&config.command);
         command
-            .arg(&config.command)
             .args(&config.arguments)
-            .env(PARENT_VARIABLE, std::process::id().to_string())
             .env(config.kind.as_str(), config.kind.as_str())
             .env("PLUGIN_PROTOCOL_VERSIONS", "1")
             // Older plugins know only the second variable.
