@@ -58,6 +58,7 @@ pub use local_verb::{
     HsmInit, KEY_TYPES, LocalVerb, MigrateConfig, ReceivedBackup, RunLocal, ServerFlags,
 };
 pub use session::Format;
+pub use verbs::dev::{Dev, DevKeys};
 use verbs::{
     agent, backup, bundle, cluster, completion, debug, entry, federation, healthcheck, hsm,
     issuance, k8s, localauthority, logger, man, migrate, mint, oidc, server, swarm, token,
@@ -111,6 +112,7 @@ enum Exit {
     disable_help_subcommand = true,
     max_term_width = 100,
     after_help = "Examples:\n  \
+        chancery dev\n  \
         chancery server run -config /etc/chancery/chancery.toml\n  \
         chancery entry create -parentID spiffe://example.org/node -spiffeID spiffe://example.org/web -selector unix:uid:1000\n  \
         chancery cluster status"
@@ -122,6 +124,8 @@ struct CommandLine {
 
 #[derive(Debug, Subcommand)]
 enum Noun {
+    /// Runs a cluster and an agent on this machine, for learning and tests
+    Dev(Dev),
     /// Runs the server, or checks its configuration
     #[command(
         subcommand,
@@ -287,6 +291,7 @@ fn is_spire_server(name: &OsStr) -> bool {
 
 fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<(), CliError> {
     match noun {
+        Noun::Dev(flags) => LocalVerb::Dev(flags).run(host, run_local),
         Noun::Server(verb) => LocalVerb::from(verb).run(host, run_local),
         Noun::Run(verb) => LocalVerb::from(verb).run(host, run_local),
         Noun::Validate(verb) => LocalVerb::from(verb).run(host, run_local),

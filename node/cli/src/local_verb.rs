@@ -22,6 +22,8 @@ pub enum LocalVerb {
     ServerRun(ServerFlags),
     /// `server validate`, `validate`
     ServerValidate(ServerFlags),
+    /// `dev`
+    Dev(crate::Dev),
     /// `cluster init`
     ClusterInit(ClusterInit),
     /// `cluster rejoin`

@@ -22,6 +22,7 @@ pub fn run(verb: LocalVerb, host: &mut Host<'_>) -> anyhow::Result<()> {
     match verb {
         LocalVerb::ServerRun(flags) => server::run(flags, host),
         LocalVerb::ServerValidate(flags) => server::validate(flags, host),
+        LocalVerb::Dev(flags) => chancery_dev::run(&flags, host),
         LocalVerb::ClusterInit(verb) => cluster::init(&verb, host),
         LocalVerb::ClusterRejoin(verb) => cluster::rejoin(&verb, host),
         LocalVerb::ClusterRecover(verb) => recover::run(&verb, host),

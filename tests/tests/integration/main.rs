@@ -19,6 +19,7 @@ mod cluster;
 mod conditions;
 mod confirmed_writes;
 mod custody;
+mod dev;
 mod disk_keys;
 mod disks;
 mod entries;

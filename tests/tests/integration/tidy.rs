@@ -234,9 +234,22 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-identity",
             ],
         ),
+        // Never the server's crates: it runs servers as processes.
+        (
+            "chancery-dev",
+            &[
+                "chancery-api",
+                "chancery-base",
+                "chancery-client",
+                "chancery-identity",
+                "chancery-plugin",
+                "chancery-server-cli",
+            ],
+        ),
         (
             "chancery-node",
             &[
+                "chancery-dev",
                 "chancery-housekeeping",
                 "chancery-swarm",
                 "chancery-template",

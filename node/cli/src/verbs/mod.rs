@@ -6,6 +6,7 @@ pub(crate) mod bundle;
 pub(crate) mod cluster;
 pub(crate) mod completion;
 pub(crate) mod debug;
+pub(crate) mod dev;
 pub(crate) mod entry;
 pub(crate) mod federation;
 pub(crate) mod healthcheck;

@@ -1,0 +1,157 @@
+//! `chancery dev`: a cluster and an agent on one machine, without configuration.
+//!
+//! It does what an administrator would do. It writes configuration files, runs `chancery` and
+//! `chancery-agent` as child processes, and calls the admin socket. So it uses none of the server's
+//! crates.
+//!
+//! 1. `folder` locks the folder, and `settings` combines the flags with what the folder remembers.
+//! 2. `cluster` starts the root cluster, and then all departments at once.
+//! 3. `summary` prints how to use them.
+//! 4. `supervise` restarts processes that end, until a signal stops everything.
+//!
+//! Invariants:
+//!
+//! - No child outlives this process. The kernel kills a child when the *thread* that started it
+//!   ends, so all of this crate runs on the main thread.
+//! - Files are deleted only in folders that have the lock file of `chancery dev`.
+
+mod admin;
+mod attestation;
+mod cluster;
+mod config;
+mod folder;
+mod layout;
+mod ports;
+mod process;
+mod programs;
+mod settings;
+mod signals;
+mod summary;
+mod supervise;
+
+use anyhow::Context as _;
+use chancery_base::environment::Stopwatch;
+use chancery_server_cli::{Dev, DevKeys, Format, Host};
+use futures::future::try_join_all;
+use rustix::fs::Mode;
+
+use crate::cluster::Cluster;
+use crate::folder::Folders;
+use crate::layout::Layout;
+use crate::ports::Ports;
+use crate::programs::Programs;
+use crate::settings::{Settings, Stored};
+use crate::signals::Signals;
+
+/// Runs until SIGINT, SIGTERM or SIGHUP. Must be called on the main thread.
+///
+/// # Errors
+/// Why the cluster did not start. Everything that had started is stopped.
+pub fn run(flags: &Dev, host: &mut Host<'_>) -> anyhow::Result<()> {
+    // Nodes and agents refuse files that others can write. The folder itself is private.
+    rustix::process::umask(Mode::from_raw_mode(0o022));
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("cannot start the runtime")?;
+    runtime.block_on(run_until_stopped(flags, host))
+}
+
+/// What all clusters of one run share.
+struct Setup {
+    folders: Folders,
+    settings: Settings,
+    programs: Programs,
+    log_level: String,
+}
+
+async fn run_until_stopped(flags: &Dev, host: &mut Host<'_>) -> anyhow::Result<()> {
+    let uptime = Stopwatch::start();
+    // First, so that a signal leaves no temporary folder behind.
+    let mut signals = Signals::register().context("cannot handle signals")?;
+    let programs = Programs::find(flags)?;
+    let folders = Folders::open(flags.dir.as_deref(), host)?;
+    let stored = Stored::load(folders.state())?;
+    let settings = Settings::new(flags, stored.as_ref(), programs.softhsm.is_some())?;
+    let mut setup = Setup {
+        folders,
+        settings,
+        programs,
+        log_level: flags.log_level.clone(),
+    };
+
+    // The ports stay reserved while a node is down.
+    let mut ports = Ports::default();
+    let mut clusters = Vec::new();
+    for number in 0..=setup.settings.departments {
+        let layout = Layout::new(&setup.folders, number);
+        let stored = stored.as_ref().and_then(|stored| stored.ports_of(number));
+        let addresses = ports.reserve(setup.settings.nodes, stored)?;
+        clusters.push(Cluster::new(&setup, layout, addresses, stored.is_none())?);
+    }
+
+    note(host, &summary::starting(&setup));
+    let started = tokio::select! {
+        started = start(flags, &mut setup, &mut clusters, host) => Some(started),
+        () = signals.stop.received() => None,
+    };
+    let result = async {
+        let Some(started) = started else {
+            return Ok(());
+        };
+        started?;
+        host.out(&match flags.output {
+            Format::Pretty => summary::text(&setup, &clusters, uptime.elapsed()),
+            Format::Json => summary::json(&setup, &clusters, uptime.elapsed()),
+        })?;
+        supervise::until_signal(&mut clusters, flags.restart_after, &mut signals, host).await;
+        anyhow::Ok(())
+    };
+    let result = result.await;
+
+    // The state in a temporary folder needs no orderly stop: dropping a process kills it.
+    if !setup.folders.is_temporary() {
+        supervise::stop(&mut clusters, &mut signals).await;
+    }
+    drop(clusters);
+    result?;
+    let stopped = summary::stopped(&setup.folders);
+    drop(setup);
+    note(host, &stopped);
+    Ok(())
+}
+
+/// Starts the clusters, the root first, and saves the settings when all are ready.
+async fn start(
+    flags: &Dev,
+    setup: &mut Setup,
+    clusters: &mut [Cluster],
+    host: &mut Host<'_>,
+) -> anyhow::Result<()> {
+    let (root, departments) = clusters.split_first_mut().context("no cluster")?;
+    attestation::write_certificates(setup, departments)?;
+    match root.create_token(setup).await {
+        Err(error) if flags.keys.is_none() => {
+            let warning = "warning: SoftHSM cannot be used, so the CA keys are on disk";
+            note(host, &format!("{warning}: {error:#}"));
+            setup.settings.keys = DevKeys::Disk;
+        }
+        created => created.context("SoftHSM cannot be used; try -keys disk")?,
+    }
+    let setup = &*setup;
+    root.start(setup, None).await?;
+    root.register_departments(setup, departments).await?;
+    let root = &*root;
+    try_join_all(departments.iter_mut().map(|department| async move {
+        department.create_token(setup).await?;
+        department.start(setup, Some(root)).await
+    }))
+    .await?;
+    let ports = clusters.iter().map(Cluster::ports).collect();
+    Stored::new(&setup.settings, ports).save(setup.folders.state())
+}
+
+/// Writes a line to standard error. The cluster keeps running if that is closed.
+fn note(host: &mut Host<'_>, line: &str) {
+    let _ = host.err(&format!("{line}\n"));
+}
