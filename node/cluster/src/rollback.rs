@@ -275,7 +275,7 @@ fn refusal(node: u64, (missing, seen): (String, Sighting)) -> Status {
     tracing::warn!(
         node,
         missing,
-        "refused a node that was rolled back: its disk has less than it had acknowledged"
+        "refused a call in which a node reports less than it had acknowledged: the call was delayed, or the node's disk was rolled back"
     );
     let mut status = Status::failed_precondition(missing);
     let seen = seen_message(&seen).encode_to_vec();

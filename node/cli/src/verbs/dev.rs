@@ -43,7 +43,7 @@ pub struct Dev {
     #[arg(long = "softhsmModule", value_name = "FILE")]
     pub softhsm_module: Option<PathBuf>,
     /// Time until a node or agent that has ended starts again; with 0s it waits for SIGUSR1
-    #[arg(long = "restartAfter", value_name = "TIME", default_value = "10s", value_parser = flags::duration)]
+    #[arg(long = "restartAfter", value_name = "TIME", default_value = "1m", value_parser = flags::duration)]
     pub restart_after: Duration,
     /// Level of the log files of nodes and agents
     #[arg(long = "logLevel", value_name = "LEVEL", default_value = "info",
