@@ -42,7 +42,9 @@ impl File {
         let Owner { uid, gid } = self.owner;
         if uid.or(gid).is_some() {
             fchown(new.as_file(), uid, gid).map_err(|error| {
-                let why = format!("cannot set the owner: {error}; only root can give files away");
+                let why = format!(
+                    "cannot set the owner: {error}; only root can change the owner of a file"
+                );
                 io::Error::new(error.kind(), why)
             })?;
         }

@@ -221,7 +221,7 @@ pub enum SignerError {
     },
     /// The token is lost, and a hanging call prevents that the module is initialised again.
     #[error(
-        "{lost}; a call has not come back from the PKCS#11 module for {seconds} s, so it \
+        "{lost}; a call has not returned from the PKCS#11 module for {seconds} s, so it \
          cannot be initialised again; if that lasts, restart this node"
     )]
     ModuleHeld {

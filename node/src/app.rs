@@ -90,7 +90,7 @@ const EXIT_MARGIN: Duration = Duration::from_millis(700);
 const CONSENSUS_THREADS: usize = 1;
 
 /// Runs a server until SIGTERM or SIGINT, or until it cannot continue. `config` has passed
-/// [`check_start`], which returned `warnings`. `commit` is what the program was built from, for the
+/// `check_start`, which returned `warnings`. `commit` is what the program was built from, for the
 /// log.
 ///
 /// # Errors
@@ -280,7 +280,7 @@ async fn stop(cluster: &Cluster, running: &mut Running) {
         running.stop_peers.cancel();
     };
     if tokio::time::timeout(STOP_LIMIT, drain).await.is_err() {
-        tracing::warn!("calls were still open at the end of the time for stopping");
+        tracing::warn!("calls were still open when the shutdown timed out");
     }
     running.tasks.abort_all();
 }

@@ -5,12 +5,12 @@
 //!
 //! Numbers that others may have seen are never used again, although writes that the state does not
 //! have are lost. Log positions, insertion sequences and the sequence number of the bundle skip
-//! ahead ([`numbers`]), and the revision of an entry does so with its next change. Remembered
+//! ahead (`numbers`), and the revision of an entry does so with its next change. Remembered
 //! outcomes of requests are dropped: a request id begins with a node id, and no node that could
 //! repeat a request is a member. Join tokens are dropped too: one that was used since is no longer
 //! secret, because the agent's SPIFFE ID ends with it.
 //!
-//! SVIDs and certificates that were signed since the state was saved stay valid ([`unrecorded`]).
+//! SVIDs and certificates that were signed since the state was saved stay valid (`unrecorded`).
 
 mod numbers;
 mod unrecorded;
@@ -539,7 +539,7 @@ pub async fn replay(
             let entry: LogEntry = codec::decode_log_entry(&bytes)?;
             if entry.index() != next {
                 return Err(StoreError::corrupt(format!(
-                    "the log has a hole in front of entry {}",
+                    "the log has a gap before entry {}",
                     entry.index()
                 ))
                 .into());

@@ -81,15 +81,14 @@ pub struct Found {
 #[derive(Debug, thiserror::Error)]
 pub enum HighWaterError {
     /// A file could not be read or written.
-    #[error("{action} {path}: {source}")]
+    #[error("{action} {path}: {cause}")]
     Io {
         /// What failed.
         action: &'static str,
         /// The file.
         path: PathBuf,
         /// The error of the file system.
-        #[source]
-        source: io::Error,
+        cause: io::Error,
     },
     /// The file is not a high-water mark, or is damaged.
     #[error(
@@ -118,7 +117,7 @@ pub enum HighWaterError {
         what: String,
     },
     /// The store was replaced, or has lost data.
-    #[error("the store in {path} is not what it was: {what}; {REMEDY}")]
+    #[error("the store in {path} has lost data or was replaced: {what}; {REMEDY}")]
     Store {
         /// The directory of store and mark.
         path: PathBuf,
@@ -126,13 +125,12 @@ pub enum HighWaterError {
         what: String,
     },
     /// The store cannot be read or written.
-    #[error("the store in {path} failed: {source}; {REMEDY}")]
+    #[error("the store in {path} failed: {cause}; {REMEDY}")]
     Failed {
         /// The directory of store and mark.
         path: PathBuf,
         /// The error of the store.
-        #[source]
-        source: StoreError,
+        cause: StoreError,
     },
 }
 
@@ -148,10 +146,10 @@ impl HighWater {
     /// A file that cannot be read or is not a mark.
     pub fn load(data_dir: &Path) -> Result<Option<Self>, HighWaterError> {
         let path = Self::path(data_dir);
-        let bytes = read_file(&path).map_err(|source| HighWaterError::Io {
+        let bytes = read_file(&path).map_err(|cause| HighWaterError::Io {
             action: "cannot read",
             path: path.clone(),
-            source,
+            cause,
         })?;
         bytes
             .map(|bytes| Self::decode(&bytes))
@@ -202,10 +200,10 @@ impl HighWater {
     /// The error of the file system. The node must stop.
     pub fn save(&self, data_dir: &Path) -> Result<(), HighWaterError> {
         let path = Self::path(data_dir);
-        replace_file(&path, &self.encode(), &SAVE).map_err(|source| HighWaterError::Io {
+        replace_file(&path, &self.encode(), &SAVE).map_err(|cause| HighWaterError::Io {
             action: "cannot write",
             path,
-            source,
+            cause,
         })
     }
 
@@ -224,7 +222,7 @@ impl HighWater {
         };
         if (&mark.cluster_id, mark.node_id) != (&node.cluster_id, node.node_id) {
             return wrong(format!(
-                "it is of node {} of cluster {}, the record of node {} of cluster {}",
+                "it belongs to node {} of cluster {}, but the record to node {} of cluster {}",
                 mark.node_id, mark.cluster_id, node.node_id, node.cluster_id
             ));
         }
@@ -242,13 +240,14 @@ impl HighWater {
 /// `this` is the start that opens the store.
 pub fn shortfall(mark: &HighWater, found: &Found, this: &Owner) -> Option<String> {
     let Some(owner) = &found.owner else {
-        return mark
-            .store_owned
-            .then(|| "it names no owner: it is an older copy, or another store".to_owned());
+        return mark.store_owned.then(|| {
+            "it has no record of its node, so it is an older copy or another store".to_owned()
+        });
     };
     if (&owner.cluster_id, owner.node_id) != (&this.cluster_id, this.node_id) {
         return Some(format!(
-            "it is of node {} of cluster {}, not of node {} of cluster {}: put back its own, if it is whole",
+            "it belongs to node {} of cluster {}, not to node {} of cluster {}: restore this node's own store, if it is \
+             intact",
             owner.node_id, owner.cluster_id, this.node_id, this.cluster_id
         ));
     }

@@ -1,7 +1,7 @@
 //! The node's identity record: which node this is. It is kept outside the store.
 //!
-//! So a node that lost its store, or has a wrong or old one, can be told from a new node: an
-//! identity without its store is an error, never a fresh start.
+//! This distinguishes a new node from one that lost its store, or has a wrong or old one. If the
+//! record exists and its store does not, the start fails.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -87,15 +87,14 @@ struct Record {
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// A file could not be read or written.
-    #[error("{action} {path}: {source}")]
+    #[error("{action} {path}: {cause}")]
     Io {
         /// What failed.
         action: &'static str,
         /// The file.
         path: PathBuf,
         /// The error of the file system.
-        #[source]
-        source: io::Error,
+        cause: io::Error,
     },
     /// The file is not an identity record, or is damaged.
     #[error(
@@ -228,10 +227,10 @@ pub(crate) fn replace_file(path: &Path, bytes: &[u8], at: &SavePoints) -> io::Re
 
 fn io_error(action: &'static str, path: &Path) -> impl Fn(io::Error) -> IdentityError {
     let path = path.to_path_buf();
-    move |source| IdentityError::Io {
+    move |cause| IdentityError::Io {
         action,
         path: path.clone(),
-        source,
+        cause,
     }
 }
 

@@ -311,10 +311,10 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
 }
 
 /// A fault that a test injected, as an error of the store.
-fn broken(source: io::Error) -> StoreError {
+fn broken(cause: io::Error) -> StoreError {
     StoreError::Engine {
         operation: "apply",
-        source: EngineError(source.to_string()),
+        cause: EngineError(cause.to_string()),
     }
 }
 

@@ -55,7 +55,7 @@ pub enum Table {
     Intents = 10,
     /// [`Member`] by node id.
     Members = 11,
-    /// [`RequestMemory`] by request id.
+    /// [`RequestMemory`](crate::model::RequestMemory) by request id.
     Requests = 12,
     /// Request id by log index at which it was applied.
     RequestOrder = 13,

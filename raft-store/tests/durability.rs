@@ -159,7 +159,7 @@ async fn append_with_a_hole_is_refused() {
         let (done, _wait) = <Types>::oneshot();
         let refused = log.append(hole, IOFlushed::signal(done)).await;
         let error = refused.unwrap_err().to_string();
-        assert!(error.contains("a hole"), "{error}");
+        assert!(error.contains("a gap"), "{error}");
     }
     assert_eq!(indexes(&mut log).await, [(1, 0), (1, 1), (1, 2)]);
     append(&mut log, run_of(1, 3..=3)).await.await.unwrap();

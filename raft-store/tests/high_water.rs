@@ -135,14 +135,14 @@ async fn open_store_of_another_owner_is_refused() {
     copy(&store_of(other.path()), &store_of(dir.path()));
     let said = refused(dir.path(), 2);
     assert!(
-        said.contains("it is of node 2 of cluster c, not of node 1"),
+        said.contains("it belongs to node 2 of cluster c, not to node 1"),
         "{said}"
     );
 
     fs::remove_dir_all(store_of(dir.path())).unwrap();
     drop(rocks(dir.path()));
     let said = refused(dir.path(), 2);
-    assert!(said.contains("it names no owner"), "{said}");
+    assert!(said.contains("it has no record of its node"), "{said}");
 }
 
 #[tokio::test]

@@ -84,14 +84,20 @@ pub(crate) enum AttestError {
     #[error(transparent)]
     Failed(#[from] protocol::AttestError),
     #[error(
-        "no server is known: none has a certificate of a CA that this agent trusts; write the \
+        "no server is trusted: none has a certificate of a CA that this agent trusts; write the \
          output of `chancery bundle show` to the file of trust_bundle_path, or publish it at trust_bundle_url"
     )]
     UnknownServers,
     #[error(transparent)]
     State(#[from] chancery_client::state::StateError),
     #[error("TLS: {0}")]
-    Tls(#[from] rustls::Error),
+    Tls(rustls::Error),
+}
+
+impl From<rustls::Error> for AttestError {
+    fn from(error: rustls::Error) -> Self {
+        Self::Tls(error)
+    }
 }
 
 impl AttestError {
@@ -193,7 +199,7 @@ async fn has_key(plugins: &AgentPlugins, state: &State) -> Result<bool, AttestEr
 /// # Errors
 /// As [`load_or_attest`].
 pub(crate) async fn rebootstrap(context: AttestContext<'_>) -> Result<State, AttestError> {
-    tracing::warn!("no server is known; starting again with the configured trust bundle");
+    tracing::warn!("no server is trusted; starting again with the configured trust bundle");
     attest_within(context, REBOOTSTRAP_TIMEOUT, Refusal::Retry, None).await
 }
 
@@ -233,7 +239,7 @@ async fn attest_within(
         {
             if let Some(new) = new_trust_bundle(config, used, trusted).await {
                 tracing::info!(
-                    "no server is known; using the new trust bundle of the configuration"
+                    "no server is trusted; using the new trust bundle of the configuration"
                 );
                 roots = Some(new);
                 continue;

@@ -37,7 +37,7 @@ pub(super) struct Healthcheck {
     /// Prints what is checked
     #[arg(long)]
     verbose: bool,
-    /// Also fails if the agent serves workloads, but has a condition
+    /// Also fails if the agent serves workloads, but reports a problem (a condition)
     #[arg(long)]
     check: bool,
     /// Format of the output: pretty or json
@@ -79,7 +79,7 @@ impl Healthcheck {
         let is_well = problem.is_none() && conditions.is_empty();
         ensure!(
             is_well || !self.check,
-            "the agent serves workloads, but has a condition"
+            "the agent serves workloads, but reports a problem"
         );
         match is_json {
             true => Ok(()),

@@ -381,8 +381,9 @@ impl Agent {
                 .await
                 .map_err(call_failed("renewing the agent's SVID"))?;
             let svid = answer.into_inner().svid;
-            let svid =
-                svid.ok_or_else(|| ClusterError::Response("renewed without an SVID".into()))?;
+            let svid = svid.ok_or_else(|| {
+                ClusterError::Response("the response to the renewal has no SVID".into())
+            })?;
             State {
                 svid: wire::svid(svid, requested.key, environment::now()),
                 // The trusted roots may have changed during the call.

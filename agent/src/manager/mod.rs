@@ -56,11 +56,23 @@ pub(crate) enum AgentError {
     #[error(transparent)]
     Proxy(#[from] chancery_client::proxy::ProxyError),
     #[error("TLS: {0}")]
-    Tls(#[from] rustls::Error),
+    Tls(rustls::Error),
     #[error("cannot generate a key: {0}")]
-    Key(#[from] rcgen::Error),
+    Key(rcgen::Error),
     #[error("a task of the agent ended unexpectedly")]
     Ended,
+}
+
+impl From<rcgen::Error> for AgentError {
+    fn from(error: rcgen::Error) -> Self {
+        Self::Key(error)
+    }
+}
+
+impl From<rustls::Error> for AgentError {
+    fn from(error: rustls::Error) -> Self {
+        Self::Tls(error)
+    }
 }
 
 /// The three loops and what they share.

@@ -1,7 +1,7 @@
 //! Selects the SVIDs to sign next and those to keep. Pure functions.
 //!
-//! First come SVIDs that workloads wait for, then renewals of SVIDs in use, those that expire first
-//! ahead. If there is room in the cache, SVIDs are signed before a workload asks for them.
+//! SVIDs that workloads wait for come first. Then come renewals of SVIDs in use, in the order of
+//! their expiry. If there is room in the cache, SVIDs are signed before a workload asks for them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -74,7 +74,7 @@ pub(crate) async fn run(
     );
 }
 
-/// A place for SVIDs.
+/// A store to which the agent writes SVIDs.
 trait Store {
     /// Its section in the configuration, and the type of its entries' selectors.
     fn name(&self) -> &'static str;

@@ -164,8 +164,8 @@ impl Cache {
         }
     }
 
-    /// Removes the least recently used token of the entry with the most tokens, so that one
-    /// workload cannot evict the tokens of others.
+    /// Finds the entry that has the most cached tokens and removes its least recently used one, so
+    /// that one workload cannot evict the tokens of others.
     fn evict(&mut self) {
         let mut counts: HashMap<&str, usize> = HashMap::new();
         for key in self.tokens.keys() {

@@ -69,7 +69,7 @@ pub enum KeyFileProblem {
     #[error("was added while this process used the directory; restart the process to read it")]
     Appeared,
     /// It ends too early.
-    #[error("torn: it ends after {bytes} bytes; restore it from a backup")]
+    #[error("incomplete: it ends after {bytes} bytes; restore it from a backup")]
     Torn {
         /// Its length.
         bytes: usize,
@@ -84,13 +84,13 @@ pub enum KeyFileProblem {
     #[error("longer than any key file")]
     TooLong,
     /// It has another format.
-    #[error("does not begin as a key file does")]
+    #[error("does not begin like a key file")]
     Magic,
     /// It was written by a newer version.
     #[error("of format version {0}, which this program does not know")]
     Version(u16),
     /// Its private key is protected in an unknown way.
-    #[error("protected in way {0}, which this program does not know")]
+    #[error("protected by method {0}, which this program does not know")]
     Protection(u8),
     /// Its contents have changed.
     #[error("damaged: its checksum does not match; restore it from a backup")]
@@ -105,7 +105,7 @@ pub enum KeyFileProblem {
     #[error("its public key is refused: {0}")]
     PublicKey(&'static str),
     /// It was renamed, or copied over another one.
-    #[error("holds key {found}, not the one that it is named after")]
+    #[error("holds key {found}, not the key in its file name")]
     OtherKey {
         /// The key in the file.
         found: KeyId,

@@ -2,9 +2,9 @@
 //! still logged in.
 //!
 //! Before a PIN reaches a token, a file on this machine records the attempt. If other nodes share
-//! the token ([`LoginCoordinator`]), they have also left the attempt to this process. After a refusal, or an
-//! attempt with an unknown outcome, only an administrator can order another one, and must confirm
-//! it explicitly if the PIN is unchanged.
+//! the token ([`LoginCoordinator`]), they have also agreed that only this process tries. After a
+//! refusal, or an attempt with an unknown outcome, only an administrator can order another one, and
+//! must confirm it explicitly if the PIN is unchanged.
 
 use std::fmt;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ pub trait LoginCoordinator: fmt::Debug + Send + Sync {
     fn settle(&self, serial: &str, end: LoginEnd);
 
     /// Reports a refused PIN that was tried without a claim because no other node could be asked.
-    /// The others are told as soon as possible.
+    /// The other nodes receive the report as soon as possible.
     fn report_unclaimed_refusal(&self, serial: &str, said: &str);
 
     /// Reports the outcome of an attempt by an earlier process on this machine, which may not have
@@ -120,7 +120,7 @@ pub enum LoginPrevented {
     },
     /// A login of this machine was interrupted.
     #[error(
-        "a login on token {token} was cut off and nobody knows what came of it; no login tried: make sure that the \
+        "a login on token {token} was interrupted, and its result is unknown; no login tried: make sure that the \
          PIN file is right, then run `chancery hsm retry`"
     )]
     CutOff {
@@ -142,7 +142,7 @@ pub enum LoginPrevented {
     },
     /// Another node that shares the token is trying its PIN.
     #[error(
-        "{by} tries its PIN on token {token}; waiting for the outcome. If it does not come back, run \
+        "{by} is trying its PIN on token {token}; waiting for the result. If that node stays down, run \
          `chancery hsm retry` here"
     )]
     UnderWay {
@@ -168,7 +168,9 @@ pub enum LoginPrevented {
         why: String,
     },
     /// An administrator ordered a login before, and its outcome is not known yet.
-    #[error("an ordered login is still running; nothing was tried: wait for its outcome")]
+    #[error(
+        "an earlier `chancery hsm retry` is still running; nothing was tried: wait for its result"
+    )]
     OrderUnderWay,
     /// An administrator ordered a login, but the PIN is still the refused one.
     #[error(

@@ -65,7 +65,7 @@ pub(super) struct Token {
     changing: Mutex<()>,
     /// Keys that were found before. If one is missing later, the module may have lost sight of it.
     known: Mutex<BTreeSet<KeyId>>,
-    /// The key that signed last. The token counts as returned once this key is there.
+    /// The key that signed last. After a loss, the token is usable again once it shows this key.
     last_used: Mutex<Option<(KeyRef, SignatureAlgorithm)>>,
 }
 

@@ -1,6 +1,7 @@
 //! Formatting of errors.
 
-/// Formats an error with its causes, on one line.
+/// Formats an error with its causes, on one line. Some libraries end the text of an error with that
+/// of its source; such a cause is not repeated.
 pub fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();

@@ -15,7 +15,7 @@
 //! | [`process_metrics`] | CPU time, memory and open files of this process |
 //! | [`spire_snake_case`] | a method's name in SPIRE's metrics |
 //! | [`errors`] | an error with its causes |
-//! | [`printable`] | text from outside, for terminals and logs |
+//! | [`printable()`] | text from outside, for terminals and logs |
 //! | [`verify_handshake_signatures`] | what verifiers of TLS certificates have in common |
 //!
 //! It depends on no other crate of the workspace and knows no configuration.

@@ -4,7 +4,7 @@
 //! reopen, each goes to either the old or the new file.
 //!
 //! The thread that logs a line writes it. If a pipe, socket or terminal does not take the line within
-//! [`WRITE_LIMIT`], that line and later ones wait in memory, and a thread of their own writes them.
+//! 100 ms, that line and later ones wait in memory, and a thread of their own writes them.
 //! So a reader that hangs does not stop the process.
 
 use std::collections::VecDeque;

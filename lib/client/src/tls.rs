@@ -29,10 +29,16 @@ pub enum TrustError {
     TrustDomain(#[from] IdError),
     /// The bundle is not PEM, or damaged.
     #[error("the bundle is not a valid PEM file: {0}")]
-    Pem(#[from] PemError),
+    Pem(PemError),
     /// There is no certificate.
     #[error("the bundle holds no certificate")]
     Empty,
+}
+
+impl From<PemError> for TrustError {
+    fn from(error: PemError) -> Self {
+        Self::Pem(error)
+    }
 }
 
 impl Trust {

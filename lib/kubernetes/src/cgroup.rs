@@ -1,8 +1,8 @@
 //! Finds the pod and the container of a process in `/proc/PID/cgroup` (cgroups(7)).
 //!
-//! A process that may create cgroups below its own can give them any name. So the outermost pod
-//! and container of a path count. Nothing below the service manager of a user does, unless the
-//! reader itself runs in a pod there.
+//! A process that may create cgroups below its own can give them any name. So only the outermost
+//! pod and container of a path are used. Cgroups below the service manager of a user are ignored,
+//! unless the reader itself runs in a pod there.
 //!
 //! `tests/vectors/cgroups.txt` lists the known layouts.
 

@@ -136,7 +136,8 @@ impl AgentConnection {
             async move { AgentClient::new(channel).renew_agent(request).await }
         };
         let renewed = self.call(patience, ask).await.1?.into_inner().svid;
-        let renewed = renewed.ok_or_else(|| Status::internal("renewed without an SVID"))?;
+        let renewed =
+            renewed.ok_or_else(|| Status::internal("the response to the renewal has no SVID"))?;
         let svid = wire::svid(renewed, requested.key, environment::now());
         let mut identity = self.identity();
         identity.renew_at = svid.renew_at(environment::fraction());

@@ -207,7 +207,6 @@ pub enum ReportError {
         /// Its path.
         path: PathBuf,
         /// The system's error.
-        #[source]
         cause: io::Error,
     },
     /// The file is not a report.

@@ -23,7 +23,6 @@ pub enum ScenarioError {
         /// Its path.
         path: String,
         /// The system's error.
-        #[source]
         cause: std::io::Error,
     },
     /// The file is not TOML, or a value has the wrong type.

@@ -96,7 +96,6 @@ pub enum TargetError {
         /// Its source.
         path: String,
         /// The reason.
-        #[source]
         cause: TrustError,
     },
 }

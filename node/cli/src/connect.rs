@@ -98,8 +98,9 @@ fn check_server(path: &Path, stream: &UnixStream) -> io::Result<()> {
         Some(folder) => Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
             format!(
-                "user {user} runs what answers there, and everybody can write to {}: run this command as that user, or \
-                 set the server's api.admin_socket to a path below a folder of root, such as /run/chancery/api.sock",
+                "the socket's server runs as user {user}, and every user can write to \
+                 {}: run this command as that user, or \
+                 set the server's api.admin_socket to a path in a folder that root owns, such as /run/chancery/api.sock",
                 folder.display()
             ),
         )),
@@ -205,7 +206,7 @@ mod tests {
         assert_eq!(line, "listening\n");
         let error = connect(&path).await.expect_err("it is nobody's");
         let said = error.with_causes();
-        for part in ["user 65534 runs what answers there", "api.admin_socket"] {
+        for part in ["server runs as user 65534", "api.admin_socket"] {
             assert!(said.contains(part), "{said}");
         }
         // It exits when its input ends.

@@ -2,7 +2,6 @@
 //!
 //! The text is SPIRE's where its command has an error for the same failure.
 
-use std::error::Error as _;
 use std::io;
 use std::path::PathBuf;
 
@@ -11,7 +10,7 @@ use chancery_identity::id::IdError;
 
 use crate::text::code_name;
 
-/// Why a command failed. [`CliError::with_causes`] returns the whole text.
+/// Why a command failed. `CliError::with_causes` returns the whole text.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
     /// A flag is missing, or two cannot be combined.
@@ -113,7 +112,7 @@ pub enum CliError {
     Shape(#[source] serde_json::Error),
 
     /// `hsm keys -sweep -yes` could not destroy every key.
-    #[error("{kept} of the keys above are still there")]
+    #[error("{kept} of the listed keys were not destroyed")]
     KeysKept {
         /// How many.
         kept: usize,
@@ -205,13 +204,7 @@ impl CliError {
 
     /// The error and its causes, separated by colons.
     pub(crate) fn with_causes(&self) -> String {
-        let mut text = self.to_string();
-        let mut cause = self.source();
-        while let Some(error) = cause {
-            text.push_str(": ");
-            text.push_str(&error.to_string());
-            cause = error.source();
-        }
+        let text = chancery_base::errors::chain(self);
         // Some of SPIRE's messages have several lines.
         let lines: Vec<_> = text.split('\n').map(printable).collect();
         lines.join("\n")

@@ -103,7 +103,7 @@ enum Exit {
 
 /// Highly available SPIFFE issuance: the server and its administration.
 ///
-/// Flags may be written as SPIRE's, with one dash (-spiffeID ID), or with two.
+/// Flags may be written with one dash, as in SPIRE (-spiffeID ID), or with two.
 #[derive(Debug, Parser)]
 #[command(
     name = "chancery",

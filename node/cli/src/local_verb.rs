@@ -117,7 +117,7 @@ pub struct ClusterRejoin {
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Does it; without -yes the command only prints what it would do
+    /// Moves the data; without -yes the command only prints what it would do
     #[arg(long)]
     pub yes: bool,
 }
@@ -221,7 +221,10 @@ fn key_type(name: &str) -> Result<String, String> {
     if KEY_TYPES.contains(&name) {
         return Ok(name.to_owned());
     }
-    Err(format!("no type of key; one of {}", KEY_TYPES.join(", ")))
+    Err(format!(
+        "unknown key type; use one of {}",
+        KEY_TYPES.join(", ")
+    ))
 }
 
 /// `migrate config`.

@@ -33,11 +33,11 @@ pub(crate) fn of(metadata: &MetadataMap) -> Vec<String> {
     let agents = value(AGENTS_WATCHING).zip(value(AGENTS_HAVE));
     let agents = agents.map(|(watching, have)| match (watching, have) {
         ("0", _) => {
-            "no connected chancery-agent owns them; other agents get them at their next sync"
+            "no connected chancery-agent is authorized for the entries; other agents receive them at their next sync"
                 .to_owned()
         }
-        _ if watching == have => format!("{have} of {watching} agents that own them have them"),
-        _ => format!("warning: only {have} of {watching} agents that own them have them so far"),
+        _ if watching == have => format!("{have} of {watching} authorized agents received the entries"),
+        _ => format!("warning: only {have} of {watching} authorized agents have received the entries so far"),
     });
     stale.into_iter().chain(holds).chain(agents).collect()
 }
@@ -53,7 +53,7 @@ fn holds(everywhere: bool, by: Option<&str>, missing: Option<&str>) -> String {
     let by = by.map_or_else(String::new, |by| {
         format!("; in force there by {} at the latest", moment(by))
     });
-    format!("warning: in force on every node in touch, {missing}{by}")
+    format!("warning: in force on every reachable node; {missing}{by}")
 }
 
 /// A time that was sent as Unix seconds. Other text does not change.
@@ -93,9 +93,13 @@ mod tests {
     #[test]
     fn of_agents_watching_counts_those_that_have_the_entries() {
         for (watching, have, text) in [
-            ("0", "0", "no connected chancery-agent owns them"),
-            ("2", "2", "2 of 2 agents that own them have them"),
-            ("2", "1", "warning: only 1 of 2 agents"),
+            (
+                "0",
+                "0",
+                "no connected chancery-agent is authorized for the entries",
+            ),
+            ("2", "2", "2 of 2 authorized agents received the entries"),
+            ("2", "1", "warning: only 1 of 2 authorized agents"),
         ] {
             let messages = messages(&[(AGENTS_WATCHING, watching), (AGENTS_HAVE, have)]);
             assert!(messages[0].starts_with(text), "{messages:?}");
@@ -119,13 +123,13 @@ mod tests {
                 (MISSING, "2, 3")
             ]),
             [
-                "warning: in force on every node in touch, not confirmed by node 2, 3; in force there \
+                "warning: in force on every reachable node; not confirmed by node 2, 3; in force there \
               by 2019-03-12 17:04:26 +0000 UTC at the latest"
             ]
         );
         assert_eq!(
             messages(&[(HOLDS_EVERYWHERE, "false")]),
-            ["warning: in force on every node in touch, some nodes have not confirmed it"]
+            ["warning: in force on every reachable node; some nodes have not confirmed it"]
         );
     }
 }

@@ -29,10 +29,10 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// Flags that every verb has.
 #[derive(Debug, Args)]
 pub(crate) struct Common {
-    /// Path to the server's admin socket
+    /// Path to the server's admin socket; SPIRE_SERVER_PRIVATE_SOCKET replaces the default
     #[arg(long = "socketPath", value_name = "PATH", default_value = DEFAULT_SOCKET)]
     socket_path: PathBuf,
-    /// Instance name to put into the socket template (env SPIRE_SERVER_PRIVATE_SOCKET_TEMPLATE)
+    /// Name that replaces %i in the socket path of the variable SPIRE_SERVER_PRIVATE_SOCKET_TEMPLATE
     #[arg(
         long,
         value_name = "NAME",

@@ -8,7 +8,7 @@
 //! *sent*: the state cannot be older. Heartbeats do not refresh it, because a deposed leader
 //! continues to send them.
 //!
-//! Each answer carries the leader's clock, as a second opinion on the time.
+//! Each answer carries the leader's clock, with which this node checks its own.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -90,7 +90,7 @@ impl Barriers {
             interval: (stale_limit / 2).clamp(INTERVAL_WITHOUT_QUORUM, INTERVAL_MAX),
             fresh_as_of: Arc::new(AtomicU64::new(0)),
             leader_offset: Arc::new(AtomicI64::new(NEVER_TOLD)),
-            last_error: Arc::new(Mutex::new("no barrier was tried yet".into())),
+            last_error: Arc::new(Mutex::new("this node has not asked the leader yet".into())),
         };
         runtime::spawn(barriers.clone().run(queue));
         barriers
@@ -101,7 +101,7 @@ impl Barriers {
         let (done, wait) = oneshot::channel();
         self.waiting
             .try_send(done)
-            .map_err(|_| BarrierError("too many callers wait for a barrier".into()))?;
+            .map_err(|_| BarrierError("too many calls are waiting for a quorum".into()))?;
         match tokio::time::timeout(limit, wait).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(BarrierError("this node is stopping".into())),

@@ -81,7 +81,7 @@ pub enum CatchUpError {
     #[error("{0}")]
     Diverged(String),
     /// Its own disk failed, or it cannot read the state.
-    #[error("the state of another node cannot be stored: {0}")]
+    #[error("the state of another node cannot be stored")]
     Storage(#[from] io::Error),
 }
 

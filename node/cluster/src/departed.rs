@@ -17,7 +17,8 @@ use super::status::Members;
 /// Calls that confirm a state are recorded as contacts at most this much later.
 const RECORDED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Contacts of this node with others since it started. The one with itself is its start.
+/// Contacts of this node with others since it started. Its own start is recorded as a contact
+/// with itself.
 #[derive(Debug)]
 pub(super) struct Contacts(Mutex<BTreeMap<u64, Last>>);
 

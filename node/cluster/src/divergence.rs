@@ -1,10 +1,10 @@
 //! Keeps a node from discarding log entries that it knows are committed.
 //!
-//! Raft assumes that no disk forgets. If a node with a restored disk and a node that lagged form a
-//! majority, they elect a leader that lacks committed log entries. openraft would follow that
-//! leader. So every message that can change the log or the state is first compared with what this
-//! node has committed. After a contradiction the node stops taking part, and its data stays as it
-//! is for `chancery cluster recover`.
+//! Raft assumes that no disk loses synced data. If a node with a restored disk and a node that
+//! lagged form a majority, they elect a leader that lacks committed log entries. openraft would
+//! follow that leader. So every message that can change the log or the state is first compared with
+//! what this node has committed. After a contradiction the node stops taking part, and its data
+//! stays as it is for `chancery cluster recover`.
 
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_raft_store::log::LeaderStart;

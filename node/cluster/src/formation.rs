@@ -112,7 +112,7 @@ pub enum FormationError {
     },
     /// The secrets differ, or the peer is not a node of this cluster.
     #[error(
-        "peer {peer} has another shared secret than this node; make [cluster] secret_file equal on both"
+        "peer {peer} has a different shared secret than this node; give both the same [cluster] secret_file"
     )]
     WrongSecret {
         /// Address of the peer.
@@ -328,7 +328,7 @@ async fn present_to_any(
             Err(Presented::Problem(Problem::Passing(why))) => why,
             Err(Presented::OtherKey) => {
                 other_keys += 1;
-                "it has another key than the join token names".to_owned()
+                "its key differs from the one in the join token".to_owned()
             }
         };
         waiting_for.push(Waiting {

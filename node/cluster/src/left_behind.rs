@@ -23,8 +23,8 @@ const TELL_EVERY: u32 = 15;
 /// The cluster continues without this node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this node is of cluster {ours}, whose epoch has ended: {peer} is a member of cluster {theirs}, which was restored \
-     or recovered from it. The node cannot return with this data directory: run chancery cluster rejoin -yes and \
+    "this node belongs to cluster {ours}, which was restored or recovered as cluster {theirs}; {peer} is a member of \
+     the new cluster. The node cannot return with this data directory: run chancery cluster rejoin -yes and \
      start the node again, so that it joins under a new id"
 )]
 pub struct LeftBehind {

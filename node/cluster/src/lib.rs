@@ -13,6 +13,7 @@ pub mod conditions;
 mod departed;
 pub mod disk;
 mod divergence;
+mod fatal;
 pub mod formation;
 mod group_commit;
 pub mod left_behind;
@@ -172,9 +173,9 @@ impl Storage {
         data_dir: &Path,
         this: &Owner,
     ) -> Result<Self, HighWaterError> {
-        let failed = |source| HighWaterError::Failed {
+        let failed = |cause| HighWaterError::Failed {
             path: data_dir.to_path_buf(),
-            source,
+            cause,
         };
         let log = LogStore::open_marked(Arc::clone(&store), data_dir, this)?;
         let (machine, registry) = StateMachine::open(store, snapshots.clone()).map_err(failed)?;
@@ -278,7 +279,7 @@ impl Consensus {
             machine,
         )
         .await
-        .map_err(|e| ConsensusError::Fatal(e.to_string()))?;
+        .map_err(|e| ConsensusError::Fatal(fatal::cause(&e)))?;
         let start_ms = start.clock.now_unix_ms();
         let contacts = Contacts::start(start.node_id, start.clock.boottime());
         let inner = Inner {
@@ -542,7 +543,7 @@ impl Consensus {
             () = ended => {
                 let last = self.inner.raft.metrics();
                 let state = last.borrow_watched().running_state.clone();
-                let why = state.err().map(|fatal| fatal.to_string());
+                let why = state.err().map(|error| fatal::cause(&error));
                 ConsensusError::Fatal(why.unwrap_or_else(|| "its metrics ended".into()))
             }
         }

@@ -1,13 +1,14 @@
 //! Addresses and public keys of the peers, as far as this node knows them.
 //!
-//! A member is its key, and its address may change when it starts. Each member states its address
-//! with the number of that start in its calls to the others, which pass it on. The latest start
-//! counts, so a member that moved is found before its address is in the replicated state.
+//! Nodes identify each other by their pinned public keys, so a member's address may change when it
+//! starts. Each member states its address with the number of that start in its calls to the others,
+//! which pass it on. The address from the latest start applies, so a member that moved is found
+//! before its address is in the replicated state.
 //!
-//! Most come from the replicated members. A joining node receives the members of that moment. A
-//! node that was unavailable learns later members from those it knows. Such reports count only for
-//! ids above the last one in this node's own state, so that a removed member never counts again,
-//! and only while the reporting member is a member itself.
+//! Most addresses and keys come from the replicated members. A joining node receives the members of
+//! that moment. A node that was unavailable learns later members from those it knows. Such reports
+//! count only for ids above the last one in this node's own state, so that a removed member never
+//! counts again, and only while the reporting member is a member itself.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -31,7 +31,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Waits for nobody yet.
+    /// Starts with no peers to wait for.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             clock,

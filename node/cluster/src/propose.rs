@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::peers::PeerError;
 use super::pieces::transfer_time;
-use super::{Consensus, Leadership, time};
+use super::{Consensus, Leadership, fatal, time};
 
 /// How long a write waits for an election if a leader was known shortly before.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ pub enum ProposeError {
     #[error("the write was not confirmed in time; it may or may not take effect")]
     Unknown,
     /// The disks of the nodes do not have enough free space.
-    #[error("nothing was written, for want of disk space: {0}")]
+    #[error("nothing was written, because disk space is low: {0}")]
     NoRoom(String),
     /// A member runs a version that does not know the command.
     #[error(
@@ -304,7 +304,7 @@ impl Consensus {
         self.stamp(&mut proposal).await;
         match self.inner.raft.client_write(proposal).await {
             Ok(done) => Ok(Attempt::Done(Box::new(done.data), done.log_id.index)),
-            Err(RaftError::Fatal(fatal)) => Err(ProposeError::Stopped(fatal.to_string())),
+            Err(RaftError::Fatal(error)) => Err(ProposeError::Stopped(fatal::cause(&error))),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Ok(Attempt::Refused),
             Err(RaftError::APIError(_)) => Ok(Attempt::Unknown),
         }

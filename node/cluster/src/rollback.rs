@@ -231,7 +231,7 @@ impl RollbackGuard {
 
     fn rolled_back(&self, by: u64, missing: &str) {
         self.set_ended(Ended::RolledBack(format!(
-            "node {by} remembers more of this node than it holds ({missing}): its data directory is an older copy, so \
+            "node {by} has seen a newer state of this node ({missing}): this node's data directory is an older copy, so \
              it must copy the state of the other nodes before it votes again"
         )));
     }

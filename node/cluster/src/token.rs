@@ -46,7 +46,7 @@ struct Payload {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// The text is something else.
-    #[error("it does not begin with {PREFIX:?}: is it a join token for agents, or a cut one?")]
+    #[error("it does not begin with {PREFIX:?}: it may be incomplete, or a join token for agents")]
     Prefix,
     /// Characters are missing or changed.
     #[error(

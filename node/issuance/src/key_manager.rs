@@ -1,8 +1,8 @@
 //! A KeyManager plugin as the backend of the authorities' keys.
 //!
-//! A plugin cannot delete keys. It replaces a key when one with the same ID is generated. So keys
-//! take turns with a few IDs: [`free_label`] chooses a number that no authority in use has, and the
-//! label carries it through the log.
+//! A plugin cannot delete keys. It replaces a key when one with the same ID is generated. So a few
+//! IDs are used again and again: `free_label` chooses a number that no authority in use has, and
+//! the label carries it through the log.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

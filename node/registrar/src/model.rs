@@ -338,7 +338,7 @@ fn in_namespace<'a, T>(
 /// For the fuzz target: reads each object of a JSON array as every kind, then deletes them all.
 ///
 /// # Panics
-/// An entry is not recognized as the registrar's, or outlives its objects.
+/// An entry is not recognized as the registrar's, or remains after its objects are deleted.
 pub fn fuzz(json: &[u8]) {
     let objects: Vec<DynamicObject> = serde_json::from_slice(json).unwrap_or_default();
     let mut raw = RawSettings::default();

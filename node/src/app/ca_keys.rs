@@ -31,8 +31,8 @@ impl KeyBackend {
         let (signer, token): (Arc<dyn Signer>, _) = match &config.keys {
             Keys::Memory => {
                 tracing::info!(
-                    "keys are in memory: this node has its own authorities and makes new ones at every start; \
-                     use [keys] backend = \"pkcs11\" or \"disk\" for keys that stay"
+                    "keys are in memory: this node has its own authorities and creates new ones at every start; use \
+                     [keys] backend = \"pkcs11\" or \"disk\" for persistent keys"
                 );
                 (Arc::new(Metered::new(MemorySigner::new())), None)
             }

@@ -138,14 +138,16 @@ fn warn_of_other_settings(state: &StateHandle, configured: &Issuance) {
         tracing::warn!(
             file = file.as_str(),
             cluster = mode.as_str(),
-            "[issuance] mode is another than the cluster's, which applies: change it with `chancery issuance mode`"
+            "[issuance] mode differs from the cluster's mode and is ignored; change the cluster's mode \
+             with `chancery issuance mode`"
         );
     }
     if let Some(file) = configured.authority_scope.filter(|file| *file != scope) {
         tracing::warn!(
             file = file.as_str(),
             cluster = scope.as_str(),
-            "[issuance] authority_scope is another than the cluster's, which applies: change it with `chancery localauthority migrate`"
+            "[issuance] authority_scope differs from the cluster's scope and is ignored; change the cluster's scope \
+             with `chancery localauthority migrate`"
         );
     }
 }

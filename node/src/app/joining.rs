@@ -1,4 +1,4 @@
-//! How a node without a cluster gets into one: with the listed peers, or with a join token.
+//! How a new node joins a cluster: with the listed peers, or with a join token.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -108,7 +108,7 @@ async fn follow_replicas(set: StatefulSet, pods: PodMembership) {
                 .map(|error| format!("cannot follow {}: {error}", set.path)),
         );
         if let Some(error) = error {
-            tracing::warn!(stateful_set = set.path, %error, "cannot follow spec.replicas; the members stay");
+            tracing::warn!(stateful_set = set.path, %error, "cannot follow spec.replicas; the members are unchanged");
         }
     }
 }

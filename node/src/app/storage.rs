@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use chancery_cluster::Storage;
 use chancery_cluster::addresses::is_served_elsewhere;
 use chancery_cluster::disk::{self, Disk, Gate, GatedStore, Margin};
@@ -73,8 +73,8 @@ impl OpenStorage {
         })
     }
 
-    /// Notices that this node has another peer address than at its last start. A member is its key, so
-    /// the others accept it there.
+    /// Notices that this node has another peer address than at its last start. Nodes identify each
+    /// other by their pinned public keys, so the others accept it at the new address.
     ///
     /// # Errors
     /// A server with the same key still runs at the old address.
@@ -115,10 +115,11 @@ fn open_store(
 ) -> anyhow::Result<Arc<dyn Store>> {
     let path = store_path(data_dir);
     let store = if record.store_made {
-        RocksStore::open(&path).with_context(|| {
-            format!(
-                "cannot open the store {}: if its files are damaged or missing, set the data directory {} aside with \
-                 `chancery cluster rejoin -yes` and let the node join again under a new id (docs/runbooks/a-node-with-a-damaged-or-full-disk.md)",
+        RocksStore::open(&path).map_err(|error| {
+            anyhow!(
+                "cannot open the store {}: {error}; if its files are damaged or missing, set the data directory {} \
+                 aside with `chancery cluster rejoin -yes` and let the node join again under a new id \
+                 (docs/runbooks/a-node-with-a-damaged-or-full-disk.md)",
                 path.display(),
                 data_dir.display()
             )
@@ -148,8 +149,8 @@ fn check_owner(storage: &Storage, node: &Node) -> anyhow::Result<()> {
     let cluster = directory.cluster();
     if !cluster.id.is_empty() && cluster.id != record.cluster_id {
         bail!(
-            "the data directory has the store of cluster {}, but the identity record of node {} of cluster {}: put back \
-             the one that belongs to the other, or remove the data directory and let the node join under a new id",
+            "the data directory has the store of cluster {}, but the identity record of node {} of cluster {}: restore \
+             the matching store or record, or remove the data directory and let the node join under a new id",
             cluster.id,
             record.node_id,
             record.cluster_id
@@ -163,8 +164,8 @@ fn check_feature_level(storage: &Storage) -> anyhow::Result<()> {
     let level = storage.registry.read().cluster().feature_level;
     if level > FEATURE_LEVEL {
         bail!(
-            "the cluster is at feature level {level}, and version {VERSION} knows {FEATURE_LEVEL} at most: start the \
-             newer version again"
+            "the cluster is at feature level {level}, but version {VERSION} supports only up to {FEATURE_LEVEL}: start \
+             the newer version again"
         );
     }
     Ok(())

@@ -72,7 +72,7 @@ impl<S> Layer<S> for GateLayer {
 ///
 /// The transport put the [`Caller`] into the request's extensions. This service adds the
 /// permit ([`Permit::of`]) and the deadline ([`CallDeadline::of`]), and limits the size of
-/// the request and the time to receive it ([`RequestLimits`]). Each call is counted, timed and has
+/// the request and the time to receive it (`RequestLimits`). Each call is counted, timed and has
 /// a span. It fails if there is no response before its deadline.
 #[derive(Clone)]
 pub struct GateService<S> {

@@ -18,7 +18,7 @@ pub enum BackupError {
         source: io::Error,
     },
     /// The file is incomplete or damaged, or it is not a backup.
-    #[error("{} is no whole backup: {why}", path.display())]
+    #[error("{} is not a complete backup: {why}", path.display())]
     Damaged {
         /// Path of the file.
         path: PathBuf,
@@ -66,8 +66,8 @@ pub enum BackupError {
     },
     /// The store has lost data, and the caller did not accept that.
     #[error(
-        "nothing was changed: the store has lost data ({why}). Another survivor or a backup may have it; give \
-         -shortStore to go on without it"
+        "nothing was changed: the store has lost data ({why}). Another survivor or a backup may have it; use \
+         -shortStore to recover without it"
     )]
     Short {
         /// What the store lacks.

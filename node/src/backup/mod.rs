@@ -5,7 +5,7 @@
 //! node id and peer key. Nodes of the old epoch and nodes of the new one refuse each other's calls.
 //!
 //! The state in the data directory is replaced completely or not at all, even if the process
-//! crashes ([`exchange`]). The old state is kept.
+//! crashes (`exchange`). The old state is kept.
 
 mod error;
 mod exchange;

@@ -78,7 +78,7 @@ impl Recovery {
             .find(|m| m.node_id == record.node_id);
         if own.is_none_or(|m| m.wanted() == MemberRole::Leaving) {
             return Err(nothing(&format!(
-                "is of node {}, which was removed from the cluster: use a node that is a member, or a backup",
+                "belongs to node {}, which was removed from the cluster: use a node that is a member, or a backup",
                 record.node_id
             )));
         }

@@ -1,8 +1,9 @@
 //! Lifetimes of SVIDs that are too long for the authorities that sign them.
 //!
-//! No SVID outlives its authority. A new authority takes over when a sixth of the old one's lifetime
-//! is left, 7 days at most, so SVIDs that are valid for longer can be shortened. SPIRE warns too. The
-//! server's own SVID is not checked: the server renews it with each authority.
+//! An SVID expires no later than the authority that signed it. A new authority takes over when a
+//! sixth of the old one's lifetime is left, 7 days at most, so SVIDs that are valid for longer can
+//! be shortened. SPIRE warns too. The server's own SVID is not checked: the server renews it with
+//! each authority.
 
 use std::time::Duration;
 

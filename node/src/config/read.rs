@@ -255,7 +255,7 @@ fn issuance(
     let server_svid_ttl = file.or("issuance.server_svid_ttl", duration(5 * SECOND, 30 * DAY), "\"24h\"",
         "Lifetime of this node's server SVID, which is renewed after half of it.");
     let ca_ttl = file.optional("issuance.ca_ttl", duration(30 * SECOND, 3_653 * DAY), "`\"24h\"` with keys in memory, on disk or in a plugin; `\"8760h\"` with keys in an HSM, or `\"168h\"` if a parent cluster signs them",
-        "Lifetime of a new authority. No SVID outlives its authority.");
+        "Lifetime of a new authority. An SVID expires no later than the authority that signed it.");
     let stale_issuance_limit = file.optional("issuance.stale_issuance_limit", duration(Duration::ZERO, 30 * DAY), "`\"10m\"`, or `issuance.agent_ttl` if that is shorter",
         "Time since a quorum last confirmed this node's state after which the node stops issuing. At most `issuance.agent_ttl`. `\"0s\"` is strict: every SVID needs a confirmation made after its request arrived.");
     let ca_key_type = file.or("issuance.ca_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "\"ec-p256\"",

@@ -82,7 +82,7 @@ fn configured(config: &Path) -> anyhow::Result<(Pkcs11Config, Config)> {
 fn with_advice(error: SignerError) -> anyhow::Error {
     match error {
         SignerError::TokenNotFound { .. } => anyhow!(
-            "{error}: correct [keys.pkcs11], or have `chancery hsm init` initialise a token"
+            "{error}: correct [keys.pkcs11], or initialise a token with `chancery hsm init`"
         ),
         error => error.into(),
     }

@@ -20,7 +20,7 @@ pub(super) fn config(verb: &MigrateConfig, host: &mut Host<'_>) -> anyhow::Resul
         for name in &expanded.unset {
             let shown = name.escape_debug();
             lines.push(format!(
-                "{}: the variable {shown} is not set; nothing stands in its place",
+                "{}: the variable {shown} is not set; it is replaced by an empty string",
                 verb.file
             ));
         }
@@ -34,7 +34,7 @@ pub(super) fn config(verb: &MigrateConfig, host: &mut Host<'_>) -> anyhow::Resul
         });
     }
     for problem in &translation.left_open {
-        lines.push(format!("still wrong with the result: {problem}"));
+        lines.push(format!("the converted file still has a problem: {problem}"));
     }
     match &verb.out {
         Some(out) => {
@@ -44,7 +44,7 @@ pub(super) fn config(verb: &MigrateConfig, host: &mut Host<'_>) -> anyhow::Resul
             let verdict = if translation.left_open.is_empty() {
                 "its keys are complete"
             } else {
-                "it needs what is named above"
+                "it needs the changes listed above"
             };
             lines.push(format!(
                 "wrote {out_shown}; {verdict}, check it with: chancery validate -config {out_shown}"

@@ -21,7 +21,7 @@ pub(super) fn run(verb: &ClusterRecover, host: &mut Host<'_>) -> anyhow::Result<
     // On standard error, so that a user sees it also when a program reads the result.
     host.err(&plan(&recovery, &config, host.now_unix_s))?;
     if !verb.yes {
-        bail!("nothing was changed: give -yes to go on from this node alone");
+        bail!("nothing was changed: repeat with -yes to recover from this node alone");
     }
     if let Some(short) = recovery.short().filter(|_| !verb.short_store) {
         return Err(BackupError::Short {
@@ -48,8 +48,8 @@ fn plan(recovery: &Recovery, config: &Config, now_unix_s: i64) -> String {
         .collect();
     let mut page = format!(
         "RECOVERY FROM ONE SURVIVOR: node {me} of cluster {} in {}\n\n\
-         - It goes on alone, as the first node of a new cluster with the state that it holds: log entries 1 to {}, \
-         the last of {} ({}).\n",
+         - This node becomes the only member of a new cluster, with its current state: log entries 1 to {}, the last \
+         one written at {} ({}).\n",
         survivor.cluster.id,
         config.data_dir.display(),
         survivor.applied,
@@ -66,31 +66,30 @@ fn plan(recovery: &Recovery, config: &Config, now_unix_s: i64) -> String {
         );
     }
     if let Some(short) = recovery.short() {
-        let _ = writeln!(
-            page,
-            "- LOST: part of what this node had on its disk: {short}."
-        );
+        let _ = writeln!(page, "- LOST: some of this node's own data: {short}.");
     }
     page.push_str(
-        "- LOST: whatever the other nodes acknowledged and this one never saw, bans and deletions among it. Nobody \
-         can tell from here whether there is any.\n",
+        "- LOST: all writes that the other nodes acknowledged and this node did not receive, including bans and \
+         deletions. This node cannot detect whether there are any.\n",
     );
     for member in &others {
         let _ = writeln!(
             page,
-            "- Node {} ({}) is no member any more and can never come back with its data directory.",
+            "- Node {} ({}) is removed, and cannot rejoin with its current data directory.",
             member.node_id, member.peer_address
         );
         if answers(&member.peer_address) {
             let _ = writeln!(
                 page,
-                "  WARNING: something answers at {}: if it is that node, a majority may still be there; start the \
-                 nodes and look at chancery cluster status instead.",
+                "  WARNING: something answers at {}: if it is that node, the cluster may still have a majority; start \
+                 the nodes and run chancery cluster status instead.",
                 member.peer_address
             );
         }
     }
-    page.push_str("- What is in the data directory now is kept there, in a folder of its own.\n\n");
+    page.push_str(
+        "- The current contents of the data directory are moved to a subfolder and kept.\n\n",
+    );
     page
 }
 

@@ -1,4 +1,4 @@
-//! What the server offers to external plugins, and the types of plugins that have no other home.
+//! What the server offers to external plugins, and the types of plugins that no other module calls.
 //!
 //! | module | what it does |
 //! | --- | --- |

@@ -4,7 +4,7 @@
 //! a page, so it is valid on every node, after a restart and after a restore. Every page with
 //! records has a token, even the last one: clients ask until the token is empty.
 //!
-//! A page ends at its size or at [`PAGE_BYTES_MAX`], whichever comes first. Memory is allocated for
+//! A page ends at its size or at `PAGE_BYTES_MAX`, whichever comes first. Memory is allocated for
 //! records found, never for the size requested. The registry is locked for one chunk at a time, so
 //! that long lists do not delay the application of log entries.
 

@@ -45,7 +45,7 @@ pub(super) fn refused(refusal: Refusal, subject: &str) -> Status {
             "the trust bundle is full; revoke authorities that are not in use",
         ),
         Refusal::PublishedTooMuch => Status::resource_exhausted(
-            "downstream servers published as many keys as this one, or all together, may",
+            "the limit of published keys is reached, for this downstream server or for all together",
         ),
         Refusal::LastAuthority => {
             Status::failed_precondition("the trust bundle would lose its last authority")
@@ -269,7 +269,7 @@ mod tests {
             (
                 Refusal::PublishedTooMuch,
                 Code::ResourceExhausted,
-                "downstream servers published as many keys as this one, or all together, may",
+                "the limit of published keys is reached, for this downstream server or for all together",
             ),
             (
                 Refusal::LastAuthority,
@@ -279,7 +279,7 @@ mod tests {
             (
                 Refusal::AuthorityGone,
                 Code::Unavailable,
-                "the authority that signed is revoked; try again",
+                "the signing authority was revoked during the call; try again",
             ),
             (
                 Refusal::Malformed,

@@ -368,7 +368,7 @@ fn check_unchanged(
     }
     // No typed reason, on which an agent would drop its identity: that needs a barrier.
     Err(Status::unavailable(
-        "the agent or the entry changed while it was signed; try again",
+        "the agent or the entry changed while the SVID was being signed; try again",
     ))
 }
 

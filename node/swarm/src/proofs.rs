@@ -1,6 +1,6 @@
 //! Authenticates an agent of a swarm by its WIT-SVID and a proof token.
 //!
-//! A copy of a request must be worthless to an eavesdropper. That is so if the proof is bound to
+//! An eavesdropper must gain nothing by replaying a request. That holds if the proof is bound to
 //! the request, and the request asks only for credentials that need a private key. The node then
 //! decides alone. For all other proofs it asks the leader whether they are new ([`SingleUse`]).
 

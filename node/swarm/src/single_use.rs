@@ -235,7 +235,7 @@ impl Term {
         }
         if proof.0 <= self.unknown_until.max(now) {
             return Err(Status::unavailable(
-                "the proof may be older than its term or its list of used proofs",
+                "the proof may have been used before this leader began to record proofs",
             ));
         }
         self.seen.insert(proof).then_some(()).ok_or_else(known)

@@ -421,7 +421,7 @@ impl Refusal {
             Self::Memory => ("memory", String::new()),
             Self::Timeout => ("timeout", String::new()),
             Self::Left => ("left", String::new()),
-            Self::Proxy(error) => ("proxy", error.to_string()),
+            Self::Proxy(error) => ("proxy", chancery_base::errors::chain(error)),
             Self::Handshake(error) => ("handshake", error.to_string()),
             Self::Protocol => ("protocol", "the client does not speak HTTP/2".to_owned()),
             Self::Certificate(message) => ("certificate", message.clone()),

@@ -1,9 +1,9 @@
 //! Refuses connections when the process uses too much memory, as during a mass reconnect.
 //!
-//! The allocator keeps much of what was freed, so the size of the process does not say how much is
-//! free. Only growth does. When the process grows above its limit, the current number of
-//! connections becomes the maximum. If it still grows, the maximum becomes lower. It ends when the
-//! process is well below the limit.
+//! The allocator keeps much of what was freed, so the size of the process does not say how much
+//! memory is free. Growth of the process does show that none is free. When the process grows above
+//! its limit, the current number of connections becomes the maximum. If it still grows, the maximum
+//! becomes lower. The maximum is lifted when the process is well below the limit.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

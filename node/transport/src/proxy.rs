@@ -188,7 +188,7 @@ pub(super) enum ProxyError {
         "it starts with a PROXY header, but api.proxy_protocol_trusted_cidrs does not contain its address"
     )]
     Untrusted,
-    #[error("a trusted proxy sent an invalid PROXY header: {0}")]
+    #[error("a trusted proxy sent an invalid PROXY header")]
     Header(#[from] HeaderError),
     #[error("reading the PROXY header failed")]
     Io(#[from] io::Error),

@@ -16,13 +16,13 @@ const ROOTS_BYTES_MAX: u64 = 4 << 20;
 pub enum RootsFileError {
     /// It cannot be read.
     #[error("cannot be read: {0}")]
-    Unreadable(#[from] std::io::Error),
+    Unreadable(std::io::Error),
     /// It is too large.
     #[error("is larger than {ROOTS_BYTES_MAX} bytes")]
     TooLarge,
     /// It is not PEM, or damaged.
     #[error("is not a valid PEM file: {0}")]
-    Pem(#[from] PemError),
+    Pem(PemError),
     /// One of its certificates is malformed.
     #[error("unable to parse certificate {number}: {error} (line {line})")]
     Certificate {
@@ -41,7 +41,7 @@ pub enum RootsFileError {
     NotAFile,
     /// Other users could change the trusted roots.
     #[error(
-        "can be changed by others than root and the user that runs the server: it belongs to user {owner} and has mode {mode:04o} \
+        "can be changed by users other than root and the server's user: it belongs to user {owner} and has mode {mode:04o} \
          (chmod go-w)"
     )]
     Changeable {
@@ -50,6 +50,18 @@ pub enum RootsFileError {
         /// Owner of the file.
         owner: u32,
     },
+}
+
+impl From<std::io::Error> for RootsFileError {
+    fn from(error: std::io::Error) -> Self {
+        Self::Unreadable(error)
+    }
+}
+
+impl From<PemError> for RootsFileError {
+    fn from(error: PemError) -> Self {
+        Self::Pem(error)
+    }
 }
 
 /// Reads the root certificates of a PEM file; blocks of other kinds are skipped. A root that cannot

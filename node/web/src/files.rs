@@ -38,12 +38,12 @@ pub struct CertificateFiles {
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
     /// The certificate cannot be read.
-    #[error("cannot read {}: {source}", path.display())]
+    #[error("cannot read {}: {cause}", path.display())]
     Certificate {
         /// Its file.
         path: PathBuf,
         /// The cause.
-        source: io::Error,
+        cause: io::Error,
     },
     /// It is too large for a certificate.
     #[error("{} is larger than {CERTIFICATE_BYTES_MAX} bytes", .0.display())]
@@ -52,14 +52,14 @@ pub enum FilesError {
     #[error("{0}")]
     Key(SecretFileError),
     /// The contents do not fit.
-    #[error("{} and {}: {source}", certificate.display(), key.display())]
+    #[error("{} and {}: {cause}", certificate.display(), key.display())]
     Pem {
         /// File with the certificate.
         certificate: PathBuf,
         /// File with the key.
         key: PathBuf,
         /// The cause.
-        source: PemError,
+        cause: PemError,
     },
 }
 
@@ -72,10 +72,10 @@ impl CertificateFiles {
         let certificate = read_public(&self.certificate)?;
         let key = secrets::private_key(&self.key).read();
         let key = key.map_err(FilesError::Key)?;
-        pem::certified_key(&certificate, &key).map_err(|source| FilesError::Pem {
+        pem::certified_key(&certificate, &key).map_err(|cause| FilesError::Pem {
             certificate: self.certificate.clone(),
             key: self.key.clone(),
-            source,
+            cause,
         })
     }
 }
@@ -108,9 +108,9 @@ fn read_public(path: &Path) -> Result<Vec<u8>, FilesError> {
     let mut bytes = Vec::new();
     let read = File::open(path)
         .and_then(|file| file.take(CERTIFICATE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    read.map_err(|source| FilesError::Certificate {
+    read.map_err(|cause| FilesError::Certificate {
         path: path.to_owned(),
-        source,
+        cause,
     })?;
     if bytes.len() as u64 > CERTIFICATE_BYTES_MAX {
         return Err(FilesError::TooLarge(path.to_owned()));

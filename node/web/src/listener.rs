@@ -89,7 +89,7 @@ pub enum PortError {
     #[error("another server answers on {}; stop it, or choose another path", .0.display())]
     InUse(PathBuf),
     /// A file operation failed.
-    #[error("cannot bind {}: {source}", path.display())]
+    #[error("cannot bind {}", path.display())]
     Io {
         /// The socket.
         path: PathBuf,

@@ -1,7 +1,7 @@
 //! Which agents and servers hold SVIDs of an authority. Each start of a node has its own rows.
 //!
-//! The rows never report fewer holders than there are. A note with a lower number than the row has
-//! is late and changes nothing. If there are too many rows, a holder is counted without its name.
+//! The rows never report too few holders. A note whose number is lower than the row's arrived late,
+//! and changes nothing. If there are too many rows, a holder is counted without its name.
 
 use super::Ruling;
 use crate::command::{
@@ -76,7 +76,7 @@ fn one(
     if authority.status() == AuthorityStatus::Revoked {
         return Ok(Refusal::NotFound);
     }
-    // No SVID outlives its authority.
+    // An SVID expires no later than the authority that signed it.
     holder.until = holder.until.min(authority.expires_at);
     if holder.until <= txn.now() {
         return Ok(Refusal::NotFound);

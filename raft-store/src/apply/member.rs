@@ -1,7 +1,7 @@
 //! The cluster and its members.
 //!
-//! Each member's record says which role the member shall have, so that the next leader can finish a
-//! membership change that a failed leader left half done.
+//! Each member's record has its planned role, so that the next leader can finish a membership
+//! change that a failed leader left half done.
 
 use std::collections::BTreeSet;
 
@@ -113,7 +113,7 @@ pub(super) fn admit(txn: &mut Txn<'_>, command: &AdmitMember) -> Ruling {
     }))
 }
 
-/// Records a start of a member. A member is its key, so its address may change.
+/// Records a start of a member. Its public key identifies it, so its address may change.
 pub(super) fn announce(txn: &mut Txn<'_>, command: &AnnounceMember) -> Ruling {
     let Some(mut member) = txn.member(command.node_id)? else {
         return Ok(Err(Refusal::NotFound));

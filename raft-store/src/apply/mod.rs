@@ -61,7 +61,8 @@ pub enum ApplyError {
     /// The cluster uses commands that this version does not know. It would drop fields of their
     /// records for good.
     #[error(
-        "the cluster is at feature level {level}, and this version knows {FEATURE_LEVEL} at most; upgrade this node"
+        "the cluster is at feature level {level}, but this version supports only up to \
+         {FEATURE_LEVEL}; upgrade this node"
     )]
     NewerLevel {
         /// Feature level of the cluster.

@@ -1,8 +1,8 @@
 //! Who holds SVIDs of an authority.
 //!
 //! A node records a holder before it hands out the SVID, so the log never has fewer holders than
-//! there are. Only the start of a node that wrote a row changes it, so notes carry a number and
-//! need no compare-and-set.
+//! there are. A row is changed only by the process (one start of a node) that wrote it, so notes
+//! carry a number and need no compare-and-set.
 
 use prost::Message;
 

@@ -1,5 +1,5 @@
-//! SVIDs and certificates that the cluster signed after the state was saved from which the new
-//! epoch begins. They are valid, but the state has no record of them.
+//! SVIDs and certificates that the cluster signed after it saved the state that a new epoch begins
+//! with. They are valid, but the state has no record of them.
 
 use std::ops::RangeInclusive;
 

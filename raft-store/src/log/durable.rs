@@ -214,10 +214,10 @@ impl Shared {
     }
 }
 
-fn injected(source: std::io::Error) -> StoreError {
+fn injected(cause: std::io::Error) -> StoreError {
     StoreError::Engine {
         operation: "write",
-        source: EngineError(source.to_string()),
+        cause: EngineError(cause.to_string()),
     }
 }
 
@@ -258,9 +258,9 @@ impl MarkSaver {
         data_dir: &Path,
         this: &Owner,
     ) -> Result<Self, HighWaterError> {
-        let failed = |source| HighWaterError::Failed {
+        let failed = |cause| HighWaterError::Failed {
             path: data_dir.to_path_buf(),
-            source,
+            cause,
         };
         let mark = HighWater::load(data_dir)?;
         let at = mark.as_ref().and_then(|m| m.position.last);
@@ -309,10 +309,10 @@ impl MarkSaver {
         let thread = std::thread::Builder::new()
             .name("high-water".into())
             .spawn(move || for_thread.run())
-            .map_err(|source| HighWaterError::Io {
+            .map_err(|cause| HighWaterError::Io {
                 action: "cannot start the thread that saves",
                 path: HighWater::path(data_dir),
-                source,
+                cause,
             })?;
         Ok(Self {
             inner,
@@ -359,7 +359,7 @@ fn is_out_of_descriptors(error: &std::io::Error) -> bool {
 fn unsaved(why: impl ToString) -> StoreError {
     StoreError::Engine {
         operation: "saving the high-water mark",
-        source: EngineError(why.to_string()),
+        cause: EngineError(why.to_string()),
     }
 }
 
@@ -400,10 +400,10 @@ impl Inner {
         loop {
             match mark.save(&self.data_dir) {
                 Ok(()) => return Ok(()),
-                Err(HighWaterError::Io { action, source, .. })
-                    if is_out_of_descriptors(&source) && tries < DESCRIPTOR_TRIES =>
+                Err(HighWaterError::Io { action, cause, .. })
+                    if is_out_of_descriptors(&cause) && tries < DESCRIPTOR_TRIES =>
                 {
-                    tracing::warn!(error = %source, "{action} the high-water mark: out of file descriptors; trying again");
+                    tracing::warn!(error = %cause, "{action} the high-water mark: out of file descriptors; trying again");
                     tries += 1;
                     std::thread::sleep(DESCRIPTOR_PAUSE);
                 }

@@ -1,8 +1,8 @@
-//! In which start of its process each recent leader led.
+//! Records, for each recent leader, in which start of its process it led.
 //!
 //! A leader that restarts is elected in a later term, unless its disk is an older copy. Then it can
-//! lead the same term again, and writes other log entries under the same log IDs. Only the random
-//! number of its start tells the two logs apart.
+//! lead the same term again, and write other log entries under the same log IDs. Only the random
+//! number of its start distinguishes the two logs.
 
 use openraft::impls::leader_id_adv::LeaderId;
 use prost::Message;

@@ -137,9 +137,9 @@ impl<Rt: AsyncRuntime> LogStore<Rt> {
         this: &Owner,
     ) -> Result<Self, HighWaterError> {
         let mark_saver = MarkSaver::open(&store, data_dir, this)?;
-        Self::open_with(store, Some(mark_saver)).map_err(|source| HighWaterError::Failed {
+        Self::open_with(store, Some(mark_saver)).map_err(|cause| HighWaterError::Failed {
             path: data_dir.to_path_buf(),
-            source,
+            cause,
         })
     }
 
@@ -319,7 +319,7 @@ impl Found {
             .is_some_and(|last| last.log_id.index + 1 != index)
         {
             return Err(StoreError::corrupt(format!(
-                "the log has a hole in front of entry {index}"
+                "the log has a gap before entry {index}"
             )));
         }
         self.bytes += bytes;
@@ -356,7 +356,7 @@ fn check_whole(store: &dyn Store, purged: Option<LogId>) -> Result<(), StoreErro
             let entry = checked_entry(&index, &bytes)?;
             if entry.log_id.index != next {
                 return Err(StoreError::corrupt(format!(
-                    "the log has a hole in front of entry {}",
+                    "the log has a gap before entry {}",
                     entry.log_id.index
                 )));
             }
@@ -486,7 +486,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
                 let index = entry.log_id.index;
                 if last.is_some_and(|last| index > last + 1) {
                     return Err(StoreError::corrupt(format!(
-                        "log entry {index} would leave a hole in front of it"
+                        "log entry {index} would leave a gap in the log"
                     ))
                     .into());
                 }

@@ -5,8 +5,8 @@
 //! cannot notice that. Its peers can: they remember how far it had come. This memory is written in
 //! one batch with each change of log and vote, and with log entries a leader sends what it has seen
 //! of the other followers. So every disk records how far the others had come when its own log was
-//! last written, even if all nodes stop at once. Only what a node acknowledged after the last log
-//! entry of every other running node is remembered nowhere.
+//! last written, even if all nodes stop at once. One gap remains: no disk records what a node
+//! acknowledged after every other running node wrote its last log entry.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -159,7 +159,7 @@ struct Row {
 impl Rows {
     fn read(stored: &[u8]) -> Result<Self, StoreError> {
         Self::decode(stored)
-            .map_err(|_| StoreError::corrupt("what was seen of other nodes does not decode"))
+            .map_err(|_| StoreError::corrupt("the recorded state of other nodes does not decode"))
     }
 }
 

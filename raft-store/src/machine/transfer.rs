@@ -94,7 +94,7 @@ pub(crate) fn load(
             .spawn_scoped(scope, move || read_ahead(store, column, &ahead))
             .map_err(|e| StoreError::Engine {
                 operation: "starting a thread to read the state",
-                source: EngineError(e.to_string()),
+                cause: EngineError(e.to_string()),
             })?;
         for loaded in groups.into_iter().flatten() {
             loading.take_in(loaded)?;

@@ -298,9 +298,10 @@ impl Frame {
 
 fn read_magic(input: &mut impl Read) -> Result<(), StoreError> {
     let mut magic = [0; 8];
-    input
-        .read_exact(&mut magic)
-        .map_err(|e| bad(&e.to_string()))?;
+    input.read_exact(&mut magic).map_err(|e| match e.kind() {
+        io::ErrorKind::UnexpectedEof => bad("ends before its header"),
+        _ => bad(&e.to_string()),
+    })?;
     if &magic != MAGIC {
         return Err(bad(
             "wrong magic number, or a version that this program does not support",

@@ -11,8 +11,9 @@ mod tail;
 use std::fmt;
 
 /// What to do with a store or data directory that cannot be trusted.
-pub(crate) const REMEDY: &str = "this node must not vote with it: set it aside with `chancery cluster rejoin -yes` and let the node join \
-                      again under a new id (docs/runbooks/a-node-with-a-damaged-or-full-disk.md)";
+pub(crate) const REMEDY: &str = "this node must not vote with this data: set it aside with \
+    `chancery cluster rejoin -yes` and let the node join again under a new id \
+    (docs/runbooks/a-node-with-a-damaged-or-full-disk.md)";
 
 /// Named part of a store. All columns share one write-ahead log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -150,13 +151,12 @@ pub trait Store: Reader + Send + Sync + 'static {
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The storage engine reported an error.
-    #[error("{operation} failed: {source}")]
+    #[error("{operation} failed: {cause}")]
     Engine {
         /// What was being done.
         operation: &'static str,
         /// The engine's error.
-        #[source]
-        source: EngineError,
+        cause: EngineError,
     },
     /// The store contains something that cannot have been written.
     #[error("corrupt store: {what}")]
@@ -188,7 +188,7 @@ impl StoreError {
     pub fn advised(&self) -> String {
         let damaged = match self {
             // RocksDB's word for a wrong checksum.
-            Self::Engine { source, .. } => source.0.contains("Corruption"),
+            Self::Engine { cause, .. } => cause.0.contains("Corruption"),
             Self::Corrupt { .. } => true,
         };
         if damaged {

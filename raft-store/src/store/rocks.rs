@@ -57,9 +57,9 @@ impl RocksStore {
                 zeros.report();
                 return Ok(store);
             }
-            zeros.restore().map_err(|source| StoreError::Engine {
+            zeros.restore().map_err(|cause| StoreError::Engine {
                 operation: "open",
-                source: EngineError(format!("a write-ahead log cannot be restored: {source}")),
+                cause: EngineError(format!("a write-ahead log cannot be restored: {cause}")),
             })?;
         }
         Err(naming_files(refused, path))
@@ -234,7 +234,7 @@ impl Store for RocksStore {
             None | Some(0) => Ok(()),
             Some(_) => Err(StoreError::Engine {
                 operation: "a background flush or compaction",
-                source: EngineError("see the file LOG in the store's directory".into()),
+                cause: EngineError("see the file LOG in the store's directory".into()),
             }),
         }
     }
@@ -248,18 +248,18 @@ fn make_private(path: &Path) -> Result<(), StoreError> {
         .mode(0o700)
         .create(path)
         .and_then(|()| std::fs::set_permissions(path, Permissions::from_mode(0o700)));
-    made.map_err(|source| StoreError::Engine {
+    made.map_err(|cause| StoreError::Engine {
         operation: "open",
-        source: EngineError(format!("{}: {source}", path.display())),
+        cause: EngineError(format!("{}: {cause}", path.display())),
     })
 }
 
 /// RocksDB does not report which write-ahead log file is damaged: adds the names of all of them.
 fn naming_files(error: StoreError, path: &Path) -> StoreError {
-    let StoreError::Engine { operation, source } = error else {
+    let StoreError::Engine { operation, cause } = error else {
         return error;
     };
-    let EngineError(mut text) = source;
+    let EngineError(mut text) = cause;
     if text.contains("Corruption") && !text.contains(&*path.to_string_lossy()) {
         let files = path.read_dir().into_iter().flatten().flatten();
         let mut logs: Vec<String> = files
@@ -272,14 +272,14 @@ fn naming_files(error: StoreError, path: &Path) -> StoreError {
     }
     StoreError::Engine {
         operation,
-        source: EngineError(text),
+        cause: EngineError(text),
     }
 }
 
 fn engine(operation: &'static str) -> impl Fn(rocksdb::Error) -> StoreError {
     move |error| StoreError::Engine {
         operation,
-        source: EngineError(error.into_string()),
+        cause: EngineError(error.into_string()),
     }
 }
 

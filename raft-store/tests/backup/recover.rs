@@ -67,10 +67,7 @@ async fn replay_log_with_gap_is_refused() {
     let error = replay(&*node.store, &node.snapshots(), store, snapshots)
         .await
         .unwrap_err();
-    assert!(
-        error.to_string().contains("hole in front of entry 9"),
-        "{error}"
-    );
+    assert!(error.to_string().contains("gap before entry 9"), "{error}");
 }
 
 #[tokio::test]

@@ -124,10 +124,10 @@ impl Store for Gate {
         state.permits = state.permits.map(|left| left - 1);
         drop(state);
         if self.broken.load(Ordering::SeqCst) {
-            let source = EngineError("the disk is gone".into());
+            let cause = EngineError("the disk is gone".into());
             return Err(StoreError::Engine {
                 operation: "write",
-                source,
+                cause,
             });
         }
         let changes = batch.ops.len();

@@ -155,7 +155,7 @@ struct Mount {
 fn engine(operation: &'static str, what: &str) -> StoreError {
     StoreError::Engine {
         operation,
-        source: EngineError(what.to_owned()),
+        cause: EngineError(what.to_owned()),
     }
 }
 

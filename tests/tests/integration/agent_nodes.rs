@@ -110,7 +110,7 @@ async fn agent_x509pop_with_enterprise_certificate_attests() -> anyhow::Result<(
         "the agent accepted an unknown server"
     );
     ensure!(
-        agent.log().contains("no server is known"),
+        agent.log().contains("no server is trusted"),
         "{}",
         agent.log()
     );

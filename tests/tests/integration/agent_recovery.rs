@@ -164,14 +164,14 @@ async fn agents_after_loss_of_all_ca_keys_reconnect_with_new_bundle() -> anyhow:
         Ok(running
             .host
             .log()
-            .contains("no server is known")
+            .contains("no server is trusted")
             .then_some(()))
     })
     .await?;
     stopped.host.run_agent(&[])?;
     ensure!(!stopped.host.ends().await?.success());
     let log = stopped.host.log();
-    ensure!(log.contains("no server is known"), "{log}");
+    ensure!(log.contains("no server is trusted"), "{log}");
     serves(&running.host, &["spiffe://example.org/running"]).await?;
 
     running.install_bundle(&cluster)?;

@@ -378,11 +378,17 @@ async fn backup_restore_after_save_under_load_starts_cluster_that_rejects_old_no
     fs::write(&cut, &bytes[..bytes.len() - 7])?;
     for verb in ["verify", "inspect"] {
         let said = refused(&["backup", verb, "-file", path(&cut)])?;
-        ensure!(said.contains("cut.backup is no whole backup"), "{said}");
+        ensure!(
+            said.contains("cut.backup is not a complete backup"),
+            "{said}"
+        );
     }
     let from_cut = ["backup", "restore", "-config", config, "-file", path(&cut)];
     let said = refused(&from_cut)?;
-    ensure!(said.contains("cut.backup is no whole backup"), "{said}");
+    ensure!(
+        said.contains("cut.backup is not a complete backup"),
+        "{said}"
+    );
 
     let restored = json(&restore)?;
     let new_cluster = string(&restored, "cluster_id")?.to_owned();
@@ -488,7 +494,7 @@ async fn backup_restore_after_save_under_load_starts_cluster_that_rejects_old_no
     let term = cluster.status(&first)?["term"].clone();
     let said = error_of_server_run(&cluster, &new).await?;
     ensure!(
-        said.contains("whose epoch has ended") && said.contains(&new_cluster),
+        said.contains("was restored or recovered as cluster") && said.contains(&new_cluster),
         "{said}"
     );
     ensure!(
@@ -570,10 +576,10 @@ async fn cluster_recover_from_one_survivor_keeps_entries_and_others_rejoin() -> 
     further.save(&survivor.data_dir)?;
     let short = refused(&[recover.as_slice(), &["-yes"]].concat())?;
     ensure!(
-        short.contains("- LOST: part of what this node had on its disk: its log ends"),
+        short.contains("- LOST: some of this node's own data: its log ends"),
         "{short}"
     );
-    ensure!(short.contains("give -shortStore to go on"), "{short}");
+    ensure!(short.contains("use -shortStore to recover"), "{short}");
     mark.save(&survivor.data_dir)?;
     let said = refused(&recover)?;
     for part in [
@@ -581,7 +587,7 @@ async fn cluster_recover_from_one_survivor_keeps_entries_and_others_rejoin() -> 
         "LOST:",
         &format!("Node {} (", nodes[0].id),
         &format!("Node {} (", nodes[1].id),
-        "nothing was changed: give -yes",
+        "nothing was changed: repeat with -yes",
     ] {
         ensure!(said.contains(part), "{part:?} is not in {said}");
     }
@@ -603,7 +609,10 @@ async fn cluster_recover_from_one_survivor_keeps_entries_and_others_rejoin() -> 
     ensure!(string(&cluster.status(&first)?, "cluster_id")? != old_cluster);
     // Node 1, the first in the member list, still has its old data.
     let said = error_of_server_run(&cluster, &nodes[0]).await?;
-    ensure!(said.contains("whose epoch has ended"), "{said}");
+    ensure!(
+        said.contains("was restored or recovered as cluster"),
+        "{said}"
+    );
     for node in &nodes[..2] {
         set_data_dir_aside(node)?;
         cluster.restart(&node.id, &[])?;

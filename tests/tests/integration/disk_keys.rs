@@ -121,7 +121,7 @@ async fn disk_keys_after_restart_keep_active_authorities() -> anyhow::Result<()>
     std::fs::write(&file, &damaged)?;
     refused(&mut cluster, &last, &file, "damaged")?;
     std::fs::write(&file, &whole[..whole.len() - 9])?;
-    refused(&mut cluster, &last, &file, "torn")?;
+    refused(&mut cluster, &last, &file, "incomplete")?;
     std::fs::write(&file, &whole)?;
     cluster.restart(&last, &[])?;
     ensure!(active(cluster.node(&last)?).await? == before[2]);

@@ -247,7 +247,7 @@ async fn issuance_mode_in_config_applies_at_bootstrap_only() -> anyhow::Result<(
     let node = cluster.nodes()[0].clone();
     ensure!(mode(&cluster, &node, &[])? == "intermediate");
     ensure!(server_chain_length(&node).await? == 3);
-    let noted = "[issuance] mode is another than the cluster's";
+    let noted = "[issuance] mode differs from the cluster's";
     ensure!(!std::fs::read_to_string(&node.log)?.contains(noted));
     ensure!(
         mode(&cluster, &node, &["direct"])? == "The issuance mode was intermediate and is direct."

@@ -138,10 +138,12 @@ async fn login_node_killed_during_call_counts_as_attempt() -> anyhow::Result<()>
         bench.set_all(&quiet())?;
         // The result of the login is unknown while its node is down.
         for index in [1, 2] {
-            bench.until_says(index, "node 1 tries its PIN").await?;
+            bench.until_says(index, "node 1 is trying its PIN").await?;
         }
         bench.start(0)?;
-        bench.until_says(0, "was cut off and nobody knows").await?;
+        bench
+            .until_says(0, "was interrupted, and its result is unknown")
+            .await?;
         for index in [1, 2] {
             bench
                 .until_says(index, "refused the PIN of node 1 (cut off)")

@@ -406,7 +406,7 @@ async fn node_token_works_once_and_member_cannot_init() -> anyhow::Result<()> {
     let bare = Sample::new(&second, "bare")?;
     std::fs::write(&bare.token, "0b7cf5c1\n")?;
     let wrong = bare.run(&[])?;
-    ensure!(wrong.contains("is it a join token for agents"), "{wrong}");
+    ensure!(wrong.contains("or a join token for agents"), "{wrong}");
     let config = bare.text.replace("join_token_file", "# join_token_file");
     std::fs::write(&bare.config, config)?;
     let lost = bare.run(&[])?;

@@ -217,7 +217,7 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     members(&one, 3, 0).await?;
 
     // A message of the server, not a command.
-    pages.block(backups, "this node is of cluster OLD")?;
+    pages.block(backups, "this node belongs to cluster OLD")?;
     let aside = pages.block(backups, "systemctl stop chancery")?;
     for server in [&one, &two, &three] {
         server.run(&aside)?;

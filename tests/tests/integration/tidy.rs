@@ -1,6 +1,7 @@
 //! Rules that clippy cannot check: dependencies between crates, one TLS stack, no leftovers, plain
 //! words.
 
+mod errors;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,7 +74,8 @@ fn dependencies_have_one_tls_stack() -> anyhow::Result<()> {
 #[test]
 fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
     let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
-        ("chancery-api", &[][..]),
+        // Only its tests, to compare the gRPC reference.
+        ("chancery-api", &["chancery-base"][..]),
         ("chancery-base", &[]),
         ("chancery-conditions", &["chancery-base"]),
         ("chancery-identity", &[]),

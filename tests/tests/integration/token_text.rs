@@ -201,7 +201,7 @@ fn hsm_check_imported_key_reports_its_fault() -> anyhow::Result<()> {
     ensure!(report.line("signature")? == "none made: no key above can be used");
     ensure!(
         report.err
-            == "Error: the token is not fit for this configuration; faults shown above as \"no\": 1\n",
+            == "Error: the token does not work with this configuration; failed checks, shown above as \"no\": 1\n",
         "{report:?}"
     );
     Ok(())

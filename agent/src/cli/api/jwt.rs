@@ -16,7 +16,7 @@ use crate::cli::print;
 pub(super) struct Fetch {
     #[command(flatten)]
     common: Common,
-    /// Audience of the token; repeat the flag or separate several with commas
+    /// Audience of the token; required. Repeat the flag or separate several with commas
     #[arg(long, value_delimiter = ',')]
     audience: Vec<String>,
     /// SPIFFE ID of the token; without it, one token for each identity
@@ -58,10 +58,10 @@ impl Fetch {
 pub(in crate::cli) struct Validate {
     #[command(flatten)]
     common: Common,
-    /// Expected audience of the token
+    /// Expected audience of the token; required
     #[arg(long, default_value = "")]
     audience: String,
-    /// The token
+    /// The token; required
     #[arg(long, default_value = "")]
     svid: String,
 }

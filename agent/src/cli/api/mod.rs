@@ -51,21 +51,21 @@ pub(super) struct Fetch {
 
 #[derive(Subcommand)]
 enum What {
-    /// X.509-SVIDs with their bundles
+    /// Fetches X.509-SVIDs with their bundles
     X509(x509::X509),
-    /// JWT-SVIDs for an audience, and the keys that verify them
+    /// Fetches JWT-SVIDs for an audience, and the keys that verify them
     Jwt(jwt::Fetch),
-    /// WIT-SVIDs, and the keys that verify them
+    /// Fetches WIT-SVIDs, and the keys that verify them
     Wit(wit::Fetch),
-    /// A WIT-SVID and a proof token for one request, as HTTP headers
+    /// Fetches a WIT-SVID and a proof token for one request, as HTTP headers
     Wpt(wpt::Fetch),
-    /// The bundles of this trust domain and of those that it federates with
+    /// Fetches the bundles of this trust domain and of those that it federates with
     Bundles(bundles::Bundles),
 }
 
 #[derive(Subcommand)]
 pub(super) enum Validate {
-    /// A JWT-SVID
+    /// Validates a JWT-SVID
     Jwt(jwt::Validate),
 }
 

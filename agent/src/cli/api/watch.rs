@@ -26,7 +26,7 @@ pub(in crate::cli) struct Watch {
 
 #[derive(Subcommand)]
 enum What {
-    /// The revoked identities of swarms, then each new one
+    /// Prints the revoked identities of swarms, then each new revocation
     Revocations(revocations::Watch),
 }
 

@@ -83,7 +83,7 @@ async fn run(command: &str, variables: &Variables) -> anyhow::Result<()> {
     shell.stdin(Stdio::null()).stdout(io::stderr());
     let mut running = shell.kill_on_drop(true).spawn().context("cannot run sh")?;
     let ended = tokio::time::timeout(TIMEOUT, running.wait()).await;
-    let status = ended.with_context(|| format!("no end within {TIMEOUT:?}"))??;
+    let status = ended.with_context(|| format!("it did not finish within {TIMEOUT:?}"))??;
     ensure!(status.success(), "{status}");
     Ok(())
 }

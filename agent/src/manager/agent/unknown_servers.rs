@@ -33,7 +33,7 @@ impl Agent {
             UnknownServersAction::End => Err(AttestError::UnknownServers.into()),
             UnknownServersAction::Wait => {
                 tracing::warn!(
-                    "no server is known: none has a certificate of a trusted CA; waiting"
+                    "no server is trusted: none has a certificate of a trusted CA; waiting"
                 );
                 Ok(())
             }
@@ -65,7 +65,7 @@ impl Agent {
         }
         match &new {
             Some(_) => tracing::info!(
-                "no server is known; using the new trust bundle of the configuration"
+                "no server is trusted; using the new trust bundle of the configuration"
             ),
             None => {
                 tracing::info!("the configured trust bundle was changed back; using the stored one")

@@ -1,9 +1,9 @@
 //! Finds the Docker or Podman container of a process in `/proc/PID/cgroup` (cgroups(7)), and the
 //! selectors in its description.
 //!
-//! A process that may create cgroups below its own can give them any name. So the outermost
-//! container of a path counts, and a container below the service manager of a user belongs to that
-//! user's engine, never to that of the host.
+//! A process that may create cgroups below its own can give them any name. So the attestor uses the
+//! outermost container of a path, and a container below the service manager of a user belongs to
+//! that user's engine, never to that of the host.
 //!
 //! `tests/vectors/cgroups.txt` lists the known layouts.
 

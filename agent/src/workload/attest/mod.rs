@@ -1,7 +1,7 @@
 //! Workload attestation: finds the selectors of the calling process.
 //!
-//! A [`Caller`] is the process, an [`Attestor`] finds some of its selectors, and [`Attestors`]
-//! combines them. To add an attestor, add a module and a variant of [`Attestor`].
+//! A `Caller` is the process, an `Attestor` finds some of its selectors, and `Attestors`
+//! combines them. To add an attestor, add a module and a variant of `Attestor`.
 
 mod cached;
 mod caller;
@@ -45,13 +45,13 @@ pub(crate) enum AttestError {
     /// Another process may have its number now.
     #[error("the calling process has ended")]
     Ended,
-    /// Whoever else has the connection would be attested as the new user.
+    /// Another process that shares the connection would be attested as the new user.
     #[error(
         "the calling process changed its user or group after it connected; it must connect again"
     )]
     Changed,
     /// The system call failed.
-    #[error("{0}")]
+    #[error(transparent)]
     System(#[from] std::io::Error),
     #[error(transparent)]
     Proc(#[from] proc::ProcError),
@@ -67,7 +67,13 @@ pub(crate) enum AttestError {
     #[error(transparent)]
     Systemd(#[from] systemd::SystemdError),
     #[error("{}", .0.message())]
-    External(#[from] tonic::Status),
+    External(tonic::Status),
+}
+
+impl From<tonic::Status> for AttestError {
+    fn from(error: tonic::Status) -> Self {
+        Self::External(error)
+    }
 }
 
 /// A workload attestor.

@@ -22,7 +22,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Fewer than a majority of the voters answer. Nothing can be written, and issuance will stop."
-          description: "Bring voters back. If they are lost for good, recover from one survivor."
+          description: "Start the voters that are down. If they are lost for good, run `chancery cluster recover` on a surviving node."
           runbook_url: docs/runbooks/recover-from-one-survivor.md#what-works-without-a-majority
       - alert: ChanceryNoLeader
         expr: max by (job) (chancery_condition{name="no_leader"}) == 1
@@ -46,7 +46,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A node cannot issue X.509-SVIDs; its `/ready` fails."
-          description: "Correct the cause. Agents that know other nodes use those."
+          description: "Correct the cause. Until then, agents use the other nodes that they know."
           runbook_url: docs/telemetry.md#health
       - alert: ChancerySigningLimited
         expr: max by (job) (chancery_condition{name="signing_limited"}) == 1
@@ -101,8 +101,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node's clock is more than a second off those of the majority."
-          description: "Correct its time source. Beyond 5 s it does not lead, beyond 10 s it does not sign."
+          summary: "A node's clock differs from the clocks of the majority by more than a second."
+          description: "Correct its time source. A node gives up leadership at a difference of 5 s, and stops signing at 10 s."
           runbook_url: docs/runbooks/clocks.md
       - alert: ChanceryClusterClockAhead
         expr: max by (job) (chancery_condition{name="cluster_clock_ahead"}) == 1
@@ -133,7 +133,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "So many voters have an older copy of their data directory that the others are no majority. The cluster does not heal by itself."
+          summary: "So many voters have an older copy of their data directory that the others do not form a majority. The cluster does not recover by itself."
           description: "Stop all nodes, and run `chancery cluster recover` on the node with the newest data."
           runbook_url: docs/runbooks/recover-from-one-survivor.md#recover
       - alert: ChanceryClusterSetBack
@@ -261,7 +261,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "All X.509 authorities expired before a successor existed, for example while the cluster was off. Agents from before cannot connect."
+          summary: "All X.509 authorities expired before a successor existed, for example while the cluster was off. Agents that attested before then cannot connect."
           description: "Give agents and partners the output of `chancery bundle show`, and agents with a join token a new token. Evict agents that will not return."
           runbook_url: docs/runbooks/cold-start.md
       - alert: ChanceryAuthorityUnreadable
@@ -285,7 +285,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node cannot record who holds its SVIDs. Without a quorum it then returns none."
+          summary: "A node cannot record who holds its SVIDs. If it also loses the quorum, it stops issuing SVIDs."
           description: "Check the free space and the permissions of the node's data directory."
           runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md
       - alert: ChanceryPruningFailing
@@ -446,7 +446,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The bundle of another trust domain has keys that cannot be used."
-          description: "Send the cause to its operator."
+          description: "Send the cause to the operator of that trust domain."
           runbook_url: docs/federation.md#fetch-the-bundles-of-other-trust-domains
       - alert: ChanceryFederationConfigDiffers
         expr: max by (job) (chancery_condition{name="federation_config_differs"}) == 1

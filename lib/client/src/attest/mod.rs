@@ -57,7 +57,13 @@ pub enum AttestError {
     Bundle(String),
     /// The system has no random numbers.
     #[error("cannot generate a key: {0}")]
-    Key(#[from] rcgen::Error),
+    Key(rcgen::Error),
+}
+
+impl From<rcgen::Error> for AttestError {
+    fn from(error: rcgen::Error) -> Self {
+        Self::Key(error)
+    }
 }
 
 impl AttestError {

@@ -4,7 +4,7 @@
 //! that hangs delays a call by seconds only. After a renewal of the client's SVID, all connections
 //! are opened again. Calls may be sent twice, so they must be idempotent.
 //!
-//! [`balancer`] selects the node, [`call`] sends a call, [`names`] resolves addresses, and [`dial`]
+//! `balancer` selects the node, `call` sends a call, `names` resolves addresses, and `dial`
 //! connects, through a proxy if there is one.
 
 mod address;

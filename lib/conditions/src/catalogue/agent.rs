@@ -2,7 +2,7 @@
 
 kinds! {
     SVIDS_MISSING: "svids_missing", Critical,
-        meaning: "Identities have no valid SVID, and no server signs one.",
+        meaning: "Some identities have no valid SVID, and the agent cannot get one from any server.",
         remedy: "Look at the other conditions, and run `chancery cluster status` on a server.",
         runbook: "agent.md#outages";
 

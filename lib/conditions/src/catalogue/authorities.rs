@@ -42,7 +42,7 @@ kinds! {
         remedy: "Check the named node's access to the HSM. With `chancery cluster transfer-leader`, another node creates a shared key.",
         runbook: "authorities.md#if-a-rotation-fails-or-stalls";
     AUTHORITIES_EXPIRED: "authorities_expired", Warning,
-        meaning: "All X.509 authorities expired before a successor existed, for example while the cluster was off. Agents from before cannot connect.",
+        meaning: "All X.509 authorities expired before a successor existed, for example while the cluster was off. Agents that attested before then cannot connect.",
         remedy: "Give agents and partners the output of `chancery bundle show`, and agents with a join token a new token. Evict agents that will not return.",
         runbook: "runbooks/cold-start.md";
     AUTHORITY_UNREADABLE: "authority_unreadable", Warning,
@@ -54,7 +54,7 @@ kinds! {
         remedy: "Lower `federation.bundle_endpoint.refresh_hint` or raise `issuance.ca_ttl`. If the authority signs already, ask partners to fetch the bundle now.",
         runbook: "authorities.md#federation-partners";
     LEDGER_FAILING: "ledger_failing", Warning,
-        meaning: "A node cannot record who holds its SVIDs. Without a quorum it then returns none.",
+        meaning: "A node cannot record who holds its SVIDs. If it also loses the quorum, it stops issuing SVIDs.",
         remedy: "Check the free space and the permissions of the node's data directory.",
         runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md";
     PRUNING_FAILING: "pruning_failing", Warning,

@@ -10,7 +10,7 @@ kinds! {
         remedy: "Start the nodes that are down. If the other voters can never be a majority, run `chancery cluster recover` on the node with the newest data.",
         runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-data-directory-is-an-older-copy";
     TOO_MANY_OUTDATED: "too_many_outdated_nodes", Critical,
-        meaning: "So many voters have an older copy of their data directory that the others are no majority. The cluster does not heal by itself.",
+        meaning: "So many voters have an older copy of their data directory that the others do not form a majority. The cluster does not recover by itself.",
         remedy: "Stop all nodes, and run `chancery cluster recover` on the node with the newest data.",
         runbook: "runbooks/recover-from-one-survivor.md#recover";
     CLUSTER_SET_BACK: "cluster_set_back", Warning,

@@ -3,7 +3,8 @@
 kinds! {
     QUORUM_LOST: "quorum_lost", Critical,
         meaning: "Fewer than a majority of the voters answer. Nothing can be written, and issuance will stop.",
-        remedy: "Bring voters back. If they are lost for good, recover from one survivor.",
+        remedy: "Start the voters that are down. If they are lost for good, run `chancery cluster recover` on a \
+        surviving node.",
         runbook: "runbooks/recover-from-one-survivor.md#what-works-without-a-majority";
 
     NO_LEADER: "no_leader", Critical,
@@ -18,7 +19,7 @@ kinds! {
 
     NOT_ISSUING: "not_issuing", Critical,
         meaning: "A node cannot issue X.509-SVIDs; its `/ready` fails.",
-        remedy: "Correct the cause. Agents that know other nodes use those.",
+        remedy: "Correct the cause. Until then, agents use the other nodes that they know.",
         runbook: "telemetry.md#health";
 
     SIGNING_LIMITED: "signing_limited", Critical,
@@ -52,8 +53,8 @@ kinds! {
         runbook: "runbooks/change-members.md#errors";
 
     CLOCK_WRONG: "clock_wrong", Warning,
-        meaning: "A node's clock is more than a second off those of the majority.",
-        remedy: "Correct its time source. Beyond 5 s it does not lead, beyond 10 s it does not sign.",
+        meaning: "A node's clock differs from the clocks of the majority by more than a second.",
+        remedy: "Correct its time source. A node gives up leadership at a difference of 5 s, and stops signing at 10 s.",
         runbook: "runbooks/clocks.md";
 
     CLUSTER_CLOCK_AHEAD: "cluster_clock_ahead", Warning,

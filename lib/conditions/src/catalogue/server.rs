@@ -38,7 +38,7 @@ kinds! {
 
     FEDERATION_KEYS_IGNORED: "federation_keys_ignored", Warning,
         meaning: "The bundle of another trust domain has keys that cannot be used.",
-        remedy: "Send the cause to its operator.",
+        remedy: "Send the cause to the operator of that trust domain.",
         runbook: "federation.md#fetch-the-bundles-of-other-trust-domains";
 
     FEDERATION_CONFIG_DIFFERS: "federation_config_differs", Warning,

@@ -6,7 +6,7 @@
 //! other calls on it.
 //!
 //! So a [`DrainedBody`] that is dropped early reads on and discards what it receives. It stops
-//! after [`BYTES_MAX`] and [`RECEIPT_LIMIT`]. Until then the stream stays open and counts towards
+//! after `BYTES_MAX` and [`RECEIPT_LIMIT`]. Until then the stream stays open and counts towards
 //! the connection's limit of concurrent streams, which therefore also limits the number of bodies
 //! that are drained.
 

@@ -33,7 +33,7 @@ pub enum PkiError {
     /// A negative serial number.
     #[error("x509: negative serial number")]
     NegativeSerial,
-    /// A serial number of more than [`SERIAL_BYTES_MAX`] octets.
+    /// A serial number of more than `SERIAL_BYTES_MAX` octets.
     #[error("x509: serial number is longer than {SERIAL_BYTES_MAX} octets")]
     LongSerial,
     /// The inner and outer signature algorithms differ.

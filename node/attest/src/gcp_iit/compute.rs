@@ -65,7 +65,8 @@ impl GcpIit {
             .quota(&of.project_id)
             .throttled_if(is_throttled);
         let instance: Instance = json(&self.web.fetch(request).await?)?;
-        // A token outlives its instance by up to an hour, and a name can be used again.
+        // A token stays valid for up to an hour after its instance is deleted, and a name can be
+        // used again.
         match instance.id == of.instance_id {
             true => Ok(instance),
             false => Err(format!("another instance has the name {name} now").into()),

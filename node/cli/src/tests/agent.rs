@@ -136,7 +136,7 @@ fn agent_show_ban_and_evict_send_the_id() {
     assert_eq!(evicted.out, "Agent evicted successfully\n");
     assert_eq!(
         evicted.err,
-        "warning: in force on every node in touch, not confirmed by node 3\n"
+        "warning: in force on every reachable node; not confirmed by node 3\n"
     );
     assert_eq!(
         server.run(&format!("agent ban {at} -output json")).out,

@@ -464,8 +464,8 @@ fn localauthority_revoke_with_holders_needs_force() {
     assert_eq!(
         refused(holders(vec![one.clone()], &["2"])),
         "Error: 1 holder (spiffe://example.org/a) still has SVIDs of authority old-id, until 1970-01-01 \
-         00:33:20 +0000 UTC; wait until `chancery localauthority x509 show` prints `No holders left`, or use \
-         -force to cut them off\n"
+         00:33:20 +0000 UTC; wait until `chancery localauthority x509 show` prints `No holders left`, or use -force to \
+         invalidate their SVIDs\n"
     );
     let many = held("old-id", 7, true, &["spiffe://example.org/a"]);
     let err = refused(holders(vec![many], &[]));

@@ -118,7 +118,10 @@ fn hsm_keys_sweep_destroys_only_orphans() {
             ID(4)
         )
     );
-    assert_eq!(swept.err, "Error: 1 of the keys above are still there\n");
+    assert_eq!(
+        swept.err,
+        "Error: 1 of the listed keys were not destroyed\n"
+    );
     let asked: SweepRequest = server.request(2);
     let ids: Vec<_> = asked.keys.iter().map(|key| key.id[0]).collect();
     assert_eq!(ids, [3, 4]);

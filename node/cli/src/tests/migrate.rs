@@ -642,7 +642,9 @@ fn migrate_data_invalid_response_fails() {
     let outcome = migrate(&source, &target, "");
     assert!(!outcome.success);
     assert!(
-        outcome.err.contains("page \"7\" is followed by itself"),
+        outcome
+            .err
+            .contains("it returned the page token \"7\" twice"),
         "{}",
         outcome.err
     );

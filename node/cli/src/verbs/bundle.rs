@@ -90,7 +90,7 @@ pub(crate) struct Append {
     chancery bundle set -id spiffe://other.org -path other.pem\n  \
     chancery bundle set -id spiffe://other.org -format spiffe < other.json")]
 pub(crate) struct Set {
-    /// SPIFFE ID of the trust domain
+    /// SPIFFE ID of the trust domain; required
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     id: String,
     /// File with the bundle; by default standard input
@@ -114,7 +114,7 @@ pub(crate) struct Set {
     chancery bundle delete -id spiffe://other.org\n  \
     chancery bundle delete -id spiffe://other.org -mode dissociate")]
 pub(crate) struct Delete {
-    /// SPIFFE ID of the trust domain
+    /// SPIFFE ID of the trust domain; required
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     id: String,
     /// What happens to entries that federate with it: restrict refuses to delete while there are

@@ -16,7 +16,7 @@ pub(crate) struct Healthcheck {
     /// Accepted for compatibility with SPIRE; the check is the same
     #[arg(long)]
     shallow: bool,
-    /// Print verbose information
+    /// Prints what is checked
     #[arg(long)]
     verbose: bool,
     #[command(flatten)]

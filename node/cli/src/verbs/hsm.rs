@@ -18,7 +18,7 @@ use crate::session::{Common, Session, request};
 /// The verbs of `hsm`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Initialises the configured token, unless it is there already
+    /// Initialises the configured token, unless it exists already
     ///
     /// The first uninitialised token of keys.pkcs11.module gets the label keys.pkcs11.token_label and
     /// the user PIN of keys.pkcs11.pin_file. Run it on one node; run again, it changes nothing.
@@ -40,7 +40,7 @@ pub(crate) enum Verb {
     /// It creates a key on the token, signs with each number of sessions, verifies every signature,
     /// and destroys the key. Servers that use the token at the same time lower the result.
     Bench(HsmBench),
-    /// Lists the server's keys with their owners; destroys orphans
+    /// Lists the server's keys and what uses them; can destroy unused ones (orphans)
     ///
     /// Orphans are keys of this cluster that no authority uses: from an interrupted creation, or of
     /// a revoked or expired authority. Keys of other clusters in the same token are listed and
@@ -58,7 +58,7 @@ pub(crate) enum Verb {
 #[command(after_help = "Example:\n  \
         chancery hsm retry -socketPath /run/chancery/api.sock")]
 pub(crate) struct Retry {
-    /// Tries the refused PIN again, since the token's PIN was changed to it
+    /// Tries the refused PIN again; use it after you have changed the token's PIN to that one
     #[arg(long = "samePin")]
     same_pin: bool,
     #[command(flatten)]

@@ -65,9 +65,9 @@ pub(crate) enum Verb {
     Prepare(All),
     /// Activates the prepared authority: it signs from then on
     Activate(One),
-    /// Taints the old authority: what it signed is to be replaced
+    /// Taints the old authority, so that agents replace the SVIDs that it signed
     Taint(One),
-    /// Revokes the old, tainted authority, if it has no holders: it is no longer published
+    /// Revokes the old, tainted authority: stops publishing it. Fails while its SVIDs are in use
     Revoke(Revoke),
 }
 
@@ -101,7 +101,7 @@ pub(crate) struct All {
 /// One authority.
 #[derive(Debug, Args)]
 pub(crate) struct One {
-    /// Authority ID, as `show` prints it
+    /// Authority ID, as `show` prints it; required
     #[arg(
         long = "authorityID",
         value_name = "ID",
@@ -118,7 +118,7 @@ pub(crate) struct One {
 pub(crate) struct Revoke {
     #[command(flatten)]
     one: One,
-    /// Revokes it even if it has holders; their SVIDs become invalid
+    /// Revokes the authority even if its SVIDs are in use; they become invalid
     #[arg(long)]
     force: bool,
 }

@@ -36,7 +36,7 @@ pub(crate) struct Plain {
 /// `logger set`.
 #[derive(Debug, Args)]
 pub(crate) struct Set {
-    /// The new level: panic, fatal, error, warn, info, debug or trace
+    /// The new level: panic, fatal, error, warn, info, debug or trace; required
     #[arg(
         long,
         value_name = "LEVEL",

@@ -25,7 +25,7 @@ pub(crate) enum Verb {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  chancery oidc export -write /var/www/oidc")]
 pub(crate) struct Export {
-    /// Folder that the web host serves at the issuer's URL
+    /// Folder that the web host serves at the issuer's URL; required
     #[arg(
         long,
         value_name = "DIR",

@@ -25,7 +25,7 @@ pub(crate) struct Generate {
     /// Token TTL in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     ttl: i64,
-    /// Additional SPIFFE ID to assign to the token's owner
+    /// Additional SPIFFE ID for the agent that uses the token; entries can name it as their parent
     #[arg(
         long = "spiffeID",
         value_name = "ID",

@@ -15,7 +15,7 @@ use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 /// The verbs of `upstreamauthority`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Taints an upstream authority: certificates below it are replaced
+    /// Taints an upstream authority, so that the certificates that chain to it are replaced
     #[command(after_help = "Example:\n  \
         chancery upstreamauthority taint -subjectKeyID 0ba1f6c9")]
     Taint(One),
@@ -28,7 +28,7 @@ pub(crate) enum Verb {
 /// One upstream authority.
 #[derive(Debug, Args)]
 pub(crate) struct One {
-    /// Subject key identifier of the authority's certificate
+    /// Subject key identifier of the authority's certificate; required
     #[arg(
         long = "subjectKeyID",
         value_name = "ID",

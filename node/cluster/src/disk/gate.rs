@@ -1,8 +1,8 @@
 //! Delays writes to the store while the disk is full.
 //!
 //! Something else may fill the disk faster than it is monitored, and a failed write ends the
-//! process. A write that waits is only a stall: it costs leadership ([`super::watch`]). The reserve
-//! file is not used for this, because the next start needs it.
+//! process. A write that waits only stalls the node, which then gives up leadership
+//! ([`super::watch`]). The reserve file is not used for this, because the next start needs it.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -94,14 +94,14 @@ impl Gate {
             tracing::error!(
                 data_dir = %self.inner.data_dir.display(),
                 needed_mib = self.inner.floor >> 20,
-                "the disk is full: what is to be written waits until space is freed"
+                "the disk is full: writes wait until space is freed"
             );
         }
         let passed = loop {
             if state.closed {
                 break Err(StoreError::Engine {
                     operation: "waiting for disk space",
-                    source: EngineError("the process is stopping".into()),
+                    cause: EngineError("the process is stopping".into()),
                 });
             }
             if self.has_room() {
@@ -112,7 +112,7 @@ impl Gate {
         };
         state.waiting -= 1;
         if state.waiting == 0 && passed.is_ok() {
-            tracing::info!("there is room on the disk again: what waited is written");
+            tracing::info!("the disk has free space again: waiting writes continue");
         }
         passed
     }

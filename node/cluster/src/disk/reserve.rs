@@ -128,7 +128,7 @@ pub fn make_room(data_dir: &Path, reserve_bytes: u64) -> io::Result<()> {
             free_mib = free >> 20,
             reserve = %reserve.path().display(),
             "the disk is full: the reserve file was removed so that the store can be opened; writes are refused until \
-             space is freed, then it is made again"
+             space is freed, then the file is created again"
         );
     }
     Ok(())

@@ -22,7 +22,7 @@ pub async fn verify(store: Arc<dyn Store>, consensus: Consensus) {
     loop {
         let watch = Stopwatch::start();
         match pass(&store).await {
-            Ok(()) => tracing::info!(took = ?watch.elapsed(), "every file of the store is sound"),
+            Ok(()) => tracing::info!(took = ?watch.elapsed(), "verified all files of the store"),
             Err(error) => {
                 consensus.end(format!(
                     "a file of the store is damaged: {}",

@@ -66,7 +66,7 @@ async fn watch_writes(disk: &Disk, writes: &InFlight, consensus: &Consensus) {
                 tracing::error!(
                     data_dir = %disk.inner.data_dir.display(),
                     for_ms = oldest.as_millis(),
-                    "the disk does not answer: this node gives leadership up and does not stand for election"
+                    "the disk does not answer: this node gives up leadership and does not stand for election"
                 );
                 let cause = format!(
                     "a write to the disk of {} has taken longer than {:?}",
@@ -111,7 +111,7 @@ async fn watch_space(
             continue;
         };
         if let Err(error) = checked {
-            consensus.end(format!("the store cannot go on: {error}"));
+            consensus.end(format!("the store failed: {error}"));
             return;
         }
         disk.measured(free, held);

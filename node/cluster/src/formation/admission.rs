@@ -212,14 +212,14 @@ impl Bootstrap for Admission {
         let level = self.consensus.registry().read().cluster().feature_level;
         if asked.feature_level < level {
             return Err(Status::failed_precondition(format!(
-                "this cluster is at feature level {level}, version {} of the joining node knows {} at most: \
+                "this cluster is at feature level {level}, but version {} of the joining node supports only up to {}: \
                  upgrade it first",
                 asked.version, asked.feature_level
             )));
         }
         if by_token && level < FEATURE_LEVEL {
             return Err(Status::unavailable(
-                "not every member knows node tokens yet: the upgrade of the cluster is not complete",
+                "some members do not support node tokens yet: the upgrade of the cluster is not complete",
             ));
         }
         let address = &asked.peer_address;

@@ -72,19 +72,19 @@ pub struct Driver {
 enum StepError {
     #[error(transparent)]
     Signer(#[from] SignerError),
-    #[error("the change was not written: {0}")]
+    #[error("the change was not written")]
     Write(#[from] chancery_cluster::ProposeError),
     #[error("the key was not generated: {0}")]
     NoQuorum(String),
-    #[error("this node does not create authorities now: {0}")]
+    #[error("this node does not create authorities now")]
     Clock(#[from] ClockError),
     #[error("another node was first: {0:?}")]
     Refused(Refusal),
     #[error(transparent)]
     Key(#[from] KeyError),
-    #[error("its intermediate could not be certified")]
+    #[error("its intermediate CA could not be certified")]
     Intermediate(#[source] NotCertified),
-    #[error("the new certificate cannot be made")]
+    #[error("the new certificate cannot be created")]
     Certificate(#[from] IssueError),
     #[error("no certificate from the upstream CA")]
     UpstreamTasks(#[from] UpstreamTaskError),
@@ -380,7 +380,7 @@ impl Driver {
                 tracing::info!(
                     kind = kind.as_str(),
                     retired = ?ids,
-                    "authorities of the other scope are retired: new ones sign now"
+                    "retired the authorities of the previous scope; the new ones sign now"
                 );
                 Ok(())
             }

@@ -1,8 +1,8 @@
 //! Finds out what the keys in a backend belong to, and which may be deleted.
 //!
 //! A key's label names the cluster that created it, and the log recorded the key before it was
-//! created. So list the keys first, then pass a barrier, then judge: a key that is not in the log
-//! then was given up, or belongs to another cluster.
+//! created. So callers list the keys first, then pass a read barrier, and only then decide. A key
+//! that is not in the log at that point was abandoned, or belongs to another cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

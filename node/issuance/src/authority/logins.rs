@@ -5,8 +5,8 @@
 //! command records the result. The replicated state knows a token only by its serial number. PINs
 //! are known only to a file on each machine (`chancery_hsm::pkcs11`).
 //!
-//! A claim of this process never stays open by mistake. A claim that an earlier start of this node
-//! left open is closed with the result in that file.
+//! This process closes each of its claims when the login has a result. A claim that an earlier
+//! start of this node left open is closed with the result in that file.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -97,10 +97,10 @@ pub enum StepFailed {
     #[error("{0}")]
     Making(String),
     /// No key was recorded in time.
-    #[error("no key was recorded in time; look at this node's log")]
+    #[error("no key was recorded in time; see this node's log")]
     NoKey,
     /// Another node is creating a key and did not finish in time.
-    #[error("node {0} is making a key and did not finish in time; try again")]
+    #[error("node {0} is generating a key and did not finish in time; try again")]
     OthersKey(u64),
     /// These members have not signed with the key yet.
     #[error("{} not signed with its key yet", nodes(.0, "has", "have"))]

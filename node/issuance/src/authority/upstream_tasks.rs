@@ -66,7 +66,9 @@ struct Failed {
 pub(super) enum UpstreamTaskError {
     #[error(transparent)]
     Upstream(#[from] UpstreamError),
-    #[error("the request could not be made, or what the upstream signed cannot be used")]
+    #[error(
+        "the certificate request could not be created, or the upstream's certificate cannot be used"
+    )]
     Issue(#[from] IssueError),
     #[error("the upstream certified a different key")]
     OtherKey,
@@ -74,7 +76,7 @@ pub(super) enum UpstreamTaskError {
     Chain(#[source] VerifyError),
     #[error("the upstream still signs under a root that it has tainted")]
     Tainted,
-    #[error("the upstream's bundle was not recorded: {0}")]
+    #[error("the upstream's bundle was not recorded")]
     Write(#[from] ProposeError),
     #[error("the upstream's bundle was not recorded: {0:?}")]
     Refused(Refusal),

@@ -1,7 +1,7 @@
 //! Validity periods.
 //!
 //! Both ends are inclusive in X.509 (RFC 5280 §4.1.2.5). A certificate is backdated a little, for
-//! verifiers whose clocks are behind, and never outlives its authority.
+//! verifiers whose clocks are behind, and expires no later than its authority.
 
 use super::error::IssueError;
 

@@ -5,8 +5,8 @@
 //! only after the log records until when SVIDs of its authority are in use; without a quorum, after
 //! this node's disk does ([`unrecorded`]). For agents the log has one row per authority and start
 //! of a node. It is written ahead, so issuance waits only for the first write. The names of these
-//! agents are in memory ([`issued`]), and watching agents report which authorities their SVIDs come
-//! from ([`reports`]). When an administrator asks, nodes ask each other ([`survey`]). Minted SVIDs
+//! agents are in memory (`issued`), and watching agents report which authorities their SVIDs come
+//! from (`reports`). When an administrator asks, nodes ask each other (`survey`). Minted SVIDs
 //! are recorded by their SPIFFE ID.
 //!
 //! For each call that signs, a service runs these steps:
@@ -346,7 +346,7 @@ impl Ledger {
             };
             let owed = self.inner.unrecorded.add(authority, svid.expires_at).await;
             owed.map_err(|error| {
-                tracing::error!(%error, "cannot record on disk which SVIDs leave without a quorum");
+                tracing::error!(%error, "cannot record on disk which SVIDs are issued without a quorum");
                 LEDGER_FAILING.note("", format!("holders cannot be recorded on disk: {error}"));
                 Status::unavailable("this node cannot record who holds its SVIDs; try another node")
             })?;
@@ -488,7 +488,7 @@ impl Ledger {
 
 /// Whatever a revoked authority signed is useless.
 pub fn authority_gone() -> Status {
-    Status::unavailable("the authority that signed is revoked; try again")
+    Status::unavailable("the signing authority was revoked during the call; try again")
 }
 
 fn now(state: &StateHandle) -> i64 {

@@ -1,8 +1,8 @@
 //! Tracks until when the log says that SVIDs of an authority are in use. A pure data structure
 //! without log, clock or tasks.
 //!
-//! An SVID is covered only if the log certainly has its holder for at least the SVID's
-//! lifetime. A holder is removed only when all its SVIDs have expired. In doubt it stays.
+//! An SVID is covered only if the log certainly has its holder for at least the SVID's lifetime. A
+//! holder is removed only when all its SVIDs have expired. If that is uncertain, the holder stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

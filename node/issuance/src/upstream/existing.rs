@@ -295,7 +295,7 @@ impl Files {
         let paths = chains(ca, above, &files.roots, now).map_err(|e| self.refuse_chain(&e))?;
         let Some(path) = paths.iter().find(|path| has_room(path)) else {
             return Err(self.refuse(
-                "can have no CA below it: its path length constraint, or that of a CA above it, is too short",
+                "cannot sign CA certificates: its path length constraint, or that of a CA above it, is too short",
             ));
         };
         // Clients have the root already.

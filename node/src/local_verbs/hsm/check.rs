@@ -37,7 +37,7 @@ pub(in crate::local_verbs) fn check(verb: &HsmCheck, host: &mut Host<'_>) -> any
     host.out(&report.text)?;
     if report.faults > 0 {
         bail!(
-            "the token is not fit for this configuration; faults shown above as \"no\": {}",
+            "the token does not work with this configuration; failed checks, shown above as \"no\": {}",
             report.faults
         );
     }
@@ -220,7 +220,7 @@ impl Report {
         }
     }
 
-    /// What somebody needs who does not have this token.
+    /// Details for a bug report, whose reader has no access to this token.
     fn details(
         &mut self,
         config: &Pkcs11Config,

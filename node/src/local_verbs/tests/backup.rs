@@ -76,9 +76,15 @@ fn backup_save_incomplete_stream_leaves_no_file() {
     let mut short = sample();
     short.truncate(100);
     for (answer, said) in [
-        (sent(flipped), "c.backup.part is no whole backup: "),
-        (sent(short), "c.backup.part is no whole backup: ends before"),
-        (sent(Vec::new()), "c.backup.part is no whole backup: "),
+        (sent(flipped), "c.backup.part is not a complete backup: "),
+        (
+            sent(short),
+            "c.backup.part is not a complete backup: ends before",
+        ),
+        (
+            sent(Vec::new()),
+            "c.backup.part is not a complete backup: ends before its header",
+        ),
         (
             Answer::refusal(SAVE, 14, "no quorum"),
             "code = Unavailable desc = no quorum",
@@ -137,7 +143,7 @@ fn backup_inspect_and_verify_report_on_a_file() {
     for verb in ["inspect", "verify"] {
         let outcome = run_on(verb, &file, &["-output", "json"]);
         let wanted = format!(
-            "Error: {} is no whole backup: ends before its trailer\n",
+            "Error: {} is not a complete backup: ends before its trailer\n",
             file.display()
         );
         assert_eq!((outcome.out, outcome.err), (String::new(), wanted));
@@ -238,11 +244,9 @@ fn cluster_recover_needs_a_node_and_yes() {
         "{}",
         asked.err
     );
-    assert!(
-        asked
-            .err
-            .ends_with("Error: nothing was changed: give -yes to go on from this node alone\n")
-    );
+    assert!(asked.err.ends_with(
+        "Error: nothing was changed: repeat with -yes to recover from this node alone\n"
+    ));
     assert_eq!(names(&folder.path().join("data")), before);
     let other = line(&config(folder.path(), "other.org"), &["-yes"]);
     assert!(

@@ -35,7 +35,7 @@ fn migrate_config_out_is_written_once() {
     assert!(
         outcome
             .err
-            .contains("\nstill wrong with the result: trust_domain: is required\n"),
+            .contains("\nthe converted file still has a problem: trust_domain: is required\n"),
         "{}",
         outcome.err
     );
@@ -64,7 +64,7 @@ fn migrate_config_standard_input_goes_to_standard_output() {
     assert!(
         outcome
             .err
-            .starts_with("-: the variable NONE is not set; nothing stands in its place\n"),
+            .starts_with("-: the variable NONE is not set; it is replaced by an empty string\n"),
         "{}",
         outcome.err
     );

@@ -35,7 +35,7 @@ enum ConvertError {
     #[error("invalid spiffe ID: {0}")]
     SpiffeId(WireIdError),
     #[error("invalid DNS name: {0}")]
-    DnsName(#[from] DnsNameError),
+    DnsName(DnsNameError),
     #[error("invalid federated trust domain: {0}")]
     FederatesWith(IdError),
     #[error("selector list is empty")]
@@ -161,7 +161,7 @@ fn convert(
     }
     if fields.dns_names {
         for name in &message.dns_names {
-            dns::validate(name)?;
+            dns::validate(name).map_err(ConvertError::DnsName)?;
         }
         entry.dns_names = message.dns_names;
     }

@@ -92,7 +92,9 @@ fn refused(refusal: Refusal, method: &str) -> Status {
 }
 
 fn changed_while_signing() -> Status {
-    Status::unavailable("the entry or the authority changed while it was signed; try again")
+    Status::unavailable(
+        "the entry or the authority changed while the certificate was being signed; try again",
+    )
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! `chancery.swarm.v1.Minter`: new identities, renewals, and a minter's revocations.
 //!
-//! The gate lets every caller through, because the template says who may mint.
+//! The authorization table admits every caller, because the swarm's template says who may mint.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -335,7 +335,7 @@ impl MinterService {
             self.check_caller(&directory, &current, caller)?;
             self.check_not_revoked(&directory, &current, &plan.path)?;
             if !Arc::ptr_eq(&current, &swarm) && current != swarm {
-                let text = "the swarm changed while it was signed; try again";
+                let text = "the swarm changed while the credentials were being signed; try again";
                 return Err(Status::unavailable(text));
             }
         }

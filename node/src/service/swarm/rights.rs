@@ -1,5 +1,5 @@
-//! What new or renewed identities get. Rights only narrow: from the template to an agent, and from
-//! an agent to its children. Pure functions.
+//! What new or renewed identities get. An agent never gets more rights than the template allows,
+//! and a child never more than its parent has. Pure functions.
 
 use chancery_api::chancery::swarm::v1 as api;
 use chancery_identity::swarm::{Lineage, Membership, TASK_CHARS_MAX, is_task};

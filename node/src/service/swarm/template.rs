@@ -63,8 +63,8 @@ pub(super) fn record(
     let lifetime = number("lifetime", template.lifetime, ttl, LIFETIME_MAX)?;
     if ttl > lifetime {
         return Err(Status::invalid_argument(format!(
-            "ttl ({ttl} s) is longer than lifetime ({lifetime} s), but no credential outlives its \
-             identity; raise lifetime or lower ttl"
+            "ttl ({ttl} s) is longer than lifetime ({lifetime} s), but a credential must expire when its identity ends; \
+             raise lifetime or lower ttl"
         )));
     }
     let kinds = match template.kinds.as_slice() {

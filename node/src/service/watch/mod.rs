@@ -4,8 +4,9 @@
 //! does not depend on complete or ordered events. An agent that reconnects to another node sends a
 //! digest of what it has; if that is still correct, nothing is sent again.
 //!
-//! A stream begins after a read barrier, so a node that lags never takes an agent back. An agent
-//! that is still ahead then has seen writes that the cluster has lost, and receives everything.
+//! A stream begins after a read barrier, so a node that lags never sends an agent an older state.
+//! An agent that is still ahead then has seen writes that the cluster has lost, and receives
+//! everything.
 //!
 //! A stream ends with its connection, which nodes close from time to time; the agent opens the next
 //! one at any node. A stream never ends with a denial: the gate returns that when the agent opens

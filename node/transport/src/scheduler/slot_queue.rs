@@ -1,11 +1,11 @@
 //! A semaphore whose queue stays useful under overload.
 //!
-//! It is first in, first out while everybody gets a slot soon. Under overload, the clients in
-//! front are about to time out: slots for them are wasted work, and the clients behind them
-//! will have waited as long when it is their turn. Then the queue becomes last in, first out:
-//! new clients, and those that timed out and try again, get a slot at once.
+//! It is first in, first out while every client gets a slot soon. Under overload, the clients in
+//! front are about to time out: slots for them are wasted work, and the clients behind them will
+//! have waited as long when it is their turn. Then the queue becomes last in, first out: new
+//! clients, and those that timed out and try again, get a slot at once.
 //!
-//! Clients for which work was done go first, because that work would be lost.
+//! Clients whose handshake has begun go first, because that work would otherwise be lost.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

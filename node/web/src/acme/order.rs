@@ -21,12 +21,12 @@ const PATIENCE: Duration = Duration::from_secs(120);
 pub(super) enum OrderError {
     #[error("{0}")]
     Machine(String),
-    #[error("the ACME server {url}: {source}")]
+    #[error("the ACME server {url}")]
     Server {
         url: String,
         source: Box<instant_acme::Error>,
     },
-    #[error("the account of the ACME server cannot be stored or read: {0}")]
+    #[error("the account of the ACME server cannot be stored or read")]
     Account(#[from] serde_json::Error),
     #[error("the ACME server offers no tls-alpn-01 challenge for {0}")]
     NoChallenge(String),
@@ -34,7 +34,7 @@ pub(super) enum OrderError {
         "the ACME server did not accept the answer to its challenge for {0}: the name must lead to the nodes' endpoints on port 443"
     )]
     Refused(String),
-    #[error("the key or the certificate request cannot be made: {0}")]
+    #[error("the key or the certificate request cannot be created")]
     Request(#[from] rcgen::Error),
 }
 

@@ -30,12 +30,12 @@ const CHALLENGE_BYTES: usize = 32;
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// A file cannot be read or written.
-    #[error("{}: {source}", path.display())]
+    #[error("{}: {cause}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
         /// The cause.
-        source: io::Error,
+        cause: io::Error,
     },
     /// This node's configuration does not have the domain.
     #[error("no endpoint of this node gets a certificate for this domain by ACME")]
@@ -222,7 +222,7 @@ fn challenge(domain: &str, digest: &[u8]) -> Result<CertifiedKey, StoreError> {
 
 fn io_error(path: &Path) -> impl FnOnce(io::Error) -> StoreError {
     let path = path.to_owned();
-    move |source| StoreError::Io { path, source }
+    move |cause| StoreError::Io { path, cause }
 }
 
 /// The certificate of one domain, for TLS.

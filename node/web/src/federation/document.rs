@@ -21,7 +21,7 @@ const REASON_CHARS_MAX: usize = 300;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum DocumentError {
     #[error("the endpoint's answer is not a SPIFFE bundle: {}", shortened(.0))]
-    Read(#[from] Explained),
+    Read(Explained),
     #[error("the endpoint's answer is not a SPIFFE bundle, but {0}")]
     Other(&'static str),
     #[error("the endpoint's bundle has no authorities")]
@@ -67,7 +67,8 @@ pub(super) fn read(
             "PEM; ask its operator for the URL of the bundle in SPIFFE's format",
         ));
     }
-    let (bundle, ignored) = Bundle::parse_spiffe_json_explained(trust_domain, bytes)?;
+    let (bundle, ignored) =
+        Bundle::parse_spiffe_json_explained(trust_domain, bytes).map_err(DocumentError::Read)?;
     if bundle.x509_authorities.is_empty() && bundle.jwt_authorities.is_empty() {
         return Err(DocumentError::Empty);
     }

@@ -33,7 +33,7 @@ pub struct MemberLink {
 }
 
 fn no_leader() -> Status {
-    Status::unavailable("no leader is known, which fetches the bundles; try again")
+    Status::unavailable("only the leader fetches bundles, and no leader is known; try again")
 }
 
 impl MemberLink {

@@ -104,7 +104,8 @@ async fn data_dir_of_other_trust_domain_or_cluster_is_refused_unchanged() -> any
     fs::rename(others.data_dir.join("store"), &store)?;
     let said = run(&node.config).await?;
     let wanted = format!(
-        "is not what it was: it is of node 1 of cluster {theirs}, not of node 1 of cluster {ours}: put back its own"
+        "has lost data or was \
+         replaced: it belongs to node 1 of cluster {theirs}, not to node 1 of cluster {ours}: restore this node's own"
     );
     ensure!(said.contains(&wanted), "{said}");
     fs::remove_dir_all(&store)?;

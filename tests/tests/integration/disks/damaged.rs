@@ -123,5 +123,11 @@ async fn node_start_with_flipped_bit_in_table_file_exits_and_names_file() -> any
     for part in [&*name, "chancery cluster rejoin"] {
         ensure!(end.contains(part), "{part:?} is not in {end}");
     }
+    let error = log.lines().rfind(|line| line.starts_with("Error: "));
+    let error = error.with_context(|| format!("no error in {end}"))?;
+    ensure!(
+        error.matches("Corruption").count() == 1,
+        "the cause must be named once: {error}"
+    );
     Ok(())
 }

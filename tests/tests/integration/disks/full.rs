@@ -181,7 +181,7 @@ async fn node_low_on_disk_space_refuses_writes_and_keeps_signing() -> anyhow::Re
     small.leave(20 * MIB)?;
     let said = refused(&cluster, &node, "/refused").await?;
     for part in [
-        "for want of disk space",
+        "because disk space is low",
         "MiB are free on the disk of",
         "need 32 MiB",
     ] {
@@ -307,7 +307,7 @@ async fn said(node: &Node, what: &str, times: usize) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_with_full_disk_pauses_writes_keeps_signing_and_stops_on_sigterm()
 -> anyhow::Result<()> {
-    const WAITS: &str = "what is to be written waits until space is freed";
+    const WAITS: &str = "writes wait until space is freed";
     let mut cluster = Cluster::start(&Options {
         extra: SETTINGS,
         ..Options::default()
@@ -341,7 +341,7 @@ async fn follower_with_full_disk_pauses_writes_keeps_signing_and_stops_on_sigter
     );
     small.empty()?;
     accepted(&cluster, &node, "/again").await?;
-    said(&node, "there is room on the disk again", 1).await?;
+    said(&node, "the disk has free space again", 1).await?;
 
     small.leave(0)?;
     accepted(&cluster, other, "/while-full-again").await?;
@@ -349,6 +349,6 @@ async fn follower_with_full_disk_pauses_writes_keeps_signing_and_stops_on_sigter
     cluster.signal(id, TERMINATE)?;
     gone(node.pid).await?;
     let log = fs::read_to_string(&node.log)?;
-    ensure!(!log.contains("were still open at the end"), "{log}");
+    ensure!(!log.contains("were still open when the shutdown"), "{log}");
     Ok(())
 }

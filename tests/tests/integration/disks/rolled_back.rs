@@ -41,8 +41,8 @@ async fn node_with_rolled_back_data_dir_catches_up_while_others_run() -> anyhow:
         cluster.restart(id, &[])?;
         let log = std::fs::read_to_string(&node.log)?;
         for part in [
-            "remembers more of this node than it holds",
-            "its data directory is an older copy",
+            "has seen a newer state of this node",
+            "this node's data directory is an older copy",
             "caught up: this node votes again",
         ] {
             ensure!(log.contains(part), "{part:?} is not in the log of {id}");

@@ -126,7 +126,7 @@ async fn until_dropped(node: &Node, authority: &str) -> anyhow::Result<()> {
     let what = format!("node {} drops its intermediate of {authority}", node.id);
     eventually(&what, DROP_LIMIT, || async {
         let log = std::fs::read_to_string(&node.log)?;
-        let reported = |line: &str| line.contains("an intermediate is dropped");
+        let reported = |line: &str| line.contains("dropped an intermediate CA");
         let mut lines = log.lines();
         Ok(lines
             .any(|line| reported(line) && line.contains(authority))

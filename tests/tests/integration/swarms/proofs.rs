@@ -145,7 +145,7 @@ async fn renew_unbound_proof_works_once_even_if_the_leader_dies() -> anyhow::Res
     scene.cluster.signal(&leader, Signal::KILL.as_raw())?;
     agent.renew_unbound(&clients[1], 60).await?;
     let replayed = clients[1].renew(with_other_key(&usual)?).await;
-    refused(replayed, Code::Unavailable, "older than its term")?;
+    refused(replayed, Code::Unavailable, "used before this leader began")?;
     let replayed = clients[2].renew(with_other_key(&long_lived)?).await;
     refused(replayed, Code::Unauthenticated, "used before")
 }

@@ -41,7 +41,7 @@ pub(crate) enum Verb {
     #[command(after_help = "Example:\n  \
         chancery agent show -spiffeID spiffe://example.org/spire/agent/join_token/1f0d")]
     Show(One),
-    /// Bans an agent: it can neither call nor attest again
+    /// Bans an agent: the cluster refuses its calls, and it cannot attest again
     #[command(after_help = "Example:\n  \
         chancery agent ban -spiffeID spiffe://example.org/spire/agent/join_token/1f0d")]
     Ban(One),
@@ -108,7 +108,7 @@ pub(crate) struct Matching {
 /// One agent.
 #[derive(Debug, Args)]
 pub(crate) struct One {
-    /// SPIFFE ID of the agent
+    /// SPIFFE ID of the agent; required
     #[arg(
         long = "spiffeID",
         value_name = "ID",

@@ -17,7 +17,7 @@ use crate::text;
 /// `agent purge`.
 #[derive(Debug, Args)]
 pub(crate) struct Purge {
-    /// Shortest time since the agent's SVID expired
+    /// Purges only agents whose SVID expired at least this long ago
     #[arg(
         long = "expiredFor",
         value_name = "DURATION",

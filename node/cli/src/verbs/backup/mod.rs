@@ -1,4 +1,4 @@
-//! `backup`: the state of a cluster in a file, and back.
+//! `backup`: saves the state of a cluster to a file, and restores it.
 //!
 //! `save` calls a running node; the other verbs work on files.
 

@@ -200,7 +200,7 @@ async fn carry_out(
         }
         Err(_) => {
             return Err(CliError::Message(format!(
-                "the change is written, but not carried out after {wait_s} s; it goes on by itself: see \
+                "the change is recorded, but not complete after {wait_s} s; it continues in the background: see \
                  `chancery cluster members`"
             )));
         }
@@ -234,7 +234,7 @@ fn steps_left(status: &StatusResponse, change: &ChangeMembersRequest) -> Vec<Str
     for member in change.promote.iter().filter_map(find) {
         if !votes(member) {
             lines.push(format!(
-                "Node {} does not vote yet ({}).",
+                "Node {} is not a voter yet ({}).",
                 member.id,
                 state(member)
             ));
@@ -242,14 +242,14 @@ fn steps_left(status: &StatusResponse, change: &ChangeMembersRequest) -> Vec<Str
     }
     for member in change.demote.iter().filter_map(find) {
         if votes(member) {
-            lines.push(format!("Node {} votes still.", member.id));
+            lines.push(format!("Node {} is still a voter.", member.id));
         }
     }
     for member in change.remove.iter().filter_map(find) {
         let what = if votes(member) {
-            "votes still"
+            "is still a voter"
         } else {
-            "is still known"
+            "is still a member"
         };
         lines.push(format!("Node {} {what}.", member.id));
     }

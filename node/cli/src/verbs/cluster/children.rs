@@ -35,7 +35,7 @@ pub(crate) struct Children {
 #[command(after_help = "Examples:\n  \
     chancery cluster retire-child 5f0f1a52-5d6e-4d7a-9b0a-0d3b1c1e2f30\n  \
     chancery cluster retire-child spiffe://example.org/payments/chancery\n\n\
-    Delete its registration entry first: with it the cluster may still call.")]
+    Delete its registration entry first, because that still allows the downstream cluster to call.")]
 pub(crate) struct RetireChild {
     /// Cluster ID or SPIFFE ID
     #[arg(value_name = "CHILD")]

@@ -13,9 +13,9 @@ use crate::text;
 /// The verbs of `cluster clock`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Shows it, and how far the node's clock is from the other voters'
+    /// Shows the cluster clock, and how far this node's clock differs from those of the other voters
     Show(Show),
-    /// Sets it, forward or back; recorded in the audit log
+    /// Sets the cluster clock forward or back, and records that in the audit log
     Set(Set),
 }
 
@@ -32,8 +32,8 @@ pub(crate) struct Show {
 #[command(after_help = "Examples:\n  \
     chancery cluster clock set -yes\n  \
     chancery cluster clock set -unix 1800000000 -yes\n\n\
-    For a cluster whose members' clocks were wrong and are right now: its time never goes back by itself. What was \
-    to end by the old time ends by the new one.")]
+    Use it after you have corrected the clocks of the members, because the cluster clock never goes back by itself. \
+    Records then expire by the new time.")]
 pub(crate) struct Set {
     /// New time, in seconds since 1970; by default the node's clock
     #[arg(
@@ -43,7 +43,7 @@ pub(crate) struct Set {
         hide_default_value = true
     )]
     unix: i64,
-    /// Sets it; without -yes the command only prints what it would do
+    /// Sets the clock; without -yes the command only prints what it would do
     #[arg(long)]
     yes: bool,
     #[command(flatten)]

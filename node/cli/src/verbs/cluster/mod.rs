@@ -28,11 +28,11 @@ use crate::text;
 /// The verbs of `cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Asks every member and shows what is wrong; works with or without a quorum
+    /// Shows the state of every member and any problems; works with or without a quorum
     Status(Status),
     /// Lists the members with their current and planned roles
     Members(Members),
-    /// Creates a cluster of this node alone, before its first start
+    /// Creates a cluster with this node as its only member; run it before the first start
     Init(ClusterInit),
     /// Creates a token with which one node can join
     Token(Token),
@@ -44,7 +44,7 @@ pub(crate) enum Verb {
     Remove(change::Remove),
     /// Replaces one member by another, in one change
     Replace(change::Replace),
-    /// Gives a running member the new peer address of another one
+    /// Sets the new peer address of a member that the others cannot find
     ///
     /// A member that starts with a new peer.advertise is found automatically as long as it reaches
     /// one other member. Use this command if it reaches none, because too many addresses changed at
@@ -98,7 +98,8 @@ pub(crate) struct Members {
     chancery cluster token > /etc/chancery/join-token\n  \
     chancery cluster token -ttl 600 -learner\n  \
     chancery cluster token -replaces 3\n\n\
-    Put the token into a file that its owner alone can read, and name it in [cluster] join_token_file.")]
+    Save the token in a file that only its owner can read, and set [cluster] join_token_file of the new node to that \
+    file.")]
 pub(crate) struct Token {
     /// Lifetime in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 3_600)]
@@ -265,7 +266,7 @@ impl Token {
         }
         let until = text::date(created.expires_at);
         session.err(&format!(
-            "For one node, until {until}. Whoever has it can join.\n"
+            "The token admits one node and expires at {until}. Keep it secret: anyone who has it can join the cluster.\n"
         ))?;
         session.out(&format!("{}\n", created.token))
     }

@@ -26,7 +26,7 @@ use crate::session::{Common, Session, request};
 pub(crate) struct Create {
     #[command(flatten)]
     fields: Fields,
-    /// The entry is for matching nodes rather than workloads
+    /// Creates a node entry: its selectors match agents instead of workloads
     #[arg(long)]
     node: bool,
     /// Agents fetch the X.509-SVID on demand only
@@ -51,7 +51,7 @@ fn wait(text: &str) -> Result<AsciiMetadataValue, String> {
     if wait > WAIT_MAX {
         return Err(format!("is longer than {WAIT_MAX:?}"));
     }
-    text.parse().map_err(|_| "is no text".to_owned())
+    text.parse().map_err(|_| "is not valid text".to_owned())
 }
 
 impl Create {

@@ -11,7 +11,7 @@ use crate::{filter, input};
 /// The fields of an entry, or a file with entries.
 #[derive(Debug, Args)]
 pub(super) struct Fields {
-    /// Entry ID; by default the server chooses one for a new entry
+    /// Entry ID; an update needs it or -data. By default the server chooses one for a new entry
     #[arg(
         long = "entryID",
         value_name = "ID",
@@ -19,7 +19,7 @@ pub(super) struct Fields {
         hide_default_value = true
     )]
     pub(super) entry_id: String,
-    /// SPIFFE ID of the entry's parent
+    /// SPIFFE ID of the entry's parent; required, except with -data or for a node entry
     #[arg(
         long = "parentID",
         value_name = "ID",
@@ -27,7 +27,7 @@ pub(super) struct Fields {
         hide_default_value = true
     )]
     pub(super) parent_id: String,
-    /// SPIFFE ID that the workload gets
+    /// SPIFFE ID that the workload gets; required without -data
     #[arg(
         long = "spiffeID",
         value_name = "ID",
@@ -52,19 +52,19 @@ pub(super) struct Fields {
         hide_default_value = true
     )]
     pub(super) data: String,
-    /// A selector, type:value; may be repeated
+    /// A selector, type:value; may be repeated. At least one is required without -data
     #[arg(long, value_name = "SELECTOR")]
     pub(super) selector: Vec<String>,
     /// SPIFFE ID of a trust domain to federate with; may be repeated
     #[arg(long = "federatesWith", value_name = "ID")]
     pub(super) federates_with: Vec<String>,
-    /// The SPIFFE ID may administer the server
+    /// Allows workloads with this SPIFFE ID to administer the cluster
     #[arg(long)]
     admin: bool,
-    /// The SVID is kept in an SVID store
+    /// Agents write the SVID to an SVID store instead of serving it to workloads
     #[arg(long = "storeSVID")]
     store_svid: bool,
-    /// The entry is for a downstream server
+    /// Marks the entry as a downstream server's, which may then request CA certificates
     #[arg(long)]
     downstream: bool,
     /// When the entry expires, in seconds since the Unix epoch; 0 means never
@@ -73,7 +73,7 @@ pub(super) struct Fields {
     /// A DNS name for the SVIDs; may be repeated
     #[arg(long, value_name = "NAME")]
     dns: Vec<String>,
-    /// Hint for a workload with several SVIDs about the use of this one
+    /// What the SVID is for, so that a workload with several SVIDs can choose one
     #[arg(
         long,
         value_name = "TEXT",

@@ -76,7 +76,7 @@ pub(crate) struct Count {
     chancery entry delete -entryID 8b1b3f2e-3a0b-4c3c-9f55-2f6c3c0b5a11\n  \
     echo '{\"ids\":[\"web\",\"db\"]}' | chancery entry delete -file -")]
 pub(crate) struct Delete {
-    /// Entry ID of the entry to delete
+    /// Entry ID of the entry to delete; required without -file
     #[arg(
         long = "entryID",
         value_name = "ID",

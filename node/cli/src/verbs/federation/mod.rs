@@ -73,7 +73,7 @@ pub(crate) struct List {
 /// `federation show`.
 #[derive(Debug, Args)]
 pub(crate) struct Show {
-    /// Name of the trust domain
+    /// Name of the trust domain; required
     #[arg(
         long = "trustDomain",
         value_name = "NAME",
@@ -91,7 +91,7 @@ pub(crate) struct Show {
 /// `federation refresh`.
 #[derive(Debug, Args)]
 pub(crate) struct Refresh {
-    /// SPIFFE ID of the trust domain
+    /// SPIFFE ID of the trust domain; required
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     id: String,
     /// Also shows when the bundle will be fetched again
@@ -104,7 +104,7 @@ pub(crate) struct Refresh {
 /// One relationship.
 #[derive(Debug, Args)]
 pub(crate) struct One {
-    /// SPIFFE ID of the trust domain
+    /// SPIFFE ID of the trust domain; required
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     id: String,
     #[command(flatten)]

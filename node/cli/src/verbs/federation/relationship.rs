@@ -29,7 +29,7 @@ pub(super) struct Fields {
         hide_default_value = true
     )]
     data: String,
-    /// Name of the trust domain to federate with
+    /// Name of the trust domain to federate with; required without -data
     #[arg(
         long = "trustDomain",
         value_name = "NAME",
@@ -37,7 +37,7 @@ pub(super) struct Fields {
         hide_default_value = true
     )]
     trust_domain: String,
-    /// Where the trust domain publishes its bundle (https)
+    /// Where the trust domain publishes its bundle (https); required without -data
     #[arg(
         long = "bundleEndpointURL",
         value_name = "URL",
@@ -45,7 +45,7 @@ pub(super) struct Fields {
         hide_default_value = true
     )]
     bundle_endpoint_url: String,
-    /// How the endpoint proves itself: https_web or https_spiffe
+    /// How the endpoint is authenticated: https_web or https_spiffe; required without -data
     #[arg(
         long = "bundleEndpointProfile",
         value_name = "PROFILE",

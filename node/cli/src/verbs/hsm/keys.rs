@@ -29,7 +29,7 @@ pub(crate) struct Keys {
     /// Lists only orphans: keys of this cluster that no authority uses
     #[arg(long)]
     sweep: bool,
-    /// With -sweep: destroys them permanently
+    /// With -sweep: destroys the orphans permanently
     #[arg(long, requires = "sweep")]
     yes: bool,
     #[command(flatten)]

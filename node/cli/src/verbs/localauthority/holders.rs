@@ -128,7 +128,8 @@ pub(super) async fn left(
                 text::date(found.until)
             ),
             advice: format!(
-                "wait until `chancery localauthority {} show` prints `No holders left`, or use -force to cut them off",
+                "wait until `chancery localauthority {} show` prints `No holders left`, or use -force to invalidate \
+                 their SVIDs",
                 words.kind
             ),
         })

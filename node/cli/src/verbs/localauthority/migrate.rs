@@ -61,7 +61,8 @@ impl Migrate {
         let done = tokio::time::timeout(limit, watch(session, &mut client, scope)).await;
         done.unwrap_or_else(|_| {
             Err(CliError::Message(format!(
-                "authorities of the other scope still sign after {} s; the change goes on by itself: see \
+                "the authorities of the previous scope still sign \
+                 after {} s; the change continues in the background: see \
                  `chancery localauthority migrate`",
                 self.wait
             )))
@@ -101,7 +102,7 @@ async fn watch(
         }
         if status.authority_scope != scope && !reported.is_empty() {
             return Err(CliError::Message(format!(
-                "somebody else has set the scope to {:?} meanwhile",
+                "another command has set the scope to {:?} in the meantime",
                 status.authority_scope
             )));
         }

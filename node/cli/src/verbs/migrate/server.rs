@@ -441,7 +441,7 @@ impl Server {
         next: String,
     ) -> Result<(Vec<T>, String), CliError> {
         if !next.is_empty() && next == token {
-            let unusable = CliError::Answer(format!("page {token:?} is followed by itself"));
+            let unusable = CliError::Answer(format!("it returned the page token {token:?} twice"));
             return Err(with_server(self.name, "listing", unusable));
         }
         Ok((items, next))
@@ -473,8 +473,8 @@ pub(super) async fn connect_both(
 ) -> Result<(Server, Server, String), CliError> {
     if is_same_file(from_socket, to_socket) {
         return Err(CliError::Flags(
-            "--from-socket and -socketPath name the same socket: name the server to move from with the \
-             one and the server to move to with the other",
+            "--from-socket and -socketPath name the same socket: set --from-socket to the source server and -socketPath \
+             to the target server",
         ));
     }
     let source = Server::connect("source", from_socket).await?;

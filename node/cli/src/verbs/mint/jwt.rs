@@ -33,7 +33,7 @@ pub(crate) enum Verb {
     chancery jwt mint -spiffeID spiffe://example.org/web -audience db -ttl 5m\n  \
     chancery jwt mint -spiffeID spiffe://example.org/web -audience db -audience cache -write token")]
 pub(crate) struct Mint {
-    /// SPIFFE ID of the JWT-SVID
+    /// SPIFFE ID of the JWT-SVID; required
     #[arg(
         long = "spiffeID",
         value_name = "ID",
@@ -50,7 +50,7 @@ pub(crate) struct Mint {
         value_parser = duration
     )]
     ttl: Duration,
-    /// Audience of the JWT-SVID; may be repeated
+    /// Audience of the JWT-SVID; required, and may be repeated
     #[arg(long, value_name = "NAME")]
     audience: Vec<String>,
     /// File for the token; by default standard output

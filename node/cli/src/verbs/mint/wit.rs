@@ -32,7 +32,7 @@ pub(crate) enum Verb {
     chancery wit mint -spiffeID spiffe://example.org/web -keyType rsa-2048 -signingAlgorithm PS256 -write /etc/web\n\n\
     Without -write it prints two lines: the token, and the private key as a JSON Web Key.")]
 pub(crate) struct Mint {
-    /// SPIFFE ID of the WIT-SVID
+    /// SPIFFE ID of the WIT-SVID; required
     #[arg(
         long = "spiffeID",
         value_name = "ID",

@@ -36,7 +36,7 @@ pub(crate) enum Verb {
     chancery x509 mint -spiffeID spiffe://example.org/web -ttl 1h -dns web.example.org\n  \
     chancery x509 mint -spiffeID spiffe://example.org/web -write /etc/web/tls")]
 pub(crate) struct Mint {
-    /// SPIFFE ID of the X.509-SVID
+    /// SPIFFE ID of the X.509-SVID; required
     #[arg(
         long = "spiffeID",
         value_name = "ID",

@@ -70,7 +70,7 @@ pub(crate) struct Mint {
     /// OAuth scopes of the identities, separated by spaces; may be repeated
     #[arg(long, value_name = "SCOPES")]
     scope: Vec<String>,
-    /// Most generations, these identities included: 1 means that they have no children
+    /// Maximum number of generations, including these identities: 1 means that they have no children
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     depth: Option<u32>,
     /// Audience of the JWT-SVIDs and WAGs, if the identities have several

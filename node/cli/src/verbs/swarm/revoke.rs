@@ -37,7 +37,7 @@ pub(crate) struct Revoke {
     /// Revokes the whole swarm, which then mints nothing; needs -yes
     #[arg(long, group = "target")]
     all: bool,
-    /// With -all: revokes it; without -yes the command only prints what it would do
+    /// With -all: revokes the swarm; without -yes the command only prints what it would do
     #[arg(long)]
     yes: bool,
     /// Reason for the audit log
@@ -56,7 +56,7 @@ pub(crate) struct Revoke {
 pub(crate) struct Delete {
     #[command(flatten)]
     name: Name,
-    /// Deletes it; without -yes the command only prints what it would do
+    /// Deletes the swarm; without -yes the command only prints what it would do
     #[arg(long)]
     yes: bool,
     #[command(flatten)]

@@ -57,19 +57,19 @@ struct Fields {
     /// Allowed kinds of credentials, separated by commas; a new swarm has all that the server issues
     #[arg(long, value_name = "KINDS", value_delimiter = ',', ignore_case = true)]
     kind: Vec<Kind>,
-    /// Longest lifetime of a credential; a new swarm has 5m
+    /// Longest lifetime of a credential; 5m for a new swarm
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     ttl: Option<u32>,
-    /// Longest lifetime of an identity, with all renewals; a new swarm has that of -ttl
+    /// Longest lifetime of an identity, with all renewals; the same as -ttl for a new swarm
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     lifetime: Option<u32>,
-    /// Most live identities in the cluster; a new swarm has 10000
+    /// Maximum number of live identities in the cluster; 10000 for a new swarm
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     live: Option<u32>,
-    /// Most identities that are minted or renewed per second in the cluster; a new swarm has 1000
+    /// Maximum number of identities minted or renewed per second in the cluster; 1000 for a new swarm
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Most generations of agents; a new swarm has 1, so that agents have no children
+    /// Maximum number of generations of agents; 1 for a new swarm, so that agents have no children
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     depth: Option<u32>,
     /// An allowed audience of JWT-SVIDs and WAGs; may be repeated

@@ -32,10 +32,10 @@ pub(crate) struct Tree {
     /// Shows only this task
     #[arg(long, value_name = "TASK")]
     task: Option<String>,
-    /// Most generations of agents to show; 0 shows only tasks
+    /// Maximum number of generations of agents to show; 0 shows only tasks
     #[arg(long, value_name = "N")]
     depth: Option<usize>,
-    /// Most tasks or agents to show directly below a line; 0 shows all
+    /// Maximum number of tasks or agents to show directly below a line; 0 shows all
     #[arg(long, value_name = "N", default_value_t = 20)]
     limit: usize,
     /// Log of a server, as text or JSON, whose identities are added; - reads standard input; may be

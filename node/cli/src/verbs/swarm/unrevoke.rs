@@ -36,7 +36,7 @@ pub(crate) struct Unrevoke {
     /// Withdraws the revocation of this SPIFFE ID, also if its swarm was deleted; takes no NAME
     #[arg(long, value_name = "ID", group = "target", conflicts_with_all = ["argument", "name"])]
     id: Option<String>,
-    /// With -all: withdraws it; without -yes the command only prints what it would do
+    /// With -all: withdraws the revocation; without -yes the command only prints what it would do
     #[arg(long)]
     yes: bool,
     /// Reason for the audit log

@@ -1,4 +1,5 @@
-//! Reports that all X.509 authorities had expired, until the agents from before are back.
+//! Reports that all X.509 authorities had expired, until the agents that attested before the expiry
+//! have attested again.
 
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::AuthorityKind;

@@ -1,4 +1,5 @@
-//! Conditions of authorities that no step reports, because nothing fails without requests.
+//! Conditions of authorities that need their own checks, because on an idle node no request fails
+//! to show them.
 
 mod expired;
 mod partners;

@@ -133,11 +133,11 @@ impl Report {
 
 fn sentence(kind: AuthorityKind, late: &Overdue) -> String {
     let why = match &late.missing {
-        Missing::Successor => "the key of the next one could not be made".to_owned(),
+        Missing::Successor => "the key of the next authority could not be generated".to_owned(),
         Missing::Proofs(by) => {
             let nodes: Vec<_> = by.iter().map(u64::to_string).collect();
             format!(
-                "the next one's key has not signed on node {}",
+                "the key of the next authority has not signed on node {}",
                 nodes.join(", ")
             )
         }

@@ -77,7 +77,7 @@ enum CertifyError {
     Stale(String),
     #[error("the recorded key id of the authority is invalid")]
     NoKeyId,
-    #[error("its key could not be made")]
+    #[error("its key could not be generated")]
     Key(#[source] SignerError),
     #[error(transparent)]
     Issue(#[from] IssueError),
@@ -199,7 +199,7 @@ impl Intermediates {
     /// Gets a new intermediate certified by an authority, unless another caller has just done it.
     ///
     /// # Errors
-    /// [`NotCertified`].
+    /// `NotCertified`.
     pub async fn certify(
         &self,
         ca_keys: &CaKeys,
@@ -409,7 +409,7 @@ impl Intermediates {
     }
 }
 
-/// Keeps the intermediates of this node current, as [`plan`] decides. Never returns.
+/// Keeps the intermediates of this node current, as `plan` decides. Never returns.
 pub async fn keep_intermediates(ca_keys: CaKeys, state: StateHandle) {
     let intermediates = ca_keys.intermediates().clone();
     let mut feed = state.registry().subscribe();
@@ -421,7 +421,7 @@ pub async fn keep_intermediates(ca_keys: CaKeys, state: StateHandle) {
             match step {
                 Step::Drop(id) => {
                     if intermediates.forget(&id).is_some() {
-                        tracing::info!(authority = %id, "an intermediate is dropped");
+                        tracing::info!(authority = %id, "dropped an intermediate CA");
                     }
                 }
                 Step::Certify(id) => {

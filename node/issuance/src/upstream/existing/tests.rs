@@ -298,7 +298,7 @@ async fn mint_ca_is_capped_by_ca_expiry() {
 #[tokio::test]
 async fn mint_ca_path_length_too_short_is_refused() {
     let place = Place::new();
-    let no_room = "can have no CA below it";
+    let no_room = "cannot sign CA certificates";
     let leaf_only = root_with(params("CA", BasicConstraints::Constrained(0)));
     let said = refused(place.put(&leaf_only)).await;
     assert!(said.contains(no_room), "{said}");

@@ -1,8 +1,8 @@
 //! A Chancery cluster or SPIRE servers as upstream.
 //!
 //! The servers must present `spiffe://TD/spire/server` of this cluster's own trust domain.
-//! [`identity`] authenticates this node to them in the background; [`call`] requests signatures and
-//! publishes keys; [`follow`] receives their trust bundle. Any of the servers can answer.
+//! `identity` authenticates this node to them in the background; `call` requests signatures and
+//! publishes keys; `follow` receives their trust bundle. Any of the servers can answer.
 
 mod call;
 mod follow;

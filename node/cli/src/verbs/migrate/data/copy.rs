@@ -56,8 +56,7 @@ impl Copy {
         self.bans(session).await?;
         if self.report.failed(What::Bans) > 0 {
             return Err(CliError::Batch(
-                "a ban could not be copied; entries were not, so that the agent finds nothing to be \
-                 served",
+                "a ban could not be copied; no entries were copied, so that the banned agent gets no identities",
             ));
         }
         self.bundles(session).await?;

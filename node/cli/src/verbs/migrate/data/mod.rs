@@ -31,7 +31,7 @@ use crate::session::{Common, Session};
     chancery migrate data --from-socket /run/old/api.sock -socketPath /run/chancery/api.sock --update\n  \
     chancery migrate data --from-socket /run/a/api.sock -socketPath /run/b/api.sock -parentID spiffe://example.org/host-7")]
 pub(crate) struct Data {
-    /// Admin socket of the server to copy from, SPIRE's or ours
+    /// Admin socket of the server to copy from, SPIRE or Chancery
     #[arg(long = "from-socket", value_name = "PATH")]
     from_socket: PathBuf,
     /// Prints what a run would change, without changing it

@@ -38,7 +38,7 @@ fn take(keeper: &Keeper, socket: &Path, answer: &X509svidResponse) -> Result<(),
     let domain = &keeper.trust_domain;
     if !svid.id.starts_with(&format!("spiffe://{domain}/")) {
         return Err(unusable(format!(
-            "{} is not of the trust domain {domain}, which a parent and those below it share",
+            "{} is not of the trust domain {domain}, which a parent and its downstream clusters must share",
             svid.id
         )));
     }
@@ -55,7 +55,7 @@ fn trouble(error: &ClientError, socket: &Path, domain: &TrustDomain) -> Upstream
         ClientError::Refused(status) if status.code() == Code::PermissionDenied => {
             let user = rustix::process::geteuid().as_raw();
             UpstreamError::Unusable(format!(
-                "the agent at {shown} has no identity for this process; make an entry for it at the parent: `chancery \
+                "the agent at {shown} has no identity for this process; create an entry for it at the parent: `chancery \
                  entry create -parentID <SPIFFE ID of that agent> -spiffeID spiffe://{domain}/<name of this cluster> \
                  -selector unix:uid:{user} -downstream`"
             ))

@@ -275,7 +275,8 @@ impl Direct {
             async move { AgentClient::new(channel).renew_agent(request).await }
         });
         let svid = renewed.await?.into_inner().svid;
-        let svid = svid.ok_or_else(|| Status::internal("renewed without an SVID"))?;
+        let svid =
+            svid.ok_or_else(|| Status::internal("the response to the renewal has no SVID"))?;
         Ok(State {
             svid: wire::svid(svid, requested.key, environment::now()),
             ..agent.clone()
@@ -455,7 +456,7 @@ fn not_attested(error: &AttestError, proof: &Proof) -> UpstreamError {
     match (error, proof) {
         (AttestError::Call(status), Proof::JoinToken(path)) if is_refusal(status) => {
             UpstreamError::Refused(format!(
-                "{}; a join token is good once and for a while: make another one at the parent with `chancery token \
+                "{}; a join token works only once and expires: create another one at the parent with `chancery token \
                  generate` and put it into {}",
                 status.message(),
                 path.display()
@@ -463,8 +464,8 @@ fn not_attested(error: &AttestError, proof: &Proof) -> UpstreamError {
         }
         (AttestError::Call(status), Proof::X509Pop { certificate, .. }) if is_refusal(status) => {
             UpstreamError::Refused(format!(
-                "{}; it does not let the host of {} in by x509pop: is its authority among those of the parent's \
-                 configuration, and is the agent not banned (`chancery agent list`)?",
+                "{}; the parent refuses the x509pop certificate {}: check that the parent's configuration has its CA, \
+                 and that the agent is not banned (`chancery agent list`)",
                 status.message(),
                 certificate.display()
             ))

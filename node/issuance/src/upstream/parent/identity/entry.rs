@@ -89,8 +89,9 @@ fn missing(agent: &str) -> UpstreamError {
     let domain = agent.trim_start_matches("spiffe://");
     let domain = domain.split('/').next().unwrap_or_default();
     UpstreamError::Refused(format!(
-        "no downstream entry is below {agent}, as which this node attested; make one at the parent: `chancery entry \
-         create -parentID {agent} -spiffeID spiffe://{domain}/<name of this cluster> -selector chancery:node -downstream`"
+        "this node attested as {agent}, but no downstream entry has that parent ID; create one at the parent: \
+         `chancery entry create -parentID {agent} -spiffeID spiffe://{domain}/<name of this cluster> \
+         -selector chancery:node -downstream`"
     ))
 }
 
