@@ -8,6 +8,8 @@ pub(crate) mod migrate;
 mod run;
 mod service;
 mod socket;
+#[cfg(test)]
+mod tests;
 mod validate;
 
 use std::ffi::OsString;
@@ -25,7 +27,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
     name = "chancery-agent",
     version,
     about = "Serves identities to the workloads of a host",
-    long_about = "Serves identities to the workloads of a host.\n\nFlags may be written as SPIRE's, with one dash (-config FILE), or with two.",
+    long_about = "Serves identities to the workloads of a host.\n\nFlags may be written with one dash, as in SPIRE (-config FILE), or with two.",
     after_help = "Examples:\n  \
         chancery-agent run -config /etc/chancery/agent.toml\n  \
         chancery-agent api fetch x509"
@@ -111,7 +113,7 @@ pub fn main(line: impl IntoIterator<Item = OsString>, commit: Option<&str>) -> E
     match result {
         Ok(code) => code,
         Err(error) => {
-            let error = format!("{error:#}");
+            let error = chancery_base::errors::chain(&*error);
             let _ = writeln!(std::io::stderr(), "Error: {}", printable(&error));
             ExitCode::FAILURE
         }

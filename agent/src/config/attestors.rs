@@ -23,7 +23,7 @@ pub(super) fn docker(file: &mut ConfigFile) -> Option<DockerSettings> {
         docker_template: file.or("workload_attestor.docker.docker_socket_path_template", template(), "\"/run/user/%d/docker.sock\"",
             "Socket of a user's Docker engine; `%d` is the user ID."),
         podman_template: file.or("workload_attestor.docker.podman_socket_path_template", template(), "\"/run/user/%d/podman/podman.sock\"",
-            "The same for Podman."),
+            "Socket of a user's Podman; `%d` is the user ID."),
     };
     file.has_section("workload_attestor.docker").then_some(settings)
 }

@@ -38,7 +38,7 @@ pub(super) fn workload_attestor(file: &mut ConfigFile) -> Option<K8sSettings> {
     let node_name = file.optional("workload_attestor.k8s.node_name", text(253), "the variable `node_name_env`",
         "Name of this node, and host name of its kubelet. Without one, the agent connects to 127.0.0.1 and accepts any name in the kubelet's certificate.");
     let variable = file.or("workload_attestor.k8s.node_name_env", text(253), "\"MY_NODE_NAME\"",
-        "Environment variable with that name.");
+        "Environment variable that holds the name of this node.");
     let node_name = node_name.or_else(|| std::env::var(&variable).ok().filter(|name| !name.is_empty()));
     let kubelet = kubelet(file, node_name.clone());
     let source = match (source.as_str(), node_name) {
@@ -55,7 +55,7 @@ pub(super) fn workload_attestor(file: &mut ConfigFile) -> Option<K8sSettings> {
         attempts_max: file.or("workload_attestor.k8s.max_poll_attempts", integer(1, 1_000), "60",
             "How often the agent looks for a container that is not in its pod's status yet."),
         interval: file.or("workload_attestor.k8s.poll_retry_interval", duration(Duration::from_millis(10), MINUTE), "\"500ms\"",
-            "Pause between these attempts, and shortest time between two requests for the pods."),
+            "Pause between the attempts of `max_poll_attempts`, and shortest time between two requests for the pods."),
         has_container_selectors: !file.or("workload_attestor.k8s.disable_container_selectors", boolean(), "false",
             "Omits `container-name` and `container-image`, and does not wait for the container's status. For `postStart` hooks that wait for an SVID."),
         has_namespace_labels: file.or("workload_attestor.k8s.enable_namespace_labels", boolean(), "false",
@@ -80,11 +80,11 @@ fn kubelet(file: &mut ConfigFile, host: Option<String>) -> Kubelet {
     let certificate = file.optional("workload_attestor.k8s.certificate_path", absolute_path(), "none",
         "Client certificate for the kubelet, instead of the token.");
     let key = file.optional("workload_attestor.k8s.private_key_path", absolute_path(), "required with `certificate_path`",
-        "Its key.");
+        "Private key of that certificate.");
     let is_anonymous = file.or("workload_attestor.k8s.use_anonymous_authentication", boolean(), "false",
         "Sends no credentials to the kubelet.");
     if certificate.is_some() != key.is_some() {
-        file.report("workload_attestor.k8s.private_key_path", "and certificate_path belong together; set both or neither");
+        file.report("workload_attestor.k8s.private_key_path", "must be set together with certificate_path; set both or neither");
     }
     if port.is_some() && read_only.is_some() {
         file.report("workload_attestor.k8s.kubelet_read_only_port", "cannot be used with kubelet_secure_port; remove one");

@@ -2,7 +2,7 @@
 //! anything starts.
 //!
 //! `read` and the modules beside it declare the keys. A test compares them with the list in
-//! `docs/agent.md`.
+//! `docs/reference/agent-configuration.md`.
 //!
 //! Settings flow one way. `workload`, `svid_store` and `telemetry` declare the types of their
 //! settings and never import this module, which fills them in.

@@ -138,7 +138,7 @@ fn http_challenge(file: &mut ConfigFile) -> Option<BuiltIn> {
     let bind_address = file.optional("node_attestor.http_challenge.bind_address", other("IP address", ip_address), "all addresses",
         "Address on which the agent listens during an attestation.");
     let port = file.or("node_attestor.http_challenge.port", integer(0, 65_535), "0",
-        "Its port. 0: any free port.");
+        "Port on which the agent listens. 0: any free port.");
     let advertised_port = file.or("node_attestor.http_challenge.advertised_port", integer(0, 65_535), "0",
         "Port that the server connects to, such as that of a reverse proxy. 0: the port on which the agent listens.");
     if !file.has_section("node_attestor.http_challenge") {

@@ -38,7 +38,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     endpoints::check_private(file, "admin_socket_path", admin_socket_path.as_deref(), socket_path.as_deref());
     let authorized_delegates = endpoints::delegates(file, trust_domain.as_ref(), admin_socket_path.is_some());
     let join_token_file = file.optional("join_token_file", absolute_path(), "none",
-        "File with a join token, as `chancery token generate` prints it or the token alone. The flag `-joinTokenFile` overrides it, and also reads a pipe such as `/dev/stdin`. The agent attests again with [a new token](#new-trust-bundle-or-join-token).");
+        "File with a join token, as `chancery token generate` prints it or the token alone. The flag `-joinTokenFile` overrides it, and also reads a pipe such as `/dev/stdin`. The agent attests again with [a new token](agent.md#new-trust-bundle-or-join-token).");
     let keys: String = file.or("keys", one_of(&["disk", "memory"]), "\"disk\"",
         "Where the agent's key is. `memory`: the agent never writes it, and attests again at each start.");
     let sync_interval = file.or("sync_interval", duration(SECOND, HOUR), "\"5s\"",
@@ -52,9 +52,9 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     let built_in_attestor = super::node_attestors::read(file, other_attestor);
     let rebootstrap = Rebootstrap {
         mode: file.or("rebootstrap.mode", other("\"never\", \"auto\" or \"always\"", mode), "\"never\"",
-            "Whether the agent attests again, trusting the configured bundle, if no server has a certificate that it trusts: `never`, `auto` (if its node attestor can attest again), or `always` (also with a join token). [A new bundle](#after-the-loss-of-all-ca-keys) is used in every mode."),
+            "Whether the agent attests again, trusting the configured bundle, if no server has a certificate that it trusts: `never`, `auto` (if its node attestor can attest again), or `always` (also with a join token). [A new bundle](agent.md#after-the-loss-of-all-ca-keys) is used in every mode."),
         delay: file.or("rebootstrap.delay", duration(Duration::ZERO, DAY), "\"10m\"",
-            "How long the agent waits before that."),
+            "How long the agent waits before it attests again by `rebootstrap.mode`."),
     };
     if rebootstrap.mode != RebootstrapMode::Never && matches!(bootstrap, Some(Bootstrap::Insecure)) {
         let what = "must be \"never\" with insecure_bootstrap; configure a trust bundle";
@@ -72,7 +72,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     let plugins = chancery_plugin::read_config(file, Program::Agent);
     let has_plugin = |kind| plugins.iter().any(|plugin| plugin.kind == kind);
     if has_plugin(Kind::NodeAttestor) && (other_attestor.is_some() || built_in_attestor.is_some()) {
-        file.report("node_attestor", "is set beside a NodeAttestor plugin; remove one");
+        file.report("node_attestor", "cannot be combined with a NodeAttestor plugin; remove one");
     }
     let sds = endpoints::sds(file);
     let broker = endpoints::broker(file, socket_path.as_deref(), admin_socket_path.as_deref(), k8s.is_some(), has_plugin(Kind::WorkloadAttestor));
@@ -146,9 +146,9 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
 #[rustfmt::skip]
 fn bootstrap(file: &mut ConfigFile, overrides: &Overrides) -> Option<Bootstrap> {
     let path: Option<PathBuf> = file.optional("trust_bundle_path", absolute_path(), "one of these three is required",
-        "File with the roots that the first connection trusts; the flag `-trustBundle` overrides it. [A new bundle](#new-trust-bundle-or-join-token) replaces the stored roots.");
+        "File with the roots that the first connection trusts; the flag `-trustBundle` overrides it. [A new bundle](agent.md#new-trust-bundle-or-join-token) replaces the stored roots.");
     let url = file.optional("trust_bundle_url", other("`https` URL", https), "none",
-        "The same from a web server; at most 10 s, 4 MiB and 10 redirects. Each server must use `https` and have a certificate that this host trusts.");
+        "URL of these roots, instead of a file; at most 10 s, 4 MiB and 10 redirects. Each server must use `https` and have a certificate that this host trusts.");
     let is_insecure = file.or("insecure_bootstrap", boolean(), "false",
         "Trusts any server at the first connection; for tests only.");
     let format = file.or("trust_bundle_format", one_of(&["pem", "spiffe"]), "\"pem\"",
@@ -193,30 +193,30 @@ fn limits(file: &mut ConfigFile) -> Limits {
         connections: file.or("limits.connections", integer(1, 1_000_000), "10000",
             "Concurrent connections of workloads."),
         connections_per_uid: file.or("limits.connections_per_uid", integer(1, 1_000_000), "7500",
-            "The same for one user."),
+            "Concurrent connections of one user."),
         streams_per_connection: file.or("limits.streams_per_connection", integer(1, 100_000), "100",
             "Concurrent calls on one connection."),
         rates: Rates {
             fetch_x509_svid: file.or("limits.calls_per_second.fetch_x509_svid", rate(), "0",
-                "Calls a second by workloads with the same selectors; 0: no limit."),
+                "Calls of this method per second by workloads with the same selectors; 0: no limit."),
             fetch_x509_bundles: file.or("limits.calls_per_second.fetch_x509_bundles", rate(), "0",
-                "The same."),
+                "The same limit for this method."),
             fetch_jwt_svid: file.or("limits.calls_per_second.fetch_jwt_svid", rate(), "0",
-                "The same."),
+                "The same limit for this method."),
             fetch_jwt_bundles: file.or("limits.calls_per_second.fetch_jwt_bundles", rate(), "0",
-                "The same."),
+                "The same limit for this method."),
             fetch_wit_svid: file.or("limits.calls_per_second.fetch_wit_svid", rate(), "0",
-                "The same."),
+                "The same limit for this method."),
             fetch_wit_bundles: file.or("limits.calls_per_second.fetch_wit_bundles", rate(), "0",
-                "The same."),
+                "The same limit for this method."),
             create_proof_token: file.or("limits.calls_per_second.create_proof_token", rate(), "0",
-                "The same."),
+                "The same limit for this method."),
             watch_revocations: file.or("limits.calls_per_second.watch_revocations", rate(), "0",
-                "The same."),
+                "The same limit for this method."),
             stream_secrets: file.or("limits.calls_per_second.stream_secrets", rate(), "0",
-                "The same."),
+                "The same limit for this method."),
             fetch_secrets: file.or("limits.calls_per_second.fetch_secrets", rate(), "0",
-                "The same."),
+                "The same limit for this method."),
         },
     }
 }

@@ -216,7 +216,9 @@ fn every_key_is_in_the_sample_and_the_manual() {
     let mut file = ConfigFile::new(sample.clone());
     read::config(&mut file, &Overrides::default()).expect("is good");
     assert!(file.keys().len() > 25, "{:?}", file.keys());
-    chancery_base::golden::check_table("docs/agent.md", &chancery_config::manual(file.keys()));
+    // The links in the descriptions are relative to `docs`.
+    let table = chancery_config::manual(file.keys()).replace("](", "](../");
+    chancery_base::golden::check_table("docs/reference/agent-configuration.md", &table);
     // The sample is for hosts; in Kubernetes the Helm chart writes the file.
     for path in file
         .keys()

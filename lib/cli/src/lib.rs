@@ -1,13 +1,16 @@
-//! Shared by the command lines of Chancery's programs: shell completion, manual pages, and the
-//! version with its commit. All of it is generated from the programs' own [`clap::Command`].
+//! Shared by the command lines of Chancery's programs: shell completion, manual pages, the
+//! reference in the docs, and the version with its commit. All of it is generated from the
+//! programs' own [`clap::Command`].
 
 mod completion;
 mod fish;
 mod man;
+mod reference;
 mod version;
 
 pub use completion::{Shell, completion};
 pub use man::write_man_pages;
+pub use reference::reference;
 pub use version::{commit, with_commit};
 
 /// How users write a program's flags.

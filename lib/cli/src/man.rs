@@ -39,7 +39,7 @@ fn page_name(command: &Command) -> &str {
         .unwrap_or_else(|| command.get_name())
 }
 
-fn visible_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
+pub(crate) fn visible_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
     command.get_subcommands().filter(|verb| !verb.is_hide_set())
 }
 

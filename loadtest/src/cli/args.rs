@@ -113,7 +113,7 @@ pub(super) struct RunArgs {
     pub(super) scenario: ScenarioArgs,
     #[command(flatten)]
     pub(super) servers: ServerArgs,
-    /// Operations a second; missing them counts as a failure
+    /// Operations per second; the run fails if the servers do not reach this rate
     #[arg(long, value_name = "R")]
     pub(super) rate: Option<f64>,
     /// Shell command to run during the measurement, such as '10s: kill -9 $LEADER_PID'; repeatable
@@ -223,7 +223,21 @@ impl CapacityArgs {
 
 #[cfg(test)]
 mod tests {
+    use chancery_cli::{Flags, reference};
+    use clap::CommandFactory as _;
+
     use super::*;
+
+    #[test]
+    fn command_reference_matches_help() {
+        let environment = [(
+            "`NODE_1_PID`, `NODE_2_PID`, …, `LEADER_PID`, `FOLLOWER_PID`",
+            "Set for the commands of `--exec`: the process IDs of the servers on this machine, of the leader, and of \
+             the first other node, as they were before the measurement.",
+        )];
+        let page = reference(CommandLine::command(), Flags::TwoDashes, &environment);
+        chancery_base::golden::check_file("docs/reference/chancery-load.md", &page);
+    }
 
     #[test]
     fn server_version_is_accepted_only_with_server() {

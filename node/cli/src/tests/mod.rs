@@ -14,6 +14,7 @@ mod logger;
 mod migrate;
 mod mint;
 mod oidc;
+mod reference;
 mod server;
 mod swarm;
 mod swarm_mint;
