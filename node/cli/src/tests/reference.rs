@@ -18,6 +18,10 @@ const ENVIRONMENT: &[(&str, &str)] = &[
         "`NO_COLOR`",
         "Any value turns colours off, as `TERM=dumb` does.",
     ),
+    (
+        "`TMPDIR`, `XDG_RUNTIME_DIR`",
+        "Where [`chancery dev`](../dev.md#the-folder) creates its temporary folder.",
+    ),
     ("`TZ`", "Time zone of dates that are printed in local time."),
     (
         "`HTTPS_PROXY`, `HTTP_PROXY`, `NO_PROXY`",
