@@ -543,8 +543,13 @@ async fn diverged_node_exits_and_cannot_restart() -> anyhow::Result<()> {
     said("Error: the state of this node differs from that of the majority at log entry").await?;
     ensure!(cluster.restart("3", &[]).is_err(), "node 3 started");
     said(": the state of this node differs from that of the majority").await?;
-    let status = cluster.status(&first)?;
-    ensure!(status["ready"] == true, "{status}");
+    // Node 1 does not sign between the digest of node 3 and that of node 2, which decides.
+    eventually("a ready node 1", Duration::from_secs(30), || async {
+        let status = cluster.status(&first)?;
+        ensure!(status["ready"] == true, "{status}");
+        Ok(Some(()))
+    })
+    .await?;
     let ids = chancery_tests::cluster::entry_ids(&first).await?;
     ensure!(ids.len() == 40, "{}", ids.len());
     Ok(())

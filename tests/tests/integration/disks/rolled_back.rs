@@ -88,8 +88,15 @@ impl Outage {
         }
         let mut entries = Vec::new();
         for n in 0..WRITES {
-            let node = [&put_back, &other][n % 2];
-            entries.push(write(&cluster, node, &format!("/kept/{n}")).await?);
+            let (node, name) = ([&put_back, &other][n % 2], format!("/kept/{n}"));
+            // A node that was paused for long has to find the leader again.
+            let written = eventually("a leader", LIMIT, || async {
+                match write(&cluster, node, &name).await {
+                    Err(error) if error.to_string().contains("nothing was written") => Err(error),
+                    outcome => Ok(Some(outcome)),
+                }
+            });
+            entries.push(written.await??);
         }
         for node in cluster.nodes().to_vec() {
             cluster.signal(&node.id, KILL)?;
