@@ -1,7 +1,7 @@
 # Every target first installs missing tools and libraries (scripts/setup), which takes a
 # fraction of a second when nothing is missing.
 
-.PHONY: help setup setup-build setup-lint setup-demo setup-demo-swarm setup-basic build servers dist bin-dir demo demo-nested demo-swarm test test-integrations test-long faults reliability sim planted bench cluster-bench token-rate scaling lint fmt clean
+.PHONY: help setup setup-build setup-lint setup-demo setup-demo-swarm setup-basic build servers dist bin-dir demo demo-nested demo-swarm test is-root test-integrations test-long faults reliability sim planted bench cluster-bench token-rate scaling lint fmt clean
 
 # One feature set for every development build: cargo then builds nothing twice.
 # `faults` is among them, and never part of `make build`.
@@ -62,11 +62,15 @@ test: setup-basic ## the tests that need only SoftHSM, without root (ONLY=text: 
 	@scripts/progress $(CARGO) build $(TESTED)
 	@scripts/test --profile basic $(DEV) $(ONLY)
 
-test-integrations: setup ## the tests with other people's programs, and those that need root (ONLY=text)
+# Before `setup`, which would install many packages.
+is-root:
+	@[ "$$(id -u)" = 0 ] || { echo "error: these tests need root; run them as root, best in a container" >&2; exit 1; }
+
+test-integrations: is-root setup ## the tests with other people's programs, and those that need root (ONLY=text)
 	@scripts/progress $(CARGO) build $(TESTED)
 	@scripts/test --profile integrations $(DEV) $(ONLY)
 
-test-long: setup ## both with full counts, planted bugs and `make reliability`; takes hours
+test-long: is-root setup ## both with full counts, planted bugs and `make reliability`; takes hours
 	@scripts/progress $(CARGO) build $(TESTED)
 	@CHANCERY_TEST_LONG=1 scripts/test --profile long $(DEV)
 	@$(MAKE) --no-print-directory planted reliability
