@@ -145,5 +145,6 @@ async fn measure(
         since_first(streams - 1),
     );
     ensure!(updated < memory_max, "{updated} bytes");
+    ensure!(since_first(streams - 1) < Duration::from_secs(5));
     Ok(())
 }
