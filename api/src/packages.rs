@@ -12,6 +12,11 @@
 
 /// Chancery's own APIs: between nodes, for administration, and for its agent.
 pub mod chancery {
+    pub mod audit {
+        pub mod v1 {
+            tonic::include_proto!("chancery.audit.v1");
+        }
+    }
     pub mod backup {
         pub mod v1 {
             tonic::include_proto!("chancery.backup.v1");

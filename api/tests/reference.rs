@@ -28,7 +28,12 @@ const CALLERS: [(&str, &str); 4] = [
 ];
 
 /// Services of the peer port outside the package `chancery.peer.v1`.
-const PEER_SERVICES: [&str; 3] = ["FederationLeader", "SwarmPeer", "WebCertificates"];
+const PEER_SERVICES: [&str; 4] = [
+    "AuditPeer",
+    "FederationLeader",
+    "SwarmPeer",
+    "WebCertificates",
+];
 
 /// Where a service is served.
 #[derive(Clone, Copy, PartialEq)]

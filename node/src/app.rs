@@ -37,6 +37,7 @@ mod web;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use chancery_audit::Audit;
 use chancery_base::environment::Stopwatch;
 use chancery_base::log_file::LogFile;
 use chancery_base::process::no_core_dumps;
@@ -102,11 +103,13 @@ pub fn run(
 ) -> anyhow::Result<()> {
     let uptime = Stopwatch::start();
     let log_file = log_file(&config)?;
+    let audit = Audit::new(config.audit.clone());
     let log = chancery_telemetry::logging(
         config.log_level,
         config.log_format,
         config.log_source_location,
         log_file.clone(),
+        audit.tap(),
     )
     .context("cannot start the log")?;
     let metrics = chancery_telemetry::install(config.spire_metric_names)
@@ -132,6 +135,7 @@ pub fn run(
     let process = Process {
         log,
         log_file: log_file.clone(),
+        audit: audit.clone(),
         metrics,
         uptime,
         commit,
@@ -140,6 +144,7 @@ pub fn run(
     let result = service_runtime.block_on(server);
     service_runtime.shutdown_timeout(Duration::from_millis(200));
     consensus_runtime.shutdown_timeout(Duration::from_millis(200));
+    audit.finish();
     log_file.finish();
     match result {
         Err(error) if must_start_again(&error) => Err(start_again()),
@@ -157,6 +162,7 @@ pub fn run(
 struct Process {
     log: LogLevels,
     log_file: LogFile,
+    audit: Audit,
     metrics: PrometheusHandle,
     uptime: Stopwatch,
     commit: Option<&'static str>,
@@ -196,6 +202,12 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
         return Ok(());
     };
 
+    let record = &node.record;
+    let audit = process
+        .audit
+        .start(&record.cluster_id, record.node_id, &record.peer_key);
+    audit.context("cannot start the audit log")?;
+
     // The state of the other members, if the disk is an older copy.
     let caught_up = node.catch_up(&config, &host, peer_port, &admin_port, &mut signals);
     let Some(peer_port) = caught_up.await? else {
@@ -213,6 +225,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
 
     // Peer port: before everything that writes, because a write needs a majority.
     let peers = peer_port::serve(&parts, peer_port, stop_peers.clone());
+    tasks.spawn(parts.changes.clone().run());
     let left_behind = parts.cluster.follow_membership(&parts.host, &parts.node);
     found_cluster(&parts, &mut tasks).await?;
     announce_start(&parts, &mut tasks);
@@ -252,13 +265,14 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
         note_reason(&parts.config.data_dir, reason)?;
     }
     report_stop(&parts, reason.as_ref());
-    stop(&parts.cluster, &mut running).await;
+    stop(&parts, &mut running).await;
     plugins.stop().await;
     reason.map_or(Ok(()), Err)
 }
 
 /// Stops the parts in order, within [`STOP_LIMIT`].
-async fn stop(cluster: &Cluster, running: &mut Running) {
+async fn stop(parts: &Parts, running: &mut Running) {
+    let cluster = &parts.cluster;
     let consensus = &cluster.consensus;
     // Writes that wait for disk space fail now: they would hold up the stop.
     consensus.disk().gate().close();
@@ -275,6 +289,7 @@ async fn stop(cluster: &Cluster, running: &mut Running) {
         if cluster.members.removed().now_or_never().is_some() {
             cluster.finder.report_stop().await;
         }
+        parts.changes.written().await;
         // Peer port: last, because those calls needed it. Consensus ends with its runtime, and so at
         // once with all tasks that use it; openraft logs an error for each later call.
         running.stop_peers.cancel();

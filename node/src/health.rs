@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::cluster::v1::Condition;
 use chancery_api::chancery::peer::v1 as wire;
+use chancery_audit::Audit;
 use chancery_base::environment::{self, Stopwatch};
 use chancery_cluster::formation::VERSION;
 use chancery_cluster::state_handle::StateHandle;
@@ -53,10 +54,12 @@ pub struct Health {
     ledger: Ledger,
     agent_port: AgentPort,
     plugins: Plugins,
+    audit: Audit,
 }
 
 impl Health {
     /// Reads the health of these parts at each request.
+    #[expect(clippy::too_many_arguments, reason = "each is a different component")]
     pub fn new(
         state: StateHandle,
         issuer: Issuer,
@@ -65,6 +68,7 @@ impl Health {
         ledger: Ledger,
         agent_port: AgentPort,
         plugins: Plugins,
+        audit: Audit,
     ) -> Self {
         Self {
             state,
@@ -74,6 +78,7 @@ impl Health {
             ledger,
             agent_port,
             plugins,
+            audit,
         }
     }
 
@@ -112,6 +117,9 @@ impl Health {
         }
         if let Some(why) = self.issuer.not_ready_reason() {
             note(subsystem::CA, "sign_x509_svid_err", why);
+        }
+        if let Some(why) = self.audit.obstacle() {
+            note(subsystem::SERVER, "audit_err", why);
         }
         if !self.tls.has_identity() {
             note(

@@ -4,6 +4,7 @@
 //! values, facts about signed certificates, and the time.
 
 mod agent;
+mod audit;
 mod authority;
 mod entry;
 mod federation;
@@ -25,6 +26,7 @@ pub use self::agent::{
     ActivateAgents, Activation, AgentPath, AttestAgent, CreateJoinToken, ImportBan, RenewAgent,
     SetAgentVersion,
 };
+pub use self::audit::{Actor, RecordCheckpoints};
 pub use self::authority::{
     AbandonKey, AuthorityName, BeginKey, ProveAuthority, RecordAuthority, RecordDownstreamCa,
     RecordServerSvid,
@@ -54,7 +56,7 @@ pub use self::swarm::{
     SetSwarm, UseProof, WithdrawRevocation,
 };
 
-use crate::model::{Authority, AuthorityKind};
+use crate::model::{AuditCheckpoint, Authority, AuthorityKind};
 
 /// Identifies a request for ever: a retry with the same id is applied once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
@@ -83,13 +85,16 @@ pub struct Proposal {
     /// the cluster clock. Since feature level 1.
     #[prost(message, repeated, tag = "3")]
     pub clocks: Vec<VoterClock>,
+    /// Who caused it; missing for background work, and if a leader of an older version dropped it.
+    #[prost(message, optional, tag = "4")]
+    pub actor: Option<Actor>,
     /// What to do. Missing in a proposal of a newer version: the node stops.
     #[prost(
         oneof = "Command",
         tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, \
                 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 48, 50, 60, 61, \
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
-                90, 91, 92, 93, 100, 101, 102, 103, 104, 105, 106"
+                90, 91, 92, 93, 100, 101, 102, 103, 104, 105, 106, 110"
     )]
     pub command: Option<Command>,
 }
@@ -285,6 +290,9 @@ pub enum Command {
     /// Records a long-lived proof token of a swarm's agent as used; refused if it was used before.
     #[prost(message, tag = "106")]
     UseProof(UseProof),
+    /// A member reports the latest checkpoints of its audit logs.
+    #[prost(message, tag = "110")]
+    RecordCheckpoints(RecordCheckpoints),
 }
 
 impl Proposal {
@@ -294,6 +302,7 @@ impl Proposal {
             request,
             time_ms: 0,
             clocks: Vec::new(),
+            actor: None,
             command: Some(command),
         }
     }
@@ -365,6 +374,7 @@ impl Command {
             Self::ClaimQuota(_) => "claim_quota",
             Self::WithdrawRevocation(_) => "withdraw_revocation",
             Self::UseProof(_) => "use_proof",
+            Self::RecordCheckpoints(_) => "record_checkpoints",
         }
     }
 
@@ -378,6 +388,10 @@ impl Command {
     /// older member would stop at it.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::RecordCheckpoints(_) => AuditCheckpoint::FEATURE_LEVEL,
+            Self::NoteChild(NoteChild {
+                child: Some(child), ..
+            }) if !child.audit_checkpoints.is_empty() => AuditCheckpoint::FEATURE_LEVEL,
             Self::WithdrawRevocation(_) | Self::UseProof(_) => SWARM_GUARDS_LEVEL,
             Self::CreateSwarm(SetSwarm { swarm: Some(swarm) })
             | Self::UpdateSwarm(SetSwarm { swarm: Some(swarm) })

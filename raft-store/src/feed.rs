@@ -1,4 +1,4 @@
-//! The change feed, which caches, watch streams and the audit log follow.
+//! The change feed, which caches and watch streams follow.
 
 use std::sync::Arc;
 

@@ -21,6 +21,7 @@ pub mod faults;
 pub mod feed;
 pub mod high_water;
 pub mod identity_record;
+pub mod journal;
 pub mod log;
 pub mod machine;
 pub mod model;
@@ -31,7 +32,7 @@ pub mod store;
 pub mod types;
 pub mod view;
 
-pub use command::{Command, Outcome, Proposal, Refusal, RequestId};
+pub use command::{Actor, Command, Outcome, Proposal, Refusal, RequestId};
 pub use directory::Directory;
 pub use feed::{Change, ChangeKind, FeedIndex};
 pub use machine::{Checkpoint, History, Registry, StateMachine};

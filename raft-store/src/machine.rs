@@ -32,6 +32,7 @@ use crate::command::Outcome;
 use crate::directory::Directory;
 use crate::faults;
 use crate::feed::{Change, ChangeKind, FeedIndex};
+use crate::journal::{Journal, Record};
 use crate::log::key;
 use crate::runtime;
 use crate::snapshot::{SnapshotFile, Snapshots};
@@ -164,6 +165,7 @@ pub struct StateMachine<Rt: AsyncRuntime = crate::runtime::Runtime> {
     applied: Option<LogId>,
     membership: StoredMembership,
     history: History,
+    journal: Option<Journal>,
     builds: u64,
     /// Nothing was applied, installed or built yet.
     is_starting: bool,
@@ -240,6 +242,7 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
             applied,
             membership,
             history,
+            journal: None,
             builds: 0,
             is_starting: true,
             #[cfg(feature = "faults")]
@@ -251,7 +254,15 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
         Ok((machine, registry))
     }
 
-    /// Delays every group of log entries before it is applied.
+    /// Records from now on what each log entry changes. The caller must remove the records.
+    pub fn keep_journal(&mut self) -> Result<Journal, StoreError> {
+        let applied = self.applied.map(|id| id.index);
+        let journal = Journal::open(Arc::clone(&self.shared.store), applied)?;
+        Ok(self.journal.insert(journal).clone())
+    }
+
+    /// Delays every group of log entries before it is applied, unless it has only audit checkpoints,
+    /// whose time a test cannot choose.
     #[cfg(feature = "faults")]
     pub fn hold_back(&mut self, time: std::time::Duration) {
         self.hold_back = time;
@@ -310,6 +321,12 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
     }
 }
 
+#[cfg(feature = "faults")]
+fn records_checkpoints(entry: &LogEntry) -> bool {
+    matches!(&entry.payload, EntryPayload::Normal(proposal)
+        if matches!(proposal.command, Some(crate::Command::RecordCheckpoints(_))))
+}
+
 /// A fault that a test injected, as an error of the store.
 fn broken(cause: io::Error) -> StoreError {
     StoreError::Engine {
@@ -333,6 +350,7 @@ struct Group<Rt: AsyncRuntime> {
     answers: Vec<(ApplyResponder<Types<Rt>>, Outcome)>,
     digest: Vec<u8>,
     checkpoints: Vec<Checkpoint>,
+    records: Vec<Record>,
     entries: usize,
     /// One of the log entries is the first of its leader.
     has_new_leader: bool,
@@ -347,6 +365,7 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
             answers: Vec::new(),
             digest: directory.digest().to_vec(),
             checkpoints: Vec::new(),
+            records: Vec::new(),
             entries: 0,
             has_new_leader: false,
         }
@@ -374,6 +393,11 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
                 };
                 let applied = apply(&tables, &group.writes, index, proposal)?;
                 group.digest = fold_digest(&group.digest, index, &applied.writes);
+                if self.journal.is_some() {
+                    let writes = &applied.writes;
+                    let record = Record::of(&tables, &group.writes, index, proposal, writes)?;
+                    group.records.extend(record);
+                }
                 group.writes.extend(applied.writes);
                 group.changes.extend(applied.changes);
                 outcome = applied.outcome;
@@ -427,6 +451,10 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
         if group.has_new_leader {
             batch.put(Column::Raft, key::HISTORY, self.history.encode());
         }
+        if let Some(journal) = &self.journal {
+            let first = (applied.index + 1).saturating_sub(group.entries as u64);
+            journal.add(&mut batch, first, applied.index, &group.records);
+        }
         // Not synced: the log is synced, and kept until a durable snapshot covers it. Still, the
         // store may delay this write until a synced one has ended.
         runtime::in_place(|| {
@@ -434,6 +462,7 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
             self.shared.store.write(batch, Durability::Buffered)?;
             faults::point("apply.after").map_err(broken)
         })?;
+        self.journal.iter().for_each(Journal::stored);
         {
             let mut directory = self
                 .shared
@@ -474,12 +503,14 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for StateMachine<Rt> {
         Strm: Stream<Item = Result<EntryResponder<Types<Rt>>, io::Error>> + Unpin + OptionalSend,
     {
         #[cfg(feature = "faults")]
-        if !self.hold_back.is_zero() {
-            Rt::sleep(self.hold_back).await;
-        }
+        let mut hold_back = self.hold_back;
         self.is_starting = false;
         let mut group = self.new_group();
         while let Some((entry, responder)) = entries.try_next().await? {
+            #[cfg(feature = "faults")]
+            if !hold_back.is_zero() && !records_checkpoints(&entry) {
+                Rt::sleep(std::mem::take(&mut hold_back)).await;
+            }
             self.stage(&mut group, &entry, responder)
                 .map_err(io::Error::other)?;
             if group.entries >= APPLY_GROUP || group.writes.len() >= APPLY_ROWS {
@@ -556,6 +587,9 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for StateMachine<Rt> {
         self.applied = applied;
         self.membership = membership;
         self.history = history;
+        if let Some(journal) = &self.journal {
+            journal.skip_through(applied.map(|id| id.index))?;
+        }
         let at = FeedIndex {
             log_index: applied.map_or(0, |id| id.index),
             item: u32::MAX,

@@ -6,6 +6,7 @@
 //! valid.
 
 mod agent;
+mod audit;
 mod authority;
 mod bundle;
 mod cluster;
@@ -15,6 +16,7 @@ mod nested;
 mod swarm;
 
 pub use self::agent::{Agent, JoinToken, PendingSvid, TokenUse};
+pub use self::audit::AuditCheckpoint;
 pub use self::authority::{
     Authority, AuthorityKind, AuthorityScope, AuthorityStatus, DownstreamCa, Holder, IssuanceMode,
     KeyIntent,

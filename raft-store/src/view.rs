@@ -637,8 +637,13 @@ impl Txn<'_> {
 
     /// Inserts or replaces a member.
     pub fn put_member(&mut self, member: &Member) {
-        self.put(Table::Members, &member.node_id.to_be_bytes(), member);
+        self.put_member_quietly(member);
         self.changed(ChangeKind::MemberSet(member.node_id));
+    }
+
+    /// The same for a change that no reader of the feed needs.
+    pub fn put_member_quietly(&mut self, member: &Member) {
+        self.put(Table::Members, &member.node_id.to_be_bytes(), member);
     }
 
     /// Removes a member, but remembers its key, so that the node can be told when it calls. Only

@@ -18,6 +18,8 @@ mod durability;
 #[cfg(test)]
 mod high_water;
 #[cfg(test)]
+mod journal;
+#[cfg(test)]
 mod replay;
 #[cfg(test)]
 mod sampled_commands;

@@ -7,10 +7,10 @@ use chancery_raft_store::command::{
     EntryFields, EntryUpdate, FederatedBundles, Found, HolderNote, ImportBan, LoginEnd, NoteChild,
     NoteHolders, ProveAuthority, PruneAgents, PruneAuthorities, PruneBundle, PruneChildren,
     PruneEntries, PruneHolders, PruneJoinTokens, RaiseFeatureLevel, RecordAuthority,
-    RecordDownstreamCa, RecordServerSvid, RelationshipDraft, RelationshipFields, Relationships,
-    RemoveMember, RenewAgent, Renewal, ReportRenewals, RetireAuthorities, RetireChild,
-    SetAgentVersion, SetAuthorityScope, SetClock, SetIssuanceMode, SettleLogin, SyncUpstream,
-    TrustDomains, UpdateEntries, UpdateFederatedBundles, UpdateRelationships,
+    RecordCheckpoints, RecordDownstreamCa, RecordServerSvid, RelationshipDraft, RelationshipFields,
+    Relationships, RemoveMember, RenewAgent, Renewal, ReportRenewals, RetireAuthorities,
+    RetireChild, SetAgentVersion, SetAuthorityScope, SetClock, SetIssuanceMode, SettleLogin,
+    SyncUpstream, TrustDomains, UpdateEntries, UpdateFederatedBundles, UpdateRelationships,
 };
 use chancery_raft_store::model::{
     AuthorityKind, AuthorityScope, BundleAuthority, Entry, IssuanceMode, JoinToken,
@@ -18,8 +18,8 @@ use chancery_raft_store::model::{
 use chancery_raft_store::{Command, Proposal, RequestId, codec};
 
 use crate::sampled_records::{
-    agent_path, authority, authority_name, bundle_authority, child, downstream_ca, entry,
-    federated_bundle, node_token, relationship, selector,
+    agent_path, authority, authority_name, bundle_authority, checkpoint, child, downstream_ca,
+    entry, federated_bundle, node_token, relationship, selector,
 };
 use crate::samples::{Sample, sample};
 use crate::support::admission;
@@ -376,6 +376,7 @@ pub(crate) fn proposal(command: Command) -> Proposal {
         request,
         time_ms: 1_800_000_000_123,
         clocks: Vec::new(),
+        actor: None,
         command: Some(command),
     }
 }
@@ -411,6 +412,10 @@ pub(crate) fn commands() -> Vec<(String, Sample)> {
         .chain(holding())
         .chain(below_upstream())
         .chain(looking_down())
+        .chain([Command::RecordCheckpoints(RecordCheckpoints {
+            node_id: 2,
+            checkpoints: vec![checkpoint()],
+        })])
         .chain(crate::sampled_swarms::commands());
     all.map(|command| {
         let name = format!("command-{}", command.name());

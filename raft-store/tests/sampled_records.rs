@@ -5,12 +5,13 @@ use chancery_raft_store::command::{
     Found, ProveAuthority, RelationshipResult, RemoveMember, VoterClock,
 };
 use chancery_raft_store::model::{
-    Agent, Authority, AuthorityKind, AuthorityScope, AuthorityStatus, BundleAuthority,
-    BundleCertificate, BundleJwtKey, Child, Cluster, DownstreamCa, EndpointProfile, Entry,
-    EpochEnd, FederatedBundle, FederationRelationship, Holder, IssuanceMode, JoinToken, KeyIntent,
-    LoginAttempt, LoginRefused, Member, MemberRole, NodeToken, PastEpoch, PendingSvid,
-    RequestMemory, Selector, TokenLogin, UpstreamSeen,
+    Agent, AuditCheckpoint, Authority, AuthorityKind, AuthorityScope, AuthorityStatus,
+    BundleAuthority, BundleCertificate, BundleJwtKey, Child, Cluster, DownstreamCa,
+    EndpointProfile, Entry, EpochEnd, FederatedBundle, FederationRelationship, Holder,
+    IssuanceMode, JoinToken, KeyIntent, LoginAttempt, LoginRefused, Member, MemberRole, NodeToken,
+    PastEpoch, PendingSvid, RequestMemory, Selector, TokenLogin, UpstreamSeen,
 };
+use chancery_raft_store::{Actor, journal};
 use chancery_raft_store::{Command, Outcome, Proposal, Refusal, RequestId, codec};
 
 use crate::sampled_commands::proposal;
@@ -185,6 +186,22 @@ pub(crate) fn child() -> Child {
         entry_id: entry().id,
         node_id: 2,
         newest_root: 0,
+        audit_checkpoints: Vec::new(),
+    }
+}
+
+pub(crate) fn checkpoint() -> AuditCheckpoint {
+    AuditCheckpoint {
+        note: "origin\n5\nroot\n\nsignature\n".into(),
+        key: "name+id+key".into(),
+    }
+}
+
+fn actor() -> Actor {
+    Actor {
+        id: "uid:0".into(),
+        method: "/a.B/C".into(),
+        address: "pid:7".into(),
     }
 }
 
@@ -408,6 +425,46 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
             "outcome-holders",
             sample(holders, codec::encode_outcome, |b| {
                 codec::decode_outcome(b).unwrap()
+            }),
+        ),
+        (
+            "proposal-with-actor",
+            message(Proposal {
+                actor: Some(actor()),
+                ..proposal(Command::BanAgent(agent_path()))
+            }),
+        ),
+        (
+            "record-member-with-checkpoints",
+            message(Member {
+                audit_checkpoints: vec![checkpoint()],
+                ..Member::default()
+            }),
+        ),
+        (
+            "record-child-with-checkpoints",
+            message(Child {
+                audit_checkpoints: vec![checkpoint()],
+                ..child()
+            }),
+        ),
+        (
+            "journal-record",
+            message(journal::Record {
+                log_index: 20,
+                time_ms: 1_800_000_000_123,
+                command: "ban_agent".into(),
+                actor: Some(actor()),
+                rows: vec![journal::RowChange {
+                    key: vec![6, b'/'],
+                    before: Some(vec![1]),
+                    after: Some(Vec::new()),
+                }],
+                gap: Some(journal::Gap {
+                    from: 7,
+                    was_full: true,
+                }),
+                feature_level: 12,
             }),
         ),
         ("record-node-token", message(node_token())),

@@ -60,7 +60,7 @@ pub use local_verb::{
 pub use session::Format;
 pub use verbs::dev::{Dev, DevKeys};
 use verbs::{
-    agent, backup, bundle, cluster, completion, debug, entry, federation, healthcheck, hsm,
+    agent, audit, backup, bundle, cluster, completion, debug, entry, federation, healthcheck, hsm,
     issuance, k8s, localauthority, logger, man, migrate, mint, oidc, server, swarm, token,
     upstreamauthority,
 };
@@ -84,6 +84,7 @@ pub fn main(
 /// # Panics
 /// If a bundle that was read and written differs from the first one.
 pub fn read_as_every_input(bytes: &[u8]) {
+    audit::read_as_every_input(bytes);
     entry::read_as_every_input(bytes);
     federation::read_as_input(bytes);
     bundle_file::read_as_every_input(bytes);
@@ -231,6 +232,15 @@ enum Noun {
         after_help = "Example:\n  chancery issuance mode intermediate"
     )]
     Issuance(issuance::Verb),
+    /// The audit log: who allowed what, and who received which identity
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  \
+            chancery audit search -spiffeID spiffe://example.org/web -since 7d\n  \
+            chancery audit trace svid.0.pem\n  \
+            chancery audit verify copy/ -checkpoints checkpoints.txt"
+    )]
+    Audit(audit::Verb),
     /// Backup and restore of the cluster's state
     #[command(
         subcommand,
@@ -313,6 +323,7 @@ fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<
         Noun::Healthcheck(verb) => verb.run(host),
         Noun::Cluster(verb) => verb.run(host, run_local),
         Noun::Issuance(verb) => verb.run(host),
+        Noun::Audit(verb) => verb.run(host),
         Noun::Backup(verb) => verb.run(host, run_local),
         Noun::Hsm(verb) => verb.run(host, run_local),
         Noun::Migrate(verb) => verb.run(host, run_local),

@@ -10,7 +10,7 @@ use chancery_api::chancery::peer::v1 as wire;
 use chancery_base::environment::Stopwatch;
 use chancery_raft_store::codec;
 use chancery_raft_store::command::{
-    AttestAgent, Command, Outcome, Proposal, RenewAgent, VoterClock,
+    Actor, AttestAgent, Command, Outcome, Proposal, RenewAgent, VoterClock,
 };
 use chancery_raft_store::runtime;
 use openraft::error::{ClientWriteError, RaftError};
@@ -106,13 +106,23 @@ impl Proposer {
         command: Command,
         limit: Duration,
     ) -> Result<Outcome, ProposeError> {
+        self.propose_for(None, command, limit).await
+    }
+
+    /// The same with the actor that the audit log names.
+    pub async fn propose_for(
+        &self,
+        actor: Option<Actor>,
+        command: Command,
+        limit: Duration,
+    ) -> Result<Outcome, ProposeError> {
         // The other nodes would apply the command, and this one could not.
         if let Some(why) = self.consensus.inner.disk.full() {
             let node = self.consensus.me();
             return Err(ProposeError::NoRoom(format!("node {node}: {why}")));
         }
         let deadline = Instant::now() + limit;
-        self.measured(command, deadline, |index| async move {
+        self.measured(actor, command, deadline, |index| async move {
             let applied = self.consensus.registry().wait_applied(index);
             let applied = tokio::time::timeout_at(deadline, applied).await;
             applied.map_err(|_| ProposeError::Unknown)
@@ -128,19 +138,20 @@ impl Proposer {
         limit: Duration,
     ) -> Result<Outcome, ProposeError> {
         let deadline = Instant::now() + limit;
-        self.measured(command, deadline, |_| std::future::ready(Ok(())))
+        self.measured(None, command, deadline, |_| std::future::ready(Ok(())))
             .await
     }
 
     async fn measured<F: Future<Output = Result<(), ProposeError>>>(
         &self,
+        actor: Option<Actor>,
         command: Command,
         deadline: Instant,
         then: impl FnOnce(u64) -> F,
     ) -> Result<Outcome, ProposeError> {
         let name = command.name();
         let watch = Stopwatch::start();
-        let result = match self.run(command, deadline).await {
+        let result = match self.run(actor, command, deadline).await {
             Ok((outcome, index)) => then(index).await.map(|()| outcome),
             Err(error) => Err(error),
         };
@@ -160,6 +171,7 @@ impl Proposer {
     /// The outcome, and the index of the log entry.
     async fn run(
         &self,
+        actor: Option<Actor>,
         command: Command,
         deadline: Instant,
     ) -> Result<(Outcome, u64), ProposeError> {
@@ -168,7 +180,10 @@ impl Proposer {
         if needs > committed {
             return Err(ProposeError::Level { needs, committed });
         }
-        let proposal = Proposal::new(Some(self.consensus.next_request()), command);
+        let proposal = Proposal {
+            actor,
+            ..Proposal::new(Some(self.consensus.next_request()), command)
+        };
         let mut sent = false;
         let mut trouble: Option<(Leadership, Instant)> = None;
         let mut no_room = None;
@@ -360,6 +375,7 @@ fn reports_about_another(proposal: &Proposal, from: u64) -> bool {
     let node = match &proposal.command {
         Some(Command::AnnounceMember(c)) => c.node_id,
         Some(Command::RecordServerSvid(c)) => c.node_id,
+        Some(Command::RecordCheckpoints(c)) => c.node_id,
         Some(Command::ProveAuthority(c)) => c.node_id,
         Some(Command::BeginKey(c)) => c.node_id,
         Some(Command::ClaimLogin(c)) => c.node_id,

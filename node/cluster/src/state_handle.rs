@@ -11,7 +11,7 @@
 use std::sync::RwLockReadGuard;
 use std::time::Duration;
 
-use chancery_raft_store::command::{Command, Outcome};
+use chancery_raft_store::command::{Actor, Command, Outcome};
 use chancery_raft_store::{Directory, Registry};
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -194,7 +194,8 @@ impl StateHandle {
         })
     }
 
-    /// Proposes a change and waits until it is applied here. The outcome may be a refusal.
+    /// Proposes a change of background work, and waits until it is applied here. The outcome may be
+    /// a refusal.
     pub async fn propose(&self, command: Command) -> Result<Outcome, ProposeError> {
         self.proposer.propose(command, WRITE_LIMIT).await
     }
@@ -206,9 +207,20 @@ impl StateHandle {
             .await
     }
 
-    /// Proposes a change for an API caller and returns gRPC errors.
-    pub async fn write(&self, command: Command) -> Result<Outcome, Status> {
-        self.propose(command).await.map_err(|e| write_failed(&e))
+    /// [`StateHandle::propose`] with the actor that the audit log names.
+    pub async fn propose_for(
+        &self,
+        actor: &Actor,
+        command: Command,
+    ) -> Result<Outcome, ProposeError> {
+        let actor = (actor.id != Actor::AUTOMATIC).then(|| actor.clone());
+        self.proposer.propose_for(actor, command, WRITE_LIMIT).await
+    }
+
+    /// The same with gRPC errors, for an API caller.
+    pub async fn write(&self, actor: &Actor, command: Command) -> Result<Outcome, Status> {
+        let proposed = self.propose_for(actor, command).await;
+        proposed.map_err(|e| write_failed(&e))
     }
 }
 

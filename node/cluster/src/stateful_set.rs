@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use chancery_base::environment::random;
-use chancery_raft_store::command::{ChangeMembers, Command, CreateNodeToken};
+use chancery_raft_store::command::{Actor, ChangeMembers, Command, CreateNodeToken};
 use chancery_raft_store::model::{Member, MemberRole, NodeToken};
 use chancery_transport::{PeerTls, PinPolicy};
 use tonic::Status;
@@ -169,7 +169,8 @@ impl PodMembership {
     }
 
     async fn write(&self, command: Command) -> Result<(), Status> {
-        let outcome = self.state.write(command).await?.accepted();
+        let actor = Actor::internal("stateful_set");
+        let outcome = self.state.write(&actor, command).await?.accepted();
         outcome
             .map(drop)
             .map_err(|refusal| Status::unavailable(format!("the cluster refused: {refusal:?}")))

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`issue`] | builds, checks and signs certificates and tokens |
 //! | [`authority`] | creates, rotates and uses the authorities; the server's own SVID |
+//! | [`signing`] | the sequence by which a credential leaves the node: sign, record, audit, check |
 //! | [`upstream`] | asks the upstream CA for certificates of authorities |
 //! | [`composer`] | lets CredentialComposer plugins change certificates and tokens |
 //! | [`key_manager`] | signs with the keys of a KeyManager plugin |
@@ -14,6 +15,7 @@ pub mod composer;
 pub mod issue;
 pub mod key_manager;
 pub mod ledger;
+pub mod signing;
 pub mod upstream;
 
 #[cfg(test)]

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chancery_cluster::state_handle::StateHandle;
 use chancery_raft_store::command::{
-    Command, CreateEntries, DeleteEntries, EntryFields, EntryUpdate, FederatedBundles, Outcome,
-    UpdateEntries,
+    Actor, Command, CreateEntries, DeleteEntries, EntryFields, EntryUpdate, FederatedBundles,
+    Outcome, UpdateEntries,
 };
 use chancery_raft_store::model::Entry;
 use chancery_raft_store::{ChangeKind, Refusal};
@@ -249,7 +249,7 @@ impl Writer {
     async fn propose(&self, command: Command) -> Result<Outcome, String> {
         let outcome = self
             .state
-            .propose(command)
+            .propose_for(&Actor::internal("registrar"), command)
             .await
             .map_err(|error| error.to_string())?;
         outcome

@@ -63,13 +63,14 @@ impl Api {
             pacing(config),
             parts.watches.clone(),
             parts.swarms.clone(),
+            parts.audit_reader.clone(),
         )
         .with_attestors(with_plugin_attestors(parts, built_in))
         .with_upstream(upstream)
         .with_federation(parts.federation.clone());
         let gate = LocalGate::new(&context, config.admin_ids.clone());
         Self {
-            authorization: GateLayer::new(Arc::new(gate)),
+            authorization: GateLayer::new(Arc::new(gate), parts.process.audit.clone()),
             context,
         }
     }

@@ -66,8 +66,8 @@ pub(super) fn spawn_authority_tasks(
     tasks.spawn(keep_foreign_roots(state.clone(), Arc::clone(tls)));
 }
 
-/// Prunes expired records, updates the ledger of SVID holders, renews the quotas of swarms, and
-/// updates the gauges.
+/// Prunes expired records, updates the ledger of SVID holders, renews the quotas of swarms,
+/// publishes checkpoints of the audit log, and updates the gauges.
 pub(super) fn spawn_maintenance_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
     let Parts {
         config, cluster, ..
@@ -85,5 +85,10 @@ pub(super) fn spawn_maintenance_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
     let ledger = parts.issuance.ledger.clone();
     tasks.spawn(ledger.run(cluster.members.clone()));
     tasks.spawn(parts.swarms.clone().run());
+    let audit = parts.process.audit.clone();
+    tasks.spawn(chancery_audit::publish_checkpoints(
+        audit,
+        cluster.state.clone(),
+    ));
     tasks.spawn(parts.health.clone().measure());
 }

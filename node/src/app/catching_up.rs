@@ -115,8 +115,9 @@ impl Node {
             storage,
             store,
             disk,
+            journal,
         } = OpenStorage::open(config, host, self)?;
-        drop(store);
+        drop((store, journal));
         let outdated = OutdatedNode {
             node: self.absent(Reason::Outdated, &storage, host, admin_port),
             boot: self.record.boot,

@@ -11,6 +11,7 @@ use chancery_cluster::peers::GrpcPeers;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_cluster::{Barriers, Consensus, ConsensusError, Proposer, Start};
+use chancery_raft_store::journal::Journal;
 use tokio::task::JoinHandle;
 
 use super::host::Host;
@@ -30,6 +31,8 @@ pub(super) struct Cluster {
     pub(super) finder: MemberFinder,
     /// Reads and writes of everything that issues or serves.
     pub(super) state: StateHandle,
+    /// Applied changes that the audit log does not have yet.
+    pub(super) journal: Journal,
 }
 
 impl Cluster {
@@ -44,6 +47,7 @@ impl Cluster {
             storage,
             store,
             disk,
+            journal,
         } = storage;
         let peer_keys = PeerKeys::new(storage.registry.clone(), &node.record.pins).introduce(
             node.record.node_id,
@@ -95,6 +99,7 @@ impl Cluster {
                 members,
                 peer_keys,
                 state,
+                journal,
             })
         });
         Ok(started

@@ -145,8 +145,9 @@ pub fn set_aside(config: &Config) -> anyhow::Result<Option<SetAside>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let name = entry?.file_name();
-        // `lost+found` is the file system's, in the root of a volume.
+        // `lost+found` is the file system's, in the root of a volume. The audit log continues.
         let kept = name == "lock"
+            || name == chancery_audit::DIRECTORY
             || name == "lost+found"
             || name.to_string_lossy().starts_with("set-aside");
         if !kept && name != "identity" {

@@ -48,7 +48,10 @@ pub(super) fn close_to_others(config: &Config) -> anyhow::Result<()> {
 /// Gives files that root created in a data directory to the owner of the directory. A failure is
 /// not reported here: the next start of the service names the file.
 pub(super) fn give_to_owner(data_dir: &Path) {
-    let _ = hand_over(data_dir, is_ours);
+    // The audit log has too many files to check them at each start, so only this names it.
+    let _ = hand_over(data_dir, |name| {
+        is_ours(name) || name.starts_with(chancery_audit::DIRECTORY)
+    });
 }
 
 /// Checks that this user can read and write all files of a data directory.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use chancery_audit::{Changes, Reader};
 use chancery_issuance::upstream::Settings as Upstream;
 use chancery_plugin::Plugins;
 use chancery_web::bundle::BundleSource;
@@ -35,6 +36,9 @@ pub(super) struct Parts {
     /// Agents that follow the registry here.
     pub(super) watches: Watches,
     pub(super) swarms: Swarms,
+    /// Records applied changes in the audit log.
+    pub(super) changes: Changes,
+    pub(super) audit_reader: Reader,
 }
 
 impl Parts {
@@ -64,7 +68,12 @@ impl Parts {
             config.upstream,
             Some(Upstream::Parent(_) | Upstream::Plugin)
         );
+        let (audit, trust_domain) = (process.audit.clone(), config.trust_domain.as_str());
+        let changes = Changes::new(audit.clone(), cluster.journal.clone(), trust_domain);
+        let (state, peer_keys) = (cluster.state.clone(), cluster.peer_keys.clone());
         Self {
+            audit_reader: Reader::new(changes.clone(), state, peer_keys, node.peer_tls.clone()),
+            changes,
             swarms: Swarms::new(
                 cluster.state.clone(),
                 members.clone(),
@@ -86,6 +95,7 @@ impl Parts {
                 issuance.ledger.clone(),
                 agent_port.clone(),
                 plugins.clone(),
+                audit,
             ),
             plugins: plugins.clone(),
             agent_port,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use chancery_api::chancery::audit::v1::audit_peer_server::AuditPeerServer;
 use chancery_api::chancery::federation::v1::federation_leader_server::FederationLeaderServer;
 use chancery_api::chancery::peer::v1::agents_server::AgentsServer;
 use chancery_api::chancery::peer::v1::bootstrap_server::BootstrapServer;
@@ -65,6 +66,7 @@ fn services(parts: &Parts) -> Services {
     let certificates = CertificateService::new(peers.clone(), issuance.acme.clone());
     let federation = LeaderService::new(peers.clone(), parts.federation.clone());
     let swarms = SwarmPeerService::new(peers.clone(), parts.swarms.clone());
+    let audit = chancery_audit::PeerService::new(peers.clone(), parts.audit_reader.clone());
     let admission = Admission::new(
         parts.node.plan.clone(),
         cluster.consensus.clone(),
@@ -89,6 +91,7 @@ fn services(parts: &Parts) -> Services {
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
         )
         .with(SwarmPeerServer::new(swarms).max_encoding_message_size(MESSAGE_BYTES_MAX))
+        .with(AuditPeerServer::new(audit))
         .with(AgentsServer::new(agents).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .with(
             ControlServer::new(peers)

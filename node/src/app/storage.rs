@@ -12,6 +12,7 @@ use chancery_cluster::disk::{self, Disk, Gate, GatedStore, Margin};
 use chancery_cluster::formation::VERSION;
 use chancery_raft_store::command::FEATURE_LEVEL;
 use chancery_raft_store::identity_record::IdentityRecord;
+use chancery_raft_store::journal::Journal;
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::store::Store;
 use chancery_raft_store::store::rocks::RocksStore;
@@ -31,6 +32,7 @@ pub(super) struct OpenStorage {
     /// The store below both.
     pub(super) store: Arc<dyn Store>,
     pub(super) disk: Disk,
+    pub(super) journal: Journal,
 }
 
 /// Removes the reserve file if the disk is full, so that the store can be opened.
@@ -60,9 +62,10 @@ impl OpenStorage {
         let store = open_store(data_dir, &mut node.record, disk.gate())?;
         let snapshots = Snapshots::open(&data_dir.join("snapshots"));
         let snapshots = snapshots.context("cannot open the snapshot directory")?;
-        let storage = Storage::open(Arc::clone(&store), snapshots, data_dir, &node.owner())?;
+        let mut storage = Storage::open(Arc::clone(&store), snapshots, data_dir, &node.owner())?;
         check_owner(&storage, node)?;
         check_feature_level(&storage)?;
+        let journal = storage.machine.keep_journal()?;
         crate::backup::log_epoch(&storage.registry);
         #[cfg(feature = "faults")]
         let storage = super::faults::with_faults(storage);
@@ -70,6 +73,7 @@ impl OpenStorage {
             storage,
             store,
             disk,
+            journal,
         })
     }
 

@@ -35,6 +35,7 @@ pub(super) fn upstream_tasks(parts: &Parts) -> anyhow::Result<Option<UpstreamTas
             let recall = move || {
                 let directory = recorded.local();
                 LocalCluster {
+                    audit_checkpoints: chancery_audit::of_members(&directory),
                     cluster_id: directory.cluster().id.clone(),
                     bundle_sequence: directory.cluster().bundle_sequence,
                     upstream_sequence: directory.cluster().upstream.map_or(0, |seen| seen.sequence),

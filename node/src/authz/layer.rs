@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use async_trait::async_trait;
+use chancery_audit::Audit;
+use chancery_audit::calls::{AuditedCall, actor};
 use chancery_identity::id::SpiffeId;
 use chancery_telemetry::Calls;
 use chancery_transport::Caller;
 use http::{Request, Response};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 use tower::{Layer, Service};
 use tracing::Instrument as _;
 use tracing::field::Empty;
@@ -43,14 +45,16 @@ pub trait Gate: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct GateLayer {
     gate: Arc<dyn Gate>,
+    audit: Audit,
     calls: Calls,
 }
 
 impl GateLayer {
     /// Authorizes by `gate`.
-    pub fn new(gate: Arc<dyn Gate>) -> Self {
+    pub fn new(gate: Arc<dyn Gate>, audit: Audit) -> Self {
         Self {
             gate,
+            audit,
             calls: Calls::default(),
         }
     }
@@ -62,6 +66,7 @@ impl<S> Layer<S> for GateLayer {
     fn layer(&self, inner: S) -> GateService<S> {
         GateService {
             gate: self.gate.clone(),
+            audit: self.audit.clone(),
             calls: self.calls.clone(),
             inner,
         }
@@ -73,10 +78,12 @@ impl<S> Layer<S> for GateLayer {
 /// The transport put the [`Caller`] into the request's extensions. This service adds the
 /// permit ([`Permit::of`]) and the deadline ([`CallDeadline::of`]), and limits the size of
 /// the request and the time to receive it (`RequestLimits`). Each call is counted, timed and has
-/// a span. It fails if there is no response before its deadline.
+/// a span. It fails if there is no response before its deadline. It gets the audit events that its
+/// row asks for.
 #[derive(Clone)]
 pub struct GateService<S> {
     gate: Arc<dyn Gate>,
+    audit: Audit,
     calls: Calls,
     inner: S,
 }
@@ -100,16 +107,20 @@ where
         // `poll_ready` made this instance ready, not its clone.
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
-        let gate = self.gate.clone();
+        let (gate, audit) = (self.gate.clone(), self.audit.clone());
         let span = span(&request);
         let row = table::find(request.uri().path());
         let method = row.map_or(UNKNOWN_METHOD, |row| row.method);
         let call = Call::begin(method, span.clone(), self.calls.clone());
         let response = async move {
             let deadline = CallDeadline::from_headers(request.headers());
+            let mut audited = None;
             let response = async {
-                match authorize(&*gate, row, request, deadline).await {
-                    Ok(request) => inner.call(request).await,
+                match authorize(&*gate, &audit, row, request, deadline).await {
+                    Ok((request, call)) => {
+                        audited = call;
+                        inner.call(request).await
+                    }
                     Err(status) => Ok(status.into_http()),
                 }
             };
@@ -119,7 +130,10 @@ where
                     Status::deadline_exceeded("the call took longer than its deadline").into_http()
                 }
             };
-            Ok(call.measure(response))
+            Ok(call.measure(match audited {
+                Some(audited) => audited.end(response).await,
+                None => response,
+            }))
         };
         Box::pin(response.instrument(span))
     }
@@ -128,10 +142,11 @@ where
 /// The request with its permit, its deadline and a limited body.
 async fn authorize(
     gate: &dyn Gate,
+    audit: &Audit,
     row: Option<&Row>,
     request: Request<Body>,
     deadline: CallDeadline,
-) -> Result<Request<Body>, Status> {
+) -> Result<(Request<Body>, Option<AuditedCall>), Status> {
     let path = request.uri().path();
     let Some(row) = row else {
         return Err(unimplemented(path));
@@ -140,20 +155,32 @@ async fn authorize(
         tracing::error!("a request came without a caller");
         return Err(Status::internal("caller is unknown"));
     };
+    let actor = actor(&caller, row.method);
     // SPIRE does not serve these services over the network.
-    if row.callers.are_local_only() && !matches!(caller, Caller::Local(_)) {
-        return Err(unknown_service(path));
-    }
+    let is_hidden = row.callers.are_local_only() && !matches!(caller, Caller::Local(_));
+    let admitted = match is_hidden {
+        true => Err(unknown_service(path)),
+        false => gate.admit(row.method, &caller, deadline).await,
+    };
     let limits = RequestLimits::of(path, &caller);
-    let permit = gate.admit(row.method, &caller, deadline).await?;
-    tracing::Span::current().record("authorized_as", permit.role().as_str());
     let mut request = match limits {
         Some(limits) => request.map(|body| limits.limit(body)),
         None => request,
     };
+    let permit = match admitted {
+        Ok(permit) => permit.with_actor(actor),
+        Err(status) if is_hidden || status.code() == Code::PermissionDenied => {
+            audit.denied(&actor, &status, request.into_body()).await;
+            return Err(status);
+        }
+        Err(status) => return Err(status),
+    };
+    tracing::Span::current().record("authorized_as", permit.role().as_str());
+    let is_administrator = permit.is_administrator();
+    let audited = audit.begin(row.audited, permit.actor(), is_administrator, &mut request)?;
     let authorized = AuthorizedCall::new(permit, deadline);
     request.extensions_mut().insert(authorized);
-    Ok(request)
+    Ok((request, audited))
 }
 
 /// The error of grpc-go servers, and so of SPIRE, for unknown services and methods.

@@ -102,7 +102,9 @@ fn local(path: &str) -> Request<Body> {
 }
 
 fn behind<S: GrpcService>(gate: &Arc<FixedGate>, routes: S) -> impl GrpcService {
-    GateLayer::new(gate.clone()).layer(routes)
+    let mut file = chancery_config::ConfigFile::new(toml::Table::new());
+    let audit = Audit::new(chancery_audit::Settings::read(&mut file, None, 0));
+    GateLayer::new(gate.clone(), audit).layer(routes)
 }
 
 /// Runs `calls` and returns the counters.

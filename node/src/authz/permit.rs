@@ -1,6 +1,7 @@
 //! The permit of an authorized call.
 
 use chancery_identity::id::SpiffeId;
+use chancery_raft_store::Actor;
 
 /// The role in which a caller was admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,12 +51,28 @@ pub struct Permit {
     method: &'static str,
     role: Role,
     id: Option<SpiffeId>,
+    actor: Actor,
 }
 
 impl Permit {
     /// Only for the authorization decision.
     pub(super) fn new(method: &'static str, role: Role, id: Option<SpiffeId>) -> Self {
-        Self { method, role, id }
+        Self {
+            method,
+            role,
+            id,
+            actor: Actor::default(),
+        }
+    }
+
+    /// Only for the layer, which knows the connection.
+    pub(super) fn with_actor(self, actor: Actor) -> Self {
+        Self { actor, ..self }
+    }
+
+    /// The caller as commands and audit events name it.
+    pub fn actor(&self) -> &Actor {
+        &self.actor
     }
 
     /// Path of the authorized method.

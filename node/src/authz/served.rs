@@ -4,7 +4,8 @@
 use chancery_api::METHODS;
 
 /// Path prefixes of the implemented services.
-const SERVICES: [&str; 16] = [
+const SERVICES: [&str; 17] = [
+    "/chancery.audit.v1.Audit/",
     "/chancery.backup.v1.",
     "/chancery.cluster.v1.",
     "/chancery.federation.v1.Federation/",

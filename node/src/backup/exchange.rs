@@ -117,12 +117,20 @@ fn names(dir: &Path) -> Result<Vec<String>, BackupError> {
     Ok(names)
 }
 
-/// Names of a node's files: all but the lock, folders of exchanges, earlier states and
-/// `lost+found`.
+/// Names of a node's files: all but the lock, folders of exchanges, earlier states, the audit log
+/// and `lost+found`.
 fn items(dir: &Path) -> Result<Vec<String>, BackupError> {
     let mut names = names(dir)?;
     names.retain(|name| {
-        ![LOCK, STAGED, MOVING_OUT, MOVING_IN, LOST_FOUND].contains(&name.as_str())
+        ![
+            LOCK,
+            STAGED,
+            MOVING_OUT,
+            MOVING_IN,
+            LOST_FOUND,
+            chancery_audit::DIRECTORY,
+        ]
+        .contains(&name.as_str())
             && !name.starts_with(OLD_STATE)
             && !name.starts_with(SET_ASIDE)
     });

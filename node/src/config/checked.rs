@@ -49,6 +49,8 @@ pub struct Config {
     pub raft: Raft,
     /// Disk space.
     pub storage: Storage,
+    /// The audit log.
+    pub audit: chancery_audit::Settings,
     /// Lifetimes of SVIDs and authorities.
     pub issuance: Issuance,
     /// Eviction of expired agents.

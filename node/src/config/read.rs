@@ -98,6 +98,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
         reserve: mib(file.or("storage.reserve_mib", integer(0, 1_048_576), "192",
             "Size in MiB of the file `reserve` in `data_dir`. The server deletes it at a start with less free space than this, and creates it again when there is space. Opening the store can need as much space as its write-ahead log, a little over 128 MiB at most. 0: no reserve.")),
     };
+    let audit = chancery_audit::Settings::read(file, data_dir.as_deref(), storage.min_free);
     let issuance = issuance(file);
     let agents = Agents {
         prune_expired_for: file.optional("agents.prune_expired_for", duration(SECOND, 3_653 * DAY), "agents are not pruned",
@@ -153,6 +154,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
         cluster,
         raft,
         storage,
+        audit,
         issuance,
         agents,
         keys: keys?,

@@ -49,7 +49,7 @@ impl Group {
 pub(super) struct Rule {
     /// Group whose buckets it uses.
     pub(super) group: Group,
-    /// EpochParameters of the error message, as in SPIRE.
+    /// Start of the error message, as in SPIRE.
     pub(super) refusal: &'static str,
 }
 
@@ -76,6 +76,8 @@ const fn limited(method: &'static str, group: Group, refusal: &'static str) -> R
 /// Every implemented method, sorted by path.
 #[rustfmt::skip]
 pub(super) const TABLE: &[Row] = &[
+    free("/chancery.audit.v1.Audit/GetCheckpoints"),
+    free("/chancery.audit.v1.Audit/ReadEvents"),
     free("/chancery.backup.v1.Backup/Save"),
     free("/chancery.cluster.v1.Cluster/ChangeMembers"),
     free("/chancery.cluster.v1.Cluster/CreateToken"),

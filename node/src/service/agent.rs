@@ -24,6 +24,7 @@ pub(super) use self::versions::AgentVersions;
 use super::page::{self, PageRequest};
 use super::status::{self, Subject};
 use super::{Context, permit, propagation, wire};
+use crate::authz::Permit;
 use crate::pacing::Class;
 use chancery_housekeeping::events;
 
@@ -63,11 +64,12 @@ impl AgentService {
     /// `done` is the log message.
     async fn revoke(
         &self,
+        permit: &Permit,
         id: &SpiffeId,
         command: Command,
         done: &'static str,
     ) -> Result<Response<()>, Status> {
-        let outcome = self.context.state.write(command).await?;
+        let outcome = self.context.state.write(permit.actor(), command).await?;
         outcome
             .accepted()
             .map_err(|refusal| refused(id, status::refused(refusal, "agent")))?;
@@ -169,12 +171,12 @@ impl Agent for AgentService {
         &self,
         request: Request<api::DeleteAgentRequest>,
     ) -> Result<Response<()>, Status> {
-        permit(&request)?;
+        let permit = permit(&request)?;
         let id = self.parse_id(request.get_ref().id.as_ref())?;
         let path = id.path().to_owned();
         let aliases = self.aliases(&id);
         let command = Command::DeleteAgent(AgentPath { path });
-        let response = self.revoke(&id, command, "Agent deleted").await?;
+        let response = self.revoke(permit, &id, command, "Agent deleted").await?;
         for alias in aliases {
             if self.context.state.local().entry(&alias.id).is_none() {
                 events::cascade_deleted(self.trust_domain(), &alias);
@@ -187,11 +189,11 @@ impl Agent for AgentService {
         &self,
         request: Request<api::BanAgentRequest>,
     ) -> Result<Response<()>, Status> {
-        permit(&request)?;
+        let permit = permit(&request)?;
         let id = self.parse_id(request.get_ref().id.as_ref())?;
         let path = id.path().to_owned();
         let command = Command::BanAgent(AgentPath { path });
-        self.revoke(&id, command, "Agent banned").await
+        self.revoke(permit, &id, command, "Agent banned").await
     }
 
     async fn attest_agent(
@@ -206,6 +208,7 @@ impl Agent for AgentService {
         drop(queue.admit(Class::Attestation, 1, deadline)?);
         let caller = request.extensions().get::<Caller>();
         let call = attest::CallInfo {
+            actor: super::actor(&request)?,
             address: caller.and_then(Caller::address),
             deadline,
         };
@@ -220,8 +223,9 @@ impl Agent for AgentService {
         super::allowance(&self.context, &request)?.take(1).await?;
         let caller = super::calling_agent(&request)?.clone();
         let deadline = super::deadline(&request)?;
+        let actor = super::actor(&request)?;
         let params = request.into_inner().params;
-        let svid = renew::renew(&self.context, &caller, params, deadline).await?;
+        let svid = renew::renew(&self.context, &caller, &actor, params, deadline).await?;
         Ok(Response::new(api::RenewAgentResponse { svid: Some(svid) }))
     }
 
@@ -229,14 +233,14 @@ impl Agent for AgentService {
         &self,
         request: Request<api::CreateJoinTokenRequest>,
     ) -> Result<Response<types::JoinToken>, Status> {
-        permit(&request)?;
+        let actor = super::actor(&request)?;
         let request = request.into_inner();
         let (value, command) =
             new_join_token(self.trust_domain(), &request).map_err(status::logged)?;
         let outcome = self
             .context
             .state
-            .write(Command::CreateJoinToken(command))
+            .write(&actor, Command::CreateJoinToken(command))
             .await?;
         let outcome = outcome.accepted().map_err(|refusal| {
             let status = status::refused(refusal, "join token");

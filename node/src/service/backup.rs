@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::backup::v1 as api;
 use chancery_api::chancery::backup::v1::backup_server::Backup;
+use chancery_audit::events;
 use chancery_cluster::formation::VERSION;
 use chancery_cluster::state_handle::Freshness;
 use chancery_conditions::catalogue::consensus::BACKUP_FAILED;
@@ -18,7 +19,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::{Context, audit, permit};
+use super::{Context, permit};
 
 /// Bytes of one message.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -95,7 +96,7 @@ impl Backup for BackupService {
         if stale_ms.is_some() && !request.get_ref().stale_ok {
             return Err(unconfirmed(freshness));
         }
-        audit::backup(permit, stale_ms);
+        events::backup(permit.actor(), stale_ms);
         let maker = BackupMaker {
             created_at_ms: self.context.state.consensus().clock().now_unix_ms(),
             node_id: self.context.state.consensus().me(),

@@ -5,7 +5,7 @@
 //! cannot be written, its items and all later ones get an error status.
 
 use chancery_cluster::state_handle::StateHandle;
-use chancery_raft_store::command::{Command, Outcome};
+use chancery_raft_store::command::{Actor, Command, Outcome};
 use prost::Message;
 use tonic::Status;
 
@@ -96,6 +96,7 @@ impl<T: Clone, R> Batch<T, R> {
     pub(super) async fn write(
         mut self,
         state: &StateHandle,
+        actor: &Actor,
         subject: &str,
         size: impl Fn(&T) -> usize,
         command: impl Fn(Vec<T>) -> Command,
@@ -103,10 +104,13 @@ impl<T: Clone, R> Batch<T, R> {
     ) -> Result<Vec<Result<(T, R), Status>>, Status> {
         for (number, chunk) in chunks(self.valid, size).into_iter().enumerate() {
             let items = chunk.iter().map(|(_, item)| item.clone()).collect();
-            let written = state.write(command(items)).await.and_then(|outcome| {
-                let outcome = outcome.accepted();
-                outcome.map_err(|refusal| status::refused(refusal, subject))
-            });
+            let written = state
+                .write(actor, command(items))
+                .await
+                .and_then(|outcome| {
+                    let outcome = outcome.accepted();
+                    outcome.map_err(|refusal| status::refused(refusal, subject))
+                });
             match written {
                 Ok(outcome) => store_results(&mut self.results, chunk, results(outcome)),
                 Err(status) if number == 0 => return Err(status),

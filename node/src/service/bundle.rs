@@ -12,7 +12,7 @@ use chancery_api::spire::api::server::bundle::v1::bundle_server::Bundle;
 use chancery_api::spire::api::types;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Refusal;
-use chancery_raft_store::command::{AppendBundle, Command};
+use chancery_raft_store::command::{Actor, AppendBundle, Command};
 use chancery_raft_store::model::{AuthorityKind, BundleAuthority, FederatedBundle};
 use tonic::{Code, Request, Response, Status};
 
@@ -40,9 +40,14 @@ impl BundleService {
     }
 
     /// Adds authorities to the cluster's bundle. This node has applied the change when it returns.
-    async fn append(&self, authorities: Vec<BundleAuthority>, message: &str) -> Result<(), Status> {
+    async fn append(
+        &self,
+        actor: &Actor,
+        authorities: Vec<BundleAuthority>,
+        message: &str,
+    ) -> Result<(), Status> {
         let command = Command::AppendBundle(AppendBundle { authorities });
-        let outcome = self.context.state.write(command).await?;
+        let outcome = self.context.state.write(actor, command).await?;
         let own = self.own().as_str();
         match outcome.accepted() {
             Ok(_) => Ok(()),
@@ -92,7 +97,8 @@ impl BundleService {
                 ..convert::published_record(key.clone(), publisher.path(), &cluster_id)
             };
             let failed = format!("failed to publish {title} key");
-            self.append(vec![record], &failed).await?;
+            self.append(permit(request)?.actor(), vec![record], &failed)
+                .await?;
             if let Some(upstream_tasks) = &self.context.upstream_tasks {
                 upstream_tasks.publish(kind, &key).await.map_err(|error| {
                     let (text, why) = (format!("{failed} upstream"), error.to_string());
@@ -175,7 +181,7 @@ impl Bundle for BundleService {
         &self,
         request: Request<api::AppendBundleRequest>,
     ) -> Result<Response<types::Bundle>, Status> {
-        permit(&request)?;
+        let actor = super::actor(&request)?;
         let request = request.into_inner();
         let own = self.own().as_str();
         if request.jwt_authorities.is_empty() && request.x509_authorities.is_empty() {
@@ -190,7 +196,8 @@ impl Bundle for BundleService {
         let roots = roots.into_iter().map(convert::root_record);
         let keys = keys.into_iter().map(convert::key_record);
         let authorities = roots.chain(keys).collect();
-        self.append(authorities, "failed to append bundle").await?;
+        self.append(&actor, authorities, "failed to append bundle")
+            .await?;
         let bundle = self.context.issuer.bundle();
         let message = convert::whole_message(&bundle, request.output_mask.as_ref());
         Ok(Response::new(message))
@@ -297,11 +304,11 @@ impl Bundle for BundleService {
         &self,
         request: Request<api::BatchCreateFederatedBundleRequest>,
     ) -> Result<Response<api::BatchCreateFederatedBundleResponse>, Status> {
-        permit(&request)?;
+        let actor = super::actor(&request)?;
         let request = request.into_inner();
         batch::check_size(&request.bundle)?;
         let (state, mask) = (&self.context.state, request.output_mask.as_ref());
-        let results = federated::create(state, self.own(), request.bundle, mask).await?;
+        let results = federated::create(state, &actor, self.own(), request.bundle, mask).await?;
         Ok(Response::new(api::BatchCreateFederatedBundleResponse {
             results,
         }))
@@ -311,7 +318,7 @@ impl Bundle for BundleService {
         &self,
         request: Request<api::BatchUpdateFederatedBundleRequest>,
     ) -> Result<Response<api::BatchUpdateFederatedBundleResponse>, Status> {
-        permit(&request)?;
+        let actor = super::actor(&request)?;
         let request = request.into_inner();
         batch::check_size(&request.bundle)?;
         let masks = federated::Masks {
@@ -319,7 +326,7 @@ impl Bundle for BundleService {
             output: request.output_mask.as_ref(),
         };
         let state = &self.context.state;
-        let results = federated::update(state, self.own(), request.bundle, masks).await?;
+        let results = federated::update(state, &actor, self.own(), request.bundle, masks).await?;
         Ok(Response::new(api::BatchUpdateFederatedBundleResponse {
             results,
         }))
@@ -329,11 +336,11 @@ impl Bundle for BundleService {
         &self,
         request: Request<api::BatchSetFederatedBundleRequest>,
     ) -> Result<Response<api::BatchSetFederatedBundleResponse>, Status> {
-        permit(&request)?;
+        let actor = super::actor(&request)?;
         let request = request.into_inner();
         batch::check_size(&request.bundle)?;
         let (state, mask) = (&self.context.state, request.output_mask.as_ref());
-        let results = federated::set(state, self.own(), request.bundle, mask).await?;
+        let results = federated::set(state, &actor, self.own(), request.bundle, mask).await?;
         Ok(Response::new(api::BatchSetFederatedBundleResponse {
             results,
         }))
@@ -343,14 +350,14 @@ impl Bundle for BundleService {
         &self,
         request: Request<api::BatchDeleteFederatedBundleRequest>,
     ) -> Result<Response<api::BatchDeleteFederatedBundleResponse>, Status> {
-        permit(&request)?;
+        let actor = super::actor(&request)?;
         let deadline = super::deadline(&request)?;
         let request = request.into_inner();
         let mode = federated::delete_mode(request.mode)?;
         batch::check_names(&request.trust_domains)?;
         let state = &self.context.state;
         let names = request.trust_domains;
-        let results = federated::delete(state, self.own(), names, mode, deadline).await?;
+        let results = federated::delete(state, &actor, self.own(), names, mode, deadline).await?;
         let ok = status::item_ok();
         let any = results.iter().any(|result| result.status == ok);
         let response = Response::new(api::BatchDeleteFederatedBundleResponse { results });

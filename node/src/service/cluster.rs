@@ -5,6 +5,7 @@ use std::sync::Arc;
 use chancery_api::chancery::cluster::v1 as api;
 use chancery_api::chancery::cluster::v1::cluster_server::Cluster;
 use chancery_api::chancery::peer::v1::Pin as WirePin;
+use chancery_audit::events;
 use chancery_base::environment::random;
 use chancery_cluster::addresses::MemberFinder;
 use chancery_cluster::status::SelfStatus;
@@ -24,7 +25,7 @@ use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
 use super::nested::children;
-use super::{Context, audit, permit, status};
+use super::{Context, permit, status};
 use crate::config::HostPort;
 
 /// Default lifetime of a node token, in seconds.
@@ -239,7 +240,9 @@ impl Cluster for ClusterService {
             ttl,
         };
         let state = &self.context.state;
-        let outcome = state.write(Command::CreateNodeToken(command)).await?;
+        let outcome = state
+            .write(permit.actor(), Command::CreateNodeToken(command))
+            .await?;
         let outcome = outcome
             .accepted()
             .map_err(|refusal| status::refused(refusal, &format!("node {replaces}")))?;
@@ -249,7 +252,12 @@ impl Cluster for ClusterService {
             secret,
             members: state.consensus().pins().into_iter().map(peer_key).collect(),
         };
-        audit::node_token(permit, outcome.expires_at, request.learner, replaces);
+        events::node_token(
+            permit.actor(),
+            outcome.expires_at,
+            request.learner,
+            replaces,
+        );
         Ok(Response::new(api::CreateTokenResponse {
             token: token.encode().to_string(),
             expires_at: outcome.expires_at,
@@ -290,12 +298,12 @@ impl Cluster for ClusterService {
         let outcome = self
             .context
             .state
-            .write(Command::ChangeMembers(change.clone()))
+            .write(permit.actor(), Command::ChangeMembers(change.clone()))
             .await?;
         outcome
             .accepted()
             .map_err(|refusal| status::refused(refusal, "a named node"))?;
-        audit::members_changed(permit, &change);
+        events::members_changed(permit.actor(), &change);
         Ok(Response::new(api::ChangeMembersResponse {}))
     }
 
@@ -320,7 +328,7 @@ impl Cluster for ClusterService {
         }
         let connected = self.finder.connect(node_id, address.as_str()).await;
         connected.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        audit::member_updated(permit, node_id, address.as_str());
+        events::member_updated(permit.actor(), node_id, address.as_str());
         Ok(Response::new(api::UpdateMemberResponse {}))
     }
 
@@ -342,12 +350,12 @@ impl Cluster for ClusterService {
         };
         let before_unix_ms = state.local().cluster().clock_ms;
         let outcome = state
-            .write(Command::SetClock(SetClock { clock_ms }))
+            .write(permit.actor(), Command::SetClock(SetClock { clock_ms }))
             .await?;
         outcome
             .accepted()
             .map_err(|refusal| status::refused(refusal, "the cluster clock"))?;
-        audit::clock_set(permit, before_unix_ms, clock_ms);
+        events::clock_set(permit.actor(), before_unix_ms, clock_ms);
         Ok(Response::new(api::SetClockResponse {
             before_unix_ms,
             unix_ms: clock_ms,
@@ -373,17 +381,17 @@ impl Cluster for ClusterService {
                  and run `chancery hsm retry` there, or pass -samePin if that node is gone or this node's PIN is correct"
             )));
         }
-        audit::login_ordered(permit, by, same_pin);
+        events::login_ordered(permit.actor(), by, same_pin);
         let outcome = match token.retry(same_pin).await {
             Ok(outcome) => outcome,
             Err(error) => {
-                audit::login_retried(permit, by, &error.to_string());
+                events::login_retried(permit.actor(), by, &error.to_string());
                 return Err(Status::failed_precondition(error.to_string()));
             }
         };
         let response = match outcome {
             RetryOutcome::LoggedIn(token) => {
-                audit::login_retried(permit, by, "the token took the PIN");
+                events::login_retried(permit.actor(), by, "the token took the PIN");
                 api::RetryLoginResponse {
                     token_label: token.label,
                     token_serial: token.serial,
@@ -391,7 +399,7 @@ impl Cluster for ClusterService {
                 }
             }
             RetryOutcome::NotNeeded(token) => {
-                audit::login_retried(permit, by, "nothing was tried: the token is in use");
+                events::login_retried(permit.actor(), by, "nothing was tried: the token is in use");
                 api::RetryLoginResponse {
                     refused_elsewhere: self.refusal_elsewhere(&token.serial),
                     token_label: token.label,
@@ -418,11 +426,13 @@ impl Cluster for ClusterService {
         state.ensure_latest().await?;
         let before = state.local().cluster().issuance_mode();
         let command = SetIssuanceMode { mode: mode.into() };
-        let outcome = state.write(Command::SetIssuanceMode(command)).await?;
+        let outcome = state
+            .write(permit.actor(), Command::SetIssuanceMode(command))
+            .await?;
         outcome
             .accepted()
             .map_err(|refusal| status::refused(refusal, "the issuance mode"))?;
-        audit::issuance_mode_set(permit, before, mode);
+        events::issuance_mode_set(permit.actor(), before, mode);
         Ok(Response::new(api::SetIssuanceModeResponse {
             before: before.as_str().to_owned(),
             mode: mode.as_str().to_owned(),
@@ -449,11 +459,13 @@ impl Cluster for ClusterService {
         let command = SetAuthorityScope {
             scope: scope.into(),
         };
-        let outcome = state.write(Command::SetAuthorityScope(command)).await?;
+        let outcome = state
+            .write(permit.actor(), Command::SetAuthorityScope(command))
+            .await?;
         outcome
             .accepted()
             .map_err(|refusal| status::refused(refusal, "the authority scope"))?;
-        audit::authority_scope_set(permit, before, scope);
+        events::authority_scope_set(permit.actor(), before, scope);
         Ok(Response::new(api::SetAuthorityScopeResponse {
             before: before.as_str().to_owned(),
             scope: scope.as_str().to_owned(),
@@ -493,7 +505,7 @@ impl Cluster for ClusterService {
             text => Some(node_id(text)?),
         };
         let leader = self.context.state.consensus().transfer_leader(to).await?;
-        audit::leader_transferred(permit, leader);
+        events::leader_transferred(permit.actor(), leader);
         Ok(Response::new(api::TransferLeaderResponse {
             leader: leader.to_string(),
         }))

@@ -148,7 +148,7 @@ impl Entry for EntryService {
         &self,
         request: Request<api::BatchCreateEntryRequest>,
     ) -> Result<Response<api::BatchCreateEntryResponse>, Status> {
-        permit(&request)?;
+        let actor = super::actor(&request)?;
         let wait = watch::requested_wait(request.metadata())?;
         let request = request.into_inner();
         batch::check_size(&request.entries)?;
@@ -156,6 +156,7 @@ impl Entry for EntryService {
         let mask = request.output_mask.as_ref();
         let results = batch::create(
             &self.context.state,
+            &actor,
             self.trust_domain(),
             request.entries,
             mask,
@@ -180,11 +181,12 @@ impl Entry for EntryService {
         &self,
         request: Request<api::BatchUpdateEntryRequest>,
     ) -> Result<Response<api::BatchUpdateEntryResponse>, Status> {
-        permit(&request)?;
+        let actor = super::actor(&request)?;
         let request = request.into_inner();
         wait_for_first_bundles(&self.context, &request.entries).await;
         let results = batch::update(
             &self.context.state,
+            &actor,
             self.trust_domain(),
             request.entries,
             request.input_mask.as_ref(),
@@ -198,8 +200,8 @@ impl Entry for EntryService {
         &self,
         request: Request<api::BatchDeleteEntryRequest>,
     ) -> Result<Response<api::BatchDeleteEntryResponse>, Status> {
-        permit(&request)?;
-        let results = batch::delete(&self.context.state, request.into_inner().ids).await?;
+        let actor = super::actor(&request)?;
+        let results = batch::delete(&self.context.state, &actor, request.into_inner().ids).await?;
         let any = batch::any_deleted(&results);
         let response = Response::new(api::BatchDeleteEntryResponse { results });
         Ok(if any {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use chancery_api::chancery::keys::v1 as api;
 use chancery_api::chancery::keys::v1::keys_server::Keys;
+use chancery_audit::events;
 use chancery_hsm::{KeyId, KeyListing, KeyRef, SignerError};
 use chancery_issuance::authority::CaKeys;
 use chancery_issuance::authority::keys::{Known, LABELS, Owner, cluster_of};
@@ -12,7 +13,7 @@ use chancery_raft_store::model::{Authority, AuthorityStatus};
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
 
-use super::{Context, audit, permit, status};
+use super::{Context, permit, status};
 use crate::authz::Permit;
 
 /// Most keys that one call deletes.
@@ -109,7 +110,7 @@ impl Keys for KeysService {
         }
         let mut results = Vec::new();
         for key in keys {
-            audit::key_destruction_ordered(permit, &key);
+            events::key_destruction_ordered(permit.actor(), &key);
             let kept_because = match why_kept(&key, &listed, &known) {
                 Some(why) => {
                     tracing::warn!(%key, %why, "Key was not destroyed");
@@ -154,11 +155,11 @@ impl Keys for KeysService {
             let command = Command::AdoptKeys(AdoptKeys {
                 cluster_ids: cluster_ids.clone(),
             });
-            let outcome = self.context.state.write(command).await?;
+            let outcome = self.context.state.write(permit.actor(), command).await?;
             outcome
                 .accepted()
                 .map_err(|refusal| status::refused(refusal, "a former cluster ID"))?;
-            audit::keys_adopted(permit, cluster_ids);
+            events::keys_adopted(permit.actor(), cluster_ids);
         }
         Ok(Response::new(api::AdoptResponse { matched }))
     }
@@ -169,11 +170,11 @@ impl KeysService {
     /// deletion is finished and audited even if the caller disconnects.
     async fn destroy(&self, permit: &Permit, key: &KeyRef) -> Option<String> {
         let (signer, key) = (Arc::clone(self.ca_keys().signer()), key.clone());
-        let caller = audit::who(permit);
+        let actor = permit.actor().clone();
         let destroyed = tokio::spawn(async move {
             let destroyed = signer.delete(&key).await;
             match &destroyed {
-                Ok(()) => audit::key_destroyed(&caller, &key),
+                Ok(()) => events::key_destroyed(&actor, &key),
                 Err(why) => tracing::warn!(%key, %why, "Key was not destroyed"),
             }
             destroyed

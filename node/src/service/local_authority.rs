@@ -55,6 +55,13 @@ impl LocalAuthorityService {
         }
     }
 
+    /// The service for one call, whose steps the audit log attributes to the caller.
+    fn for_caller<T>(&self, request: &Request<T>) -> Result<Self, Status> {
+        let mut context = self.context.clone();
+        context.manual_rotation = context.manual_rotation.by(permit(request)?.actor());
+        Ok(Self { context })
+    }
+
     /// The active, prepared and old authority of a kind.
     async fn show(
         &self,
@@ -74,14 +81,20 @@ impl LocalAuthorityService {
         request: &Request<T>,
     ) -> Result<Option<api::AuthorityState>, Status> {
         self.begin(kind, request)?;
+        let service = self.for_caller(request)?;
         let done = match step {
-            Step::Prepare => self.prepare(kind, until(request, PREPARE_LIMIT)?).await,
+            Step::Prepare => service.prepare(kind, until(request, PREPARE_LIMIT)?).await,
             Step::Activate => {
-                self.activate(kind, id, until(request, MEMBERS_LIMIT)?)
+                service
+                    .activate(kind, id, until(request, MEMBERS_LIMIT)?)
                     .await
             }
-            Step::Taint => self.taint(kind, id).await,
-            Step::Revoke => self.revoke(kind, id, until(request, MEMBERS_LIMIT)?).await,
+            Step::Taint => service.taint(kind, id).await,
+            Step::Revoke => {
+                service
+                    .revoke(kind, id, until(request, MEMBERS_LIMIT)?)
+                    .await
+            }
         };
         let subject = Subject {
             local_authority_id: (!id.is_empty()).then_some(id),
@@ -190,9 +203,9 @@ impl LocalAuthorityService {
         step: Step,
         request: &Request<T>,
     ) -> Result<String, Status> {
-        permit(request)?;
         let id = id.to_lowercase();
         let done = self
+            .for_caller(request)?
             .distrust_upstream(&id, step, until(request, MEMBERS_LIMIT)?)
             .await;
         let subject = Subject {

@@ -9,6 +9,7 @@ use chancery_telemetry::LogLevels;
 use tonic::{Request, Response, Status};
 
 use super::permit;
+use crate::authz::Permit;
 
 pub(super) struct LoggerService {
     levels: LogLevels,
@@ -28,7 +29,9 @@ impl LoggerService {
         })
     }
 
-    fn set(&self, level: LogLevel) -> Response<types::Logger> {
+    fn set(&self, permit: &Permit, level: LogLevel) -> Response<types::Logger> {
+        let before = self.levels.current().as_str();
+        chancery_audit::events::log_level_set(permit.actor(), before, level.as_str());
         self.levels.set(level);
         self.answer()
     }
@@ -80,7 +83,7 @@ impl Logger for LoggerService {
         permit(&request)?;
         let level = from_wire(request.get_ref().new_level)?;
         tracing::info!(new_log_level = level.as_str(), "SetLogLevel Called");
-        Ok(self.set(level))
+        Ok(self.set(permit(&request)?, level))
     }
 
     async fn reset_log_level(
@@ -90,7 +93,7 @@ impl Logger for LoggerService {
         permit(&request)?;
         let launch = self.levels.launch();
         tracing::info!(launch_log_level = launch.as_str(), "ResetLogLevel Called");
-        Ok(self.set(launch))
+        Ok(self.set(permit(&request)?, launch))
     }
 }
 

@@ -7,7 +7,7 @@ use chancery_identity::id::TrustDomain;
 use chancery_raft_store::command::{Command, ImportBan};
 use tonic::{Request, Response, Status};
 
-use super::{Context, permit, propagation, status, wire};
+use super::{Context, propagation, status, wire};
 
 /// Longest attestation type, in bytes.
 const ATTESTATION_TYPE_BYTES_MAX: usize = 255;
@@ -30,13 +30,13 @@ impl Migration for MigrationService {
         &self,
         request: Request<api::ImportAgentBanRequest>,
     ) -> Result<Response<()>, Status> {
-        permit(&request)?;
+        let actor = super::actor(&request)?;
         let command = import_ban(self.context.issuer.trust_domain(), request.into_inner())?;
         let path = command.path.clone();
         let outcome = self
             .context
             .state
-            .write(Command::ImportBan(command))
+            .write(&actor, Command::ImportBan(command))
             .await?;
         outcome
             .accepted()

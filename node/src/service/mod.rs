@@ -42,6 +42,7 @@ mod wire;
 
 use std::time::Duration;
 
+use chancery_api::chancery::audit::v1::audit_server::AuditServer;
 use chancery_api::chancery::backup::v1::backup_server::BackupServer;
 use chancery_api::chancery::federation::v1::federation_server::FederationServer;
 use chancery_api::chancery::keys::v1::keys_server::KeysServer;
@@ -62,12 +63,15 @@ use chancery_api::spire::api::server::logger::v1::logger_server::LoggerServer;
 use chancery_api::spire::api::server::svid::v1::svid_server::SvidServer;
 use chancery_api::spire::api::server::trustdomain::v1::trust_domain_server::TrustDomainServer;
 use chancery_attest::Attestors;
+use chancery_audit::{Audit, Reader};
 use chancery_base::environment::Stopwatch;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_identity::id::SpiffeId;
 use chancery_issuance::authority::{Issuer, ManualRotation, ServerSvid, UpstreamTasks};
 use chancery_issuance::ledger::Ledger;
+use chancery_issuance::signing::SvidSigner;
+use chancery_raft_store::Actor;
 use chancery_raft_store::model::AuthorityKind;
 use chancery_telemetry::LogLevels;
 use chancery_transport::{Caller, Services};
@@ -88,6 +92,9 @@ use chancery_swarm::Swarms;
 pub struct Context {
     state: StateHandle,
     issuer: Issuer,
+    signer: SvidSigner,
+    audit: Audit,
+    audit_reader: Reader,
     manual_rotation: ManualRotation,
     members: Members,
     ledger: Ledger,
@@ -115,10 +122,15 @@ impl Context {
         pacing: Pacing,
         watches: Watches,
         swarms: Swarms,
+        audit_reader: Reader,
     ) -> Self {
+        let audit = audit_reader.audit().clone();
         let agent_versions = AgentVersions::start(state.clone());
         let child_clusters = ChildClusters::start(state.clone());
         Self {
+            signer: SvidSigner::new(state.clone(), issuer.clone(), ledger.clone(), audit.clone()),
+            audit,
+            audit_reader,
             state,
             issuer,
             manual_rotation,
@@ -227,6 +239,9 @@ pub fn of_agents(context: &Context) -> Services {
         .with(WagAuthorityServer::new(
             local_authority::LocalAuthorityService::new(context.clone()),
         ))
+        .with(AuditServer::new(audit::AuditService(
+            context.audit_reader.clone(),
+        )))
         .with(WatchServer::new(watch::WatchService::new(context.clone())))
         .with(NestedServer::new(nested::NestedService::new(
             context.clone(),
@@ -263,6 +278,11 @@ pub fn of_admins(context: &Context, process: Process) -> Services {
 /// The proof that the call was authorized. Every method checks it first.
 fn permit<T>(request: &Request<T>) -> Result<&Permit, Status> {
     Permit::of(request.extensions())
+}
+
+/// The caller of an authorized call, for its commands and audit events.
+fn actor<T>(request: &Request<T>) -> Result<Actor, Status> {
+    Ok(permit(request)?.actor().clone())
 }
 
 /// The caller's share of the method's rate limit. Each method takes from it at the same point as

@@ -20,13 +20,14 @@ use chancery_identity::csr::{Csr, CsrError};
 use chancery_identity::entry::EntryId;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::authority::{IssueFailed, SignedToken, X509Svid};
+use chancery_issuance::signing::{Holder, Sealed, Signing};
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{AuthorityKind, Entry};
 use futures::StreamExt;
 use tonic::{Code, Request, Response, Status};
 
 use super::nested::cluster_of;
-use super::{Context, audit, permit, status, wire};
+use super::{Context, actor, permit, status, wire};
 use crate::pacing::{Admission, Class};
 
 /// SVIDs of one call that are signed concurrently.
@@ -79,15 +80,7 @@ impl Svid for SvidService {
         &self,
         request: Request<api::BatchNewX509svidRequest>,
     ) -> Result<Response<api::BatchNewX509svidResponse>, Status> {
-        let Context {
-            state,
-            issuer,
-            ledger,
-            ..
-        } = &self.context;
-
-        // Check whether the agent may have these SVIDs now.
-        let agent = super::calling_agent(&request)?.clone();
+        let (agent, actor) = (super::calling_agent(&request)?.clone(), actor(&request)?);
         let allowance = super::allowance(&self.context, &request)?;
         let deadline = super::deadline(&request)?;
         let items = request.into_inner().params;
@@ -95,54 +88,33 @@ impl Svid for SvidService {
             return Err(Status::invalid_argument("missing parameters"));
         }
         allowance.take(items.len()).await?;
-        state.ensure_fresh().await?;
+        let signing = self.context.signer.begin(&actor).await?;
         let ids: Vec<&str> = items.iter().map(|item| item.entry_id.as_str()).collect();
         let entries = self.authorized_entries(&agent, &ids).await;
 
-        // Sign them in the order of the queue, and write the audit log.
         let queue = self.context.signing_queue(AuthorityKind::X509);
         let admission = queue.admit(Class::Workload, items.len(), deadline)?;
-        let signing_call = ledger.begin_signing();
-        let signed: Vec<Result<SignedItem, Status>> =
-            futures::stream::iter(items.into_iter().zip(entries))
-                .map(|(item, entry)| self.sign_item(&admission, item, entry))
-                .buffered(SIGNING_MAX)
-                .collect()
-                .await;
+        let signed: Vec<_> = futures::stream::iter(items.into_iter().zip(entries))
+            .map(|(item, entry)| sign_item(&signing, &admission, item, entry))
+            .buffered(SIGNING_MAX)
+            .collect()
+            .await;
         drop(admission);
-        audit::workload_x509_svids(&agent, signed.iter().flatten().map(SignedItem::parts));
+        let mut released = signing.finish(Holder::Workloads(&agent)).await?;
+        error_of_call(&signed).map_or(Ok(()), Err)?;
 
-        // Return no SVID before its holder is recorded, and none if the state became too old or
-        // changed while it was signed.
-        let svids = signed.iter().flatten().map(|signed| &signed.svid);
-        ledger.record_workload_svids(&agent, svids).await?;
-        state.ensure_still_fresh()?;
-        if let Some(status) = error_of_call(&signed) {
-            return Err(status);
-        }
-        let checked: Vec<Result<SignedItem, Status>> = {
-            let directory = state.local();
-            let check = |signed: Result<SignedItem, Status>| {
-                let signed = signed?;
-                check_unchanged(&directory, &agent, &signed.entry)?;
-                Ok(signed)
-            };
-            signed.into_iter().map(check).collect()
-        };
-        let svids = checked.iter().flatten().map(|signed| &signed.svid);
-        ledger.returned_workload_svids(signing_call, &agent, svids);
-
-        let respond = |item: Result<SignedItem, Status>| match item {
-            Ok(SignedItem { svid, .. }) => Item {
+        let trust_domain = self.context.issuer.trust_domain();
+        let respond = |item: Result<_, _>| match item.and_then(|svid| released.certificate(svid)) {
+            Ok(svid) => Item {
                 status: status::item_ok(),
-                svid: Some(x509_message(issuer.trust_domain(), svid)),
+                svid: Some(x509_message(trust_domain, svid)),
             },
             Err(error) => Item {
                 status: status::item(&error),
                 svid: None,
             },
         };
-        let results = checked.into_iter().map(respond).collect();
+        let results = signed.into_iter().map(respond).collect();
         Ok(Response::new(api::BatchNewX509svidResponse { results }))
     }
 
@@ -150,42 +122,30 @@ impl Svid for SvidService {
         &self,
         request: Request<api::NewJwtsvidRequest>,
     ) -> Result<Response<api::NewJwtsvidResponse>, Status> {
-        let Context {
-            state,
-            issuer,
-            ledger,
-            ..
-        } = &self.context;
-        let agent = super::calling_agent(&request)?.clone();
+        let (agent, actor) = (super::calling_agent(&request)?.clone(), actor(&request)?);
         super::allowance(&self.context, &request)?.take(1).await?;
         let deadline = super::deadline(&request)?;
         let request = request.into_inner();
         check_enabled(&self.context, AuthorityKind::Jwt)?;
-        state.ensure_fresh().await?;
+        let signing = self.context.signer.begin(&actor).await?;
         let mut entries = self.authorized_entries(&agent, &[&request.entry_id]).await;
         let entry = entries
             .pop()
             .ok_or_else(|| Status::internal("the entry was not looked up"))??;
-        let trust_domain = issuer.trust_domain();
+        let trust_domain = self.context.issuer.trust_domain();
         let id = SpiffeId::new(trust_domain, &entry.spiffe_path)
             .map_err(|e| Status::invalid_argument(format!("invalid SPIFFE ID: {e}")))?;
         check_workload(trust_domain, &id)?;
         let audience = check_audience(request.audience)?;
 
-        let svid = async {
-            let signing_call = ledger.begin_signing();
-            let svid = issuer.sign_jwt_svid(&id, &entry, audience).await;
-            (svid, signing_call)
-        };
         let queue = self.context.signing_queue(AuthorityKind::Jwt);
-        let (svid, signing_call) = queue.run(Class::Workload, deadline, svid).await?;
+        let svid = signing.workload_jwt(&id, entry, audience);
+        let svid = queue.run(Class::Workload, deadline, svid).await?;
         let svid = svid.map_err(|e| signing_error("JWT-SVID", e))?;
-        audit::jwt_svid(&agent, &entry, &svid);
-
-        ledger.record_tokens(&agent, &[&svid]).await?;
-        state.ensure_still_fresh()?;
-        check_unchanged(&state.local(), &agent, &entry)?;
-        ledger.returned_tokens(signing_call, &agent, &[&svid]);
+        let svid = signing
+            .finish(Holder::Workloads(&agent))
+            .await?
+            .token(svid)?;
         let svid = Some(jwt_message(trust_domain, svid));
         Ok(Response::new(api::NewJwtsvidResponse { svid }))
     }
@@ -194,7 +154,7 @@ impl Svid for SvidService {
         &self,
         request: Request<api::BatchNewWitsvidRequest>,
     ) -> Result<Response<api::BatchNewWitsvidResponse>, Status> {
-        let agent = super::calling_agent(&request)?.clone();
+        let (agent, actor) = (super::calling_agent(&request)?.clone(), actor(&request)?);
         let allowance = super::allowance(&self.context, &request)?;
         let deadline = super::deadline(&request)?;
         let items = request.into_inner().params;
@@ -202,11 +162,11 @@ impl Svid for SvidService {
             return Err(Status::invalid_argument("missing parameters"));
         }
         allowance.take(items.len()).await?;
-        self.context.state.ensure_fresh().await?;
+        let signing = self.context.signer.begin(&actor).await?;
         let ids: Vec<&str> = items.iter().map(|item| item.entry_id.as_str()).collect();
         let entries = self.authorized_entries(&agent, &ids).await;
         let items = items.into_iter().zip(entries).collect();
-        let results = wit::batch(&self.context, &agent, items, deadline).await?;
+        let results = wit::batch(&self.context, signing, &agent, items, deadline).await?;
         Ok(Response::new(api::BatchNewWitsvidResponse { results }))
     }
 
@@ -219,18 +179,6 @@ impl Svid for SvidService {
         let permit = permit(&request)?;
         let answer = downstream::sign(&self.context, permit, cluster_id, request.get_ref()).await?;
         Ok(Response::new(answer))
-    }
-}
-
-/// An item of a batch whose SVID was signed.
-struct SignedItem {
-    entry: Arc<Entry>,
-    svid: X509Svid,
-}
-
-impl SignedItem {
-    fn parts(&self) -> (&Entry, &X509Svid) {
-        (&self.entry, &self.svid)
     }
 }
 
@@ -258,30 +206,24 @@ impl SvidService {
         };
         merge_lookups(local, newer)
     }
+}
 
-    /// Signs the SVID of one item of a batch.
-    async fn sign_item(
-        &self,
-        admission: &Admission<'_>,
-        item: api::NewX509svidParams,
-        entry: Result<Arc<Entry>, Status>,
-    ) -> Result<SignedItem, Status> {
-        check_params(&item)?;
-        let entry = entry?;
-        let invalid = |e: CsrError| Status::invalid_argument(e.to_string());
-        let csr = Csr::parse(&item.csr).map_err(invalid)?;
-        // Between two items other calls may sign.
-        let slot = admission.slot().await?;
-        csr.verify_signature().map_err(invalid)?;
-        let svid = self
-            .context
-            .issuer
-            .sign_workload_svid(&entry, csr.public_key())
-            .await;
-        drop(slot);
-        let svid = svid.map_err(|e| signing_error("X509-SVID", e))?;
-        Ok(SignedItem { entry, svid })
-    }
+/// Signs the SVID of one item of a batch.
+async fn sign_item(
+    signing: &Signing<'_>,
+    admission: &Admission<'_>,
+    item: api::NewX509svidParams,
+    entry: Result<Arc<Entry>, Status>,
+) -> Result<Sealed<X509Svid>, Status> {
+    check_params(&item)?;
+    let entry = entry?;
+    let invalid = |e: CsrError| Status::invalid_argument(e.to_string());
+    let csr = Csr::parse(&item.csr).map_err(invalid)?;
+    // Between two items other calls may sign.
+    let _slot = admission.slot().await?;
+    csr.verify_signature().map_err(invalid)?;
+    let svid = signing.workload_x509(entry, csr.public_key()).await;
+    svid.map_err(|e| signing_error("X509-SVID", e))
 }
 
 /// What the local state says about an entry ID that an agent sent.
@@ -349,27 +291,6 @@ fn error_of_call<T>(items: &[Result<T, Status>]) -> Option<Status> {
         .filter_map(|item| item.as_ref().err())
         .find(is_temporary)
         .cloned()
-}
-
-/// Checks that neither the agent nor the entry changed while the SVID was signed.
-fn check_unchanged(
-    directory: &Directory,
-    agent: &SpiffeId,
-    entry: &Arc<Entry>,
-) -> Result<(), Status> {
-    let is_in_good_standing = directory
-        .agent(agent.path())
-        .is_some_and(|record| !record.is_banned());
-    // An entry may have been deleted and created again with the same ID for something else.
-    let is_same = |now: Arc<Entry>| Arc::ptr_eq(&now, entry) || now == *entry;
-    let authorized = directory.authorized_entry(agent.path(), &entry.id);
-    if is_in_good_standing && authorized.is_some_and(is_same) {
-        return Ok(());
-    }
-    // No typed reason, on which an agent would drop its identity: that needs a barrier.
-    Err(Status::unavailable(
-        "the agent or the entry changed while the SVID was being signed; try again",
-    ))
 }
 
 /// The code says whether another node may be able to sign, the metadata when this one will

@@ -320,7 +320,7 @@ impl Api for TrustDomainService {
         &self,
         request: Request<api::BatchCreateFederationRelationshipRequest>,
     ) -> Result<Response<api::BatchCreateFederationRelationshipResponse>, Status> {
-        permit(&request)?;
+        let actor = super::actor(&request)?;
         let request = request.into_inner();
         batch::check_size(&request.federation_relationships)?;
         let batch = Batch::validate(request.federation_relationships, |message| {
@@ -329,7 +329,7 @@ impl Api for TrustDomainService {
         let command = |drafts| Command::CreateRelationships(Relationships { drafts });
         let size = RelationshipDraft::encoded_len;
         let results = batch
-            .write(&self.context.state, SUBJECT, size, command, |o| {
+            .write(&self.context.state, &actor, SUBJECT, size, command, |o| {
                 o.relationships
             })
             .await?;
@@ -346,7 +346,7 @@ impl Api for TrustDomainService {
         &self,
         request: Request<api::BatchUpdateFederationRelationshipRequest>,
     ) -> Result<Response<api::BatchUpdateFederationRelationshipResponse>, Status> {
-        permit(&request)?;
+        let actor = super::actor(&request)?;
         let request = request.into_inner();
         batch::check_size(&request.federation_relationships)?;
         let batch = Batch::validate(request.federation_relationships, draft);
@@ -354,7 +354,7 @@ impl Api for TrustDomainService {
         let command = |drafts| Command::UpdateRelationships(UpdateRelationships { drafts, fields });
         let size = RelationshipDraft::encoded_len;
         let results = batch
-            .write(&self.context.state, SUBJECT, size, command, |o| {
+            .write(&self.context.state, &actor, SUBJECT, size, command, |o| {
                 o.relationships
             })
             .await?;
@@ -373,15 +373,20 @@ impl Api for TrustDomainService {
         &self,
         request: Request<api::BatchDeleteFederationRelationshipRequest>,
     ) -> Result<Response<api::BatchDeleteFederationRelationshipResponse>, Status> {
-        permit(&request)?;
+        let actor = super::actor(&request)?;
         let names = request.into_inner().trust_domains;
         batch::check_names(&names)?;
         let batch = Batch::validate(names.clone(), parse_name);
         let command = |names| Command::DeleteRelationships(TrustDomains { names });
         let results = batch
-            .write(&self.context.state, SUBJECT, String::len, command, |o| {
-                o.relationships
-            })
+            .write(
+                &self.context.state,
+                &actor,
+                SUBJECT,
+                String::len,
+                command,
+                |o| o.relationships,
+            )
             .await?;
         let results = names.into_iter().zip(results);
         let results = results.map(|(name, result)| deleted(name, result));

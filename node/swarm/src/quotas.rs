@@ -8,7 +8,7 @@ use std::time::Duration;
 use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_raft_store::Command;
-use chancery_raft_store::command::{ClaimQuota, Exceeded, Grant};
+use chancery_raft_store::command::{Actor, ClaimQuota, Exceeded, Grant};
 use chancery_raft_store::model::Swarm;
 use chancery_raft_store::quota::{self, Demand, LEASE, LocalQuota, Now};
 use chancery_transport::pushback;
@@ -207,7 +207,11 @@ impl Quotas {
     async fn propose(&self, held: &Held, claim: ClaimQuota) -> Result<Grant, Status> {
         let claim = held.local().sending(claim, self.now());
         self.inner.wake.notify_one();
-        let outcome = self.inner.state.write(Command::ClaimQuota(claim.clone()));
+        let actor = Actor::automatic();
+        let outcome = self
+            .inner
+            .state
+            .write(&actor, Command::ClaimQuota(claim.clone()));
         let grant = outcome.await?.grant.ok_or_else(changed)?;
         held.local().granted(&claim, grant);
         Ok(grant)

@@ -16,7 +16,7 @@ use chancery_cluster::Leadership;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::wpt::TTL_SECONDS;
 use chancery_raft_store::command::{SWARM_GUARDS_LEVEL, UseProof};
-use chancery_raft_store::{Command, Refusal};
+use chancery_raft_store::{Actor, Command, Refusal};
 use chancery_transport::pushback;
 use chancery_web::federation::MemberLink;
 use tonic::transport::Channel;
@@ -128,7 +128,12 @@ impl SingleUse {
                 return Err(too_many_long_lived());
             }
         }
-        match self.state.write(Command::UseProof(proof)).await?.refusal() {
+        match self
+            .state
+            .write(&Actor::automatic(), Command::UseProof(proof))
+            .await?
+            .refusal()
+        {
             Refusal::None => Ok(()),
             Refusal::AlreadyExists => Err(known()),
             refusal => Err(Status::unavailable(format!(

@@ -8,10 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use serde::Deserialize;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
-use tracing::{Metadata, Subscriber};
+use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::Context;
+
+use crate::AuditTap;
 
 /// Lowest severity that is logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -82,8 +84,9 @@ impl LogLevels {
     }
 
     /// The filter for a log with this level.
-    pub(super) fn filter(&self) -> CurrentLevel {
-        CurrentLevel(self.clone())
+    pub(super) fn filter(&self, audit: AuditTap) -> CurrentLevel {
+        let levels = self.clone();
+        CurrentLevel { levels, audit }
     }
 
     fn lock(&self) -> MutexGuard<'_, LogLevel> {
@@ -91,12 +94,22 @@ impl LogLevels {
     }
 }
 
-/// Filters messages by the current level.
-pub(super) struct CurrentLevel(LogLevels);
+/// Filters messages by the current level. The audit log gets its events before they are filtered.
+pub(super) struct CurrentLevel {
+    levels: LogLevels,
+    audit: AuditTap,
+}
+
+impl CurrentLevel {
+    fn is_logged(&self, metadata: &Metadata<'_>) -> bool {
+        self.audit.allows(metadata)
+            && targets(self.levels.current()).would_enable(metadata.target(), metadata.level())
+    }
+}
 
 impl<S: Subscriber> Layer<S> for CurrentLevel {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if targets(self.0.current()).would_enable(metadata.target(), metadata.level()) {
+        if AuditTap::wants(metadata) || self.is_logged(metadata) {
             Interest::always()
         } else {
             Interest::never()
@@ -104,11 +117,19 @@ impl<S: Subscriber> Layer<S> for CurrentLevel {
     }
 
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        targets(self.0.current()).would_enable(metadata.target(), metadata.level())
+        AuditTap::wants(metadata) || self.is_logged(metadata)
+    }
+
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        if !AuditTap::wants(event.metadata()) {
+            return true;
+        }
+        (self.audit.record)(event);
+        self.is_logged(event.metadata())
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Layer::<S>::max_level_hint(&targets(self.0.current()))
+        Layer::<S>::max_level_hint(&targets(self.levels.current())).max(Some(LevelFilter::INFO))
     }
 }
 
@@ -154,7 +175,10 @@ mod tests {
         let levels = LogLevels::new(LogLevel::Info);
         let layer = fmt::layer().with_ansi(false).with_writer(logged.writer());
         let log = tracing_subscriber::registry()
-            .with(levels.filter())
+            .with(levels.filter(AuditTap {
+                record: Box::new(|_| ()),
+                to_log: true,
+            }))
             .with(layer);
         tracing::subscriber::with_default(log, || {
             // The level changes while the log is in use.

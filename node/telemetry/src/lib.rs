@@ -5,6 +5,7 @@
 //! blocks, and does nothing before [`install`]. Metrics that SPIRE has too are also recorded under
 //! its names ([`spire`]).
 
+mod audit_tap;
 mod calls;
 mod levels;
 mod lines;
@@ -28,6 +29,7 @@ use tonic::Code;
 
 pub use metrics_exporter_prometheus::PrometheusHandle;
 
+pub use audit_tap::{AUDIT_COPY, AUDIT_TARGET, AuditTap};
 pub use calls::Calls;
 pub use levels::{LogLevel, LogLevels};
 pub use lines::together;
@@ -108,6 +110,16 @@ pub fn swarm_identities(swarm: &str, how: &'static str, count: u64) {
 /// Counts a call that was refused at a limit of a swarm, `live` or `rate`.
 pub fn swarm_refused(swarm: &str, limit: &'static str) {
     counter!(names::SWARM_REFUSED, "swarm" => swarm.to_owned(), "limit" => limit).increment(1);
+}
+
+/// Counts events of an audit log that were `written`, `lost` or `suppressed` by the rate limit.
+pub fn audit_events(log: &'static str, result: &'static str, count: u64) {
+    counter!(names::AUDIT_EVENTS, "log" => log, "result" => result).increment(count);
+}
+
+/// Sets the disk space of an audit log.
+pub fn audit_bytes(log: &'static str, bytes: u64) {
+    gauge!(names::AUDIT_BYTES, "log" => log).set(approximate(bytes));
 }
 
 /// Sets the number of log entries that are committed but not applied.
@@ -321,6 +333,8 @@ mod tests {
             signing_refused("renewal");
             swarm_identities("research", "minted", 2);
             swarm_refused("research", "rate");
+            audit_events("admin", "written", 1);
+            audit_bytes("admin", 4096);
             apply_lag(3);
             freshness(None);
             leader_change();

@@ -19,7 +19,7 @@ use tracing_subscriber::util::{SubscriberInitExt as _, TryInitError};
 use super::levels::LogLevels;
 use super::lines::Sink;
 use super::text::{PlainFields, PlainLines};
-use crate::LogLevel;
+use crate::{AuditTap, LogLevel};
 
 /// Format of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -46,12 +46,13 @@ pub fn logging(
     format: LogFormat,
     source_location: bool,
     file: LogFile,
+    audit: AuditTap,
 ) -> Result<LogLevels, LoggingError> {
     let levels = LogLevels::new(level);
     let colours = file.path().is_none() && std::io::stderr().is_terminal();
     let writer = BoxMakeWriter::new(Sink(file));
     tracing_subscriber::registry()
-        .with(levels.filter())
+        .with(levels.filter(audit))
         .with(lines(format, source_location, colours, writer))
         .try_init()
         .map_err(LoggingError)?;

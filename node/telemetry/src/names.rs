@@ -77,6 +77,10 @@ pub const SIGNING_REFUSED: &str = "chancery_signing_refused_total";
 pub const SWARM_IDENTITIES: &str = "chancery_swarm_identities_total";
 /// Calls refused at a limit of a swarm.
 pub const SWARM_REFUSED: &str = "chancery_swarm_refused_total";
+/// Audit events.
+pub const AUDIT_EVENTS: &str = "chancery_audit_events_total";
+/// Disk space of an audit log.
+pub const AUDIT_BYTES: &str = "chancery_audit_bytes";
 
 /// Time until the active authority expires.
 pub const AUTHORITY_SECONDS: &str = "chancery_authority_seconds";
@@ -389,6 +393,17 @@ pub const DECLARED: &[Metric] = &[
         SWARM_REFUSED,
         &["swarm", "limit"],
         "Calls refused because a swarm would exceed its limit (live or rate)",
+    ),
+    counter(
+        AUDIT_EVENTS,
+        &["log", "result"],
+        "Audit events that were written, lost, or suppressed by the rate limit of refusals",
+    ),
+    gauge(
+        AUDIT_BYTES,
+        Unit::Bytes,
+        &["log"],
+        "Disk space of an audit log",
     ),
     gauge(
         AUTHORITY_SECONDS,

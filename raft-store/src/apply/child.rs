@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use super::Ruling;
 use super::bundle::named;
 use crate::command::{NoteChild, Outcome, PruneChildren, Refusal, RetireChild};
-use crate::model::{AuthorityKind, AuthorityStatus, BundleAuthority, Child};
+use crate::model::{AuditCheckpoint, AuthorityKind, AuthorityStatus, BundleAuthority, Child};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -64,6 +64,10 @@ fn is_complete(child: &Child) -> bool {
     let texts = [&child.cluster_id, &child.name, &child.version];
     !child.path.is_empty()
         && !child.entry_id.is_empty()
+        && AuditCheckpoint::are_within_limits(
+            &child.audit_checkpoints,
+            AuditCheckpoint::OF_CHILD_MAX,
+        )
         && texts.iter().all(|text| text.len() <= Child::TEXT_BYTES_MAX)
 }
 

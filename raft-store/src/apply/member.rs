@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use super::Ruling;
 use crate::command::{
     AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken, Found, NoteHolders, Outcome,
-    RaiseFeatureLevel, RecordServerSvid, Refusal, RemoveMember,
+    RaiseFeatureLevel, RecordCheckpoints, RecordServerSvid, Refusal, RemoveMember,
 };
-use crate::model::{Cluster, Member, MemberRole, NodeToken};
+use crate::model::{AuditCheckpoint, Cluster, Member, MemberRole, NodeToken};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -154,6 +154,19 @@ pub(super) fn record_server_svid(txn: &mut Txn<'_>, command: &RecordServerSvid) 
     };
     member.server_svid_issuer.clone_from(&command.authority_id);
     txn.put_member(&member);
+    Ok(Ok(Outcome::default()))
+}
+
+pub(super) fn record_checkpoints(txn: &mut Txn<'_>, command: &RecordCheckpoints) -> Ruling {
+    let checkpoints = &command.checkpoints;
+    if !AuditCheckpoint::are_within_limits(checkpoints, AuditCheckpoint::OF_MEMBER_MAX) {
+        return Ok(Err(Refusal::Malformed));
+    }
+    let Some(mut member) = txn.member(command.node_id)? else {
+        return Ok(Err(Refusal::NotFound));
+    };
+    member.audit_checkpoints.clone_from(checkpoints);
+    txn.put_member_quietly(&member);
     Ok(Ok(Outcome::default()))
 }
 

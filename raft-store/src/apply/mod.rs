@@ -167,6 +167,7 @@ fn run(txn: &mut Txn<'_>, command: &Command) -> Ruling {
         Command::AdmitMember(c) => member::admit(txn, c),
         Command::AnnounceMember(c) => member::announce(txn, c),
         Command::RecordServerSvid(c) => member::record_server_svid(txn, c),
+        Command::RecordCheckpoints(c) => member::record_checkpoints(txn, c),
         Command::CreateEntries(c) => entry::create(txn, c),
         Command::UpdateEntries(c) => entry::update(txn, c),
         Command::DeleteEntries(c) => entry::delete(txn, c),

@@ -22,7 +22,8 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 10: swarms; authorities for WIT-SVIDs and WAGs.
 /// * 11: repeats of a join token; authorities of removed members become old; withdrawn revocations,
 ///   bound proofs, and prefixes of swarms that do not overlap entries.
-pub const FEATURE_LEVEL: u32 = 11;
+/// * 12: checkpoints of audit logs.
+pub const FEATURE_LEVEL: u32 = 12;
 
 /// Feature level of swarms, WIT-SVIDs and WAGs.
 pub const SWARMS_LEVEL: u32 = 10;

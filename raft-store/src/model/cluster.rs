@@ -2,7 +2,7 @@
 
 use prost::{Enumeration, Message};
 
-use super::{AuthorityScope, IssuanceMode, UpstreamSeen};
+use super::{AuditCheckpoint, AuthorityScope, IssuanceMode, UpstreamSeen};
 
 /// A node of the cluster: a voter or a learner.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -37,6 +37,9 @@ pub struct Member {
     /// Member that it replaces when it becomes a voter; 0 for none.
     #[prost(uint64, tag = "10")]
     pub replaces: u64,
+    /// The latest checkpoints of its audit logs. Since feature level 12.
+    #[prost(message, repeated, tag = "11")]
+    pub audit_checkpoints: Vec<AuditCheckpoint>,
 }
 
 /// The role that a member is to have.

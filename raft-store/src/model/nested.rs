@@ -2,6 +2,7 @@
 
 use prost::Message;
 
+use super::AuditCheckpoint;
 use crate::command::SyncUpstream;
 
 /// The last bundle that was taken over from the upstream.
@@ -47,6 +48,9 @@ pub struct Child {
     /// none. Since [`Child::NEWEST_ROOT_LEVEL`].
     #[prost(uint64, tag = "9")]
     pub newest_root: u64,
+    /// The latest checkpoints of the audit logs of its members. Since feature level 12.
+    #[prost(message, repeated, tag = "20")]
+    pub audit_checkpoints: Vec<AuditCheckpoint>,
 }
 
 impl Child {

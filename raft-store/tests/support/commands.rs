@@ -7,10 +7,10 @@ use chancery_raft_store::command::{
     EntryFields, EntryUpdate, FEATURE_LEVEL, FederatedBundles, Found, HolderNote, ImportBan,
     NoteChild, NoteHolders, ProveAuthority, PruneAgents, PruneAuthorities, PruneBundle,
     PruneChildren, PruneEntries, PruneHolders, PruneJoinTokens, RaiseFeatureLevel, RecordAuthority,
-    RecordDownstreamCa, RecordServerSvid, RelationshipDraft, RelationshipFields, Relationships,
-    RemoveMember, RenewAgent, Renewal, ReportRenewals, RetireAuthorities, RetireChild,
-    SetAgentVersion, SetAuthorityScope, SetClock, SetIssuanceMode, SettleLogin, SyncUpstream,
-    TrustDomains, UpdateEntries, UpdateFederatedBundles, UpdateRelationships,
+    RecordCheckpoints, RecordDownstreamCa, RecordServerSvid, RelationshipDraft, RelationshipFields,
+    Relationships, RemoveMember, RenewAgent, Renewal, ReportRenewals, RetireAuthorities,
+    RetireChild, SetAgentVersion, SetAuthorityScope, SetClock, SetIssuanceMode, SettleLogin,
+    SyncUpstream, TrustDomains, UpdateEntries, UpdateFederatedBundles, UpdateRelationships,
 };
 use chancery_raft_store::model::{
     Authority, BundleAuthority, BundleCertificate, Child, DownstreamCa, Entry, FederatedBundle,
@@ -339,6 +339,10 @@ fn cluster_command() -> impl Strategy<Value = Command> {
         2 => (1u64..6).prop_map(|node_id| Command::RemoveMember(RemoveMember { node_id })),
         1 => (0i64..9000).prop_map(|clock_ms| Command::SetClock(SetClock { clock_ms })),
         1 => (0..=FEATURE_LEVEL).prop_map(|level| Command::RaiseFeatureLevel(RaiseFeatureLevel { level })),
+        1 => (0u64..5, 0usize..10).prop_map(|(node_id, count)| {
+            let checkpoints = vec![crate::sampled_records::checkpoint(); count];
+            Command::RecordCheckpoints(RecordCheckpoints { node_id, checkpoints })
+        }),
         2 => announce.prop_map(Command::AnnounceMember),
         1 => (0u64..5, "k[0-3]").prop_map(|(node_id, authority_id)| {
             Command::RecordServerSvid(RecordServerSvid { node_id, authority_id })

@@ -42,6 +42,8 @@ pub const TARGETS: &[super::Target] = &[
     ("path_template", path_template),
     ("proxy_header", proxy_header),
     ("cli_input", cli_input),
+    ("audit_log", audit_log),
+    ("audit_request", audit_request),
     ("k8s_objects", k8s_objects),
     ("web_certificate", web_certificate),
 ];
@@ -122,6 +124,16 @@ pub fn join_token(data: &[u8]) {
 /// The files of `entry`, `bundle` and `federation`, and the tokens of `jwt`.
 pub fn cli_input(data: &[u8]) {
     chancery_node::cli::read_as_every_input(data);
+}
+
+/// Files of the audit log, kept checkpoints, and cursors.
+pub fn audit_log(data: &[u8]) {
+    chancery_audit_log::read_as_every_input(data);
+}
+
+/// The request of a refused call. The first byte selects the method.
+pub fn audit_request(data: &[u8]) {
+    chancery_audit::read_as_every_request(data);
 }
 
 /// Certificates of the HTTPS endpoints: from files, and from other members.

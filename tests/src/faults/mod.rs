@@ -6,6 +6,7 @@
 //! if a client received no answer, the outcome is treated as unknown. `docs/testing.md` describes
 //! the faults and what is checked.
 
+mod audit;
 pub mod catalogue;
 pub mod clients;
 pub mod clock;

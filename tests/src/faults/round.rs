@@ -356,6 +356,10 @@ async fn settle(cluster: &Cluster, world: &World, journal: &Journal, report: &mu
     }
     let wrong = journal::contradictions(world, journal).await;
     report.violations.extend(wrong);
+    let audited = super::audit::check(cluster, world, journal).await;
+    report
+        .violations
+        .extend(audited.err().map(|e| format!("{e:#}")));
     report.written = journal.acknowledged(world.began).len();
     for number in 0..ENTRIES {
         let id = entries::object(world.round, number);

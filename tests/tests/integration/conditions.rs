@@ -66,9 +66,19 @@ async fn status_member_killed_or_stopped_is_named_at_once() -> anyhow::Result<()
     // A stopped process accepts connections, and never answers.
     cluster.signal(&third.id, 19)?;
     let status = cluster.status(asked);
+    // The last confirmation by a quorum counts for a few seconds.
+    let lost = eventually("quorum_lost", LIMIT, || async {
+        Ok(find(&cluster.status(asked)?, "quorum_lost").map(drop))
+    })
+    .await;
     cluster.signal(&third.id, 18)?;
     let status = status?;
-    ensure!(find(&status, "quorum_lost").is_some(), "{status}");
+    let mut members = status["members"].as_array().context("members")?.iter();
+    ensure!(
+        members.any(|m| m["id"] == *third.id && m["reachable"] == false),
+        "{status}"
+    );
+    lost?;
 
     cluster.restart(&leader, &[])?;
     cluster.until_well(asked).await?;

@@ -9,6 +9,7 @@ mod agent_outage;
 mod agent_recovery;
 mod agent_security;
 mod agent_streams;
+mod audit;
 mod authorities;
 mod backup;
 mod bad_input;

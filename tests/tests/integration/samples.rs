@@ -121,6 +121,16 @@ const LEVEL_11: Sample = Sample {
     ..LEVEL_10
 };
 
+/// Like [`LEVEL_10`], with feature level 12, an audit log and its checkpoints, and no revocations.
+const LEVEL_12: Sample = Sample {
+    archive: "level-12.tar.gz",
+    peer: "127.0.0.1:19753",
+    cluster: "5feb757a-5c1f-4665-b121-bd60bf88403a",
+    applied: 26,
+    written: 1_798_320_620,
+    ..LEVEL_10
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -226,9 +236,13 @@ impl<'a> Opened<'a> {
         Ok((server, status))
     }
 
-    /// Replaces the data directory with the content of the backup.
+    /// Replaces the data directory with the content of the backup. An audit log stays.
     fn restore(&self) -> anyhow::Result<()> {
-        std::fs::remove_dir_all(self.path("data"))?;
+        std::fs::rename(self.path("data"), self.path("former"))?;
+        if self.path("former/audit").exists() {
+            std::fs::create_dir(self.path("data"))?;
+            std::fs::rename(self.path("former/audit"), self.path("data/audit"))?;
+        }
         let mut restore = self.program("chancery")?;
         restore
             .args(["backup", "restore", "-config"])
@@ -346,6 +360,35 @@ async fn swarm_show_level_11_data_keeps_withdrawal_and_bound_proofs() -> anyhow:
     Ok(())
 }
 
+#[tokio::test]
+async fn server_run_level_12_data_serves_all_entries() -> anyhow::Result<()> {
+    serves_all(&LEVEL_12).await
+}
+
+#[tokio::test]
+async fn audit_verify_level_12_data_and_backup_continue_the_log() -> anyhow::Result<()> {
+    for from_backup in [false, true] {
+        let opened = Opened::unpack(&LEVEL_12)?;
+        if from_backup {
+            opened.restore()?;
+        }
+        let (server, _) = opened.serve().await?;
+        let created = opened.cli(&["audit", "search", "-entry", "web", "-log", "admin"])?;
+        ensure!(created["actor"] == "uid:0", "{created}");
+        let create =
+            "entry create -entryID later -node -spiffeID spiffe://example.org/later -selector a:b";
+        opened.cli(&create.split(' ').collect::<Vec<_>>())?;
+        let later = opened.cli(&["audit", "search", "-entry", "later"])?;
+        ensure!(later["action"] == "created", "{later}");
+        drop(server);
+        let mut verify = opened.program("chancery")?;
+        run(verify
+            .args(["audit", "verify"])
+            .arg(opened.path("data/audit")))?;
+    }
+    Ok(())
+}
+
 async fn restores_all(sample: &Sample) -> anyhow::Result<()> {
     let opened = Opened::unpack(sample)?;
     opened.restore()?;
@@ -385,6 +428,11 @@ async fn backup_restore_level_10_file_restores_all_entries() -> anyhow::Result<(
 #[tokio::test]
 async fn backup_restore_level_11_file_restores_all_entries() -> anyhow::Result<()> {
     restores_all(&LEVEL_11).await
+}
+
+#[tokio::test]
+async fn backup_restore_level_12_file_restores_all_entries() -> anyhow::Result<()> {
+    restores_all(&LEVEL_12).await
 }
 
 async fn agent_keeps_its_identity(sample: &Sample) -> anyhow::Result<()> {
@@ -453,6 +501,11 @@ async fn agent_run_level_11_state_keeps_identity() -> anyhow::Result<()> {
     agent_keeps_its_identity(&LEVEL_11).await
 }
 
+#[tokio::test]
+async fn agent_run_level_12_state_keeps_identity() -> anyhow::Result<()> {
+    agent_keeps_its_identity(&LEVEL_12).await
+}
+
 #[test]
 fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
     let mut archives = Vec::new();
@@ -466,6 +519,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_0.archive,
                 LEVEL_10.archive,
                 LEVEL_11.archive,
+                LEVEL_12.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,

@@ -169,9 +169,20 @@ fn swarm_tree_after_a_restart_is_complete_with_the_audit_log() -> anyhow::Result
 
         server.0.restart("all", &[])?;
         let listed = server.json("swarm tree research")?;
-        ensure!(listed["incomplete_nodes"][0].is_string(), "{listed}");
-        let line = format!("swarm tree research -auditLog {}", log.display());
-        ensure!(facts(server.identities(&line)?) == before, "{format}");
+        ensure!(listed["incomplete_nodes"][0].is_null(), "{listed}");
+        ensure!(facts(server.identities("swarm tree research")?) == before);
+
+        let node = &server.0.nodes()[0];
+        let exported = server.0.dir().join("exported.jsonl");
+        std::fs::write(&exported, server.run("audit export")?)?;
+        server.0.signal(&node.id, 9)?;
+        for source in [log, exported, node.data_dir.join("audit")] {
+            let line = format!("swarm tree research -auditLog {}", source.display());
+            ensure!(
+                facts(server.identities(&line)?) == before,
+                "{format}: {line}"
+            );
+        }
     }
     Ok(())
 }

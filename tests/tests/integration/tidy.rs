@@ -78,6 +78,20 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         ("chancery-api", &["chancery-base"][..]),
         ("chancery-base", &[]),
         ("chancery-conditions", &["chancery-base"]),
+        ("chancery-audit-log", &["chancery-base"]),
+        (
+            "chancery-audit",
+            &[
+                "chancery-api",
+                "chancery-audit-log",
+                "chancery-base",
+                "chancery-cluster",
+                "chancery-config",
+                "chancery-raft-store",
+                "chancery-telemetry",
+                "chancery-transport",
+            ],
+        ),
         ("chancery-identity", &[]),
         ("chancery-cli", &[]),
         ("chancery-template", &["chancery-identity"]),
@@ -175,6 +189,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-issuance",
             &[
+                "chancery-audit",
                 "chancery-api",
                 "chancery-base",
                 "chancery-client",
@@ -229,6 +244,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-server-cli",
             &[
+                "chancery-audit-log",
                 "chancery-api",
                 "chancery-base",
                 "chancery-cli",
@@ -251,6 +267,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-node",
             &[
+                "chancery-audit",
                 "chancery-dev",
                 "chancery-housekeeping",
                 "chancery-swarm",
@@ -323,6 +340,8 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 // One table of cases for all its users.
                 "chancery-http-client",
                 // Parsers for the fuzz targets.
+                "chancery-audit",
+                "chancery-audit-log",
                 "chancery-attest",
                 "chancery-base",
                 "chancery-cluster",

@@ -384,6 +384,38 @@ groups:
           summary: "The cluster or a minter has reached its limit of revocations, and cannot revoke more tasks or agents."
           description: "Withdraw revocations that are not needed with `chancery swarm unrevoke`, or wait until some end. `chancery swarm revoke -all` always works."
           runbook_url: docs/swarms.md#limits-of-revocations
+      - alert: ChanceryAuditFailing
+        expr: max by (job) (chancery_condition{name="audit_failing"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Audit events cannot be written. They are lost, or with `audit.on_failure = \"refuse\"` the node refuses calls."
+          description: "Free disk space for `audit.directory`, or correct its permissions. The node tries again every second."
+          runbook_url: docs/audit.md#if-events-cannot-be-written
+      - alert: ChanceryAuditCheckpointsFailing
+        expr: max by (job) (chancery_condition{name="audit_checkpoints_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Audit events are not synced, signed or deleted in time, or their checkpoints do not reach the Raft log."
+          description: "Check the disk of `audit.directory`, and whether the cluster takes writes."
+          runbook_url: docs/audit.md#if-events-cannot-be-written
+      - alert: ChanceryAuditRetentionCut
+        expr: max by (job) (chancery_condition{name="audit_retention_cut"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Audit events were deleted before their time within the last hour, to leave room for the store on the same disk."
+          description: "Enlarge the disk, lower `audit.issuance.max_size_mib`, or move `audit.directory` to another disk."
+          runbook_url: docs/audit.md#retention
+      - alert: ChanceryAuditDamaged
+        expr: max by (job) (chancery_condition{name="audit_damaged"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Files of the audit log were changed or deleted by something other than the server. The condition ends after a day or a restart."
+          description: "Copy the audit directory, and run `chancery audit verify` on the copy. The node continues in a new segment."
+          runbook_url: docs/audit.md#verify-a-copy
       - alert: ChanceryUpstreamFailing
         expr: max by (job) (chancery_condition{name="upstream_failing"}) == 1
         for: 5m
@@ -533,7 +565,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The log cannot be written: nothing reads its pipe, or its disk is full. Lines and audit events wait in memory or are lost."
+          summary: "The log cannot be written: nothing reads its pipe, or its disk is full. Lines wait in memory or are lost."
           description: "Restart the program that reads the log, or free disk space."
           runbook_url: docs/telemetry.md#if-the-log-is-blocked
       - alert: ChanceryLogNotReopened

@@ -21,6 +21,7 @@ macro_rules! kinds {
 }
 
 pub mod agent;
+pub mod audit;
 pub mod authorities;
 pub mod consensus;
 pub mod members;
@@ -36,6 +37,7 @@ pub fn of_server() -> impl Iterator<Item = &'static Kind> {
         consensus::ALL,
         authorities::ALL,
         swarms::ALL,
+        audit::ALL,
         server::ALL,
         process::ALL,
     ];

@@ -2,7 +2,7 @@
 
 kinds! {
     LOG_BLOCKED: "log_blocked", Critical,
-        meaning: "The log cannot be written: nothing reads its pipe, or its disk is full. Lines and audit events wait in memory or are lost.",
+        meaning: "The log cannot be written: nothing reads its pipe, or its disk is full. Lines wait in memory or are lost.",
         remedy: "Restart the program that reads the log, or free disk space.",
         runbook: "telemetry.md#if-the-log-is-blocked";
 

@@ -1,6 +1,7 @@
 //! One module for each noun of the command line.
 
 pub(crate) mod agent;
+pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod bundle;
 pub(crate) mod cluster;

@@ -354,7 +354,7 @@ impl Issuer {
     }
 
     /// Signs the X.509-SVID of a workload, with the contents of its registration entry.
-    pub async fn sign_workload_svid(
+    pub(crate) async fn sign_workload_svid(
         &self,
         entry: &Entry,
         key: &PublicKey,
@@ -423,7 +423,7 @@ impl Issuer {
     }
 
     /// Signs the X.509-SVID that an administrator requested.
-    pub async fn mint_x509(&self, mint: Mint<'_>) -> Result<X509Svid, IssueFailed> {
+    pub(crate) async fn mint_x509(&self, mint: Mint<'_>) -> Result<X509Svid, IssueFailed> {
         let subject = if mint.subject.is_empty() {
             Subject::of_svids()
         } else {
@@ -443,7 +443,7 @@ impl Issuer {
 
     /// Signs a CA certificate for a downstream server. The caller must record it before it returns
     /// it.
-    pub async fn sign_downstream_ca(
+    pub(crate) async fn sign_downstream_ca(
         &self,
         key: &PublicKey,
         preferred_ttl: i32,
@@ -460,7 +460,7 @@ impl Issuer {
     }
 
     /// Signs an agent's SVID.
-    pub async fn sign_agent_svid(
+    pub(crate) async fn sign_agent_svid(
         &self,
         id: &SpiffeId,
         key: &PublicKey,
@@ -502,7 +502,7 @@ impl Issuer {
     }
 
     /// Signs the X.509-SVID of an identity of a swarm.
-    pub async fn sign_swarm_svid(
+    pub(crate) async fn sign_swarm_svid(
         &self,
         id: &SpiffeId,
         key: &PublicKey,

@@ -16,7 +16,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_cluster::time::ClockError;
 use chancery_raft_store::Refusal;
-use chancery_raft_store::command::{AbandonKey, AuthorityName, Command};
+use chancery_raft_store::command::{AbandonKey, Actor, AuthorityName, Command};
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, KeyIntent};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
@@ -116,6 +116,7 @@ pub struct ManualRotation {
     state: StateHandle,
     members: Members,
     ca_keys: CaKeys,
+    actor: Actor,
 }
 
 impl ManualRotation {
@@ -125,6 +126,17 @@ impl ManualRotation {
             state,
             members,
             ca_keys,
+            actor: Actor::automatic(),
+        }
+    }
+
+    /// The same for an administrator, whom the audit log names for each step.
+    #[must_use]
+    pub fn by(&self, actor: &Actor) -> Self {
+        let actor = actor.clone();
+        Self {
+            actor,
+            ..self.clone()
         }
     }
 
@@ -186,7 +198,7 @@ impl ManualRotation {
     }
 
     async fn write(&self, command: Command) -> Result<(), StepFailed> {
-        let outcome = self.state.propose(command).await?;
+        let outcome = self.state.propose_for(&self.actor, command).await?;
         outcome.accepted().map(drop).map_err(StepFailed::Refused)
     }
 

@@ -63,7 +63,7 @@ struct State {
 }
 
 /// A call that may sign something. Requests for holders wait until it is dropped.
-pub struct SigningCall {
+pub(crate) struct SigningCall {
     issued: Issued,
     number: u64,
 }

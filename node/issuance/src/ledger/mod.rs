@@ -9,11 +9,11 @@
 //! from (`reports`). When an administrator asks, nodes ask each other (`survey`). Minted SVIDs
 //! are recorded by their SPIFFE ID.
 //!
-//! For each call that signs, a service runs these steps:
+//! [`crate::signing`] runs these steps for each call:
 //!
-//! 1. [`Ledger::begin_signing`], then it signs.
+//! 1. `begin_signing`, then it signs.
 //! 2. `record_…` waits until the holder is recorded. If it fails, the SVID must not be returned.
-//! 3. `returned_…`, only for agents, right before the response.
+//! 3. `returned…`, only for agents, right before the response.
 
 mod issued;
 mod reports;
@@ -45,7 +45,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tonic::Status;
 
 use self::issued::Issued;
-pub use self::issued::SigningCall;
+pub(crate) use self::issued::SigningCall;
 pub use self::reports::ReportStream;
 use self::reports::Reports;
 pub use self::survey::{Holders, Survey};
@@ -129,7 +129,7 @@ impl Ledger {
 
     /// Starts a call that signs. Call it before an authority is chosen, and keep the result until
     /// the response: a survey waits for it.
-    pub fn begin_signing(&self) -> SigningCall {
+    pub(crate) fn begin_signing(&self) -> SigningCall {
         self.inner.issued.begin()
     }
 
@@ -143,13 +143,13 @@ impl Ledger {
     ///
     /// # Errors
     /// Those of `write`; UNAVAILABLE. The agent must not receive the SVID.
-    pub async fn record_agent_svid(
+    pub(crate) async fn record_agent_svids(
         &self,
-        svid: &X509Svid,
+        own: &[&X509Svid],
         write: impl Future<Output = Result<(), Status>>,
     ) -> Result<(), Status> {
-        let svids = [x509(svid)];
-        let holder = self.row_of(svid.id.path());
+        let svids = tracked(own, &[]);
+        let holder = self.row_of(own.first().map_or("", |svid| svid.id.path()));
         let (written, status) = tokio::join!(write, self.wait_until_recorded(holder, &svids));
         // If `write` failed, the SVID is not returned, and nothing needs to be recorded.
         written?;
@@ -160,52 +160,33 @@ impl Ledger {
     ///
     /// # Errors
     /// UNAVAILABLE: the agent must not receive them.
-    pub async fn record_workload_svids(
+    pub(crate) async fn record_workloads(
         &self,
         agent: &SpiffeId,
-        svids: impl Iterator<Item = &X509Svid>,
-    ) -> Result<(), Status> {
-        let svids: Vec<_> = svids.map(x509).collect();
-        let holder = self.row_of(agent.path());
-        let status = self.wait_until_recorded(holder, &svids).await;
-        self.ensure_recorded(status, &svids).await
-    }
-
-    /// Records that an agent holds JWT-SVIDs or WIT-SVIDs.
-    ///
-    /// # Errors
-    /// UNAVAILABLE: the agent must not receive them.
-    pub async fn record_tokens(
-        &self,
-        agent: &SpiffeId,
+        certificates: &[&X509Svid],
         tokens: &[&SignedToken],
     ) -> Result<(), Status> {
-        let svids: Vec<_> = tokens.iter().copied().map(token).collect();
+        let svids = tracked(certificates, tokens);
         let holder = self.row_of(agent.path());
         let status = self.wait_until_recorded(holder, &svids).await;
         self.ensure_recorded(status, &svids).await
     }
 
     /// Call it right before an agent receives its own SVID.
-    pub fn returned_agent_svid(&self, signing: SigningCall, svid: &X509Svid) {
+    pub(crate) fn returned_agent_svid(&self, signing: SigningCall, svid: &X509Svid) {
         let at = now(&self.inner.state);
         signing.returned_agent_svid(at, svid.id.path(), &x509(svid), &svid.serial);
     }
 
-    /// Call it right before an agent receives X.509-SVIDs for its workloads.
-    pub fn returned_workload_svids<'a>(
+    /// Call it right before an agent receives SVIDs for its workloads.
+    pub(crate) fn returned(
         &self,
         signing: SigningCall,
         agent: &SpiffeId,
-        svids: impl Iterator<Item = &'a X509Svid>,
+        certificates: &[&X509Svid],
+        tokens: &[&SignedToken],
     ) {
-        let svids: Vec<_> = svids.map(x509).collect();
-        signing.returned_workload_svids(now(&self.inner.state), agent.path(), &svids);
-    }
-
-    /// Call it right before an agent receives JWT-SVIDs or WIT-SVIDs.
-    pub fn returned_tokens(&self, signing: SigningCall, agent: &SpiffeId, tokens: &[&SignedToken]) {
-        let svids: Vec<_> = tokens.iter().copied().map(token).collect();
+        let svids = tracked(certificates, tokens);
         signing.returned_workload_svids(now(&self.inner.state), agent.path(), &svids);
     }
 
@@ -215,16 +196,13 @@ impl Ledger {
     ///
     /// # Errors
     /// UNAVAILABLE: they must not be returned.
-    pub async fn record_minted(
+    pub(crate) async fn record_minted(
         &self,
         holder: &str,
         certificates: &[&X509Svid],
         tokens: &[&SignedToken],
     ) -> Result<(), Status> {
-        let certificates = certificates.iter().copied().map(x509);
-        let mut svids: Vec<_> = certificates
-            .chain(tokens.iter().copied().map(token))
-            .collect();
+        let mut svids = tracked(certificates, tokens);
         // Most credentials of a call have the same authority and expiry.
         svids.sort_unstable();
         svids.dedup();
@@ -493,6 +471,13 @@ pub fn authority_gone() -> Status {
 
 fn now(state: &StateHandle) -> i64 {
     state.consensus().clock().now_unix_ms().div_euclid(1000)
+}
+
+fn tracked<'a>(certificates: &[&'a X509Svid], tokens: &[&'a SignedToken]) -> Vec<TrackedSvid<'a>> {
+    let certificates = certificates.iter().copied().map(x509);
+    certificates
+        .chain(tokens.iter().copied().map(token))
+        .collect()
 }
 
 fn x509(svid: &X509Svid) -> TrackedSvid<'_> {

@@ -14,7 +14,6 @@ const BIND_PORT: i64 = 8081;
 /// Keys without a counterpart, with their remarks.
 #[rustfmt::skip]
 const WITHOUT_COUNTERPART: &[(&str, &str)] = &[
-    ("audit_log_enabled", "not needed: issuance is always audited, under the log target chancery::audit"),
     ("max_attested_node_info_staleness", "not needed: an agent's standing is read from the node's own memory"),
     ("profiling_enabled", "not carried over: there is no profiling listener"),
     ("profiling_port", "not carried over: there is no profiling listener"),
@@ -134,6 +133,16 @@ fn logging(work: &mut Work, section: &mut Section<'_>) {
     }
     work.text(section, "log_file", "log_file");
     work.boolean(section, "log_source_location", "log_source_location");
+    let found = section.take("audit_log_enabled");
+    if let (Some(is_enabled), Some(found)) = (work.read(found.as_ref(), Found::boolean), found) {
+        let how = if is_enabled {
+            work.set(&found, "audit.to_log", Value::Boolean(true));
+            "carried over as audit.to_log; the events differ from SPIRE's lines with type=audit, so update your searches"
+        } else {
+            "not carried over: the audit log is always on; audit.to_log = false keeps it out of the ordinary log"
+        };
+        work.remark_on(&found, format!("{how} (docs/audit.md)"));
+    }
 }
 
 /// Parses an IP address. SPIRE also accepts `localhost`.

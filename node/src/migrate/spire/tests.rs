@@ -170,7 +170,7 @@ fn translate_large_file_converts_or_reports_every_key() {
         ("server.data_dir", "7 server.data_dir: carried over as"),
         (
             "server.audit_log_enabled",
-            "14 server.audit_log_enabled: not needed",
+            "14 server.audit_log_enabled: carried over as audit.to_log",
         ),
         (
             "server.ca_subject.street",

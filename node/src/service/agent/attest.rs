@@ -19,9 +19,10 @@ use chancery_attest::{Attestation, Challenger, Node, PAYLOAD_BYTES_MAX, RESPONSE
 use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::csr::Csr;
 use chancery_identity::id::{SpiffeId, TrustDomain};
-use chancery_raft_store::Refusal;
+use chancery_issuance::signing::Holder;
 use chancery_raft_store::command::{AttestAgent, Command};
 use chancery_raft_store::model::AuthorityKind;
+use chancery_raft_store::{Actor, Refusal};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use tokio::sync::mpsc;
@@ -31,7 +32,7 @@ use tracing::Instrument as _;
 
 use crate::authz::CallDeadline;
 use crate::pacing::Class;
-use crate::service::{Context, audit, status, wire};
+use crate::service::{Context, status, wire};
 
 /// Time for the agent to send its first message.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,8 +50,9 @@ struct AttestationParams {
 }
 
 /// The call, without its messages.
-#[derive(Clone, Copy)]
 pub(super) struct CallInfo {
+    /// The caller before it is attested.
+    pub(super) actor: Actor,
     /// Address of the agent.
     pub(super) address: Option<SocketAddr>,
     /// When the agent stops waiting.
@@ -75,7 +77,7 @@ pub(super) async fn start(
             sender,
             state,
         };
-        let result = attest(&context, call, &mut stream).await;
+        let result = attest(&context, &call, &mut stream).await;
         // The agent may have disconnected.
         let _ = stream
             .sender
@@ -175,25 +177,46 @@ impl Challenger for AgentStream {
 /// Runs one attestation and logs the result as SPIRE does.
 async fn attest(
     context: &Context,
-    call: CallInfo,
+    call: &CallInfo,
     stream: &mut AgentStream,
 ) -> Result<AttestationResult, Status> {
     let address_text = call.address.map(|address| address.to_string());
     let address_text = address_text.as_deref().unwrap_or_default();
+    let failed = |attestor: &str, id: Option<&SpiffeId>, status: &Status| {
+        log_failure(status, attestor, address_text);
+        if let Some(refusal) = context.audit.refused(&call.actor) {
+            refusal.attestation(attestor, id.map(SpiffeId::as_str), status);
+        }
+    };
     let params = async { AttestationParams::read(stream.first().await?) }.await;
-    let params = params.inspect_err(|status| log_failure(status, "", address_text))?;
-    let attestor = params.attestor.clone();
-    let result = attest_and_sign(context, call, stream, params).await;
-    match &result {
-        Ok((_, agent)) => tracing::info!(
-            node_attestor_type = attestor,
-            agent_id = %agent,
-            address = address_text,
-            "Agent attestation request completed"
-        ),
-        Err(status) => log_failure(status, &attestor, address_text),
-    }
-    result.map(|(answer, _)| answer)
+    let mut params = params.inspect_err(|status| failed("", None, status))?;
+    let attestation = match &*params.attestor {
+        join_token::NAME => {
+            verify_join_token(&context.state, context.issuer.trust_domain(), &params).await
+        }
+        attestor => {
+            verify(
+                context,
+                call,
+                stream,
+                attestor,
+                std::mem::take(&mut params.payload),
+            )
+            .await
+        }
+    };
+    let attestor = &*params.attestor;
+    let attestation = attestation.inspect_err(|status| failed(attestor, None, status))?;
+    let agent = attestation.id.clone();
+    let result = sign(context, call, attestation, &params).await;
+    let result = result.inspect_err(|status| failed(attestor, Some(&agent), status))?;
+    tracing::info!(
+        node_attestor_type = attestor,
+        agent_id = %agent,
+        address = address_text,
+        "Agent attestation request completed"
+    );
+    Ok(result)
 }
 
 /// Logs the error that the agent receives.
@@ -210,18 +233,14 @@ fn log_failure(status: &Status, node_attestor_type: &str, address: &str) {
     }
 }
 
-/// Attests the agent, signs its SVID and records both.
-async fn attest_and_sign(
+/// Signs the SVID of an agent that its attestor has accepted, and records both.
+async fn sign(
     context: &Context,
-    call: CallInfo,
-    stream: &mut AgentStream,
-    params: AttestationParams,
-) -> Result<(AttestationResult, SpiffeId), Status> {
+    call: &CallInfo,
+    attestation: Attestation,
+    params: &AttestationParams,
+) -> Result<AttestationResult, Status> {
     let trust_domain = context.issuer.trust_domain();
-    let attestation = match &*params.attestor {
-        join_token::NAME => verify_join_token(&context.state, trust_domain, &params).await?,
-        attestor => verify(context, call, stream, attestor, params.payload).await?,
-    };
     check_id(&attestation, trust_domain)?;
     let attestor = context.attestors.named(&params.attestor);
     let is_first_use_only = attestor.is_some_and(|attestor| attestor.trusts_first_use());
@@ -232,17 +251,14 @@ async fn attest_and_sign(
     let csr = Csr::parse(&params.csr).map_err(|e| {
         Status::invalid_argument(format!("failed to parse CSR: {}", wire::csr_detail(e)))
     })?;
-    context.state.ensure_fresh().await?;
-    let svid = async {
-        let signing_call = context.ledger.begin_signing();
-        let key = csr.public_key();
-        let svid = context.issuer.sign_agent_svid(&attestation.id, key).await;
-        (svid, signing_call)
+    let actor = Actor {
+        id: attestation.id.to_string(),
+        ..call.actor.clone()
     };
+    let signing = context.signer.begin(&actor).await?;
     let queue = context.signing_queue(AuthorityKind::X509);
-    let (svid, signing_call) = queue.run(Class::Attestation, call.deadline, svid).await?;
-    let svid = svid.map_err(Into::<Status>::into)?;
-    context.state.ensure_still_fresh()?;
+    let svid = signing.agent(&attestation.id, csr.public_key(), Some(&params.attestor));
+    let svid = queue.run(Class::Attestation, call.deadline, svid).await??;
     let level = context.state.local().cluster().feature_level;
     let may_repeat = attestation.token.is_some() && level >= AttestAgent::WITH_KEY_LEVEL;
     let command = AttestAgent {
@@ -253,20 +269,20 @@ async fn attest_and_sign(
         path: attestation.id.path().to_owned(),
         attestation_type: attestation.attestor.into(),
         selectors: attestation.selectors,
-        serial: svid.serial.clone(),
-        expires_at: svid.expires_at,
+        serial: signing.describe(&svid).serial,
+        expires_at: svid.expires_at(),
         can_reattest: attestation.can_reattest,
         token_sha256: attestation
             .token
             .map_or_else(Vec::new, |t| t.sha256().to_vec()),
         holder: None,
     };
-    let write = async {
+    let write = Box::pin(async {
         let command = match is_first_use_only {
             true => Command::AttestNewAgent(command),
             false => Command::AttestAgent(command),
         };
-        let outcome = context.state.write(command).await?;
+        let outcome = context.state.write(&actor, command).await?;
         outcome
             .accepted()
             .map(drop)
@@ -275,11 +291,12 @@ async fn attest_and_sign(
                 Refusal::AlreadyExists => already_attested(&params.attestor, attestation.id.path()),
                 refusal => status::refused(refusal, "agent"),
             })
-    };
-    context.ledger.record_agent_svid(&svid, write).await?;
-    context.ledger.returned_agent_svid(signing_call, &svid);
-    audit::agent_svid("attested", &svid);
-    let result = AttestationResult {
+    });
+    let svid = signing
+        .finish(Holder::Agent(write))
+        .await?
+        .certificate(svid)?;
+    Ok(AttestationResult {
         svid: Some(types::X509svid {
             cert_chain: svid.chain,
             id: Some(wire::id_message(trust_domain, svid.id.path())),
@@ -287,14 +304,13 @@ async fn attest_and_sign(
             hint: String::new(),
         }),
         reattestable: attestation.can_reattest,
-    };
-    Ok((result, attestation.id))
+    })
 }
 
 /// Verifies the payload with the node attestor that the agent names.
 async fn verify(
     context: &Context,
-    call: CallInfo,
+    call: &CallInfo,
     stream: &mut AgentStream,
     attestor: &str,
     payload: Vec<u8>,

@@ -7,18 +7,20 @@ use chancery_api::spire::api::server::agent::v1::AgentX509svidParams;
 use chancery_api::spire::api::types;
 use chancery_identity::csr::Csr;
 use chancery_identity::id::SpiffeId;
-use chancery_raft_store::command::{Command, RenewAgent};
+use chancery_issuance::signing::Holder;
+use chancery_raft_store::command::{Actor, Command, RenewAgent};
 use chancery_raft_store::model::{Agent, AuthorityKind};
 use tonic::Status;
 
 use crate::authz::CallDeadline;
 use crate::pacing::Class;
-use crate::service::{Context, audit, status, wire};
+use crate::service::{Context, status, wire};
 
 /// Signs an SVID for the caller. Only the public key of the CSR is used.
 pub(super) async fn renew(
     context: &Context,
     caller: &SpiffeId,
+    actor: &Actor,
     params: Option<AgentX509svidParams>,
     deadline: CallDeadline,
 ) -> Result<types::X509svid, Status> {
@@ -39,35 +41,31 @@ pub(super) async fn renew(
     let csr = Csr::parse(&params.csr).map_err(|e| {
         Status::invalid_argument(format!("failed to parse CSR: {}", wire::csr_detail(e)))
     })?;
-    context.state.ensure_fresh().await?;
-    let svid = async {
-        let signing_call = context.ledger.begin_signing();
-        let svid = context
-            .issuer
-            .sign_agent_svid(caller, csr.public_key())
-            .await;
-        (svid, signing_call)
-    };
+    let signing = context.signer.begin(actor).await?;
     let queue = context.signing_queue(AuthorityKind::X509);
-    let (svid, signing_call) = queue.run(Class::Renewal, deadline, svid).await?;
-    let svid = svid.map_err(Into::<Status>::into)?;
-    context.state.ensure_still_fresh()?;
-    let write = async {
-        let command = RenewAgent {
-            path: caller.path().to_owned(),
-            serial: svid.serial.clone(),
-            expires_at: svid.expires_at,
-            holder: None,
-        };
-        let outcome = context.state.write(Command::RenewAgent(command)).await?;
+    let svid = signing.agent(caller, csr.public_key(), None);
+    let svid = queue.run(Class::Renewal, deadline, svid).await??;
+    let command = Command::RenewAgent(RenewAgent {
+        path: caller.path().to_owned(),
+        serial: signing.describe(&svid).serial,
+        expires_at: svid.expires_at(),
+        holder: None,
+    });
+    let write = Box::pin(async {
+        // The SVID's own event names the agent, so the command need not.
+        let outcome = context
+            .state
+            .write(&Actor::automatic(), command)
+            .await?
+            .accepted();
         outcome
-            .accepted()
             .map(drop)
             .map_err(|refusal| status::refused(refusal, "agent"))
-    };
-    context.ledger.record_agent_svid(&svid, write).await?;
-    context.ledger.returned_agent_svid(signing_call, &svid);
-    audit::agent_svid("renewed", &svid);
+    });
+    let svid = signing
+        .finish(Holder::Agent(write))
+        .await?
+        .certificate(svid)?;
     Ok(types::X509svid {
         cert_chain: svid.chain,
         id: Some(wire::id_message(

@@ -51,8 +51,15 @@ async fn record(state: StateHandle, reports: mpsc::Receiver<SetAgentVersion>) {
             if state.consensus().leadership().leader.is_none() || !is_new(state, &report) {
                 return;
             }
-            if let Err(error) = state.propose(Command::SetAgentVersion(report)).await {
-                tracing::debug!(%error, "an agent's version was not recorded");
+            let id = format!(
+                "spiffe://{}{}",
+                state.local().cluster().trust_domain,
+                report.path
+            );
+            let version = report.version.clone();
+            match state.propose(Command::SetAgentVersion(report)).await {
+                Ok(_) => chancery_audit::events::agent_version(&id, &version),
+                Err(error) => tracing::debug!(%error, "an agent's version was not recorded"),
             }
         })
         .await;

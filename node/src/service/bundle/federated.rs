@@ -12,7 +12,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{
-    BundleFields, Command, DeleteFederatedBundles, DeleteMode, FederatedBundleResult,
+    Actor, BundleFields, Command, DeleteFederatedBundles, DeleteMode, FederatedBundleResult,
     FederatedBundles, Outcome, UpdateFederatedBundles,
 };
 use chancery_raft_store::model::FederatedBundle;
@@ -32,6 +32,7 @@ type Done<T> = Result<(T, FederatedBundleResult), Status>;
 
 pub(super) async fn create(
     state: &StateHandle,
+    actor: &Actor,
     own: &TrustDomain,
     bundles: Vec<types::Bundle>,
     mask: Option<&types::BundleMask>,
@@ -42,7 +43,9 @@ pub(super) async fn create(
     let command = |bundles| Command::CreateFederatedBundles(FederatedBundles { bundles });
     let size = FederatedBundle::encoded_len;
     let results = batch
-        .write(state, "bundle", size, command, |o| o.federated_bundles)
+        .write(state, actor, "bundle", size, command, |o| {
+            o.federated_bundles
+        })
         .await?;
     Ok(results.into_iter().map(|r| created(r, mask)).collect())
 }
@@ -50,6 +53,7 @@ pub(super) async fn create(
 /// Creates or replaces bundles.
 pub(super) async fn set(
     state: &StateHandle,
+    actor: &Actor,
     own: &TrustDomain,
     bundles: Vec<types::Bundle>,
     mask: Option<&types::BundleMask>,
@@ -59,7 +63,9 @@ pub(super) async fn set(
     let command = |bundles| Command::SetFederatedBundles(FederatedBundles { bundles });
     let size = FederatedBundle::encoded_len;
     let results = batch
-        .write(state, "bundle", size, command, |o| o.federated_bundles)
+        .write(state, actor, "bundle", size, command, |o| {
+            o.federated_bundles
+        })
         .await?;
     Ok(results.into_iter().map(|r| was_set(r, mask)).collect())
 }
@@ -73,6 +79,7 @@ pub(super) struct Masks<'a> {
 
 pub(super) async fn update(
     state: &StateHandle,
+    actor: &Actor,
     own: &TrustDomain,
     bundles: Vec<types::Bundle>,
     masks: Masks<'_>,
@@ -85,7 +92,9 @@ pub(super) async fn update(
         |bundles| Command::UpdateFederatedBundles(UpdateFederatedBundles { bundles, fields });
     let size = FederatedBundle::encoded_len;
     let results = batch
-        .write(state, "bundle", size, command, |o| o.federated_bundles)
+        .write(state, actor, "bundle", size, command, |o| {
+            o.federated_bundles
+        })
         .await?;
     let mut budget = ResponseBudget::new();
     let mut respond = |result| {
@@ -107,6 +116,7 @@ pub(super) async fn update(
 /// again continues there.
 pub(super) async fn delete(
     state: &StateHandle,
+    actor: &Actor,
     own: &TrustDomain,
     names: Vec<String>,
     mode: DeleteMode,
@@ -123,7 +133,7 @@ pub(super) async fn delete(
         })
     };
     let mut results = batch
-        .write(state, "bundle", String::len, command, |o| {
+        .write(state, actor, "bundle", String::len, command, |o| {
             o.federated_bundles
         })
         .await?;
@@ -139,7 +149,7 @@ pub(super) async fn delete(
         let written = if deadline.remaining() <= RESPONSE_TIME {
             Err(Status::deadline_exceeded("deadline exceeded"))
         } else {
-            state.write(command(trust_domains)).await
+            state.write(actor, command(trust_domains)).await
         };
         apply_step(&mut results, &unfinished_names, written.and_then(accepted));
     }

@@ -9,7 +9,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::entry::EntryId;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::command::{
-    Command, CreateEntries, DeleteEntries, EntryResult, EntryUpdate, Outcome, UpdateEntries,
+    Actor, Command, CreateEntries, DeleteEntries, EntryResult, EntryUpdate, Outcome, UpdateEntries,
 };
 use chancery_raft_store::model::Entry;
 use chancery_raft_store::{Directory, Refusal};
@@ -36,13 +36,14 @@ pub(super) fn check_size(entries: &[types::Entry]) -> Result<(), Status> {
 
 pub(super) async fn create(
     state: &StateHandle,
+    actor: &Actor,
     trust_domain: &TrustDomain,
     entries: Vec<types::Entry>,
     mask: Option<&types::EntryMask>,
 ) -> Result<Vec<Created>, Status> {
     let batch = Batch::validate(entries, |entry| convert::draft(trust_domain, entry));
     let command = |entries| Command::CreateEntries(CreateEntries { entries });
-    let mut results = write(batch, state, Entry::encoded_len, command).await?;
+    let mut results = write(batch, state, actor, Entry::encoded_len, command).await?;
     read_omitted(&state.local(), &mut results);
     let created = |result| created(trust_domain, result, mask);
     Ok(drop_oversized(results.into_iter().map(created).collect()))
@@ -50,6 +51,7 @@ pub(super) async fn create(
 
 pub(super) async fn update(
     state: &StateHandle,
+    actor: &Actor,
     trust_domain: &TrustDomain,
     entries: Vec<types::Entry>,
     input_mask: Option<&types::EntryMask>,
@@ -65,7 +67,7 @@ pub(super) async fn update(
         message,
     ))?;
     let command = |updates| Command::UpdateEntries(UpdateEntries { updates });
-    let mut results = write(batch, state, EntryUpdate::encoded_len, command).await?;
+    let mut results = write(batch, state, actor, EntryUpdate::encoded_len, command).await?;
     read_omitted(&state.local(), &mut results);
     Ok(ids
         .iter()
@@ -119,10 +121,14 @@ fn response_bytes(
     items * ITEM_OVERHEAD + updates.iter().filter_map(whole).sum::<usize>()
 }
 
-pub(super) async fn delete(state: &StateHandle, ids: Vec<String>) -> Result<Vec<Deleted>, Status> {
+pub(super) async fn delete(
+    state: &StateHandle,
+    actor: &Actor,
+    ids: Vec<String>,
+) -> Result<Vec<Deleted>, Status> {
     let batch = Batch::validate(ids.clone(), parse_id);
     let command = |ids| Command::DeleteEntries(DeleteEntries { ids });
-    let results = write(batch, state, String::len, command).await?;
+    let results = write(batch, state, actor, String::len, command).await?;
     Ok(ids
         .into_iter()
         .zip(results)
@@ -134,11 +140,14 @@ pub(super) async fn delete(state: &StateHandle, ids: Vec<String>) -> Result<Vec<
 async fn write<T: Clone>(
     batch: Batch<T, EntryResult>,
     state: &StateHandle,
+    actor: &Actor,
     size: impl Fn(&T) -> usize,
     command: impl Fn(Vec<T>) -> Command,
 ) -> Result<Vec<Result<EntryResult, Status>>, Status> {
     let results = |outcome: Outcome| outcome.entries;
-    let written = batch.write(state, "entry", size, command, results).await?;
+    let written = batch
+        .write(state, actor, "entry", size, command, results)
+        .await?;
     let results = written.into_iter();
     Ok(results
         .map(|result| result.map(|(_, result)| result))

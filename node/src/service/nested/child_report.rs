@@ -1,9 +1,10 @@
 //! The validated report of a downstream cluster, and whether it must be recorded.
 
 use chancery_api::chancery::nested::v1::AttachRequest;
+use chancery_audit::of_downstream;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::NoteChild;
-use chancery_raft_store::model::{BundleAuthority, Child};
+use chancery_raft_store::model::{AuditCheckpoint, BundleAuthority, Child};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use uuid::Uuid;
@@ -15,6 +16,8 @@ use super::roots::newest_root;
 /// Seconds after which an unchanged report is recorded again, to update when the cluster was last
 /// seen.
 pub(super) const CONTACT_INTERVAL: i64 = 5 * 60;
+/// Seconds after which new checkpoints of its audit logs are recorded. Every node keeps each one.
+const CHECKPOINTS_INTERVAL: i64 = 60;
 
 /// The last report of a downstream cluster.
 #[derive(Debug, PartialEq)]
@@ -63,6 +66,7 @@ impl ChildReport {
         Ok(Self {
             child: Child {
                 path: path.to_owned(),
+                audit_checkpoints: of_downstream(&request.cluster_id, request.audit_checkpoints),
                 cluster_id: request.cluster_id,
                 name: request.name,
                 version: request.version,
@@ -101,9 +105,14 @@ impl ChildReport {
             return true;
         };
         let report = self.record(directory, node_id);
+        let may_wait =
+            !known.audit_checkpoints.is_empty() && now < known.last_seen + CHECKPOINTS_INTERVAL;
         let same = Child {
             first_seen: 0,
             last_seen: 0,
+            audit_checkpoints: if may_wait { &report } else { known }
+                .audit_checkpoints
+                .clone(),
             ..(**known).clone()
         };
         same != report
@@ -147,7 +156,15 @@ impl ChildReport {
 
     fn record(&self, directory: &Directory, node_id: u64) -> Child {
         let entry = directory.downstream_entry(&self.child.path);
+        let cluster = directory.cluster();
+        // No caller may add checkpoints in the name of this cluster's own nodes.
+        let keeps_checkpoints = cluster.feature_level >= AuditCheckpoint::FEATURE_LEVEL
+            && cluster.id != self.child.cluster_id;
         Child {
+            audit_checkpoints: match keeps_checkpoints {
+                true => self.child.audit_checkpoints.clone(),
+                false => Vec::new(),
+            },
             entry_id: entry.map(|entry| entry.id.clone()).unwrap_or_default(),
             node_id,
             newest_root: match directory.cluster().feature_level >= Child::NEWEST_ROOT_LEVEL {
@@ -199,6 +216,7 @@ mod tests {
 
     fn request() -> AttachRequest {
         AttachRequest {
+            audit_checkpoints: Vec::new(),
             cluster_id: CLUSTER.into(),
             name: "payments".into(),
             version: "1".into(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chancery_api::chancery::cluster::v1 as api;
+use chancery_audit::events;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Command, RetireChild};
 use chancery_raft_store::model::{Child, DownstreamCa};
@@ -11,7 +12,7 @@ use tonic::Status;
 
 use super::roots::lacks_root;
 use crate::authz::Permit;
-use crate::service::{Context, audit, status};
+use crate::service::{Context, status};
 
 /// CA certificates listed per server: those that expire last.
 const CAS_LISTED_MAX: usize = 16;
@@ -124,13 +125,21 @@ pub(in crate::service) async fn retire(
         path,
         cluster_id: cluster_id.clone(),
     };
-    let outcome = state.write(Command::RetireChild(command)).await?;
+    let outcome = state
+        .write(permit.actor(), Command::RetireChild(command))
+        .await?;
     let outcome = outcome
         .accepted()
         .map_err(|refusal| status::refused(refusal, &spiffe_id))?;
     let ca_until = cas.last().map_or(0, |ca| ca.expires_at);
     let jwt_key_ids: Vec<_> = outcome.pruned.into_iter().map(|key| key.id).collect();
-    audit::child_retired(permit, &spiffe_id, &cluster_id, &jwt_key_ids, ca_until);
+    events::child_retired(
+        permit.actor(),
+        &spiffe_id,
+        &cluster_id,
+        &jwt_key_ids,
+        ca_until,
+    );
     let mut authority_ids: Vec<_> = cas.iter().map(|ca| ca.authority_id.clone()).collect();
     authority_ids.sort_unstable();
     authority_ids.dedup();

@@ -21,7 +21,7 @@ use chancery_api::chancery::nested::v1::nested_server::Nested;
 use chancery_base::environment::Stopwatch;
 use chancery_conditions::catalogue::authorities::DOWNSTREAM_NOT_RECORDED;
 use chancery_identity::bundle::Bundle;
-use chancery_raft_store::command::{Command, Outcome, SyncUpstream};
+use chancery_raft_store::command::{Actor, Command, Outcome, SyncUpstream};
 use chancery_raft_store::{Directory, Refusal};
 use chancery_transport::Leaving;
 use futures::future::BoxFuture;
@@ -76,6 +76,7 @@ impl Nested for NestedService {
         let caller =
             caller.ok_or_else(|| Status::internal("caller is not a downstream workload"))?;
         let path = caller.path().to_owned();
+        let actor = super::actor(&request)?;
         let authorization = CallAuthorization::of(&self.context, &request)?;
         let leaving = request.extensions().get::<Leaving>().cloned();
         let mut requests = request.into_inner();
@@ -102,6 +103,7 @@ impl Nested for NestedService {
                 .open(&path, report.cluster_id())?,
             context: self.context.clone(),
             authorization,
+            actor,
             leaving: leaving.unwrap_or_default(),
             requests,
             report,
@@ -128,6 +130,7 @@ struct Attachment {
     changes: watch::Receiver<()>,
     context: Context,
     authorization: CallAuthorization,
+    actor: Actor,
     leaving: Leaving,
     requests: Streaming<api::AttachRequest>,
     report: ChildReport,
@@ -223,14 +226,14 @@ impl Attachment {
     }
 
     fn record(&self) -> BoxFuture<'static, Result<Outcome, Status>> {
-        let state = self.context.state.clone();
+        let (state, actor) = (self.context.state.clone(), self.actor.clone());
         let own_ms = state.consensus().clock().now_unix_ms();
         let command = {
             let directory = state.local();
             let now = own_ms.max(directory.cluster().clock_ms).div_euclid(1000);
             self.report.command(&directory, state.consensus().me(), now)
         };
-        Box::pin(async move { state.write(Command::NoteChild(command)).await })
+        Box::pin(async move { state.write(&actor, Command::NoteChild(command)).await })
     }
 
     fn recorded(&mut self, outcome: Result<Outcome, Status>) {

@@ -6,6 +6,7 @@
 
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_identity::csr::Csr;
+use chancery_issuance::signing::Holder;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{Command, RecordDownstreamCa};
 use chancery_raft_store::model::DownstreamCa;
@@ -13,7 +14,7 @@ use tonic::Status;
 
 use super::signing_error;
 use crate::authz::Permit;
-use crate::service::{Context, audit};
+use crate::service::Context;
 
 /// Signs the certificate, records it, and returns it.
 pub(super) async fn sign(
@@ -26,7 +27,7 @@ pub(super) async fn sign(
         .downstream()
         .ok_or_else(|| Status::internal("caller is not a downstream workload"))?;
     let csr = parse_verified(&request.csr)?;
-    context.state.ensure_fresh().await?;
+    let signing = context.signer.begin(permit.actor()).await?;
     // The call was authorized by this entry; it may have been deleted since.
     let entry_id = {
         let directory = context.state.local();
@@ -34,34 +35,37 @@ pub(super) async fn sign(
         entry.ok_or_else(changed_while_signing)?.id.clone()
     };
     let key = csr.public_key();
-    // Held until the certificate is recorded.
-    let _signing = context.ledger.begin_signing();
-    let ca = context
-        .issuer
-        .sign_downstream_ca(key, request.preferred_ttl);
-    let ca = ca
-        .await
-        .map_err(|e| signing_error("downstream X.509 CA", e))?;
-    context.state.ensure_still_fresh()?;
+    let ca = signing
+        .downstream_ca(&entry_id, key, request.preferred_ttl)
+        .await;
+    let ca = ca.map_err(|e| signing_error("downstream X.509 CA", e))?;
+    let described = signing.describe(&ca);
     let record = DownstreamCa {
         caller_path: caller.path().to_owned(),
         entry_id,
-        authority_id: ca.authority_id.clone(),
-        serial: ca.serial.clone(),
+        authority_id: described.authority_id,
+        serial: described.serial,
         subject_key_id: hex::encode(key.ski()),
-        issued_at: ca.issued_at,
-        expires_at: ca.expires_at,
+        issued_at: described.issued_at,
+        expires_at: described.expires_at,
         cluster_id,
         released: false,
     };
-    let command = Command::RecordDownstreamCa(RecordDownstreamCa {
-        ca: Some(record.clone()),
+    let write = Box::pin(async {
+        let command = Command::RecordDownstreamCa(RecordDownstreamCa { ca: Some(record) });
+        let outcome = context
+            .state
+            .write(permit.actor(), command)
+            .await?
+            .accepted();
+        outcome
+            .map(drop)
+            .map_err(|refusal| refused(refusal, permit.method()))
     });
-    let outcome = context.state.write(command).await?;
-    outcome
-        .accepted()
-        .map_err(|refusal| refused(refusal, permit.method()))?;
-    audit::downstream_ca(caller, &record, &ca);
+    let ca = signing
+        .finish(Holder::Downstream(write))
+        .await?
+        .certificate(ca)?;
     let roots = context.issuer.bundle().roots();
     if roots.is_empty() {
         return Err(Status::not_found("bundle not found"));

@@ -10,12 +10,13 @@ use chancery_identity::dns;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::authority::Mint;
 use chancery_issuance::issue::Subject;
+use chancery_issuance::signing::Holder;
 use chancery_raft_store::model::AuthorityKind;
 use tonic::Status;
 
 use super::{check_audience, check_enabled, jwt_message, signing_error, x509_message};
 use crate::authz::Permit;
-use crate::service::{Context, audit, wire};
+use crate::service::{Context, wire};
 
 /// Most DNS names in one certificate.
 const DNS_NAMES_MAX: usize = 256;
@@ -84,23 +85,18 @@ pub(super) async fn x509(
 ) -> Result<types::X509svid, Status> {
     let trust_domain = context.issuer.trust_domain();
     let requested = ValidCsr::parse(trust_domain, &request.csr)?;
-    context.state.ensure_fresh().await?;
+    let signing = context.signer.begin(permit.actor()).await?;
     let mint = Mint {
         id: &requested.id,
         public_key: requested.csr.public_key(),
-        dns_names: requested.dns_names.clone(),
-        subject: requested.subject.clone(),
+        dns_names: requested.dns_names,
+        subject: requested.subject,
         ttl: request.ttl,
     };
-    let _signing = context.ledger.begin_signing();
-    let svid = context.issuer.mint_x509(mint).await;
+    let svid = signing.mint_x509(mint).await;
     let svid = svid.map_err(|e| signing_error("X509-SVID", e))?;
-    audit::minted_x509_svid(permit, &svid, &requested.dns_names, &requested.subject);
-    context
-        .ledger
-        .record_minted(requested.id.path(), &[&svid], &[])
-        .await?;
-    context.state.ensure_still_fresh()?;
+    let holder = Holder::Minted(requested.id.path());
+    let svid = signing.finish(holder).await?.certificate(svid)?;
     Ok(x509_message(trust_domain, svid))
 }
 
@@ -115,16 +111,13 @@ pub(super) async fn jwt(
     let id = wire::workload_id(trust_domain, request.id.as_ref())
         .map_err(|e| Status::invalid_argument(format!("invalid SPIFFE ID: {e}")))?;
     let audience = check_audience(request.audience.clone())?;
-    context.state.ensure_fresh().await?;
-    let _signing = context.ledger.begin_signing();
-    let svid = context.issuer.mint_jwt(&id, audience, request.ttl).await;
+    let signing = context.signer.begin(permit.actor()).await?;
+    let svid = signing.mint_jwt(&id, audience, request.ttl).await;
     let svid = svid.map_err(|e| signing_error("JWT-SVID", e))?;
-    audit::minted_jwt_svid(permit, &svid);
-    context
-        .ledger
-        .record_minted(id.path(), &[], &[&svid])
-        .await?;
-    context.state.ensure_still_fresh()?;
+    let svid = signing
+        .finish(Holder::Minted(id.path()))
+        .await?
+        .token(svid)?;
     Ok(jwt_message(trust_domain, svid))
 }
 

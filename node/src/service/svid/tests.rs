@@ -115,24 +115,6 @@ fn check_params_missing_value_returns_spires_error() {
 }
 
 #[test]
-fn check_unchanged_agent_or_entry_gone_is_unavailable() {
-    let mine = entry("mine", agent().path());
-    let check = |directory: &Directory| check_unchanged(directory, &agent(), &mine);
-    assert!(check(&directory(Some("1"), &[Arc::clone(&mine)])).is_ok());
-    for gone in [
-        // Banned, evicted, no longer authorized.
-        directory(Some(""), &[Arc::clone(&mine)]),
-        directory(None, &[Arc::clone(&mine)]),
-        directory(Some("1"), &[]),
-    ] {
-        // No typed reason without a barrier.
-        let status = check(&gone).unwrap_err();
-        assert_eq!(status.code(), Code::Unavailable);
-        assert!(status.details().is_empty());
-    }
-}
-
-#[test]
 fn error_of_call_nothing_signed_returns_temporary_error() {
     let unavailable = || Err(Status::unavailable("no key"));
     let code = |items: &[Result<(), Status>]| error_of_call(items).map(|s| s.code());

@@ -9,16 +9,15 @@ use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::{KeyError, PublicKey};
 use chancery_identity::wit_svid::Confirmation;
 use chancery_issuance::authority::SignedToken;
+use chancery_issuance::signing::{Holder, Sealed, Signing};
 use chancery_raft_store::model::{AuthorityKind, Entry};
 use futures::StreamExt as _;
 use tonic::Status;
 
-use super::{
-    SIGNING_MAX, check_enabled, check_unchanged, check_workload, error_of_call, signing_error,
-};
+use super::{SIGNING_MAX, check_enabled, check_workload, error_of_call, signing_error};
 use crate::authz::{CallDeadline, Permit};
 use crate::pacing::{Admission, Class};
-use crate::service::{Context, audit, status, wire};
+use crate::service::{Context, status, wire};
 
 /// An item of a batch, and its entry if the agent is authorized for it.
 type Requested = (api::NewWitsvidParams, Result<Arc<Entry>, Status>);
@@ -34,53 +33,37 @@ pub(super) async fn mint(
     let id = wire::workload_id(trust_domain, request.id.as_ref())
         .map_err(|e| Status::invalid_argument(format!("invalid SPIFFE ID: {e}")))?;
     let key = confirmation(&request.public_key, &request.signing_algorithm)?;
-    context.state.ensure_fresh().await?;
-    let _signing = context.ledger.begin_signing();
-    let svid = context.issuer.sign_wit_svid(&id, key, request.ttl).await;
+    let signing = context.signer.begin(permit.actor()).await?;
+    let svid = signing.mint_wit(&id, key, request.ttl).await;
     let svid = svid.map_err(|e| signing_error("WIT-SVID", e))?;
-    audit::minted_wit_svid(permit, &svid);
-    let ledger = &context.ledger;
-    ledger.record_minted(id.path(), &[], &[&svid]).await?;
-    context.state.ensure_still_fresh()?;
+    let svid = signing
+        .finish(Holder::Minted(id.path()))
+        .await?
+        .token(svid)?;
     Ok(message(trust_domain, svid))
 }
 
 /// Signs WIT-SVIDs for an agent's workloads, with the same steps as X.509-SVIDs.
 pub(super) async fn batch(
     context: &Context,
+    signing: Signing<'_>,
     agent: &SpiffeId,
     items: Vec<Requested>,
     deadline: CallDeadline,
 ) -> Result<Vec<Item>, Status> {
     let queue = context.signing_queue(AuthorityKind::Wit);
     let admission = queue.admit(Class::Workload, items.len(), deadline)?;
-    let signing_call = context.ledger.begin_signing();
-    let mut signed: Vec<_> = futures::stream::iter(items)
-        .map(|item| sign(context, &admission, item))
+    let signed: Vec<_> = futures::stream::iter(items)
+        .map(|item| sign(context, &signing, &admission, item))
         .buffered(SIGNING_MAX)
         .collect()
         .await;
     drop(admission);
-    audit::workload_wit_svids(agent, signed.iter().flatten());
+    let mut released = signing.finish(Holder::Workloads(agent)).await?;
+    error_of_call(&signed).map_or(Ok(()), Err)?;
 
-    let svids: Vec<_> = signed.iter().flatten().map(|(_, svid)| svid).collect();
-    context.ledger.record_tokens(agent, &svids).await?;
-    context.state.ensure_still_fresh()?;
-    if let Some(status) = error_of_call(&signed) {
-        return Err(status);
-    }
-    for item in &mut signed {
-        if let Ok((entry, _)) = item
-            && let Err(changed) = check_unchanged(&context.state.local(), agent, entry)
-        {
-            *item = Err(changed);
-        }
-    }
-    let svids: Vec<_> = signed.iter().flatten().map(|(_, svid)| svid).collect();
-    context.ledger.returned_tokens(signing_call, agent, &svids);
-
-    let respond = |item: Result<(Arc<Entry>, SignedToken), Status>| match item {
-        Ok((_, svid)) => Item {
+    let respond = |item: Result<_, _>| match item.and_then(|svid| released.token(svid)) {
+        Ok(svid) => Item {
             status: status::item_ok(),
             svid: Some(message(context.issuer.trust_domain(), svid)),
         },
@@ -94,9 +77,10 @@ pub(super) async fn batch(
 
 async fn sign(
     context: &Context,
+    signing: &Signing<'_>,
     admission: &Admission<'_>,
     requested: Requested,
-) -> Result<(Arc<Entry>, SignedToken), Status> {
+) -> Result<Sealed<SignedToken>, Status> {
     let (entry, key) = check(requested)?;
     let issuer = &context.issuer;
     if !issuer.issues(AuthorityKind::Wit) {
@@ -107,8 +91,8 @@ async fn sign(
         .map_err(|e| Status::invalid_argument(format!("invalid SPIFFE ID: {e}")))?;
     check_workload(issuer.trust_domain(), &id)?;
     let _slot = admission.slot().await?;
-    let svid = issuer.sign_wit_svid(&id, key, entry.wit_svid_ttl).await;
-    Ok((entry, svid.map_err(|e| signing_error("WIT-SVID", e))?))
+    let svid = signing.workload_wit(&id, entry, key).await;
+    svid.map_err(|e| signing_error("WIT-SVID", e))
 }
 
 fn check((item, entry): Requested) -> Result<(Arc<Entry>, Confirmation), Status> {

@@ -6,16 +6,15 @@ use chancery_api::chancery::swarm::v1 as api;
 use chancery_api::chancery::swarm::v1::swarms_server::Swarms;
 use chancery_cluster::state_handle::Freshness;
 use chancery_identity::swarm::is_within;
+use chancery_raft_store::Actor;
 use chancery_raft_store::command::SetSwarm;
 use chancery_raft_store::model::{AuthorityKind, Swarm};
 use chancery_raft_store::{Command, Refusal};
 use chancery_web::Document;
 use tonic::{Request, Response, Status};
 
-use super::{
-    audit, find, not_found, revocation_message, revoke, rights, template, wait_for_members,
-};
-use crate::service::audit::who;
+use super::{find, not_found, revocation_message, revoke, rights, template, wait_for_members};
+use crate::service::actor;
 use crate::service::{Context, permit, status};
 
 /// Most revocations that are shown with a swarm.
@@ -65,7 +64,7 @@ impl SwarmsService {
     /// Writes a template, and returns the swarm once the other members have it too.
     async fn write(
         &self,
-        caller: &str,
+        caller: &Actor,
         event: &'static str,
         command: fn(SetSwarm) -> Command,
         draft: Swarm,
@@ -74,13 +73,13 @@ impl SwarmsService {
         let outcome = self
             .context
             .state
-            .write(command(SetSwarm { swarm }))
+            .write(caller, command(SetSwarm { swarm }))
             .await?;
         outcome.accepted().map_err(|refusal| match refusal {
             Refusal::NotFound => not_found(&draft.name),
             refusal => status::refused(refusal, &format!("swarm {:?}", draft.name)),
         })?;
-        audit::template(event, caller, &draft);
+        chancery_audit::events::swarm_template(event, caller, &draft);
         let swarm = find(&self.context.state.local(), &draft.name)?;
         // A member that does not confirm it needs a new lease soon, and has the template then.
         wait_for_members(&self.context).await;
@@ -134,7 +133,7 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::CreateSwarmRequest>,
     ) -> Result<Response<api::Swarm>, Status> {
-        let caller = who(permit(&request)?);
+        let caller = actor(&request)?;
         let mut template = request.into_inner().template.unwrap_or_default();
         if template.prefix.is_empty() && self.context.swarms.is_downstream {
             let cluster_id = self.context.state.consensus().cluster_id();
@@ -172,7 +171,7 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::UpdateSwarmRequest>,
     ) -> Result<Response<api::Swarm>, Status> {
-        let caller = who(permit(&request)?);
+        let caller = actor(&request)?;
         let request = request.into_inner();
         let mut template = request.template.unwrap_or_default();
         let (before, _) = self.read(&template.name).await?;
@@ -198,7 +197,7 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::DeleteSwarmRequest>,
     ) -> Result<Response<api::RevokeResponse>, Status> {
-        let (caller, name) = (who(permit(&request)?), &request.get_ref().name);
+        let (caller, name) = (actor(&request)?, &request.get_ref().name);
         template::check_name(name)?;
         revoke::delete(&self.context, &caller, name).await
     }
@@ -207,7 +206,7 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::RevokeRequest>,
     ) -> Result<Response<api::RevokeResponse>, Status> {
-        let caller = who(permit(&request)?);
+        let caller = actor(&request)?;
         let (swarm, _) = self.read(&request.get_ref().swarm).await?;
         revoke::revoke(&self.context, &caller, None, &swarm, request.get_ref()).await
     }
@@ -216,7 +215,7 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::UnrevokeRequest>,
     ) -> Result<Response<api::UnrevokeResponse>, Status> {
-        let (caller, request) = (who(permit(&request)?), request.get_ref());
+        let (caller, request) = (actor(&request)?, request.get_ref());
         let swarm = match request.id.is_empty() {
             true => Some(self.read(&request.swarm).await?.0),
             false => None,

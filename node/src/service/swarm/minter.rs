@@ -11,9 +11,10 @@ use chancery_base::environment;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::swarm::{BATCH_MAX, LOCAL_MINTER, MINT_METHOD, RENEW_METHOD, segment};
 use chancery_identity::wpt::request_hash;
-use chancery_raft_store::Directory;
+use chancery_issuance::signing::{Holder, Signing};
 use chancery_raft_store::model::Swarm;
 use chancery_raft_store::quota::Demand;
+use chancery_raft_store::{Actor, Directory};
 use chancery_telemetry::rfc3339;
 use chancery_transport::Caller;
 use prost::Message as _;
@@ -21,7 +22,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::rights::{self, Creator, Plan};
 use super::sign::{self, Key};
-use super::{audit, find, revoke, template};
+use super::{find, revoke, template};
 use crate::authz::CallDeadline;
 use crate::service::{Context, deadline, gate, permit};
 use chancery_swarm::{Member, MintCall, ProvedRequest};
@@ -41,6 +42,13 @@ enum Principal {
 }
 
 impl Principal {
+    /// The caller of a request. An agent with a proof token is not the one who made the connection.
+    fn actor<T>(&self, request: &Request<T>) -> Result<Actor, Status> {
+        let actor = crate::service::actor(request)?;
+        let id = self.id().map_or(actor.id, SpiffeId::to_string);
+        Ok(Actor { id, ..actor })
+    }
+
     /// Its SPIFFE ID, or `local`.
     fn name(&self) -> &str {
         self.id().map_or(LOCAL_MINTER, SpiffeId::as_str)
@@ -92,7 +100,9 @@ impl Minter for MinterService {
             minter => Creator::Minter(minter.name()),
         };
         let plan = |swarm: &Swarm, now| rights::mint(swarm, creator, asked, now);
-        let approved = self.approve(&caller, &asked.swarm, plan).await?;
+        let actor = caller.actor(&request)?;
+        let signing = self.context.signer.begin(&actor).await?;
+        let approved = self.approve(&caller, &actor, &asked.swarm, plan).await?;
 
         let trust_domain = self.context.issuer.trust_domain();
         let name = |key| {
@@ -102,8 +112,15 @@ impl Minter for MinterService {
         };
         let keys = keys(&approved, &asked.public_keys)?.into_iter();
         let identities = keys.map(name).collect::<Result<_, Status>>()?;
-        self.issue(&caller, approved, identities, true, deadline(&request)?)
-            .await
+        self.issue(
+            signing,
+            &caller,
+            approved,
+            identities,
+            true,
+            deadline(&request)?,
+        )
+        .await
     }
 
     async fn renew(
@@ -124,7 +141,11 @@ impl Minter for MinterService {
             return Err(Status::unauthenticated(text));
         };
         let plan = |swarm: &Swarm, now| rights::renew(swarm, member, asked, now);
-        let approved = self.approve(&caller, &member.membership.name, plan).await?;
+        let actor = caller.actor(&request)?;
+        let signing = self.context.signer.begin(&actor).await?;
+        let approved = self
+            .approve(&caller, &actor, &member.membership.name, plan)
+            .await?;
 
         let kinds = &approved.plan.credentials.kinds;
         let key = match asked.public_key.as_slice() {
@@ -133,8 +154,15 @@ impl Minter for MinterService {
                 .map_err(|why| Status::invalid_argument(format!("public_key: {why}")))?,
         };
         let identities = vec![(member.id.clone(), key)];
-        self.issue(&caller, approved, identities, false, deadline(&request)?)
-            .await
+        self.issue(
+            signing,
+            &caller,
+            approved,
+            identities,
+            false,
+            deadline(&request)?,
+        )
+        .await
     }
 
     async fn revoke(
@@ -143,7 +171,8 @@ impl Minter for MinterService {
     ) -> Result<Response<api::RevokeResponse>, Status> {
         permit(&request)?;
         let (caller, asked) = (self.minter(&request)?, request.get_ref());
-        let swarm = self.decide(&caller, &asked.swarm, |directory, swarm| {
+        let actor = caller.actor(&request)?;
+        let swarm = self.decide(&actor, &asked.swarm, |directory, swarm| {
             self.check_caller(directory, swarm, &caller)?;
             match asked.all {
                 true => Err(Status::permission_denied(
@@ -153,7 +182,7 @@ impl Minter for MinterService {
             }
         });
         let swarm = swarm.await?;
-        revoke::revoke(&self.context, caller.name(), caller.id(), &swarm, asked).await
+        revoke::revoke(&self.context, &actor, caller.id(), &swarm, asked).await
     }
 }
 
@@ -196,12 +225,12 @@ impl MinterService {
     async fn approve(
         &self,
         caller: &Principal,
+        actor: &Actor,
         swarm: &str,
         plan: impl Fn(&Swarm, i64) -> Result<Plan, Status>,
     ) -> Result<Approved, Status> {
         let Context { state, issuer, .. } = &self.context;
-        state.ensure_fresh().await?;
-        let approved = self.decide(caller, swarm, |directory, swarm| {
+        let approved = self.decide(actor, swarm, |directory, swarm| {
             let now = state.consensus().clock().now_unix_ms().div_euclid(1000);
             self.check_caller(directory, swarm, caller)?;
             let plan = plan(swarm, now)?;
@@ -220,7 +249,7 @@ impl MinterService {
     /// Decides by this node's state. A denial is returned only if it holds after a read barrier.
     async fn decide<T>(
         &self,
-        caller: &Principal,
+        actor: &Actor,
         swarm: &str,
         decision: impl Fn(&Directory, &Arc<Swarm>) -> Result<T, Status>,
     ) -> Result<T, Status> {
@@ -236,7 +265,9 @@ impl MinterService {
         state.ensure_latest().await?;
         decide().inspect_err(|status| {
             if status.code() == Code::PermissionDenied {
-                audit::denied(caller.name(), swarm, status.message());
+                self.context
+                    .audit
+                    .swarm_denied(actor, swarm, status.message());
             }
         })
     }
@@ -302,6 +333,7 @@ impl MinterService {
     /// Takes the quota, signs, and returns the credentials if the approval still holds.
     async fn issue(
         &self,
+        signing: Signing<'_>,
         caller: &Principal,
         Approved { swarm, plan, now }: Approved,
         identities: Vec<(SpiffeId, Key)>,
@@ -317,19 +349,9 @@ impl MinterService {
         };
         let taken = context.swarms.quotas.take(&swarm, demand).await?;
 
-        let _signing = context.ledger.begin_signing();
-        let signed = sign::all(context, &plan, identities, now, deadline).await?;
         let how = if are_new { "minted" } else { "renewed" };
-        audit::credentials(how, caller.name(), &plan, now, &signed);
-        let certificates: Vec<_> = signed.iter().flat_map(|s| &s.certificate).collect();
-        let tokens: Vec<_> = signed.iter().flat_map(|s| &s.tokens).collect();
-        let ledger = &context.ledger;
-        ledger
-            .record_minted(&swarm.prefix, &certificates, &tokens)
-            .await?;
-
-        context.state.ensure_still_fresh()?;
-        {
+        let signed = sign::all(context, &signing, &plan, how, identities, now, deadline).await?;
+        let is_still_approved = || {
             let directory = context.state.local();
             let current = find(&directory, &swarm.name)?;
             self.check_caller(&directory, &current, caller)?;
@@ -338,8 +360,11 @@ impl MinterService {
                 let text = "the swarm changed while the credentials were being signed; try again";
                 return Err(Status::unavailable(text));
             }
-        }
-        taken.keep(&context.state)?;
+            drop(directory);
+            taken.keep(&context.state)
+        };
+        let holder = Holder::Minted(&swarm.prefix);
+        let mut released = signing.finish_if(holder, is_still_approved).await?;
 
         chancery_telemetry::swarm_identities(&swarm.name, how, count.into());
         if are_new {
@@ -352,9 +377,11 @@ impl MinterService {
             let ids: Vec<_> = signed.iter().map(|signed| signed.id.clone()).collect();
             context.swarms.identities.add(call, &ids);
         }
-        let identities = signed.into_iter().map(|signed| signed.into_message(end));
+        let identities = signed
+            .into_iter()
+            .map(|signed| signed.into_message(&mut released, end));
         Ok(Response::new(api::MintResponse {
-            identities: identities.collect(),
+            identities: identities.collect::<Result<_, _>>()?,
         }))
     }
 }

@@ -4,7 +4,6 @@
 //! `sign`. It writes nothing to the Raft log unless this node needs more quota.
 
 mod admin;
-mod audit;
 mod minter;
 mod revoke;
 mod rights;

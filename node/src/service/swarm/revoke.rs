@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use chancery_api::chancery::swarm::v1 as api;
+use chancery_audit::events;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::swarm::Lineage;
 use chancery_raft_store::command::{
@@ -11,11 +12,11 @@ use chancery_raft_store::command::{
 };
 use chancery_raft_store::model::Swarm;
 use chancery_raft_store::quota::{LEASE, LEASE_ELSEWHERE};
-use chancery_raft_store::{Command, Refusal};
+use chancery_raft_store::{Actor, Command, Refusal};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use super::{audit, not_found, revocation_message, rights, wait_for_members};
+use super::{not_found, revocation_message, rights, wait_for_members};
 use crate::service::{Context, status};
 
 const REASON_BYTES_MAX: usize = 256;
@@ -27,7 +28,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 /// administrator.
 pub(super) async fn revoke(
     context: &Context,
-    caller: &str,
+    caller: &Actor,
     minter: Option<&SpiffeId>,
     swarm: &Swarm,
     request: &api::RevokeRequest,
@@ -39,26 +40,26 @@ pub(super) async fn revoke(
         path: path(context, swarm, (&request.task, &request.agent, request.all))?,
         minter: minter.map(SpiffeId::to_string).unwrap_or_default(),
     });
-    let revoked = write(context, &swarm.name, command).await?;
+    let revoked = write(context, caller, &swarm.name, command).await?;
     Ok(finish(context, caller, &swarm.name, &request.reason, revoked).await)
 }
 
 /// Deletes a swarm, which revokes its live identities.
 pub(super) async fn delete(
     context: &Context,
-    caller: &str,
+    caller: &Actor,
     name: &str,
 ) -> Result<Response<api::RevokeResponse>, Status> {
     let command = Command::DeleteSwarm(DeleteSwarm { name: name.into() });
-    let revoked = write(context, name, command).await?;
-    audit::deleted(caller, name);
+    let revoked = write(context, caller, name, command).await?;
+    events::swarm_deleted(caller, name);
     Ok(finish(context, caller, name, "the swarm was deleted", revoked).await)
 }
 
 /// Withdraws the revocation that the request names: in `swarm`, or without one by its ID.
 pub(super) async fn withdraw(
     context: &Context,
-    caller: &str,
+    caller: &Actor,
     swarm: Option<&Swarm>,
     request: &api::UnrevokeRequest,
 ) -> Result<Response<api::UnrevokeResponse>, Status> {
@@ -80,7 +81,7 @@ pub(super) async fn withdraw(
     };
     let id = format!("spiffe://{trust_domain}{path}");
     let command = Command::WithdrawRevocation(WithdrawRevocation { path: path.clone() });
-    let outcome = context.state.write(command).await?.accepted();
+    let outcome = context.state.write(caller, command).await?.accepted();
     let (swarm, still_covered_by) = {
         let (now, directory) = (context.state.earlier_clock(), context.state.local());
         let swarm = directory.swarms().of_path(&path).map(|s| s.name.clone());
@@ -95,7 +96,7 @@ pub(super) async fn withdraw(
         (Refusal::NotFound, None) => Status::not_found(format!("{id} is not revoked")),
         (refusal, _) => status::refused(refusal, "revocation"),
     })?;
-    audit::unrevoked(caller, &swarm.unwrap_or_default(), &id, &request.reason);
+    events::swarm_unrevoked(caller, &swarm.unwrap_or_default(), &id, &request.reason);
     wait_for_members(context).await;
     Ok(Response::new(api::UnrevokeResponse {
         id,
@@ -138,8 +139,13 @@ fn path(context: &Context, swarm: &Swarm, target: (&str, &str, bool)) -> Result<
     }
 }
 
-async fn write(context: &Context, swarm: &str, command: Command) -> Result<Revoked, Status> {
-    match context.state.write(command).await?.accepted() {
+async fn write(
+    context: &Context,
+    caller: &Actor,
+    swarm: &str,
+    command: Command,
+) -> Result<Revoked, Status> {
+    match context.state.write(caller, command).await?.accepted() {
         Ok(outcome) => Ok(outcome.revoked.unwrap_or_default()),
         Err(Refusal::NotFound) => Err(not_found(swarm)),
         Err(refusal) => Err(status::refused(refusal, "swarm")),
@@ -148,14 +154,14 @@ async fn write(context: &Context, swarm: &str, command: Command) -> Result<Revok
 
 async fn finish(
     context: &Context,
-    caller: &str,
+    caller: &Actor,
     swarm: &str,
     reason: &str,
     Revoked { revocation, leases }: Revoked,
 ) -> Response<api::RevokeResponse> {
     let revocation = revocation.map(|r| revocation_message(context.issuer.trust_domain(), &r));
     if let Some(revocation) = &revocation {
-        audit::revoked(caller, swarm, revocation, reason);
+        events::swarm_revoked(caller, swarm, revocation, reason);
     }
     Response::new(api::RevokeResponse {
         revocation,

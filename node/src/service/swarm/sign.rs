@@ -1,10 +1,13 @@
 //! Signs the credentials of one call.
 
+use std::sync::Arc;
+
 use chancery_api::chancery::swarm::v1 as api;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::key::PublicKey;
 use chancery_identity::wit_svid::Confirmation;
-use chancery_issuance::authority::{IssueFailed, SignedToken, Term, WagRequest, X509Svid};
+use chancery_issuance::authority::{IssueFailed, SignedToken, Term, X509Svid};
+use chancery_issuance::signing::{Released, Sealed, Signing, SwarmCall};
 use chancery_raft_store::model::AuthorityKind;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tonic::Status;
@@ -57,40 +60,49 @@ impl Key {
 /// The credentials of one identity.
 pub(super) struct Signed {
     pub(super) id: SpiffeId,
-    pub(super) certificate: Option<X509Svid>,
-    pub(super) tokens: Vec<SignedToken>,
+    certificate: Option<Sealed<X509Svid>>,
+    tokens: Vec<Sealed<SignedToken>>,
 }
 
 impl Signed {
     fn expiries(&self) -> impl Iterator<Item = i64> {
-        let certificate = self.certificate.iter().map(|svid| svid.expires_at);
-        certificate.chain(self.tokens.iter().map(|token| token.expires_at))
+        let certificate = self.certificate.iter().map(Sealed::expires_at);
+        certificate.chain(self.tokens.iter().map(Sealed::expires_at))
     }
 
-    pub(super) fn into_message(self, ends_at: i64) -> api::Identity {
+    pub(super) fn into_message(
+        self,
+        released: &mut Released,
+        ends_at: i64,
+    ) -> Result<api::Identity, Status> {
         let mut identity = api::Identity {
             spiffe_id: self.id.to_string(),
             expires_at: self.expiries().min().unwrap_or(ends_at),
             ends_at,
-            x509_chain: self.certificate.map(|svid| svid.chain).unwrap_or_default(),
             ..api::Identity::default()
         };
-        for signed in self.tokens {
+        if let Some(sealed) = self.certificate {
+            identity.x509_chain = released.certificate(sealed)?.chain;
+        }
+        for sealed in self.tokens {
+            let signed = released.token(sealed)?;
             match signed.kind {
                 AuthorityKind::Wit => identity.wit = signed.token,
                 AuthorityKind::Wag => identity.wag = signed.token,
                 _ => identity.jwt = signed.token,
             }
         }
-        identity
+        Ok(identity)
     }
 }
 
-/// Signs the credentials of all identities, in the order of the signing queue. `now` is the time of
-/// the plan.
+/// Signs the credentials of all identities, in the order of the signing queue. `how` is `minted` or
+/// `renewed`, and `now` is the time of the plan.
 pub(super) async fn all(
     context: &Context,
+    signing: &Signing<'_>,
     plan: &Plan,
+    how: &'static str,
     identities: Vec<(SpiffeId, Key)>,
     now: i64,
     deadline: CallDeadline,
@@ -99,15 +111,19 @@ pub(super) async fn all(
     let slowest = plan.credentials.kinds.last().copied().unwrap_or_default();
     let queue = context.signing_queue(slowest);
     let admission = &queue.admit(Class::Workload, identities.len(), deadline)?;
-    let issuer = context.swarms.issuers.issuer(&plan.membership.name);
-    let issuer = issuer.as_deref();
-    let term = Term {
-        now,
-        ttl: plan.credentials.ttl,
-    };
+    let call = &Arc::new(SwarmCall {
+        how,
+        task: plan.task.clone(),
+        membership: plan.membership.clone(),
+        issuer: context.swarms.issuers.issuer(&plan.membership.name),
+        term: Term {
+            now,
+            ttl: plan.credentials.ttl,
+        },
+    });
     let sign = |(id, key)| async move {
         let _slot = admission.slot().await?;
-        let signed = one(context, plan, issuer, id, key, term).await?;
+        let signed = one(signing, call, plan, id, key).await?;
         // Quotas and revocations rely on this.
         let ends_in_time = signed.expiries().all(|at| at <= plan.membership.end);
         match ends_in_time {
@@ -122,35 +138,25 @@ pub(super) async fn all(
 }
 
 async fn one(
-    context: &Context,
+    signing: &Signing<'_>,
+    call: &Arc<SwarmCall>,
     plan: &Plan,
-    swarm_issuer: Option<&str>,
     id: SpiffeId,
     key: Key,
-    term: Term,
 ) -> Result<Signed, IssueFailed> {
-    let (issuer, membership) = (&context.issuer, &plan.membership);
     let (kinds, audience) = (&plan.credentials.kinds, &plan.credentials.audience);
     let (mut certificate, mut tokens) = (None, Vec::new());
     if let Some(key) = &key.certified {
-        certificate = Some(issuer.sign_swarm_svid(&id, key, term).await?);
+        certificate = Some(signing.swarm_x509(call, &id, key).await?);
     }
     if kinds.contains(&AuthorityKind::Jwt) {
-        let audience = vec![audience.clone()];
-        tokens.push(issuer.sign_jwt(&id, audience, term, true).await?);
+        tokens.push(signing.swarm_jwt(call, &id, audience).await?);
     }
     if let Some(key) = key.confirmed {
-        let wit = issuer.sign_swarm_wit(&id, key, swarm_issuer, membership, term);
-        tokens.push(wit.await?);
+        tokens.push(signing.swarm_wit(call, &id, key).await?);
     }
     if kinds.contains(&AuthorityKind::Wag) {
-        let request = WagRequest {
-            // The configuration has one if WAGs are enabled. An empty one is not signed.
-            issuer: swarm_issuer.unwrap_or_default(),
-            audience,
-            membership,
-        };
-        tokens.push(issuer.sign_wag(&id, request, term).await?);
+        tokens.push(signing.swarm_wag(call, &id, audience).await?);
     }
     Ok(Signed {
         id,

@@ -43,7 +43,8 @@ const AGENTS: [&str; 10] = [
 const MINTER: &str = "/chancery.swarm.v1.Minter/";
 
 /// Services on the agent port.
-const ON_THE_NETWORK: [&str; 16] = [
+const ON_THE_NETWORK: [&str; 17] = [
+    "/chancery.audit.v1.Audit/",
     "/chancery.cluster.v1.Cluster/",
     "/chancery.federation.v1.Federation/",
     "/chancery.ledger.v1.Ledger/",

@@ -11,6 +11,7 @@ use chancery_tests::cluster::{Cluster, Node, Options, entry_ids, eventually};
 use tonic::Code;
 
 use super::node::{TERMINATE, copy, gone, leader_and_others, stop, write};
+use crate::audit;
 
 const SETTINGS: &str = "[storage]\nmin_free_mib = 32\nreserve_mib = 24\n";
 const SIZE_MIB: u64 = 224;
@@ -350,5 +351,50 @@ async fn follower_with_full_disk_pauses_writes_keeps_signing_and_stops_on_sigter
     gone(node.pid).await?;
     let log = fs::read_to_string(&node.log)?;
     ensure!(!log.contains("were still open when the shutdown"), "{log}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn audit_log_on_a_filling_disk_gives_way_to_the_store() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "disk",
+        extra: &format!("{SETTINGS}[audit.issuance]\nmax_size_mib = 2\n"),
+        ..Options::default()
+    })?;
+    let small = Small::under(&mut cluster, "1").await?;
+    let node = cluster.node("1")?;
+    let mint = format!(
+        "jwt mint -spiffeID spiffe://example.org/a -audience {}",
+        "x".repeat(15_000)
+    );
+    eventually("a second segment", LIMIT, || async {
+        audit::run(&cluster, node, &mint)?;
+        Ok((fs::read_dir(node.data_dir.join("audit/issuance"))?.count() > 1).then_some(()))
+    })
+    .await?;
+
+    // Old events go first, then new ones are lost, and the store still takes changes.
+    small.leave(56 * MIB)?;
+    cluster.condition(node, "audit_retention_cut").await?;
+    small.leave(44 * MIB)?;
+    eventually("a lost event", LIMIT, || async {
+        audit::run(&cluster, node, &mint)?;
+        Ok(chancery_tests::conditions::find(
+            &cluster.status(node)?,
+            "audit_failing",
+        ))
+    })
+    .await?;
+    let id = write(&cluster, node, "/still").await?;
+    ensure!(audit::search(&cluster, node, &format!("-entry {id}"))?.len() == 1);
+
+    small.empty()?;
+    eventually("the event about the gap", LIMIT, || async {
+        Ok(audit::search(&cluster, node, "-event events_lost")?.pop())
+    })
+    .await?;
+    let (is_intact, page) = audit::verify(&node.data_dir, &[])?;
+    ensure!(is_intact, "{page}");
     Ok(())
 }

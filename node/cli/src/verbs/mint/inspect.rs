@@ -86,7 +86,7 @@ impl Inspect {
             "-" => String::from_utf8_lossy(&input::standard_input(session.host())?).into_owned(),
             token => token.to_owned(),
         };
-        let token = find(&text).ok_or(CliError::Flags(
+        let token = find_token(&text).ok_or(CliError::Flags(
             "there is no JWT in the input; a JWT has three parts of letters, digits, - and _, joined by dots",
         ))?;
         let Parts { header, claims } = parse(token)
@@ -128,7 +128,7 @@ impl Inspect {
 }
 
 /// The first JWT in a text, which may be a header, or what a command printed.
-fn find(text: &str) -> Option<&str> {
+pub(crate) fn find_token(text: &str) -> Option<&str> {
     let is_part = |part: &str| {
         !part.is_empty()
             && part
@@ -163,7 +163,7 @@ fn parse(token: &str) -> Result<Parts, &'static str> {
 
 /// Part of [`crate::read_as_every_input`].
 pub(crate) fn read_as_token(bytes: &[u8]) {
-    if let Some(token) = std::str::from_utf8(bytes).ok().and_then(find) {
+    if let Some(token) = std::str::from_utf8(bytes).ok().and_then(find_token) {
         let _ = parse(token).map(|parts| first_audience(&parts.claims));
     }
 }
@@ -329,10 +329,10 @@ mod tests {
             format!("token(spiffe://example.org/web):\n\t{token}\nbundle(a.b.c):\n"),
             format!("\u{feff}\"{token}\","),
         ] {
-            assert_eq!(find(&text), Some(&*token), "{text}");
+            assert_eq!(find_token(&text), Some(&*token), "{text}");
         }
         for text in ["", "a.b.c", "eyJ.eyJ", "eyJ.eyJ.", "eyJ.a.b.c"] {
-            assert_eq!(find(text), None, "{text}");
+            assert_eq!(find_token(text), None, "{text}");
         }
     }
 
@@ -355,7 +355,7 @@ mod tests {
     proptest! {
         #[test]
         fn find_and_parse_any_text_returns(text in "[ey.A-Za-z0-9 _-]{0,60}") {
-            if let Some(token) = find(&text) {
+            if let Some(token) = find_token(&text) {
                 prop_assert_eq!(token.split('.').count(), 3);
                 let _ = parse(token);
             }

@@ -13,6 +13,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+pub(crate) use inspect::find_token;
 pub(crate) use jwt::{Verb as JwtVerb, read_as_token};
 pub(crate) use wit::Verb as WitVerb;
 pub(crate) use x509::Verb as X509Verb;

@@ -1,4 +1,5 @@
-//! Reads the events about swarms from a server's log, as text or JSON, one line at a time.
+//! Reads the events about swarms from a server's log, as text or JSON, or from the output of
+//! `audit export`, one line at a time.
 //!
 //! A line may have a prefix, as journald and `kubectl logs` add it. Text that merely quotes an event
 //! is not an event: callers choose some of the values in a log.
@@ -83,7 +84,7 @@ fn read_failed(path: &str) -> impl FnOnce(io::Error) -> CliError {
 type Fields = BTreeMap<String, String>;
 
 /// The event of a line; `None` for any other line.
-fn parse(line: &str) -> Option<Event> {
+pub(super) fn parse(line: &str) -> Option<Event> {
     if !line.contains("swarm_") {
         return None;
     }
@@ -194,7 +195,9 @@ fn json_fields(object: BTreeMap<String, Value>) -> Option<Fields> {
         Value::String(text) => (name, text),
         other => (name, other.to_string()),
     };
-    (object.get("target")? == TARGET).then(|| object.into_iter().map(text).collect())
+    let is_exported = object.contains_key("index") && object.contains_key("source");
+    let is_event = is_exported || object.get("target")? == TARGET;
+    is_event.then(|| object.into_iter().map(text).collect())
 }
 
 #[cfg(test)]

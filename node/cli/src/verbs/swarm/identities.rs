@@ -19,6 +19,8 @@ pub(super) struct Identities {
     by_id: BTreeMap<String, Member>,
     revoked: BTreeSet<String>,
     incomplete_nodes: BTreeSet<u64>,
+    /// Longest lifetime of an identity in seconds; 0 if no server has answered.
+    pub(super) lifetime: i64,
 }
 
 /// An identity and its position in the swarm.
@@ -74,6 +76,7 @@ impl Identities {
         let mut client = client(session).await?;
         let swarm = get_swarm(session, &mut client, name).await?;
         let prefix = &template_of(&swarm)?.prefix;
+        self.lifetime = template_of(&swarm)?.lifetime.into();
         for revocation in &swarm.revocations {
             self.revoke(revocation.id.clone())?;
         }
@@ -134,6 +137,11 @@ impl Identities {
     /// Nodes whose identities the server may not have listed.
     pub(super) fn incomplete_nodes(&self) -> Vec<u64> {
         self.incomplete_nodes.iter().copied().collect()
+    }
+
+    /// Takes note of nodes whose audit logs have supplied their identities.
+    pub(super) fn complete(&mut self, is_complete: impl Fn(u64) -> bool) {
+        self.incomplete_nodes.retain(|node| !is_complete(*node));
     }
 
     /// All identities, ordered by SPIFFE ID.

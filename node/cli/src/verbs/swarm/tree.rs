@@ -2,17 +2,21 @@
 
 use std::fs::File;
 use std::io::Read;
+use std::path::{Path, PathBuf};
 
 use chancery_api::chancery::swarm::v1::{ListIdentitiesResponse, LiveIdentity};
+use chancery_audit_log::read::{self, Cursor, Match, Start};
+use chancery_audit_log::{LogName, Timestamp};
 use clap::Args;
 
-use super::audit_log::{Event, Log};
+use super::audit_log::{self, Event, Log};
 use super::drawing::Drawing;
 use super::identities::{Identities, Member};
 use super::{Name, pretty};
 use crate::error::CliError;
 use crate::paint::Paint;
 use crate::session::{Common, Session};
+use crate::verbs::audit::Reading;
 use crate::{input, output, text};
 
 /// `swarm tree`.
@@ -21,11 +25,11 @@ use crate::{input, output, text};
     chancery swarm tree research\n  \
     chancery swarm tree research -depth 0\n  \
     chancery swarm tree research -task survey -limit 0\n  \
-    chancery swarm tree research -auditLog node-1.log -auditLog node-2.log\n\n\
+    chancery swarm tree research -auditLog /var/lib/chancery/audit\n\n\
     An agent's SPIFFE ID is that of its task, followed by the segments down to its own. -output json lists all \
     identities with their full IDs, whatever -depth and -limit are.\n\n\
-    A node remembers only the identities that it has minted since its start. -auditLog adds the others, also if no \
-    server answers.")]
+    A node remembers only the identities that it has minted since its start. The others come from its audit \
+    log. -auditLog adds those of nodes that do not answer, also if no server does.")]
 pub(crate) struct Tree {
     #[command(flatten)]
     name: Name,
@@ -38,9 +42,9 @@ pub(crate) struct Tree {
     /// Maximum number of tasks or agents to show directly below a line; 0 shows all
     #[arg(long, value_name = "N", default_value_t = 20)]
     limit: usize,
-    /// Log of a server, as text or JSON, whose identities are added; - reads standard input; may be
-    /// repeated
-    #[arg(long = "auditLog", value_name = "FILE")]
+    /// Adds the identities in an audit directory, in the output of `audit export`, or in a server's log as
+    /// text or JSON; - reads standard input; may be repeated
+    #[arg(long = "auditLog", value_name = "PATH")]
     audit_log: Vec<String>,
     #[command(flatten)]
     pub(super) common: Common,
@@ -59,26 +63,47 @@ impl Tree {
                 error.with_causes()
             )),
         }
-        let incomplete_nodes = identities.incomplete_nodes();
-        if !incomplete_nodes.is_empty() {
-            let nodes = pretty::nodes(&incomplete_nodes);
-            warnings.push(match self.audit_log.is_empty() {
-                true => format!(
-                    "identities of {nodes} may be missing (unreachable, restarted, or too many); add them with \
-                     -auditLog FILE"
-                ),
-                false => format!("identities of {nodes} are complete only if -auditLog names the logs of {nodes}"),
-            });
-        }
         let (name, now_unix_s) = (self.name.get(), session.now_unix_s());
         let filter = Filter {
             swarm: &name,
             task,
             now_unix_s,
         };
+        if !identities.incomplete_nodes().is_empty() {
+            let mut reading = Reading::of_server(session, Cursor::default())
+                .await?
+                .quiet();
+            // If it fails, the warning below names the nodes.
+            if filter
+                .add_audit_logs(session, &mut reading, &mut identities)
+                .await
+                .is_ok()
+            {
+                identities.complete(|node| reading.is_complete(node));
+            }
+        }
+        let incomplete_nodes = identities.incomplete_nodes();
+        if !incomplete_nodes.is_empty() {
+            let nodes = pretty::nodes(&incomplete_nodes);
+            warnings.push(match self.audit_log.is_empty() {
+                true => format!(
+                    "identities of {nodes} may be missing (unreachable, or its audit log lacks them); add them with \
+                     -auditLog PATH"
+                ),
+                false => format!("identities of {nodes} are complete only if -auditLog names the logs of {nodes}"),
+            });
+        }
         for path in &self.audit_log {
             warnings.extend(match path.as_str() {
                 "-" => filter.add_log(session.host().stdin, path, &mut identities)?,
+                _ if Path::new(path).is_dir() => {
+                    let mut reading =
+                        Reading::of_directories(&[PathBuf::from(path)], Cursor::default())?;
+                    filter
+                        .add_audit_logs(session, &mut reading, &mut identities)
+                        .await?
+                        .warnings(&filter, path)
+                }
                 _ => filter.add_log(&mut open(path)?, path, &mut identities)?,
             });
         }
@@ -120,41 +145,104 @@ impl Filter<'_> {
         path: &str,
         identities: &mut Identities,
     ) -> Result<Vec<String>, CliError> {
-        let (mut has_swarm, mut damaged) = (false, 0);
-        let mut log = Log::new(reader, path)?;
+        let (mut log, mut seen) = (Log::new(reader, path)?, Seen::default());
         while let Some(event) = log.next_event()? {
-            match event {
-                Event::Credential {
-                    swarm,
-                    task,
-                    identity,
-                } if swarm == self.swarm => {
-                    has_swarm = true;
-                    let is_wanted = self.task.is_none_or(|wanted| wanted == task);
-                    if is_wanted && identity.ends_at > self.now_unix_s {
-                        match Member::with_task(identity, &task) {
-                            Some(member) => identities.add(member)?,
-                            None => damaged += 1,
-                        }
-                    }
+            self.add(event, identities, &mut seen)?;
+        }
+        Ok(seen.warnings(self, path))
+    }
+
+    /// The same for audit logs.
+    async fn add_audit_logs(
+        &self,
+        session: &mut Session<'_, '_>,
+        reading: &mut Reading,
+        identities: &mut Identities,
+    ) -> Result<Seen, CliError> {
+        let mut seen = Seen::default();
+        let of_swarm = Match::new(&["swarm"], self.swarm);
+        let revocations = read::Filter {
+            matches: vec![Match::new(&["event"], "swarm_revoked"), of_swarm.clone()],
+            ..read::Filter::default()
+        };
+        let live = read::Filter {
+            since: Some(Timestamp::from_seconds(
+                self.now_unix_s - identities.lifetime,
+            )),
+            includes_valid: true,
+            matches: vec![of_swarm],
+            until: None,
+        };
+        // A server knows better which revocations are in force.
+        let offline = (!reading.is_of_server()).then_some((LogName::Admin, revocations));
+        for (log, filter) in offline.into_iter().chain([(LogName::Issuance, live)]) {
+            reading
+                .begin(session, &[log], Start::Oldest, &filter)
+                .await?;
+            while let records = reading.next(session).await?
+                && !records.is_empty()
+            {
+                for event in records
+                    .iter()
+                    .filter_map(|record| audit_log::parse(&record.line()))
+                {
+                    self.add(event, identities, &mut seen)?;
                 }
-                Event::Revoked { id, until } if until > self.now_unix_s => identities.revoke(id)?,
-                Event::Damaged => damaged += 1,
-                Event::Credential { .. } | Event::Revoked { .. } => {}
             }
         }
+        Ok(seen)
+    }
+
+    fn add(
+        &self,
+        event: Event,
+        identities: &mut Identities,
+        seen: &mut Seen,
+    ) -> Result<(), CliError> {
+        match event {
+            Event::Credential {
+                swarm,
+                task,
+                identity,
+            } if swarm == self.swarm => {
+                seen.has_swarm = true;
+                let is_wanted = self.task.is_none_or(|wanted| wanted == task);
+                if is_wanted && identity.ends_at > self.now_unix_s {
+                    match Member::with_task(identity, &task) {
+                        Some(member) => identities.add(member)?,
+                        None => seen.damaged += 1,
+                    }
+                }
+            }
+            Event::Revoked { id, until } if until > self.now_unix_s => identities.revoke(id)?,
+            Event::Damaged => seen.damaged += 1,
+            Event::Credential { .. } | Event::Revoked { .. } => {}
+        }
+        Ok(())
+    }
+}
+
+/// What a log had.
+#[derive(Default)]
+struct Seen {
+    has_swarm: bool,
+    damaged: usize,
+}
+
+impl Seen {
+    fn warnings(&self, filter: &Filter<'_>, path: &str) -> Vec<String> {
         let mut warnings = Vec::new();
-        if !has_swarm {
+        if !self.has_swarm {
             warnings.push(format!(
                 "{path} has no credentials of swarm {:?}",
-                self.swarm
+                filter.swarm
             ));
         }
-        if damaged > 0 {
-            let lines = text::count(damaged, "damaged line", "damaged lines");
+        if self.damaged > 0 {
+            let lines = text::count(self.damaged, "damaged line", "damaged lines");
             warnings.push(format!("{path}: skipped {lines}"));
         }
-        Ok(warnings)
+        warnings
     }
 }
 

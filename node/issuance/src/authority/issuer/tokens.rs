@@ -64,7 +64,7 @@ impl Issuer {
     }
 
     /// Signs the JWT-SVID of a workload. `id` is the SPIFFE ID of its registration entry.
-    pub async fn sign_jwt_svid(
+    pub(crate) async fn sign_jwt_svid(
         &self,
         id: &SpiffeId,
         entry: &Entry,
@@ -76,7 +76,7 @@ impl Issuer {
     }
 
     /// Signs the JWT-SVID that an administrator requested, without a `jti` claim.
-    pub async fn mint_jwt(
+    pub(crate) async fn mint_jwt(
         &self,
         id: &SpiffeId,
         audience: Vec<String>,
@@ -87,7 +87,7 @@ impl Issuer {
     }
 
     /// Signs a JWT-SVID. A CredentialComposer plugin may change its claims.
-    pub async fn sign_jwt(
+    pub(crate) async fn sign_jwt(
         &self,
         id: &SpiffeId,
         audience: Vec<String>,
@@ -125,7 +125,7 @@ impl Issuer {
     }
 
     /// Signs a WIT-SVID with SPIRE's claims. `ttl` is in seconds; the default if 0 or less.
-    pub async fn sign_wit_svid(
+    pub(crate) async fn sign_wit_svid(
         &self,
         id: &SpiffeId,
         confirmation: Confirmation,
@@ -145,7 +145,7 @@ impl Issuer {
     }
 
     /// Signs the WIT-SVID of an identity of a swarm.
-    pub async fn sign_swarm_wit(
+    pub(crate) async fn sign_swarm_wit(
         &self,
         id: &SpiffeId,
         confirmation: Confirmation,
@@ -184,7 +184,7 @@ impl Issuer {
     }
 
     /// Signs a Workload Authorization Grant.
-    pub async fn sign_wag(
+    pub(crate) async fn sign_wag(
         &self,
         id: &SpiffeId,
         request: WagRequest<'_>,

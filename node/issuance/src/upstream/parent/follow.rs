@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use chancery_api::chancery::audit::v1::Checkpoint;
 use chancery_api::chancery::nested::v1::nested_client::NestedClient;
 use chancery_api::chancery::nested::v1::{AttachRequest, AttachResponse};
 use chancery_api::spire::api::types;
@@ -25,6 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const POLL_FOR: Duration = Duration::from_secs(600);
 /// How often this cluster reports to a parent that supports push.
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
+/// How often it looks for new checkpoints of the audit logs to report.
+const CHECKPOINTS_INTERVAL: Duration = Duration::from_secs(10);
 /// The parent counts as lost after this time without an answer.
 const LOST: Duration = Duration::from_secs(30);
 /// A connection that lasted this long resets the backoff.
@@ -52,6 +55,7 @@ pub(super) async fn follow(
             ..News::default()
         },
         heard_at: Instant::now(),
+        reported_checkpoints: Vec::new(),
     };
     follower.run().await
 }
@@ -62,6 +66,7 @@ struct Follower<'a> {
     bundles: mpsc::Sender<Bundle>,
     news: News,
     heard_at: Instant,
+    reported_checkpoints: Vec<Checkpoint>,
 }
 
 /// Why a connection ended.
@@ -143,6 +148,8 @@ impl Follower<'_> {
         } = attached;
         let mut answer = Some(first);
         let mut report_at = Instant::now() + REPORT_INTERVAL;
+        let mut checks =
+            tokio::time::interval_at(Instant::now() + CHECKPOINTS_INTERVAL, CHECKPOINTS_INTERVAL);
         loop {
             if let Some(answer) = answer.take() {
                 let bundle = answer.bundle.unwrap_or_default();
@@ -161,6 +168,11 @@ impl Follower<'_> {
                     }
                     report_at = Instant::now();
                 }
+                _ = checks.tick() => {
+                    if (self.parent.local_cluster)().audit_checkpoints != self.reported_checkpoints {
+                        report_at = Instant::now();
+                    }
+                }
                 () = tokio::time::sleep_until(report_at) => {
                     let is_sent = requests.try_send(self.report()).is_ok();
                     report_at = Instant::now() + if is_sent { REPORT_INTERVAL } else { REPORT_AGAIN };
@@ -173,8 +185,12 @@ impl Follower<'_> {
     /// The report about this cluster.
     fn report(&mut self) -> AttachRequest {
         let keys_in_use = self.keys_in_use.borrow_and_update().clone();
+        let local = (self.parent.local_cluster)();
+        self.reported_checkpoints
+            .clone_from(&local.audit_checkpoints);
         AttachRequest {
-            cluster_id: (self.parent.local_cluster)().cluster_id,
+            cluster_id: local.cluster_id,
+            audit_checkpoints: local.audit_checkpoints,
             name: self.parent.name.clone(),
             version: self.parent.version.clone(),
             jwt_key_ids: keys_in_use.jwt_key_ids,

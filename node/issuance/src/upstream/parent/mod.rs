@@ -35,6 +35,8 @@ pub struct LocalCluster {
     pub bundle_sequence: u64,
     /// Sequence number of the parent's bundle when it was last recorded; 0 if it never was.
     pub upstream_sequence: u64,
+    /// The latest checkpoints of the audit logs of its members.
+    pub audit_checkpoints: Vec<chancery_api::chancery::audit::v1::Checkpoint>,
 }
 
 /// Reads the current values. It is called often, so it must be fast.

@@ -1,0 +1,67 @@
+//! The files of the audit log.
+//!
+//! An audit directory has one folder for each [`LogName`]. A log is a chain of segments, and each
+//! segment is a Merkle log in the format of <https://c2sp.org/tlog-tiles>:
+//!
+//! ```text
+//! admin/20260131T120000.000Z/
+//!     key                  public key of the node that wrote the segment
+//!     checkpoint           size and root hash, signed
+//!     tile/entries/000     256 events, each a line of JSON after two bytes of length
+//!     tile/0/000           their hashes
+//!     finished             size on disk, once the segment takes no more events
+//! ```
+//!
+//! The first event of a segment has the size and root hash of the previous one. So retention can
+//! delete old segments, and each remaining one is still a whole log for other verifiers.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | [`mod@write`] | appends events, signs checkpoints, recovers after a crash, deletes old segments |
+//! | [`read`] | searches a log, and merges the logs of several nodes |
+//! | [`verify`] | checks a copy |
+//!
+//! This crate starts no threads and uses no network. Callers supply the time of events.
+
+mod bundle;
+mod checkpoint;
+mod event;
+mod layout;
+mod merkle;
+mod names;
+pub mod read;
+mod timestamp;
+pub mod verify;
+pub mod write;
+
+#[cfg(test)]
+mod tests;
+
+pub use checkpoint::{Checkpoint, PublicKey, SigningKey};
+pub use event::{Event, Events, fingerprint, join_token_name};
+pub use layout::find_directories;
+pub use names::{LogName, Origin, SegmentName, Writer};
+pub use timestamp::Timestamp;
+
+/// Parses `bytes` as every kind of file of the audit log, for the fuzz target.
+///
+/// # Panics
+/// If something that was parsed is written differently.
+pub fn read_as_every_input(bytes: &[u8]) {
+    for frame in bundle::frames(bytes) {
+        let _ = (
+            event::Head::of(frame.event).map(|head| head.time()),
+            event::Link::of(frame.event),
+        );
+    }
+    let _ = verify::Kept::default().read(&mut &*bytes, "-");
+    let _ = read::Cursor::parse(bytes);
+    let text = String::from_utf8_lossy(bytes);
+    let _ = Checkpoint::parse(&text);
+    if let Some(key) = PublicKey::parse(&text) {
+        assert_eq!(PublicKey::parse(&key.to_string()), Some(key));
+    }
+    if let Some(origin) = Origin::parse(&text) {
+        assert_eq!(origin.to_string(), text);
+    }
+}

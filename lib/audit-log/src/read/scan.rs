@@ -1,0 +1,228 @@
+//! Searches the files of one log. There is no index: it reads every bundle within the time range.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use chancery_base::environment::Stopwatch;
+
+use super::filter::Matcher;
+use super::{Change, Filter, Page, Position, Record, Start};
+use crate::bundle::{Frame, frames};
+use crate::event::Head;
+use crate::layout::{SegmentDir, segments};
+use crate::merkle::WIDTH;
+use crate::{LogName, Origin, SegmentName, Timestamp, Writer};
+
+/// A page ends after this many bytes of events, or after this time.
+const PAGE_BYTES: usize = 512 << 10;
+const PAGE_TIME: Duration = Duration::from_secs(1);
+/// Most warnings of a page.
+const WARNINGS_MAX: usize = 8;
+
+/// One page of the log `log` in the audit directory `directory`. A server may write to it meanwhile.
+///
+/// # Errors
+/// A file exists, but cannot be read.
+pub fn page(directory: &Path, log: LogName, start: Start, filter: &Filter) -> io::Result<Page> {
+    let log_dir = directory.join(log.as_str());
+    let names = segments(&log_dir)?;
+    let from = match start {
+        Start::Oldest => None,
+        Start::At(position) => Some(position),
+        Start::Last(count) => before_end(&log_dir, &names, count)?,
+    };
+    let mut scan = Scan {
+        log,
+        filter,
+        matcher: Matcher::new(&filter.matches),
+        began: Stopwatch::start(),
+        bytes: 0,
+        page: Page {
+            next: from,
+            ..Page::default()
+        },
+    };
+    if let Some(oldest) = names.first() {
+        scan.warn_of_deleted(&SegmentDir::new(&log_dir, *oldest), *oldest, from)?;
+    }
+    for segment in names {
+        let index = match from {
+            Some(from) if segment < from.segment => continue,
+            Some(from) if segment == from.segment => from.index,
+            _ => 0,
+        };
+        let dir = SegmentDir::new(&log_dir, segment);
+        scan.segment(&dir, Position { segment, index })?;
+        if scan.page.has_more {
+            break;
+        }
+    }
+    Ok(scan.page)
+}
+
+/// The newest change in the admin log of an audit directory, and the node that recorded it.
+///
+/// # Errors
+/// As [`page`].
+pub fn last_change(directory: &Path) -> io::Result<Option<(Writer, Change)>> {
+    let log_dir = directory.join(LogName::Admin.as_str());
+    let mut bundle = Vec::new();
+    for name in segments(&log_dir)?.into_iter().rev() {
+        let dir = SegmentDir::new(&log_dir, name);
+        for number in (0..dir.size()?.div_ceil(WIDTH)).rev() {
+            dir.read_bundle(number, &mut bundle)?;
+            let changes = frames(&bundle).filter_map(|frame| Change::of(frame.event));
+            if let Some(change) = changes.last() {
+                return Ok(dir.key()?.map(|key| (key.writer, change)));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// The position `count` events before the end; `None` if the log has fewer.
+fn before_end(
+    log_dir: &Path,
+    names: &[SegmentName],
+    mut count: u64,
+) -> io::Result<Option<Position>> {
+    for segment in names.iter().copied().rev() {
+        let size = SegmentDir::new(log_dir, segment).size()?;
+        match size.checked_sub(count) {
+            Some(index) => return Ok(Some(Position { segment, index })),
+            None => count -= size,
+        }
+    }
+    Ok(None)
+}
+
+struct Scan<'a> {
+    log: LogName,
+    filter: &'a Filter,
+    matcher: Matcher,
+    began: Stopwatch,
+    bytes: usize,
+    page: Page,
+}
+
+impl Scan<'_> {
+    /// Warns if the reader asks for events before the oldest segment, and there were some.
+    fn warn_of_deleted(
+        &mut self,
+        dir: &SegmentDir,
+        oldest: SegmentName,
+        from: Option<Position>,
+    ) -> io::Result<()> {
+        let is_wanted = match from {
+            Some(from) => from.segment < oldest,
+            None => self.filter.since.is_some_and(|since| since < oldest.time()),
+        };
+        let Some(link) = is_wanted.then(|| dir.link()).transpose()?.flatten() else {
+            return Ok(());
+        };
+        let has_read_all = |from: Position| {
+            from.segment.to_string() == link.segment && Some(from.index) >= link.size
+        };
+        if !from.is_some_and(has_read_all) {
+            self.warn(format!("events before {} are deleted", oldest.time()));
+        }
+        Ok(())
+    }
+
+    /// Adds the events of a segment from `at` on, until the page is full.
+    fn segment(&mut self, dir: &SegmentDir, mut at: Position) -> io::Result<()> {
+        let Some(key) = dir.key()? else {
+            self.warn_of_damage(at.segment);
+            return Ok(());
+        };
+        let origin = Origin {
+            writer: key.writer,
+            log: self.log,
+            segment: at.segment,
+        };
+        // Read before the events, so that a growing segment never seems too short.
+        let signed = dir.checkpoint()?.flatten().map_or(0, |found| found.size);
+        if let Some(since) = self
+            .filter
+            .since
+            .filter(|_| at.index == 0 && !self.includes_valid())
+        {
+            at.index = dir.last_bundle_before(since)? * WIDTH;
+        }
+        let mut bundle = Vec::new();
+        loop {
+            let number = at.index / WIDTH;
+            if let Some(until) = self.filter.until
+                && dir.first_time(number)?.is_some_and(|first| first > until)
+            {
+                return Ok(());
+            }
+            dir.read_bundle(number, &mut bundle)?;
+            let may_match = self.matcher.may_match_in(&bundle);
+            let unread = frames(&bundle).take(WIDTH as usize);
+            for frame in unread.skip((at.index % WIDTH) as usize) {
+                if may_match && self.bytes >= PAGE_BYTES {
+                    self.page.has_more = true;
+                    break;
+                }
+                if may_match && self.matcher.matches(frame.event) {
+                    self.event(&origin, frame);
+                }
+                at.index += 1;
+            }
+            self.page.next = Some(at);
+            let is_last = at.index / WIDTH == number;
+            self.page.has_more |= !is_last && self.began.elapsed() >= PAGE_TIME;
+            if self.page.has_more {
+                return Ok(());
+            }
+            if is_last {
+                if at.index < signed {
+                    self.warn_of_damage(at.segment);
+                }
+                return Ok(());
+            }
+        }
+    }
+
+    /// Adds an event if it is within the time range.
+    fn event(&mut self, origin: &Origin, frame: Frame<'_>) {
+        let Some(time) = Head::of(frame.event).and_then(|head| head.time()) else {
+            return self.warn_of_damage(origin.segment);
+        };
+        let is_early = |since: Timestamp| {
+            let is_valid = || self.matcher.valid_until(frame.event) >= Some(since);
+            time < since && !(self.includes_valid() && is_valid())
+        };
+        if self.filter.since.is_some_and(is_early) || self.filter.until.is_some_and(|t| time > t) {
+            return;
+        }
+        let json = str::from_utf8(frame.event.trim_ascii_end()).ok();
+        let json = json.filter(|_| frame.is_intact);
+        match json.and_then(|json| Record::new(origin.clone(), json.to_owned())) {
+            Some(record) => {
+                self.bytes += frame.event.len();
+                self.page.records.push(record);
+            }
+            None => self.warn_of_damage(origin.segment),
+        }
+    }
+
+    fn includes_valid(&self) -> bool {
+        self.filter.includes_valid && self.log == LogName::Issuance
+    }
+
+    fn warn_of_damage(&mut self, segment: SegmentName) {
+        self.warn(format!(
+            "segment {segment} is damaged, and events were skipped; run `chancery audit verify`"
+        ));
+    }
+
+    fn warn(&mut self, warning: String) {
+        let warnings = &mut self.page.warnings;
+        if warnings.len() < WARNINGS_MAX && !warnings.contains(&warning) {
+            warnings.push(warning);
+        }
+    }
+}

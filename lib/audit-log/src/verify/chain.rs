@@ -1,0 +1,236 @@
+//! Checks one log of one directory: each segment, and the links between them.
+
+use std::io;
+use std::path::Path;
+
+use serde::Deserialize;
+
+use super::segment::{Check, Checked};
+use super::{LogReport, Run};
+use crate::checkpoint::encode_hash;
+use crate::event::{Head, Link};
+use crate::layout::{SegmentDir, segments};
+use crate::{LogName, Origin, SegmentName, Timestamp, Writer};
+
+/// Events after which progress is reported.
+const PROGRESS_EVERY: u64 = 1 << 16;
+
+/// A log that was checked.
+pub(super) struct Chain {
+    pub(super) log: LogName,
+    /// The segments that are there, oldest first.
+    pub(super) origins: Vec<Origin>,
+    /// Retention has deleted the segments up to this one.
+    pub(super) deleted_through: Option<SegmentName>,
+    /// Segments that were reported as missing.
+    pub(super) missing: Vec<SegmentName>,
+}
+
+/// The fields of the events that verification reads.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Fields {
+    through: String,
+    count: u64,
+    name: String,
+    action: String,
+    from_log_index: u64,
+    to_log_index: u64,
+}
+
+impl Run<'_> {
+    pub(super) fn check_log(&mut self, directory: &Path, log: LogName) -> io::Result<()> {
+        let log_dir = directory.join(log.as_str());
+        let names = segments(&log_dir)?;
+        let mut chain = Chain {
+            log,
+            origins: Vec::new(),
+            deleted_through: None,
+            missing: Vec::new(),
+        };
+        let mut report = LogReport::new(directory, log);
+        let mut previous: Option<(Origin, Checked)> = None;
+        let mut before_oldest = None;
+        for (number, name) in names.iter().copied().enumerate() {
+            let dir = SegmentDir::new(&log_dir, name);
+            let is_newest = number + 1 == names.len();
+            let link = dir.link()?;
+            let checked = self.check_segment(&dir, name, is_newest, &mut chain, &mut report)?;
+            let linked = link
+                .as_ref()
+                .and_then(|link| SegmentName::parse(&link.segment));
+            match number.checked_sub(1).map(|before| names[before]) {
+                None => before_oldest = linked,
+                Some(before) if linked == Some(before) => {
+                    if let (Some(link), Some(previous)) = (&link, &previous) {
+                        self.check_link(&log_dir, link, previous, checked.as_ref());
+                    }
+                }
+                Some(before) => match linked.filter(|linked| *linked > before) {
+                    Some(linked) => self.segment_is_missing(&log_dir, &mut chain, linked),
+                    None => self.problem(&dir.0, format!("it does not continue segment {before}")),
+                },
+            }
+            previous = checked;
+        }
+        if let Some(linked) = before_oldest.filter(|linked| Some(*linked) > chain.deleted_through) {
+            self.segment_is_missing(&log_dir, &mut chain, linked);
+        }
+        if let Some((_, newest)) = previous.filter(|(_, c)| c.problems.is_empty())
+            && newest.kept_latest > newest.size
+        {
+            let more = newest.kept_latest - newest.size;
+            self.warn(&log_dir, format!(
+                "a checkpoint that the nodes kept covers {more} more events: the log was copied earlier, or shortened"
+            ));
+        }
+        if !names.is_empty() {
+            self.report.logs.push(report);
+            self.chains.push((log_dir, chain));
+        }
+        Ok(())
+    }
+
+    /// `None` if the segment has no key.
+    fn check_segment(
+        &mut self,
+        dir: &SegmentDir,
+        segment: SegmentName,
+        is_newest: bool,
+        chain: &mut Chain,
+        report: &mut LogReport,
+    ) -> io::Result<Option<(Origin, Checked)>> {
+        let Some(key) = dir.key()? else {
+            self.problem(&dir.0, "its key is missing or damaged".to_owned());
+            chain.missing.push(segment);
+            return Ok(None);
+        };
+        let origin = Origin {
+            writer: key.writer.clone(),
+            log: chain.log,
+            segment,
+        };
+        let keys = self.keys.entry(key.writer.clone()).or_default();
+        keys.insert(key.to_string());
+        let check = Check {
+            dir,
+            origin: &origin,
+            key: &key,
+            kept: self.kept.of(&origin),
+            is_newest,
+        };
+        let mut last = None;
+        let checked = check.run(&mut |head, event, is_signed| {
+            self.visit(dir, &key.writer, chain, head, event, is_signed);
+            if report.first.is_none() {
+                report.first = head.time();
+            }
+            last = Some(head.index);
+        })?;
+        for problem in &checked.problems {
+            self.problem(&dir.0, problem.clone());
+        }
+        report.add(&key.writer, &checked);
+        report.last = last
+            .map(|index| last_time(dir, index))
+            .transpose()?
+            .flatten();
+        chain.origins.push(origin.clone());
+        Ok(Some((origin, checked)))
+    }
+
+    /// Reads what an event says about the log or the cluster. Nothing is excused by an unsigned event.
+    fn visit(
+        &mut self,
+        dir: &SegmentDir,
+        writer: &Writer,
+        chain: &mut Chain,
+        head: Head<'_>,
+        event: &[u8],
+        is_signed: bool,
+    ) {
+        self.report.events += 1;
+        if self.report.events.is_multiple_of(PROGRESS_EVERY) {
+            (self.progress)(self.report.events);
+        }
+        let fields = || serde_json::from_slice::<Fields>(event).unwrap_or_default();
+        let has = |text: &[u8]| memchr::memmem::find(event, text).is_some();
+        let index = head.index;
+        match head.name {
+            b"segments_deleted" if is_signed => {
+                let through = SegmentName::parse(&fields().through);
+                chain.deleted_through = chain.deleted_through.max(through);
+            }
+            b"events_lost" if fields().count > 0 => {
+                let count = fields().count;
+                self.warn(
+                    &dir.0,
+                    format!("event {index}: the node could not write {count} events"),
+                );
+            }
+            b"changes_missed" => {
+                let (from, to) = (fields().from_log_index, fields().to_log_index);
+                self.warn(&dir.0, format!(
+                    "event {index}: this node did not record log entries {from} to {to}; other nodes may have them"
+                ));
+            }
+            b"state_changed" if is_signed && has(b"\"object\":\"member\"") => {
+                let Fields { name, action, .. } = fields();
+                if let Ok(node) = name.parse() {
+                    let cluster = writer.cluster.clone();
+                    *self.members.entry(Writer { cluster, node }).or_default() |=
+                        action == "deleted";
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Compares a segment with what the next one says about it.
+    fn check_link(
+        &mut self,
+        log_dir: &Path,
+        link: &Link,
+        (origin, checked): &(Origin, Checked),
+        next: Option<&(Origin, Checked)>,
+    ) {
+        let is_same_writer = next.is_none_or(|(next, _)| next.writer == origin.writer);
+        let size = checked.size;
+        let problem = match link.size {
+            _ if !checked.problems.is_empty() => return,
+            None => "the node found it damaged at its next start".to_owned(),
+            Some(linked) if linked != size => format!(
+                "its length was changed: it has {size} events, the next segment says {linked}"
+            ),
+            Some(_) if link.root != Some(encode_hash(&checked.root)) => {
+                "it was changed and signed again: its root hash differs from that in the next segment".to_owned()
+            }
+            Some(_) if checked.kept_latest > size => format!(
+                "it was shortened and signed again: it has {size} events, a kept checkpoint covers {}",
+                checked.kept_latest
+            ),
+            // A node with a new ID cannot sign the end of its old segment; the link covers it.
+            Some(_) if checked.signed < size && is_same_writer => {
+                format!("events {} to {} have no checkpoint", checked.signed, size - 1)
+            }
+            Some(_) => return,
+        };
+        self.problem(&SegmentDir::new(log_dir, origin.segment).0, problem);
+    }
+
+    fn segment_is_missing(&mut self, log_dir: &Path, chain: &mut Chain, segment: SegmentName) {
+        chain.missing.push(segment);
+        self.problem(
+            log_dir,
+            format!("segment {segment} is missing, and retention did not delete it"),
+        );
+    }
+}
+
+/// Time of the last event of the bundle that has `index`.
+fn last_time(dir: &SegmentDir, index: u64) -> io::Result<Option<Timestamp>> {
+    let mut bundle = Vec::new();
+    dir.read_bundle(index / crate::merkle::WIDTH, &mut bundle)?;
+    let last = crate::bundle::frames(&bundle).last();
+    Ok(last.and_then(|last| Head::of(last.event)?.time()))
+}

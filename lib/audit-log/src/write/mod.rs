@@ -1,0 +1,232 @@
+//! Writes one log of a node.
+//!
+//! One thread calls [`Log::append`], which only writes to the page cache. Another one calls the slow
+//! methods, which sync, sign and delete; they block the first thread only to finish a segment.
+//! A process never continues a segment of an earlier one.
+
+mod files;
+mod recover;
+mod retention;
+mod segment;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+pub use self::recover::Recovery;
+pub use self::retention::Retention;
+use self::retention::Sizes;
+use self::segment::Segment;
+use crate::event::Link;
+use crate::layout::segments;
+use crate::{Checkpoint, Events, LogName, Origin, SegmentName, SigningKey, Timestamp};
+
+/// If the clock steps back by more than this, a new segment begins. Smaller steps are hidden.
+const CLOCK_STEP_MICROS: i64 = 1_000_000;
+/// A segment that has grown this much past its size takes no more events, because retention cannot
+/// delete it.
+const OVERGROWN_BYTES: u64 = 128 << 20;
+
+/// One log in an audit directory. Only one process may write to it.
+pub struct Log {
+    dir: PathBuf,
+    name: LogName,
+    key: Arc<SigningKey>,
+    retention: Retention,
+    /// Held during the slow methods. It is locked before `state`.
+    sizes: Mutex<Sizes>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    is_recovered: bool,
+    open: Option<Segment>,
+    /// The segment before the open or the next one.
+    previous: Option<Link>,
+    /// What was found in the last segment of the previous process, until an event has it.
+    recovery: Option<Recovery>,
+    checkpoint: Option<Checkpoint>,
+}
+
+impl Log {
+    /// The log `name` in the audit directory `directory`. It touches no file yet.
+    pub fn new(
+        directory: &Path,
+        name: LogName,
+        key: Arc<SigningKey>,
+        retention: Retention,
+    ) -> Self {
+        Self {
+            dir: directory.join(name.as_str()),
+            name,
+            key,
+            retention,
+            sizes: Mutex::default(),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Finishes the segment that the previous process left open, if there is one. Returns what it
+    /// found, until the next event is appended.
+    ///
+    /// # Errors
+    /// The files cannot be read or written. Call it again.
+    pub fn recover(&self) -> io::Result<Option<Recovery>> {
+        let mut state = self.state();
+        if !state.is_recovered {
+            if let Some(name) = segments(&self.dir)?.pop() {
+                let last = recover::last_segment(&self.dir, self.name, name, &self.key)?;
+                state.previous = Some(last.link);
+                (state.recovery, state.checkpoint) = (last.recovery, last.checkpoint);
+            }
+            state.is_recovered = true;
+        }
+        Ok(state.recovery.clone())
+    }
+
+    /// Appends events. They survive the end of the process, and after [`Log::sync`] a power failure.
+    ///
+    /// # Errors
+    /// Some or all of them are not in the log. Later events are not affected.
+    pub fn append(&self, now: Timestamp, events: &Events) -> io::Result<()> {
+        self.recover()?;
+        let must_end = |open: &Segment| {
+            now.micros() < open.last_time.micros() - CLOCK_STEP_MICROS
+                || open.bytes() > self.retention.segment_bytes() + OVERGROWN_BYTES
+        };
+        let must_end = self.state().open.as_ref().is_some_and(must_end);
+        if must_end {
+            self.finish_segment()?;
+        }
+        self.append_to_segment(now, events)
+    }
+
+    fn append_to_segment(&self, now: Timestamp, events: &Events) -> io::Result<()> {
+        let mut state = self.state();
+        let mut open = match state.open.take() {
+            Some(open) => open,
+            None => self.begin_segment(&mut state, now)?,
+        };
+        let appended = open.append(now, events);
+        state.open = Some(open);
+        appended.inspect_err(|error| state.failed(error))
+    }
+
+    fn begin_segment(&self, state: &mut State, now: Timestamp) -> io::Result<Segment> {
+        let previous = state.previous.as_ref();
+        let mut first = Events::default();
+        first
+            .add("segment_started")
+            .field("previous", previous)
+            .optional("recovered", state.recovery.as_ref());
+        let previous = previous.and_then(|link| SegmentName::parse(&link.segment));
+        let origin = Origin {
+            writer: self.key.public().writer.clone(),
+            log: self.name,
+            segment: SegmentName::next(previous, now),
+        };
+        let segment = Segment::create(&self.dir, origin, &self.key, now, &first)?;
+        state.recovery = None;
+        Ok(segment)
+    }
+
+    /// Returns when all events so far are on disk.
+    ///
+    /// # Errors
+    /// A file cannot be written or synced.
+    pub fn sync(&self) -> io::Result<()> {
+        self.flush(&self.sizes(), None)
+    }
+
+    /// Syncs, and signs a checkpoint if the log has grown.
+    ///
+    /// # Errors
+    /// As [`Log::sync`].
+    pub fn sign(&self) -> io::Result<()> {
+        self.flush(&self.sizes(), Some(&self.key))
+    }
+
+    /// The last checkpoint that this node has signed.
+    pub fn checkpoint(&self) -> Option<Checkpoint> {
+        self.state().checkpoint.clone()
+    }
+
+    fn flush(&self, _exclusive: &Sizes, key: Option<&SigningKey>) -> io::Result<()> {
+        let pending = |open: &Segment| (open.origin.segment, open.flush(key));
+        let Some((name, flush)) = self.state().open.as_ref().map(pending) else {
+            return Ok(());
+        };
+        let written = flush.write();
+        let mut state = self.state();
+        // A failed append may have ended the segment meanwhile.
+        let Some(open) = state
+            .open
+            .as_mut()
+            .filter(|open| open.origin.segment == name)
+        else {
+            return written;
+        };
+        match &written {
+            Ok(()) => state.checkpoint = open.flushed(flush).or(state.checkpoint.take()),
+            Err(error) => state.failed(error),
+        }
+        written
+    }
+
+    /// Finishes the open segment if it is large or old enough. Returns whether it did.
+    ///
+    /// # Errors
+    /// As [`Log::finish_segment`].
+    pub fn rotate(&self, now: Timestamp) -> io::Result<bool> {
+        let is_due = |open: &Segment| {
+            open.bytes() >= self.retention.segment_bytes()
+                || now.micros() - open.first_time.micros() >= self.retention.segment_micros()
+        };
+        let is_due = self.state().open.as_ref().is_some_and(is_due);
+        if is_due {
+            self.finish_segment()?;
+        }
+        Ok(is_due)
+    }
+
+    /// Signs the open segment and ends it. The next event begins a new one.
+    ///
+    /// # Errors
+    /// As [`Log::sync`]. The segment stays open.
+    pub fn finish_segment(&self) -> io::Result<()> {
+        let exclusive = self.sizes();
+        // Most of the work is done before appends have to wait.
+        self.flush(&exclusive, None)?;
+        let state = &mut *self.state();
+        let Some(open) = &mut state.open else {
+            return Ok(());
+        };
+        let flush = open.flush(Some(&self.key));
+        flush.write()?;
+        state.checkpoint = open.flushed(flush).or(state.checkpoint.take());
+        open.mark_finished()?;
+        state.previous = state.open.take().map(|open| open.link());
+        Ok(())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn sizes(&self) -> MutexGuard<'_, Sizes> {
+        self.sizes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// Gives up the open segment if somebody has deleted its files. The next one still links to it,
+    /// so that verification reports the loss.
+    fn failed(&mut self, error: &io::Error) {
+        if error.kind() == io::ErrorKind::NotFound
+            && let Some(open) = self.open.take()
+        {
+            self.previous = Some(open.link());
+        }
+    }
+}

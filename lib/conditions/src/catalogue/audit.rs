@@ -1,0 +1,20 @@
+//! Conditions of the audit log.
+
+kinds! {
+    AUDIT_FAILING: "audit_failing", Critical,
+        meaning: "Audit events cannot be written. They are lost, or with `audit.on_failure = \"refuse\"` the node refuses calls.",
+        remedy: "Free disk space for `audit.directory`, or correct its permissions. The node tries again every second.",
+        runbook: "audit.md#if-events-cannot-be-written";
+    AUDIT_CHECKPOINTS_FAILING: "audit_checkpoints_failing", Warning,
+        meaning: "Audit events are not synced, signed or deleted in time, or their checkpoints do not reach the Raft log.",
+        remedy: "Check the disk of `audit.directory`, and whether the cluster takes writes.",
+        runbook: "audit.md#if-events-cannot-be-written";
+    AUDIT_RETENTION_CUT: "audit_retention_cut", Warning,
+        meaning: "Audit events were deleted before their time within the last hour, to leave room for the store on the same disk.",
+        remedy: "Enlarge the disk, lower `audit.issuance.max_size_mib`, or move `audit.directory` to another disk.",
+        runbook: "audit.md#retention";
+    AUDIT_DAMAGED: "audit_damaged", Critical,
+        meaning: "Files of the audit log were changed or deleted by something other than the server. The condition ends after a day or a restart.",
+        remedy: "Copy the audit directory, and run `chancery audit verify` on the copy. The node continues in a new segment.",
+        runbook: "audit.md#verify-a-copy";
+}

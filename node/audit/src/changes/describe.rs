@@ -1,0 +1,351 @@
+//! The rows of the replicated state as the values `before` and `after` of events.
+//!
+//! A value leaves out bookkeeping, such as the serial number of an agent's SVID. So a row that differs
+//! only in that has no event.
+
+use chancery_audit_log::{fingerprint, join_token_name};
+use chancery_raft_store::journal::RowChange;
+use chancery_raft_store::model::{
+    Agent, AuditCheckpoint, Authority, AuthorityKind, BundleAuthority, BundleJwtKey, Child,
+    Cluster, DownstreamCa, EndpointProfile, Entry, FederatedBundle, FederationRelationship,
+    JoinToken, KeyIntent, Member, NodeToken, Revocation, Selector, Swarm, TokenLogin,
+};
+use chancery_raft_store::view::Table;
+use prost::Message;
+use serde_json::{Value, json};
+
+use crate::redact;
+
+/// A change of one object.
+pub(super) struct Described {
+    /// Its kind.
+    pub(super) object: &'static str,
+    pub(super) name: String,
+    /// Null if it did not exist.
+    pub(super) before: Value,
+    pub(super) after: Value,
+}
+
+/// The name of an object, and its value.
+type Named = (String, Value);
+
+pub(super) struct Describer {
+    /// `spiffe://` and the trust domain.
+    root: String,
+}
+
+impl Describer {
+    pub(super) fn new(trust_domain: &str) -> Self {
+        Self {
+            root: format!("spiffe://{trust_domain}"),
+        }
+    }
+
+    /// `None` if only bookkeeping changed.
+    pub(super) fn change(&self, command: &str, row: &RowChange) -> Option<Described> {
+        match Table::of(&row.key)?.0 {
+            Table::Entries => of("entry", row, |entry| self.entry(entry)),
+            Table::Agents => of("agent", row, |agent| self.agent(agent)),
+            Table::JoinTokens => of("join_token", row, join_token),
+            Table::Authorities => of("authority", row, authority),
+            Table::Intents => of("key_slot", row, key_slot),
+            Table::BundleAuthorities => of("bundle_authority", row, |a| self.bundle_authority(a)),
+            Table::FederatedBundles => of("federated_bundle", row, federated_bundle),
+            Table::Relationships => of("federation", row, relationship),
+            Table::DownstreamCas => of("downstream_ca", row, |ca| self.downstream_ca(ca)),
+            Table::Children => of("downstream_cluster", row, |child| self.child(child)),
+            Table::Members => of("member", row, member),
+            Table::NodeTokens => of("node_token", row, node_token),
+            Table::TokenLogins => of("token_login", row, token_login),
+            Table::Swarms => of("swarm", row, |swarm| self.swarm(swarm)),
+            Table::Revocations => of("revocation", row, |r| self.revocation(r)),
+            Table::Meta => of("cluster", row, |found| {
+                cluster(found, command == "set_clock")
+            }),
+            _ => None,
+        }
+    }
+
+    /// The checkpoints that a row has gained, each with the downstream cluster that sent it.
+    pub(super) fn new_checkpoints(
+        &self,
+        row: &RowChange,
+    ) -> Vec<(Option<String>, AuditCheckpoint)> {
+        let read = |bytes: &Option<Vec<u8>>| {
+            let bytes = bytes.as_deref()?;
+            match Table::of(&row.key)?.0 {
+                Table::Members => Some((None, Member::decode(bytes).ok()?.audit_checkpoints)),
+                Table::Children => {
+                    let child = Child::decode(bytes).ok()?;
+                    Some((Some(self.id(&child.path)), child.audit_checkpoints))
+                }
+                _ => None,
+            }
+        };
+        let ((_, before), (from, after)) = (
+            read(&row.before).unwrap_or_default(),
+            read(&row.after).unwrap_or_default(),
+        );
+        let new = after
+            .into_iter()
+            .filter(|checkpoint| !before.contains(checkpoint));
+        new.map(|checkpoint| (from.clone(), checkpoint)).collect()
+    }
+
+    fn id(&self, path: &str) -> String {
+        format!("{}{path}", self.root)
+    }
+
+    fn entry(&self, entry: Entry) -> Named {
+        let mut value = json!({
+            "spiffe_id": self.id(&entry.spiffe_path),
+            "parent_id": self.id(&entry.parent_path),
+            "selectors": selectors(&entry.selectors),
+            "admin": entry.admin,
+            "downstream": entry.downstream,
+            "dns_names": entry.dns_names,
+            "federates_with": entry.federates_with,
+            "x509_svid_ttl": entry.x509_svid_ttl,
+            "jwt_svid_ttl": entry.jwt_svid_ttl,
+            "wit_svid_ttl": entry.wit_svid_ttl,
+            "expires_at": entry.expires_at,
+            "store_svid": entry.store_svid,
+            "hint": entry.hint,
+            "disable_x509_svid_prefetch": entry.disable_x509_svid_prefetch,
+            "jwt_svid_include_jti": entry.jwt_svid_include_jti,
+            "revision": entry.revision_number,
+        });
+        redact::value(&mut value);
+        (entry.id, value)
+    }
+
+    /// A join token in its ID is used up.
+    fn agent(&self, agent: Agent) -> Named {
+        let mut selectors = selectors(&agent.selectors);
+        selectors.sort();
+        let value = json!({
+            "spiffe_id": self.id(&agent.path),
+            "attestor": agent.attestation_type,
+            "selectors": selectors,
+            "banned": agent.is_banned(),
+            "can_reattest": agent.can_reattest,
+        });
+        (self.id(&agent.path), value)
+    }
+
+    fn bundle_authority(&self, authority: BundleAuthority) -> Named {
+        let publisher = Some(&authority.publisher).filter(|path| !path.is_empty());
+        let value = json!({
+            "kind": authority.kind().as_str(),
+            "fingerprint": fingerprint(&authority.der),
+            "expires_at": authority.expires_at,
+            "tainted": authority.tainted,
+            "publisher": publisher.map(|path| self.id(path)),
+            "upstream": authority.upstream,
+        });
+        (authority.id, value)
+    }
+
+    fn downstream_ca(&self, ca: DownstreamCa) -> Named {
+        let value = json!({
+            "serial": ca.serial,
+            "spiffe_id": self.id(&ca.caller_path),
+            "cluster_id": ca.cluster_id,
+            "entry": ca.entry_id,
+            "authority": ca.authority_id,
+            "expires_at": ca.expires_at,
+            "released": ca.released,
+        });
+        (ca.subject_key_id, value)
+    }
+
+    fn child(&self, child: Child) -> Named {
+        let value = json!({
+            "spiffe_id": self.id(&child.path),
+            "cluster_id": child.cluster_id,
+            "cluster_name": child.name,
+            "version": child.version,
+            "entry": child.entry_id,
+        });
+        (self.id(&child.path), value)
+    }
+
+    fn swarm(&self, swarm: Swarm) -> Named {
+        let value = json!({
+            "prefix": self.id(&swarm.prefix),
+            "minters": swarm.minters,
+            "kinds": swarm.kinds().map(AuthorityKind::as_str).collect::<Vec<_>>(),
+            "ttl": swarm.ttl,
+            "lifetime": swarm.lifetime,
+            "max_live": swarm.max_live,
+            "rate": swarm.rate,
+            "depth": swarm.depth,
+            "audiences": swarm.audiences,
+            "resources": swarm.resources,
+            "scopes": swarm.scopes,
+            "require_bound_proofs": swarm.require_bound_proofs,
+            "revoked": swarm.revoked,
+            "revision": swarm.revision,
+        });
+        (swarm.name, value)
+    }
+
+    fn revocation(&self, revocation: Revocation) -> Named {
+        let value = json!({
+            "spiffe_id": self.id(&revocation.path),
+            "until": revocation.until,
+            "withdrawn": revocation.is_withdrawn(),
+        });
+        (self.id(&revocation.path), value)
+    }
+}
+
+/// Compares the values of a row before and after.
+fn of<M: Message + Default>(
+    object: &'static str,
+    row: &RowChange,
+    describe: impl Fn(M) -> Named,
+) -> Option<Described> {
+    let read = |bytes: &Option<Vec<u8>>| M::decode(bytes.as_deref()?).ok().map(&describe);
+    let ((old_name, before), (name, after)) = (
+        read(&row.before).unwrap_or_default(),
+        read(&row.after).unwrap_or_default(),
+    );
+    let name = if after.is_null() { old_name } else { name };
+    (before != after).then_some(Described {
+        object,
+        name,
+        before,
+        after,
+    })
+}
+
+fn selectors(selectors: &[Selector]) -> Vec<String> {
+    let text = |selector: &Selector| format!("{}:{}", selector.kind, selector.value);
+    selectors.iter().map(text).collect()
+}
+
+/// A variant of an enum in lower case.
+fn word(variant: impl std::fmt::Debug) -> String {
+    format!("{variant:?}").to_lowercase()
+}
+
+fn join_token(token: JoinToken) -> Named {
+    (
+        join_token_name(&token.sha256),
+        json!({"expires_at": token.expires_at}),
+    )
+}
+
+fn node_token(token: NodeToken) -> Named {
+    let value = json!({
+        "expires_at": token.expires_at,
+        "learner": !token.auto_promote,
+        "replaces": token.replaces,
+    });
+    (join_token_name(&token.sha256), value)
+}
+
+fn authority(authority: Authority) -> Named {
+    let public = match authority.certificate.is_empty() {
+        true => &authority.public_key,
+        false => &authority.certificate,
+    };
+    let value = json!({
+        "kind": authority.kind().as_str(),
+        "status": word(authority.status()),
+        "tainted": authority.tainted,
+        "fingerprint": fingerprint(public),
+        "key_type": authority.key_type,
+        "key_label": authority.key_label,
+        "backend": authority.backend,
+        "node": authority.node_id,
+        "expires_at": authority.expires_at,
+        "upstream_root": authority.upstream_root,
+        "upstream_tainted": authority.upstream_tainted,
+    });
+    (authority.id, value)
+}
+
+/// A slot has a value while a key is being generated for it.
+fn key_slot(intent: KeyIntent) -> Named {
+    let value = json!({"key_label": intent.key_label, "node": intent.node_id});
+    (
+        intent.slot,
+        if intent.node_id == 0 {
+            Value::Null
+        } else {
+            value
+        },
+    )
+}
+
+fn federated_bundle(bundle: FederatedBundle) -> Named {
+    let keys = |keys: &[BundleJwtKey]| -> Vec<Value> {
+        let key = |key: &BundleJwtKey| json!({"key_id": key.key_id, "fingerprint": fingerprint(&key.public_key)});
+        keys.iter().map(key).collect()
+    };
+    let roots = bundle.x509_authorities.iter();
+    let value = json!({
+        "x509_authorities": roots.map(|root| fingerprint(&root.certificate)).collect::<Vec<_>>(),
+        "jwt_authorities": keys(&bundle.jwt_authorities),
+        "wit_authorities": keys(&bundle.wit_authorities),
+        "refresh_hint": bundle.refresh_hint,
+        "sequence_number": bundle.sequence_number,
+    });
+    (bundle.trust_domain, value)
+}
+
+fn relationship(relationship: FederationRelationship) -> Named {
+    let is_web = relationship.profile() == EndpointProfile::HttpsWeb;
+    let url = redact::text(&relationship.endpoint_url);
+    let mut value = json!({
+        "endpoint_url": url,
+        "profile": if is_web { "https_web" } else { "https_spiffe" },
+        "endpoint_spiffe_id": relationship.endpoint_spiffe_id,
+    });
+    if url != relationship.endpoint_url {
+        // So a change of the redacted part has an event too.
+        value["endpoint_url_fingerprint"] =
+            fingerprint(relationship.endpoint_url.as_bytes()).into();
+    }
+    (relationship.trust_domain, value)
+}
+
+fn member(member: Member) -> Named {
+    let value = json!({
+        "peer_address": member.peer_address,
+        "api_address": member.api_address,
+        "peer_key": hex::encode(&member.spki_sha256),
+        "role": word(member.wanted()),
+        "replaces": member.replaces,
+        "version": member.version,
+        "starts": member.boot,
+    });
+    (member.node_id.to_string(), value)
+}
+
+fn token_login(login: TokenLogin) -> Named {
+    let value = json!({
+        "node": login.attempt.map(|attempt| attempt.node_id),
+        "refused": login.refusal.map(|refusal| refusal.why),
+    });
+    (login.serial, value)
+}
+
+fn cluster(cluster: Cluster, has_clock: bool) -> Named {
+    let adopted = cluster.past_epochs.iter().filter(|past| past.keys_adopted);
+    let mut value = json!({
+        "trust_domain": cluster.trust_domain,
+        "feature_level": cluster.feature_level,
+        "issuance_mode": cluster.issuance_mode().as_str(),
+        "authority_scope": cluster.authority_scope().as_str(),
+        "adopted_keys_of": adopted.map(|past| &past.cluster_id).collect::<Vec<_>>(),
+    });
+    if has_clock {
+        value["clock_ms"] = cluster.clock_ms.into();
+    }
+    // Commands before the founding leave a row with only the clock.
+    let is_founded = !cluster.id.is_empty();
+    (cluster.id, if is_founded { value } else { Value::Null })
+}

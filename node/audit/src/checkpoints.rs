@@ -1,0 +1,138 @@
+//! Checkpoints on their way into the Raft log, and to the upstream cluster.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use chancery_api::chancery::audit::v1 as api;
+use chancery_audit_log::{Checkpoint, LogName, PublicKey};
+use chancery_cluster::state_handle::StateHandle;
+use chancery_conditions::catalogue::audit::AUDIT_CHECKPOINTS_FAILING;
+use chancery_raft_store::command::RecordCheckpoints;
+use chancery_raft_store::model::AuditCheckpoint;
+use chancery_raft_store::{Command, Directory};
+use tokio::time::Instant;
+
+use crate::upkeep::CHECKPOINT_INTERVAL;
+use crate::{Audit, lock};
+
+/// How often the task looks for new checkpoints.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// A delay becomes a condition after this time. Shorter ones have conditions of their own.
+const DELAY_MAX: Duration = Duration::from_secs(60);
+
+/// Proposes this node's checkpoints when they have changed, at most every 10 s. Never returns.
+pub async fn publish_checkpoints(audit: Audit, state: StateHandle) {
+    let node_id = state.consensus().me();
+    let (mut next, mut failing_since) = (Instant::now(), None);
+    loop {
+        tokio::time::sleep(LOOK_INTERVAL).await;
+        let upkeep_is_late = lock(&audit.inner.upkeep_done).elapsed() > DELAY_MAX;
+        let hangs =
+            upkeep_is_late.then_some("the audit log was not synced for a minute; its disk hangs");
+        AUDIT_CHECKPOINTS_FAILING.set("upkeep", hangs);
+        let (cluster_clock_ms, recorded) = {
+            let directory = state.local();
+            let is_supported = directory.cluster().feature_level >= AuditCheckpoint::FEATURE_LEVEL;
+            let member = directory.member(node_id).filter(|_| is_supported).cloned();
+            (directory.cluster().clock_ms, member)
+        };
+        audit
+            .inner
+            .cluster_clock_ms
+            .store(cluster_clock_ms, Ordering::Relaxed);
+        // A log's lock is held while the disk hangs.
+        let reader = audit.clone();
+        let checkpoints = tokio::task::spawn_blocking(move || reader.checkpoints());
+        let checkpoints = checkpoints.await.unwrap_or_default();
+        let is_new = recorded.is_some_and(|member| {
+            let mut own = checkpoints.iter();
+            own.any(|checkpoint| !member.audit_checkpoints.contains(checkpoint))
+        });
+        if !is_new {
+            failing_since = None;
+            AUDIT_CHECKPOINTS_FAILING.clear("raft");
+        } else if Instant::now() >= next {
+            next = Instant::now() + CHECKPOINT_INTERVAL;
+            let command = Command::RecordCheckpoints(RecordCheckpoints {
+                node_id,
+                checkpoints,
+            });
+            let why = match state
+                .propose(command)
+                .await
+                .map(|outcome| outcome.accepted())
+            {
+                Ok(Ok(_)) => {
+                    failing_since = None;
+                    AUDIT_CHECKPOINTS_FAILING.clear("raft");
+                    continue;
+                }
+                Ok(Err(refusal)) => format!("{refusal:?}"),
+                Err(error) => error.to_string(),
+            };
+            if failing_since.get_or_insert_with(Instant::now).elapsed() > DELAY_MAX {
+                let cause = format!("checkpoints do not reach the Raft log: {why}");
+                AUDIT_CHECKPOINTS_FAILING.raise("raft", cause);
+            }
+        }
+    }
+}
+
+impl Audit {
+    /// The latest checkpoints. Those of the `checkpoints` log are left out: recording one would make
+    /// that log grow again, and the cluster would never be idle.
+    fn checkpoints(&self) -> Vec<AuditCheckpoint> {
+        let Some(files) = self.inner.files.get() else {
+            return Vec::new();
+        };
+        let logs = LogName::ALL.into_iter().zip(&files.logs);
+        let published = logs.filter(|(name, _)| *name != LogName::Checkpoints);
+        let record = |checkpoint: Checkpoint| AuditCheckpoint {
+            note: checkpoint.to_string(),
+            key: files.key.to_string(),
+        };
+        published
+            .filter_map(|(_, log)| log.checkpoint())
+            .map(record)
+            .collect()
+    }
+}
+
+/// The latest checkpoints of all members, as many as an upstream cluster takes.
+pub fn of_members(directory: &Directory) -> Vec<api::Checkpoint> {
+    let all = directory
+        .members()
+        .flat_map(|member| &member.audit_checkpoints);
+    all.take(AuditCheckpoint::OF_CHILD_MAX)
+        .map(message)
+        .collect()
+}
+
+/// The valid checkpoints among those that a downstream cluster reported. Others raise a condition;
+/// they must not keep the cluster from receiving its trust bundle.
+pub fn of_downstream(cluster_id: &str, reported: Vec<api::Checkpoint>) -> Vec<AuditCheckpoint> {
+    let count = reported.len();
+    let valid = |api::Checkpoint { note, key }| {
+        let is_short = note.len() + key.len() <= AuditCheckpoint::BYTES_MAX;
+        let checkpoint = Checkpoint::parse(&note).filter(|_| is_short)?;
+        let key = PublicKey::parse(&key).filter(|key| key.writer.cluster == cluster_id)?;
+        checkpoint.is_signed_by(&key).then(|| AuditCheckpoint {
+            note: checkpoint.to_string(),
+            key: key.to_string(),
+        })
+    };
+    let limited = reported.into_iter().take(AuditCheckpoint::OF_CHILD_MAX);
+    let valid: Vec<_> = limited.filter_map(valid).collect();
+    if valid.len() < count {
+        let cause = format!("downstream cluster {cluster_id} sent invalid checkpoints");
+        AUDIT_CHECKPOINTS_FAILING.note("downstream", cause);
+    }
+    valid
+}
+
+pub(crate) fn message(checkpoint: &AuditCheckpoint) -> api::Checkpoint {
+    api::Checkpoint {
+        note: checkpoint.note.clone(),
+        key: checkpoint.key.clone(),
+    }
+}

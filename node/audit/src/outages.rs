@@ -1,0 +1,128 @@
+//! Which logs cannot be written, and how many events they have lost.
+
+use std::path::Path;
+
+use chancery_audit_log::{Events, LogName};
+use chancery_conditions::catalogue::audit::AUDIT_FAILING;
+use serde::{Deserialize, Serialize};
+
+use crate::{OnFailure, Settings};
+
+/// The cause while writes do not return.
+pub(crate) const HANGS: &str = "writes take longer than 2 s";
+/// File in the data directory by which a gap is recorded even after a restart.
+const FILE: &str = "audit-outage";
+
+#[derive(Default)]
+pub(crate) struct Outages {
+    /// In the order of [`LogName::ALL`].
+    logs: [Option<Outage>; 4],
+    /// A write has not returned in time. Calls do not wait for their events meanwhile.
+    pub(crate) is_hanging: bool,
+    /// What the file has.
+    saved: [Option<Outage>; 4],
+}
+
+/// Lasts from a failed write until the log has an event about it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Outage {
+    since: String,
+    lost: u64,
+    cause: String,
+}
+
+impl Outage {
+    pub(crate) fn event(&self) -> Events {
+        let mut events = Events::default();
+        events
+            .add("events_lost")
+            .field("count", self.lost)
+            .field("since", &self.since)
+            .field("cause", &self.cause);
+        events
+    }
+}
+
+impl Outages {
+    pub(crate) fn of(&self, log: LogName) -> Option<&Outage> {
+        self.logs[log as usize].as_ref()
+    }
+
+    /// Counts events that were not written.
+    pub(crate) fn add(&mut self, log: LogName, lost: u64, cause: &str) {
+        chancery_telemetry::audit_events(log.as_str(), "lost", lost);
+        let outage = self.logs[log as usize].get_or_insert_with(|| {
+            tracing::error!(%log, cause, "cannot write to the audit log");
+            Outage {
+                since: crate::now().to_string(),
+                lost: 0,
+                cause: String::new(),
+            }
+        });
+        outage.lost = outage.lost.saturating_add(lost);
+        cause.clone_into(&mut outage.cause);
+    }
+
+    /// Ends an outage whose event is written, unless more was lost meanwhile.
+    pub(crate) fn recorded(&mut self, log: LogName, recorded: &Outage) {
+        tracing::warn!(%log, lost = recorded.lost, "the audit log is written again");
+        let outage = &mut self.logs[log as usize];
+        *outage = outage.take().and_then(|outage| {
+            let lost = outage.lost.saturating_sub(recorded.lost);
+            (lost > 0).then_some(Outage { lost, ..outage })
+        });
+    }
+
+    /// Why calls must be refused, if that is configured.
+    pub(crate) fn cause_of_refusing(&self) -> Option<String> {
+        let outage = self.of(LogName::Issuance).or(self.of(LogName::Admin));
+        let cause = outage.map(|outage| outage.cause.as_str());
+        let cause = cause.or(self.is_hanging.then_some(HANGS))?;
+        Some(format!("it cannot write its audit log: {cause}"))
+    }
+
+    pub(crate) fn report(&self, settings: &Settings) {
+        let outages = || self.logs.iter().flatten();
+        let cause = outages().map(|outage| outage.cause.as_str()).next();
+        let text = cause.or(self.is_hanging.then_some(HANGS)).map(|cause| {
+            let effect = match settings.on_failure {
+                OnFailure::Refuse => "the node refuses calls".to_owned(),
+                OnFailure::Continue => {
+                    let lost = outages().fold(0, |sum, outage| outage.lost.saturating_add(sum));
+                    format!("{lost} events are lost so far")
+                }
+            };
+            format!(
+                "cannot write to {}: {cause}; {effect}",
+                settings.directory.display()
+            )
+        });
+        AUDIT_FAILING.set("", text);
+    }
+
+    /// Takes over the outages that the previous process could not record.
+    pub(crate) fn load(&mut self, data_dir: &Path) {
+        let bytes = std::fs::read(data_dir.join(FILE)).unwrap_or_default();
+        self.saved = serde_json::from_slice(&bytes).unwrap_or_default();
+        self.logs = self.saved.clone();
+    }
+
+    /// The work that brings the file up to date, if it is not. If that fails, only a restart during
+    /// the outage loses the count.
+    pub(crate) fn save(&mut self, data_dir: &Path) -> Option<impl FnOnce() + use<>> {
+        if self.saved == self.logs {
+            return None;
+        }
+        self.saved = self.logs.clone();
+        let (path, logs) = (data_dir.join(FILE), self.logs.clone());
+        Some(move || {
+            let _ = match logs.iter().any(Option::is_some) {
+                true => chancery_base::replace_file(
+                    &path,
+                    &serde_json::to_vec(&logs).unwrap_or_default(),
+                ),
+                false => std::fs::remove_file(&path),
+            };
+        })
+    }
+}

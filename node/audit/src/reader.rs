@@ -1,0 +1,231 @@
+//! Serves pages of this node's logs, and fetches those of other members.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use chancery_api::chancery::audit::v1 as api;
+use chancery_api::chancery::audit::v1::audit_peer_client::AuditPeerClient;
+use chancery_api::chancery::audit::v1::audit_peer_server::AuditPeer;
+use chancery_api::chancery::audit::v1::read_events_request::Start as WireStart;
+use chancery_api::chancery::peer::v1::Target;
+use chancery_audit_log::read::{self, Filter, Match, Page, Position, Start};
+use chancery_audit_log::{LogName, SegmentName, Timestamp};
+use chancery_cluster::peer_keys::PeerKeys;
+use chancery_cluster::server::PeerServer;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_transport::PeerTls;
+use tokio::sync::Semaphore;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use crate::checkpoints::{message, of_members};
+use crate::{Changes, lock};
+
+/// Time limit of a page. A search ends its page after a second.
+const PAGE_LIMIT: Duration = Duration::from_secs(8);
+/// Pages that this node reads at a time.
+const SCANS_MAX: usize = 4;
+/// Limits of a request.
+const MATCHES_MAX: usize = 16;
+const ALTERNATIVES_MAX: usize = 8;
+const TEXT_BYTES_MAX: usize = 4 << 10;
+
+/// Reads the logs of all members. Cheap to clone.
+#[derive(Clone)]
+pub struct Reader {
+    changes: Changes,
+    state: StateHandle,
+    keys: PeerKeys,
+    tls: PeerTls,
+    scans: Arc<Semaphore>,
+    /// By member, with the address that it connects to.
+    channels: Arc<Mutex<BTreeMap<u64, (String, Channel)>>>,
+}
+
+impl Reader {
+    /// Connects to the members that `keys` knows.
+    pub fn new(changes: Changes, state: StateHandle, keys: PeerKeys, tls: PeerTls) -> Self {
+        Self {
+            changes,
+            state,
+            keys,
+            tls,
+            scans: Arc::new(Semaphore::new(SCANS_MAX)),
+            channels: Arc::default(),
+        }
+    }
+
+    /// The audit log of this node.
+    pub fn audit(&self) -> &crate::Audit {
+        self.changes.audit()
+    }
+
+    /// The members and their checkpoints, from local state: a search must work without a quorum.
+    pub fn checkpoints(&self) -> api::GetCheckpointsResponse {
+        let directory = self.state.local();
+        let downstream = directory
+            .children()
+            .flat_map(|child| &child.audit_checkpoints);
+        api::GetCheckpointsResponse {
+            node_ids: directory.members().map(|member| member.node_id).collect(),
+            checkpoints: of_members(&directory),
+            downstream: downstream.map(message).collect(),
+        }
+    }
+
+    /// A page of any member's log.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT; NOT_FOUND for an unknown member; UNAVAILABLE if it does not answer.
+    pub async fn read(
+        &self,
+        request: api::ReadEventsRequest,
+    ) -> Result<api::ReadEventsResponse, Status> {
+        let (node, consensus) = (request.node_id, self.state.consensus());
+        let page = async {
+            if node == consensus.me() {
+                return self.read_own(request).await;
+            }
+            let target = Target {
+                cluster_id: consensus.cluster_id().to_owned(),
+                to: node,
+                from: consensus.me(),
+                ..Target::default()
+            };
+            let request = api::ReadOwnEventsRequest {
+                target: Some(target),
+                page: Some(request),
+            };
+            let mut client = AuditPeerClient::new(self.channel(node)?);
+            let answer = client.read_own_events(request).await;
+            answer.map(Response::into_inner).map_err(of_peer)
+        };
+        let late = |_| Status::unavailable(format!("no answer within {} s", PAGE_LIMIT.as_secs()));
+        tokio::time::timeout(PAGE_LIMIT, page).await.map_err(late)?
+    }
+
+    async fn read_own(
+        &self,
+        request: api::ReadEventsRequest,
+    ) -> Result<api::ReadEventsResponse, Status> {
+        let (log, start, filter) = parse(request).map_err(Status::invalid_argument)?;
+        // A change that was just acknowledged must be found.
+        self.changes.written().await;
+        let audit = self.audit();
+        let (directory, obstacle) = (audit.inner.settings.directory.clone(), audit.outage(log));
+        let slot = Arc::clone(&self.scans).acquire_owned().await;
+        let scan = move || (read::page(&directory, log, start, &filter), slot).0;
+        let page = tokio::task::spawn_blocking(scan).await;
+        let page = page.map_err(|error| Status::internal(error.to_string()))?;
+        let mut page =
+            page.map_err(|e| Status::unavailable(format!("cannot read the {log} log: {e}")))?;
+        page.warnings.extend(obstacle);
+        Ok(response(page))
+    }
+
+    fn channel(&self, node: u64) -> Result<Channel, Status> {
+        let unknown = || Status::not_found(format!("node {node} is not a member"));
+        let (address, pin) = self.keys.find(node).ok_or_else(unknown)?;
+        let mut channels = lock(&self.channels);
+        channels.retain(|node, (to, _)| self.keys.find(*node).is_some_and(|(now, _)| now == *to));
+        let connect = || (address.clone(), self.tls.bulk_channel(&address, pin));
+        Ok(channels.entry(node).or_insert_with(connect).1.clone())
+    }
+}
+
+impl crate::Audit {
+    /// A warning for readers while a log cannot be written.
+    fn outage(&self, log: LogName) -> Option<String> {
+        let is_failing = lock(&self.inner.outages).of(log).is_some();
+        is_failing.then(|| "it cannot be written now, so recent events are missing".to_owned())
+    }
+}
+
+/// The error for the client when a member fails.
+fn of_peer(status: Status) -> Status {
+    match (status.code(), std::error::Error::source(&status)) {
+        (tonic::Code::Unimplemented, _) => Status::unavailable("its version has no audit log"),
+        (_, Some(_)) => Status::unavailable("it cannot be reached"),
+        (code, None) => Status::new(code, status.message()),
+    }
+}
+
+fn parse(request: api::ReadEventsRequest) -> Result<(LogName, Start, Filter), String> {
+    let log = LogName::parse(&request.log);
+    let log = log.ok_or("log must be admin, issuance, refusals or checkpoints")?;
+    let start = match request.start {
+        None => Start::Oldest,
+        Some(WireStart::Last(count)) => Start::Last(count),
+        Some(WireStart::Position(api::Position { segment, index })) => {
+            let segment = SegmentName::parse(&segment).filter(|_| index < 1 << 48);
+            let segment = segment.ok_or("position is not that of an earlier page")?;
+            Start::At(Position { segment, index })
+        }
+    };
+    let fits = |texts: &[String]| {
+        (1..=ALTERNATIVES_MAX).contains(&texts.len())
+            && texts.iter().all(|text| text.len() <= TEXT_BYTES_MAX)
+    };
+    let matches = request.matches;
+    if matches.len() > MATCHES_MAX || !matches.iter().all(|m| fits(&m.fields) && fits(&m.values)) {
+        return Err(format!(
+            "there may be {MATCHES_MAX} matches, each with 1 to {ALTERNATIVES_MAX} fields and values of at \
+             most {TEXT_BYTES_MAX} bytes"
+        ));
+    }
+    let matches = matches.into_iter().map(|wanted| Match {
+        fields: wanted.fields,
+        values: wanted.values,
+        is_prefix: wanted.is_prefix,
+    });
+    let filter = Filter {
+        since: request.since.map(Timestamp::from_micros),
+        until: request.until.map(Timestamp::from_micros),
+        includes_valid: request.includes_valid,
+        matches: matches.collect(),
+    };
+    Ok((log, start, filter))
+}
+
+fn response(page: Page) -> api::ReadEventsResponse {
+    let events = page.records.iter().map(|record| api::Event {
+        origin: record.origin.to_string(),
+        json: record.json().to_owned(),
+    });
+    api::ReadEventsResponse {
+        events: events.collect(),
+        next: page.next.map(|next| api::Position {
+            segment: next.segment.to_string(),
+            index: next.index,
+        }),
+        has_more: page.has_more,
+        warnings: page.warnings,
+    }
+}
+
+/// Answers the other members.
+pub struct PeerService {
+    peers: PeerServer,
+    reader: Reader,
+}
+
+impl PeerService {
+    /// Serves the members that `peers` admits.
+    pub fn new(peers: PeerServer, reader: Reader) -> Self {
+        Self { peers, reader }
+    }
+}
+
+#[tonic::async_trait]
+impl AuditPeer for PeerService {
+    async fn read_own_events(
+        &self,
+        request: Request<api::ReadOwnEventsRequest>,
+    ) -> Result<Response<api::ReadEventsResponse>, Status> {
+        self.peers
+            .check(&request, request.get_ref().target.as_ref())?;
+        let page = request.into_inner().page.unwrap_or_default();
+        self.reader.read_own(page).await.map(Response::new)
+    }
+}

@@ -1,0 +1,100 @@
+//! The two threads on real files, without a cluster.
+
+use std::path::Path;
+
+use chancery_audit_log::read::{Filter, Start, page};
+use chancery_config::ConfigFile;
+use tonic::Code;
+
+use super::*;
+
+fn started(data_dir: &Path, change: impl FnOnce(&mut Settings)) -> Audit {
+    let mut settings = Settings::read(&mut ConfigFile::new(Default::default()), Some(data_dir), 0);
+    settings.on_failure = OnFailure::Refuse;
+    change(&mut settings);
+    let audit = Audit::new(settings);
+    audit.start("c1", 1, b"secret").unwrap();
+    audit
+}
+
+fn one(name: &str) -> Events {
+    let mut events = Events::default();
+    events.add(name);
+    events
+}
+
+/// The names of the events of the issuance log.
+fn names(data_dir: &Path) -> Vec<String> {
+    let read = page(
+        &data_dir.join(DIRECTORY),
+        LogName::Issuance,
+        Start::Oldest,
+        &Filter::default(),
+    );
+    let name =
+        |json: &str| serde_json::from_str::<serde_json::Value>(json).unwrap()["event"].to_string();
+    read.unwrap()
+        .records
+        .iter()
+        .map(|record| name(record.json()).replace('"', ""))
+        .collect()
+}
+
+#[tokio::test]
+async fn write_while_the_disk_hangs_returns_and_loses_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    // Opening a pipe for writing waits for its reader.
+    let lock_file = dir.path().join(DIRECTORY).join("lock");
+    std::fs::create_dir(dir.path().join(DIRECTORY)).unwrap();
+    rustix::fs::mkfifoat(rustix::fs::CWD, &lock_file, 0o600.into()).unwrap();
+    let audit = started(dir.path(), |_| ());
+    for name in ["first", "second"] {
+        let refused = audit.write(LogName::Issuance, one(name)).await.unwrap_err();
+        assert_eq!(refused.code(), Code::Unavailable);
+    }
+    assert!(audit.obstacle().unwrap().contains("longer than 2 s"));
+
+    let _reader = std::fs::File::open(&lock_file).unwrap();
+    let (job, done) = Job::awaited(LogName::Issuance, one("third"));
+    audit.inner.submit(job).unwrap();
+    done.await.unwrap().unwrap();
+    assert_eq!(audit.obstacle(), None);
+    assert_eq!(
+        names(dir.path()),
+        ["segment_started", "first", "second", "third"]
+    );
+    audit.finish();
+}
+
+#[tokio::test]
+async fn write_directory_of_another_server_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = started(dir.path(), |_| ());
+    first.write(LogName::Issuance, one("first")).await.unwrap();
+    let second = started(dir.path(), |_| ());
+    second
+        .write(LogName::Issuance, one("second"))
+        .await
+        .unwrap_err();
+    assert!(
+        second
+            .obstacle()
+            .unwrap()
+            .contains("another server uses this directory")
+    );
+    assert_eq!(names(dir.path()), ["segment_started", "first"]);
+    [first, second].iter().for_each(Audit::finish);
+}
+
+#[tokio::test]
+async fn write_disk_of_the_store_nearly_full_leaves_the_rest_to_the_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let audit = started(dir.path(), |settings| settings.store_min_free = 1 << 60);
+    audit
+        .write(LogName::Issuance, one("first"))
+        .await
+        .unwrap_err();
+    assert!(audit.obstacle().unwrap().contains("the store's disk has"));
+    assert_eq!(names(dir.path()), [""; 0]);
+    audit.finish();
+}

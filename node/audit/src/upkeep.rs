@@ -1,0 +1,130 @@
+//! The thread that syncs and signs the logs, and deletes what is too old or too much.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use chancery_audit_log::write::Log;
+use chancery_audit_log::{Events, LogName, Timestamp};
+use chancery_base::environment::Stopwatch;
+use chancery_conditions::catalogue::audit::{
+    AUDIT_CHECKPOINTS_FAILING, AUDIT_DAMAGED, AUDIT_RETENTION_CUT,
+};
+
+use crate::writer::{DAMAGE_NOTED_FOR, Job};
+use crate::{Audit, Inner, lock, now};
+
+/// How often events are synced. A power failure can lose those of this time.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a log that has grown gets a checkpoint.
+pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+/// How long an early deletion stays a condition.
+const CUT_NOTED_FOR: Duration = Duration::from_secs(3_600);
+
+pub(crate) fn start(audit: Audit) -> io::Result<()> {
+    let thread = std::thread::Builder::new().name("audit-upkeep".into());
+    thread.spawn(move || run(&audit)).map(drop)
+}
+
+fn run(audit: &Audit) {
+    let inner = &*audit.inner;
+    let mut since_checkpoints = Stopwatch::start();
+    loop {
+        std::thread::sleep(SYNC_INTERVAL);
+        if inner.queue.is_stopped.load(Ordering::Relaxed) {
+            return;
+        }
+        measure_disk(inner);
+        audit.report_suppressed(false);
+        for log in LogName::ALL {
+            let is_failing = lock(&inner.outages).of(log).is_some();
+            if is_failing {
+                // The result changes the outage.
+                let _ = inner.submit(Job::new(log, Events::default()));
+            }
+        }
+        save_outages(inner);
+        let signs = since_checkpoints.elapsed() >= CHECKPOINT_INTERVAL;
+        if signs {
+            since_checkpoints = Stopwatch::start();
+        }
+        if let Some(logs) = inner.logs() {
+            make_room(inner, logs);
+            for (name, log) in LogName::ALL.into_iter().zip(logs) {
+                report(name, signs, keep(inner, name, log, signs));
+            }
+        }
+        *lock(&inner.upkeep_done) = Stopwatch::start();
+    }
+}
+
+fn keep(inner: &Inner, name: LogName, log: &Log, signs: bool) -> io::Result<()> {
+    let synced = if signs { log.sign() } else { log.sync() };
+    let rotated = log.rotate(now());
+    // Retention runs after a failure too, because it may make room.
+    if signs || !matches!(rotated, Ok(false)) {
+        // One wrong clock must not delete the log: the cluster clock needs a majority for large steps.
+        let agreed = Timestamp::from_millis(inner.cluster_clock_ms.load(Ordering::Relaxed));
+        let bytes = log.retain(now(), now().min(agreed))?;
+        chancery_telemetry::audit_bytes(name.as_str(), bytes);
+    }
+    synced.and(rotated.map(drop))
+}
+
+fn report(name: LogName, is_complete: bool, kept: io::Result<()>) {
+    match kept {
+        Ok(()) if is_complete => AUDIT_CHECKPOINTS_FAILING.clear(name.as_str()),
+        Ok(()) => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            tracing::error!(log = %name, "files of the audit log were deleted");
+            let cause = format!("files of the {name} log were deleted while the server ran");
+            AUDIT_DAMAGED.note_for(DAMAGE_NOTED_FOR, name.as_str(), cause);
+        }
+        Err(error) => {
+            let cause = format!("cannot sync, sign or delete events of the {name} log: {error}");
+            AUDIT_CHECKPOINTS_FAILING.raise(name.as_str(), cause);
+        }
+    }
+}
+
+/// Deletes one old segment if the store's disk is nearly full. The admin log keeps its events.
+fn make_room(inner: &Inner, logs: &[Log; 4]) {
+    let free = inner.shared_free.load(Ordering::Relaxed);
+    if free >= inner.settings.low_water() {
+        return;
+    }
+    for name in [LogName::Issuance, LogName::Refusals, LogName::Checkpoints] {
+        match logs[name as usize].make_room(now()) {
+            Ok(false) => continue,
+            Ok(true) => {
+                let mib = free >> 20;
+                tracing::warn!(log = %name, free_mib = mib, "deleted audit events early, because disk space is low");
+                let cause = format!(
+                    "the store's disk had {mib} MiB free, so old events of the {name} log were deleted"
+                );
+                AUDIT_RETENTION_CUT.note_for(CUT_NOTED_FOR, "", cause);
+            }
+            Err(error) => report(name, false, Err(error)),
+        }
+        return;
+    }
+}
+
+/// Measures the free space, if the audit directory is on the store's disk.
+pub(crate) fn measure_disk(inner: &Inner) {
+    let data_dir = &inner.settings.data_dir;
+    let mut folders = inner.settings.directory.ancestors();
+    let device = folders.find_map(|folder| Some(folder.metadata().ok()?.dev()));
+    let is_shared = device == data_dir.metadata().ok().map(|found| found.dev());
+    let disk = rustix::fs::statvfs(data_dir).ok().filter(|_| is_shared);
+    let free = disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+    inner.shared_free.store(free, Ordering::Relaxed);
+}
+
+pub(crate) fn save_outages(inner: &Inner) {
+    let save = lock(&inner.outages).save(&inner.settings.data_dir);
+    if let Some(save) = save {
+        save();
+    }
+}

@@ -1,0 +1,64 @@
+//! `audit`: search, export and verify the audit logs.
+
+mod checkpoints;
+mod export;
+mod pretty;
+mod search;
+mod source;
+mod times;
+mod trace;
+mod verify;
+
+use clap::Subcommand;
+
+use self::source::Place;
+pub(super) use self::source::Reading;
+use crate::error::CliError;
+use crate::host::Host;
+use crate::session::Session;
+
+/// The verbs of `audit`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Verb {
+    /// Finds events in the logs of all nodes
+    Search(search::Search),
+    /// Shows who received a certificate or token, and who allowed that
+    Trace(trace::Trace),
+    /// Prints the last events of all nodes as JSON Lines
+    Tail(export::Tail),
+    /// Prints the events of all nodes as JSON Lines, for a SIEM
+    Export(export::Export),
+    /// Prints the latest signed checkpoints, to keep them elsewhere
+    Checkpoints(checkpoints::Checkpoints),
+    /// Checks copies of audit directories; needs no server
+    Verify(verify::Verify),
+}
+
+impl Verb {
+    pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
+        match &self {
+            Verb::Search(verb) => {
+                Session::run(&verb.place.common, host, async |s| verb.run(s).await)
+            }
+            Verb::Trace(verb) => {
+                Session::run(&verb.place.common, host, async |s| verb.run(s).await)
+            }
+            Verb::Tail(verb) => Session::run(verb.common(), host, async |s| verb.run(s).await),
+            Verb::Export(verb) => Session::run(verb.common(), host, async |s| verb.run(s).await),
+            Verb::Checkpoints(verb) => {
+                Session::run(&verb.common, host, async |s| verb.run(s).await)
+            }
+            Verb::Verify(verb) => verb.run(host),
+        }
+    }
+}
+
+/// Part of [`crate::read_as_every_input`].
+pub(crate) fn read_as_every_input(bytes: &[u8]) {
+    let _ = trace::fingerprint_of(bytes);
+    let text = String::from_utf8_lossy(bytes);
+    let _ = (times::Moment::parse(&text), search::serials(&text));
+    if let Ok(event) = serde_json::from_slice(bytes) {
+        assert!(!pretty::summary(&event).contains(['\n', '\u{1b}']));
+    }
+}

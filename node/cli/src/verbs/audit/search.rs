@@ -1,0 +1,178 @@
+//! `audit search`.
+
+use chancery_audit_log::LogName;
+use chancery_audit_log::read::{Cursor, Filter, Match, Start};
+use clap::Args;
+use num_bigint::BigUint;
+
+use super::source::{log_name, logs_or_default};
+use super::times::Moment;
+use super::{Place, pretty};
+use crate::error::CliError;
+use crate::input;
+use crate::session::Session;
+
+/// Fields with the SPIFFE ID that an event is about.
+const ID_FIELDS: [&str; 2] = ["id", "spiffe_id"];
+
+/// `audit search`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    chancery audit search -spiffeID spiffe://example.org/web -since 2026-01-27 -until 2026-01-27\n  \
+    chancery audit search -entry 5fee2e4a-1fe3-4bf3-b4f0-55eaf268c12a -log admin\n  \
+    chancery audit search -actor uid:1000 -since 7d -output json\n\n\
+    An event must meet all flags. With a flag that names an identity, a credential or an entry, -since also \
+    finds SVIDs that were issued earlier and were still valid then. The exit code is 1 if a node did not answer.")]
+pub(crate) struct Search {
+    /// SPIFFE ID that was issued, registered or attested
+    #[arg(long = "spiffeID", value_name = "ID")]
+    spiffe_id: Option<String>,
+    /// The same for this SPIFFE ID and all below it
+    #[arg(long = "spiffeIDPrefix", value_name = "ID")]
+    prefix: Option<String>,
+    /// Serial number of a certificate, decimal or hexadecimal
+    #[arg(long, value_name = "NUMBER")]
+    serial: Option<String>,
+    /// The jti claim of a token
+    #[arg(long, value_name = "JTI", allow_hyphen_values = true)]
+    jti: Option<String>,
+    /// ID of a registration entry
+    #[arg(long, value_name = "ID", alias = "entryID")]
+    entry: Option<String>,
+    /// Who made the call: a SPIFFE ID, uid:N on the admin socket, registrar, automatic or anonymous
+    #[arg(long, value_name = "ACTOR")]
+    actor: Option<String>,
+    /// Name of the event, such as state_changed or attestation_refused
+    #[arg(long, value_name = "NAME")]
+    event: Option<String>,
+    /// Earliest time: 2026-01-31T12:00:00Z, a day in UTC like 2026-01-31, or an age like 90m or 7d
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    since: Option<Moment>,
+    /// Latest time, in the same forms; a day includes its end
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    until: Option<Moment>,
+    /// Searches only this log: admin, issuance, refusals or checkpoints; may be repeated
+    #[arg(long = "log", value_name = "LOG", value_parser = log_name)]
+    logs: Vec<LogName>,
+    /// Maximum number of events to show, the oldest first; 0 shows all
+    #[arg(long, value_name = "N", default_value_t = 1_000)]
+    limit: usize,
+    #[command(flatten)]
+    pub(super) place: Place,
+}
+
+impl Search {
+    pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        let filter = self.filter(session.now_unix_s())?;
+        let mut reading = self.place.open(session, Cursor::default()).await?;
+        let logs = logs_or_default(&self.logs);
+        reading.begin(session, logs, Start::Oldest, &filter).await?;
+        let limit = if self.limit == 0 {
+            usize::MAX
+        } else {
+            self.limit
+        };
+        let mut count = 0;
+        while count <= limit {
+            let mut records = reading.next(session).await?;
+            if records.is_empty() {
+                break;
+            }
+            records.retain(|record| !record.begins_segment() || self.event.is_some());
+            let shown = records.iter().take(limit - count);
+            let text: String = match session.is_json() {
+                true => shown.map(|record| record.line()).collect(),
+                false => shown.map(pretty::line).collect(),
+            };
+            session.out(&text)?;
+            count += records.len();
+        }
+        if count > limit {
+            let text =
+                format!("more than {limit} events match; use -since, or -limit 0 to see all");
+            input::warn(&[text], session.host())?;
+        } else if count == 0 {
+            session.err("No events match.\n")?;
+        }
+        reading.check_answered()
+    }
+
+    fn filter(&self, now_unix_s: i64) -> Result<Filter, CliError> {
+        let mut matches = Vec::new();
+        if let Some(serial) = &self.serial {
+            let values = serials(serial).ok_or(CliError::Flags(
+                "-serial must be a decimal or hexadecimal number",
+            ))?;
+            let fields = Match::new(&["serial", "credential"], "").fields;
+            matches.push(Match {
+                fields,
+                values,
+                is_prefix: false,
+            });
+        }
+        let mut add = |fields: &[&str], value: &Option<String>| {
+            matches.extend(
+                value
+                    .as_deref()
+                    .map(|value| Match::new(fields, value.trim())),
+            );
+        };
+        add(&["jti", "credential"], &self.jti);
+        add(&["entry"], &self.entry);
+        add(&ID_FIELDS, &self.spiffe_id);
+        if let Some(prefix) = &self.prefix {
+            matches.push(Match {
+                is_prefix: true,
+                ..Match::new(&ID_FIELDS, prefix.trim().trim_end_matches(['/', '*']))
+            });
+        }
+        if [&self.spiffe_id, &self.prefix]
+            .into_iter()
+            .flatten()
+            .any(|id| !id.trim().starts_with("spiffe://"))
+        {
+            return Err(CliError::Flags(
+                "a SPIFFE ID begins with spiffe://, like spiffe://example.org/web",
+            ));
+        }
+        let includes_valid = !matches.is_empty();
+        if let Some(actor) = self.actor.as_deref().map(str::trim) {
+            let actor = actor
+                .parse::<u32>()
+                .map_or_else(|_| actor.to_owned(), |uid| format!("uid:{uid}"));
+            matches.push(Match::new(&["actor", "caller"], &actor));
+        }
+        matches.extend(
+            self.event
+                .as_deref()
+                .map(|name| Match::new(&["event"], name)),
+        );
+        let since = self.since.map(|since| since.start(now_unix_s));
+        let until = self.until.map(|until| until.end(now_unix_s));
+        if until.is_some_and(|until| Some(until) < since) {
+            return Err(CliError::Flags("-until is before -since"));
+        }
+        Ok(Filter {
+            since,
+            until,
+            includes_valid,
+            matches,
+        })
+    }
+}
+
+/// What a serial number may be in decimal. OpenSSL and browsers show it in hexadecimal.
+pub(super) fn serials(text: &str) -> Option<Vec<String>> {
+    let text = text.trim().to_lowercase();
+    let digits = text
+        .trim_start_matches("serial=")
+        .trim_start_matches("0x")
+        .replace([':', ' '], "");
+    let in_radix = |radix| BigUint::parse_bytes(digits.as_bytes(), radix).map(|n| n.to_string());
+    let values: Vec<_> = [10, 16]
+        .into_iter()
+        .filter(|_| digits.len() <= 64)
+        .filter_map(in_radix)
+        .collect();
+    (!values.is_empty()).then_some(values)
+}

@@ -1,0 +1,399 @@
+//! Reads events in the order of time: from all nodes through a server, or from directories.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chancery_api::chancery::audit::v1 as api;
+use chancery_api::chancery::audit::v1::audit_client::AuditClient;
+use chancery_api::chancery::audit::v1::read_events_request::Start as WireStart;
+use chancery_audit_log::read::{self, Cursor, Filter, Merge, Page, Position, Record, Start};
+use chancery_audit_log::{LogName, Origin, SegmentName, Timestamp, find_directories};
+use chancery_base::environment::Stopwatch;
+use chancery_base::printable;
+use clap::Args;
+use tokio::task::JoinSet;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use crate::error::CliError;
+use crate::input;
+use crate::session::{ANSWER_BYTES_MAX, CALL_DEADLINE, Common, Session, request};
+
+/// A node that did not answer is asked again after this time, so that it does not delay the others.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+
+/// Flags that say where the events are.
+#[derive(Debug, Args)]
+pub(crate) struct Place {
+    /// Reads the audit directories at or below this path, and no server; may be repeated
+    #[arg(long = "dir", value_name = "PATH")]
+    dirs: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) common: Common,
+}
+
+impl Place {
+    pub(super) async fn open(
+        &self,
+        session: &Session<'_, '_>,
+        cursor: Cursor,
+    ) -> Result<Reading, CliError> {
+        match self.dirs.is_empty() {
+            true => Reading::of_server(session, cursor).await,
+            false => Reading::of_directories(&self.dirs, cursor),
+        }
+    }
+}
+
+/// Who has a log.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Holder {
+    Node(u64),
+    Directory(PathBuf),
+}
+
+impl std::fmt::Display for Holder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Node(node) => write!(f, "node {node}"),
+            Self::Directory(path) => path.display().fmt(f),
+        }
+    }
+}
+
+/// Events that are being read.
+pub(crate) struct Reading {
+    client: Option<AuditClient<Channel>>,
+    directories: Vec<PathBuf>,
+    merge: Merge,
+    filter: Filter,
+    /// By the number of the stream.
+    streams: BTreeMap<usize, (Holder, LogName)>,
+    /// Those that did not answer, and since when.
+    failed: BTreeMap<Holder, Stopwatch>,
+    warned: BTreeSet<String>,
+    /// Warnings are kept from the user.
+    is_quiet: bool,
+}
+
+impl Reading {
+    pub(crate) async fn of_server(
+        session: &Session<'_, '_>,
+        cursor: Cursor,
+    ) -> Result<Self, CliError> {
+        let client = AuditClient::new(session.channel().await?);
+        let client = client.max_decoding_message_size(ANSWER_BYTES_MAX);
+        Ok(Self::new(Some(client), Vec::new(), cursor))
+    }
+
+    pub(crate) fn of_directories(paths: &[PathBuf], cursor: Cursor) -> Result<Self, CliError> {
+        Ok(Self::new(None, directories(paths)?, cursor))
+    }
+
+    fn new(
+        client: Option<AuditClient<Channel>>,
+        directories: Vec<PathBuf>,
+        cursor: Cursor,
+    ) -> Self {
+        Self {
+            client,
+            directories,
+            merge: Merge::new(cursor),
+            filter: Filter::default(),
+            streams: BTreeMap::new(),
+            failed: BTreeMap::new(),
+            warned: BTreeSet::new(),
+            is_quiet: false,
+        }
+    }
+
+    /// For a caller that reports missing nodes itself.
+    pub(crate) fn quiet(self) -> Self {
+        let is_quiet = true;
+        Self { is_quiet, ..self }
+    }
+
+    pub(crate) fn is_of_server(&self) -> bool {
+        self.client.is_some()
+    }
+
+    /// Forgets what was read, for another search.
+    pub(super) fn rewind(&mut self) {
+        (self.merge, self.streams) = (Merge::new(Cursor::default()), BTreeMap::new());
+    }
+
+    /// Reads these logs up to their current ends: from where they were left, or else from `start`.
+    pub(crate) async fn begin(
+        &mut self,
+        session: &mut Session<'_, '_>,
+        logs: &[LogName],
+        start: Start,
+        filter: &Filter,
+    ) -> Result<(), CliError> {
+        self.filter = filter.clone();
+        let holders: Vec<_> = match &mut self.client {
+            Some(client) => {
+                let nodes = checkpoints(session, client).await?.node_ids;
+                nodes.into_iter().map(Holder::Node).collect()
+            }
+            None => self
+                .directories
+                .iter()
+                .cloned()
+                .map(Holder::Directory)
+                .collect(),
+        };
+        for holder in holders {
+            if self
+                .failed
+                .get(&holder)
+                .is_some_and(|since| since.elapsed() < RETRY_AFTER)
+            {
+                continue;
+            }
+            for log in logs.iter().copied() {
+                let name = match &holder {
+                    Holder::Node(node) => Merge::stream_name(*node, log),
+                    Holder::Directory(path) => path.join(log.as_str()).display().to_string(),
+                };
+                self.streams
+                    .insert(self.merge.open(&name, start), (holder.clone(), log));
+            }
+        }
+        Ok(())
+    }
+
+    /// The next events; none at the end. [`Reading::cursor`] is after them.
+    pub(crate) async fn next(
+        &mut self,
+        session: &mut Session<'_, '_>,
+    ) -> Result<Vec<Record>, CliError> {
+        loop {
+            let records: Vec<_> = std::iter::from_fn(|| self.merge.pop()).collect();
+            let needed = self.merge.needed();
+            if !records.is_empty() || needed.is_empty() {
+                return Ok(records);
+            }
+            let mut pages = JoinSet::new();
+            for (number, start) in needed {
+                let page = self.fetch(&self.streams[&number], start);
+                pages.spawn(async move { (number, page.await) });
+            }
+            for (number, page) in pages.join_all().await {
+                self.supply(session, number, page)?;
+            }
+        }
+    }
+
+    pub(super) fn cursor(&self) -> &Cursor {
+        self.merge.cursor()
+    }
+
+    /// Whether this node has answered, and has all events that were asked for.
+    pub(crate) fn is_complete(&self, node: u64) -> bool {
+        let holder = Holder::Node(node);
+        let start = format!("{holder},");
+        self.streams.values().any(|(read, _)| *read == holder)
+            && !self.failed.contains_key(&holder)
+            && !self
+                .warned
+                .iter()
+                .any(|warning| warning.starts_with(&start))
+    }
+
+    /// Fails if a node did not answer.
+    pub(super) fn check_answered(&self) -> Result<(), CliError> {
+        let names: Vec<_> = self.failed.keys().map(ToString::to_string).collect();
+        match names.is_empty() {
+            true => Ok(()),
+            false => Err(CliError::Message(format!(
+                "the result may be incomplete: the events of {} could not be read",
+                names.join(" and ")
+            ))),
+        }
+    }
+
+    fn fetch(
+        &self,
+        (holder, log): &(Holder, LogName),
+        start: Start,
+    ) -> impl Future<Output = Result<Page, Status>> + use<> {
+        let (holder, log, filter, client) = (
+            holder.clone(),
+            *log,
+            self.filter.clone(),
+            self.client.clone(),
+        );
+        async move {
+            match (holder, client) {
+                (Holder::Node(node_id), Some(mut client)) => {
+                    let call = client.read_events(request(message(node_id, log, start, filter)));
+                    let answer = tokio::time::timeout(CALL_DEADLINE, call).await;
+                    let answer = answer.map_err(|_| Status::unavailable("no answer"))??;
+                    page(answer.into_inner())
+                        .ok_or_else(|| Status::internal("its answer is malformed"))
+                }
+                (Holder::Directory(path), _) => {
+                    let read =
+                        tokio::task::spawn_blocking(move || read::page(&path, log, start, &filter));
+                    let read = read
+                        .await
+                        .map_err(std::io::Error::from)
+                        .and_then(|page| page);
+                    read.map_err(|error| Status::unavailable(error.to_string()))
+                }
+                (Holder::Node(_), None) => Err(Status::internal("there is no server")),
+            }
+        }
+    }
+
+    fn supply(
+        &mut self,
+        session: &mut Session<'_, '_>,
+        number: usize,
+        page: Result<Page, Status>,
+    ) -> Result<(), CliError> {
+        let (holder, log) = self.streams[&number].clone();
+        let mut warnings = Vec::new();
+        match page {
+            Ok(mut page) => {
+                let placed = |text| format!("{holder}, {log} log: {text}");
+                warnings.extend(page.warnings.drain(..).map(placed));
+                if self
+                    .failed
+                    .get(&holder)
+                    .is_some_and(|since| since.elapsed() >= RETRY_AFTER)
+                {
+                    self.failed.remove(&holder);
+                    self.warned
+                        .retain(|warning| !warning.starts_with(&format!("{holder} did")));
+                }
+                self.merge.supply(number, page);
+            }
+            // The server that was called has failed, or refuses the request for every node.
+            Err(status)
+                if std::error::Error::source(&status).is_some()
+                    || status.code() == Code::InvalidArgument =>
+            {
+                return Err(session.failure(status));
+            }
+            Err(status) => {
+                let what = match holder {
+                    Holder::Node(_) => "did not answer",
+                    Holder::Directory(_) => "cannot be read",
+                };
+                warnings.push(format!("{holder} {what}: {}", status.message()));
+                self.failed.insert(holder, Stopwatch::start());
+                self.merge.skip(number);
+            }
+        }
+        warnings.retain(|warning| self.warned.insert(warning.clone()) && !self.is_quiet);
+        let warnings: Vec<_> = warnings
+            .iter()
+            .map(|text| printable(text).into_owned())
+            .collect();
+        input::warn(&warnings, session.host())
+    }
+}
+
+/// The members and their checkpoints.
+pub(super) async fn checkpoints(
+    session: &mut Session<'_, '_>,
+    client: &mut AuditClient<Channel>,
+) -> Result<api::GetCheckpointsResponse, CliError> {
+    let call = client.get_checkpoints(request(api::GetCheckpointsRequest {}));
+    session.call(call).await.map_err(|error| match error {
+        CliError::Refused(status) if status.code() == Code::Unimplemented => {
+            CliError::Message("this server has no audit log; upgrade it".to_owned())
+        }
+        error => error,
+    })
+}
+
+/// The audit directories at or below these paths, each once.
+pub(super) fn directories(paths: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
+    let mut found = BTreeMap::new();
+    for path in paths {
+        let failed = |source| CliError::File {
+            path: path.clone(),
+            source,
+        };
+        let below = find_directories(path).map_err(failed)?;
+        if below.is_empty() {
+            return Err(no_log(path));
+        }
+        for directory in below {
+            found
+                .entry(directory.canonicalize().map_err(failed)?)
+                .or_insert(directory);
+        }
+    }
+    Ok(found.into_values().collect())
+}
+
+fn no_log(path: &Path) -> CliError {
+    CliError::Message(format!(
+        "{} has no audit log; name the directory with the folders admin and issuance, or one above it",
+        path.display()
+    ))
+}
+
+fn message(node_id: u64, log: LogName, start: Start, filter: Filter) -> api::ReadEventsRequest {
+    let matches = filter.matches.into_iter().map(|wanted| api::Match {
+        fields: wanted.fields,
+        values: wanted.values,
+        is_prefix: wanted.is_prefix,
+    });
+    api::ReadEventsRequest {
+        node_id,
+        log: log.to_string(),
+        start: match start {
+            Start::Oldest => None,
+            Start::Last(count) => Some(WireStart::Last(count)),
+            Start::At(Position { segment, index }) => {
+                let segment = segment.to_string();
+                Some(WireStart::Position(api::Position { segment, index }))
+            }
+        },
+        since: filter.since.map(Timestamp::micros),
+        until: filter.until.map(Timestamp::micros),
+        includes_valid: filter.includes_valid,
+        matches: matches.collect(),
+    }
+}
+
+fn page(answer: api::ReadEventsResponse) -> Option<Page> {
+    let record = |event: api::Event| Record::new(Origin::parse(&event.origin)?, event.json);
+    let next = match answer.next {
+        Some(api::Position { segment, index }) => {
+            let segment = SegmentName::parse(&segment)?;
+            Some(Position { segment, index })
+        }
+        None => None,
+    };
+    Some(Page {
+        records: answer
+            .events
+            .into_iter()
+            .map(record)
+            .collect::<Option<_>>()?,
+        has_more: answer.has_more && next.is_some(),
+        next,
+        warnings: answer.warnings,
+    })
+}
+
+/// The value of `-log`.
+pub(super) fn log_name(text: &str) -> Result<LogName, &'static str> {
+    LogName::parse(&text.to_lowercase())
+        .ok_or("the logs are admin, issuance, refusals and checkpoints")
+}
+
+/// The logs that the user named, or else all but that of checkpoints.
+pub(super) fn logs_or_default(named: &[LogName]) -> &[LogName] {
+    match named {
+        [] => &[LogName::Admin, LogName::Issuance, LogName::Refusals],
+        named => named,
+    }
+}

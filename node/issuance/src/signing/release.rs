@@ -1,0 +1,230 @@
+//! The last step of signing: record the holder, write the audit events, check again.
+
+use std::sync::Arc;
+
+use chancery_audit::LogName;
+use chancery_identity::id::SpiffeId;
+use chancery_raft_store::Directory;
+use chancery_raft_store::model::Entry;
+use futures::future::BoxFuture;
+use tonic::Status;
+
+use super::{Basis, Credential, Sealed, Signed, Signing, events};
+use crate::authority::{SignedToken, X509Svid};
+
+/// A command that records a certificate. `apply` checks that the caller may have it.
+type Write<'a> = BoxFuture<'a, Result<(), Status>>;
+
+/// Who receives the credentials of a call.
+pub enum Holder<'a> {
+    /// This agent, for its workloads.
+    Workloads(&'a SpiffeId),
+    /// Whoever has the SPIFFE ID with this path, or one below it.
+    Minted(&'a str),
+    /// An agent itself.
+    Agent(Write<'a>),
+    /// A downstream server.
+    Downstream(Write<'a>),
+}
+
+/// Credentials that may be returned.
+#[must_use]
+pub struct Released {
+    /// By the index of the ticket. `None` if the entry changed, or if it was taken.
+    credentials: Vec<Option<Credential>>,
+}
+
+impl Signing<'_> {
+    /// Releases the credentials.
+    ///
+    /// # Errors
+    /// The holder or the events could not be recorded, or this node must not issue any more.
+    pub async fn finish(self, holder: Holder<'_>) -> Result<Released, Status> {
+        self.finish_if(holder, || Ok(())).await
+    }
+
+    /// The same with one more check, which runs after all waiting.
+    ///
+    /// # Errors
+    /// Also that of `check`.
+    pub async fn finish_if(
+        mut self,
+        holder: Holder<'_>,
+        check: impl FnOnce() -> Result<(), Status>,
+    ) -> Result<Released, Status> {
+        let (signer, signed) = (self.signer, std::mem::take(&mut *self.signed()));
+        let is_command = matches!(holder, Holder::Agent(_) | Holder::Downstream(_));
+        let agent = match holder {
+            Holder::Workloads(agent) => Some(agent),
+            _ => None,
+        };
+
+        self.record(holder, &signed).await?;
+        if !signed.is_empty() {
+            let events = events::issued(self.actor, &signed);
+            signer.audit.write(LogName::Issuance, events).await?;
+        }
+        // A command that was just applied shows that the state is fresh.
+        let is_fresh = if is_command {
+            Ok(())
+        } else {
+            signer.state.ensure_still_fresh()
+        };
+        if let Err(status) = is_fresh.and_then(|()| check()) {
+            self.withhold(&signed, &status);
+            return Err(status);
+        }
+
+        let mut credentials: Vec<_> = signed.into_iter().map(Some).collect();
+        if let Some(agent) = agent {
+            let directory = signer.state.local();
+            let has_changed = |signed: &mut Signed| matches!(&signed.basis, Basis::Entry(entry) if !is_unchanged(&directory, agent, entry));
+            let changed = credentials
+                .iter_mut()
+                .filter_map(|slot| slot.take_if(has_changed));
+            let changed: Vec<_> = changed.collect();
+            drop(directory);
+            self.withhold(&changed, &changed_while_signing());
+        }
+        if let Some(call) = self.call.take() {
+            let returned = || credentials.iter().flatten();
+            let certificates: Vec<_> = returned().filter_map(Signed::certificate).collect();
+            let tokens: Vec<_> = returned().filter_map(Signed::token).collect();
+            let own = returned().find(|signed| matches!(signed.basis, Basis::Agent(_)));
+            match (agent, own.and_then(Signed::certificate)) {
+                (Some(agent), _) => signer.ledger.returned(call, agent, &certificates, &tokens),
+                (None, Some(svid)) => signer.ledger.returned_agent_svid(call, svid),
+                (None, None) => {}
+            }
+        }
+        let credentials = credentials.into_iter().map(|slot| Some(slot?.credential));
+        Ok(Released {
+            credentials: credentials.collect(),
+        })
+    }
+
+    async fn record(&self, holder: Holder<'_>, signed: &[Signed]) -> Result<(), Status> {
+        let (state, ledger) = (&self.signer.state, &self.signer.ledger);
+        let certificates: Vec<_> = signed.iter().filter_map(Signed::certificate).collect();
+        let tokens: Vec<_> = signed.iter().filter_map(Signed::token).collect();
+        match holder {
+            Holder::Workloads(agent) => {
+                ledger.record_workloads(agent, &certificates, &tokens).await
+            }
+            Holder::Minted(path) => ledger.record_minted(path, &certificates, &tokens).await,
+            // The command cannot be taken back, so the check comes before it.
+            Holder::Agent(write) => {
+                state.ensure_still_fresh()?;
+                ledger.record_agent_svids(&certificates, write).await
+            }
+            Holder::Downstream(write) => {
+                state.ensure_still_fresh()?;
+                write.await
+            }
+        }
+    }
+
+    /// Records that credentials which have events are not returned after all.
+    fn withhold(&self, signed: &[Signed], why: &Status) {
+        if !signed.is_empty() {
+            let events = events::withheld(signed, why.message());
+            self.signer.audit.send(LogName::Issuance, events);
+        }
+    }
+}
+
+impl Released {
+    /// The certificate of a ticket.
+    ///
+    /// # Errors
+    /// UNAVAILABLE if its entry or its agent changed while it was signed.
+    pub fn certificate(&mut self, sealed: Sealed<X509Svid>) -> Result<X509Svid, Status> {
+        match self
+            .credentials
+            .get_mut(sealed.index)
+            .and_then(Option::take)
+        {
+            Some(Credential::Certificate(svid)) => Ok(svid),
+            _ => Err(changed_while_signing()),
+        }
+    }
+
+    /// The token of a ticket.
+    ///
+    /// # Errors
+    /// As [`Released::certificate`].
+    pub fn token(&mut self, sealed: Sealed<SignedToken>) -> Result<SignedToken, Status> {
+        match self
+            .credentials
+            .get_mut(sealed.index)
+            .and_then(Option::take)
+        {
+            Some(Credential::Token(token)) => Ok(token),
+            _ => Err(changed_while_signing()),
+        }
+    }
+}
+
+/// Whether neither the agent nor the entry changed while the SVID was signed.
+fn is_unchanged(directory: &Directory, agent: &SpiffeId, entry: &Arc<Entry>) -> bool {
+    let is_in_good_standing = directory
+        .agent(agent.path())
+        .is_some_and(|record| !record.is_banned());
+    // An entry may have been deleted and created again with the same ID for something else.
+    let is_same = |now: Arc<Entry>| Arc::ptr_eq(&now, entry) || now == *entry;
+    let authorized = directory.authorized_entry(agent.path(), &entry.id);
+    is_in_good_standing && authorized.is_some_and(is_same)
+}
+
+/// No typed reason, on which an agent would drop its identity: that needs a barrier.
+fn changed_while_signing() -> Status {
+    Status::unavailable("the agent or the entry changed while the SVID was being signed; try again")
+}
+
+#[cfg(test)]
+mod tests {
+    use chancery_raft_store::model::Agent;
+    use chancery_raft_store::view::Table;
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn is_unchanged_agent_or_entry_gone_is_false() {
+        let agent = SpiffeId::parse("spiffe://example.org/spire/agent/a").unwrap();
+        let mine = Arc::new(Entry {
+            id: "mine".into(),
+            spiffe_path: "/mine".into(),
+            parent_path: agent.path().into(),
+            ..Entry::default()
+        });
+        let check = |serial: Option<&str>, entry: Option<&Entry>| {
+            let record = serial.map(|serial| Agent {
+                path: agent.path().into(),
+                serial: serial.into(),
+                ..Agent::default()
+            });
+            let mut directory = Directory::default();
+            for (key, row) in [
+                (
+                    Table::Agents.key(agent.path().as_bytes()),
+                    record.map(|r| r.encode_to_vec()),
+                ),
+                (Table::Entries.key(b"mine"), entry.map(Entry::encode_to_vec)),
+            ] {
+                directory.absorb_row(&key, row.as_deref()).unwrap();
+            }
+            is_unchanged(&directory, &agent, &mine)
+        };
+        assert!(check(Some("1"), Some(&mine)));
+        let other = Entry {
+            spiffe_path: "/other".into(),
+            ..(*mine).clone()
+        };
+        // Banned, evicted, deleted, replaced.
+        assert!(!check(Some(""), Some(&mine)) && !check(None, Some(&mine)));
+        assert!(!check(Some("1"), None) && !check(Some("1"), Some(&other)));
+        // No typed reason without a barrier.
+        assert!(changed_while_signing().details().is_empty());
+    }
+}

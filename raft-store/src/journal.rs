@@ -1,0 +1,332 @@
+//! The journal: the rows that applied commands have changed, until the audit log has them.
+//!
+//! A record is stored in the same batch as the change itself, so no crash separates the two, and
+//! consensus never waits for the audit log's disk. The journal belongs to this node and is not
+//! replicated. Log entries that it does not cover become a [`Gap`].
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use prost::Message;
+use tokio::sync::watch;
+
+use crate::command::{Actor, Command, Proposal};
+use crate::store::{Batch, Column, Durability, Store, StoreError};
+use crate::view::{Lookup, Table, View, Writes, meta, prefix_end};
+
+/// Key prefix of records in [`Column::Raft`]; the log index follows.
+const RECORDS: &[u8] = b"journal/";
+/// Key of the first log index that the journal has not covered yet.
+const NEXT: &[u8] = b"journal-next";
+/// While this many bytes wait for the audit log, further changes become a gap.
+const BYTES_MAX: usize = 64 << 20;
+/// Records that are read at a time.
+const READ_RECORDS: usize = 64;
+
+/// What one log entry changed, or a gap.
+#[derive(Clone, PartialEq, Message)]
+pub struct Record {
+    /// Index of the log entry; of a gap, its last one.
+    #[prost(uint64, tag = "1")]
+    pub log_index: u64,
+    /// The leader's time in Unix milliseconds; 0 if it did not trust its clock.
+    #[prost(int64, tag = "2")]
+    pub time_ms: i64,
+    /// [`Command::name`].
+    #[prost(string, tag = "3")]
+    pub command: String,
+    /// Who caused it.
+    #[prost(message, optional, tag = "4")]
+    pub actor: Option<Actor>,
+    /// The rows that differ, in the order of their keys.
+    #[prost(message, repeated, tag = "5")]
+    pub rows: Vec<RowChange>,
+    /// Set in place of all fields but the first.
+    #[prost(message, optional, tag = "6")]
+    pub gap: Option<Gap>,
+    /// The cluster's feature level before the command.
+    #[prost(uint32, tag = "7")]
+    pub feature_level: u32,
+}
+
+/// A row before and after a command.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct RowChange {
+    /// Key, with the byte of its [`Table`].
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    /// Missing if it was created.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub before: Option<Vec<u8>>,
+    /// Missing if it was deleted.
+    #[prost(bytes = "vec", optional, tag = "3")]
+    pub after: Option<Vec<u8>>,
+}
+
+/// Log entries whose changes this node does not have.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Gap {
+    /// Index of the first.
+    #[prost(uint64, tag = "1")]
+    pub from: u64,
+    /// The journal was full. Otherwise the state came from a snapshot, a backup or an older version.
+    #[prost(bool, tag = "2")]
+    pub was_full: bool,
+}
+
+/// The journal of this node. Cheap to clone.
+#[derive(Clone)]
+pub struct Journal {
+    store: Arc<dyn Store>,
+    state: Arc<Mutex<State>>,
+    newest: watch::Sender<u64>,
+}
+
+#[derive(Default)]
+struct State {
+    /// See [`NEXT`].
+    next: u64,
+    was_full: bool,
+    /// Log index and size of each stored record.
+    stored: VecDeque<(u64, usize)>,
+    bytes: usize,
+}
+
+impl Journal {
+    /// Log index of the newest record; 0 before the first.
+    pub fn newest(&self) -> watch::Receiver<u64> {
+        self.newest.subscribe()
+    }
+
+    /// Some records after this log index, in order. Empty if there are none.
+    pub fn after(&self, log_index: u64) -> Result<Vec<Record>, StoreError> {
+        let (from, until) = (key(log_index.saturating_add(1)), prefix_end(RECORDS));
+        let rows = self
+            .store
+            .scan(Column::Raft, &from, until.as_deref(), READ_RECORDS)?;
+        let decode = |(_, value): (_, Vec<u8>)| {
+            Record::decode(value.as_slice())
+                .map_err(|e| StoreError::corrupt(format!("a journal record does not decode: {e}")))
+        };
+        rows.into_iter().map(decode).collect()
+    }
+
+    /// Removes the records up to this log index. Call it when their events are on disk.
+    pub fn remove_through(&self, log_index: u64) -> Result<(), StoreError> {
+        let mut batch = Batch::default();
+        let mut state = self.state();
+        while let Some((index, bytes)) = state.stored.front().copied()
+            && index <= log_index
+        {
+            batch.delete(Column::Raft, key(index));
+            state.bytes -= bytes;
+            state.stored.pop_front();
+        }
+        drop(state);
+        self.store.write(batch, Durability::Buffered)
+    }
+
+    /// Opens the journal of a state that has applied the log up to `applied`.
+    pub(crate) fn open(store: Arc<dyn Store>, applied: Option<u64>) -> Result<Self, StoreError> {
+        let next = store.get(Column::Raft, NEXT)?;
+        let next = next.and_then(|bytes| bytes.try_into().ok());
+        let journal = Self {
+            store,
+            state: Arc::default(),
+            newest: watch::Sender::new(0),
+        };
+        // Log entry 0 is the first membership, which changes no row.
+        journal.state().next = next.map_or(1, u64::from_be_bytes);
+        let mut last = 0;
+        loop {
+            let records = journal.after(last)?;
+            for record in &records {
+                journal.state().count(record);
+                last = record.log_index;
+            }
+            if records.is_empty() {
+                break;
+            }
+        }
+        journal.skip_through(applied)?;
+        Ok(journal)
+    }
+
+    /// Records a gap if the state has reached `applied` without applying each log entry.
+    pub(crate) fn skip_through(&self, applied: Option<u64>) -> Result<(), StoreError> {
+        let (mut batch, applied) = (Batch::default(), applied.unwrap_or(0));
+        if self.state().next <= applied {
+            self.add(&mut batch, applied + 1, applied, &[]);
+            self.store.write(batch, Durability::Buffered)?;
+        }
+        self.stored();
+        Ok(())
+    }
+
+    /// Adds the records of the log entries from `first` to `last` to the batch that stores their
+    /// changes. Call [`Journal::stored`] after that is written.
+    pub(crate) fn add(&self, batch: &mut Batch, first: u64, last: u64, records: &[Record]) {
+        let mut state = self.state();
+        if state.bytes >= BYTES_MAX && (state.next < first || !records.is_empty()) {
+            state.was_full = true;
+            return;
+        }
+        let gap = (state.next < first).then(|| Record {
+            log_index: first - 1,
+            gap: Some(Gap {
+                from: state.next,
+                was_full: std::mem::take(&mut state.was_full),
+            }),
+            ..Record::default()
+        });
+        for record in gap.iter().chain(records) {
+            batch.put(Column::Raft, key(record.log_index), record.encode_to_vec());
+            state.count(record);
+        }
+        state.next = last + 1;
+        batch.put(Column::Raft, NEXT, state.next.to_be_bytes());
+    }
+
+    /// Wakes the reader if there are new records.
+    pub(crate) fn stored(&self) {
+        let newest = self.state().stored.back().map_or(0, |(index, _)| *index);
+        self.newest.send_if_modified(|known| {
+            let is_newer = newest > *known;
+            *known = newest.max(*known);
+            is_newer
+        });
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn count(&mut self, record: &Record) {
+        let bytes = record.encoded_len();
+        self.stored.push_back((record.log_index, bytes));
+        self.bytes += bytes;
+    }
+}
+
+fn key(log_index: u64) -> Vec<u8> {
+    [RECORDS, &log_index.to_be_bytes()].concat()
+}
+
+impl Record {
+    /// The record of a proposal that wrote `writes` on top of `base` and `batch`; `None` if it changed
+    /// nothing that the audit log records.
+    pub fn of(
+        base: &dyn View,
+        batch: &Writes,
+        log_index: u64,
+        proposal: &Proposal,
+        writes: &Writes,
+    ) -> Result<Option<Self>, StoreError> {
+        let Some(command) = &proposal.command else {
+            return Ok(None);
+        };
+        let scope = Scope::of(command);
+        let read = |row: &[u8], table, key| match batch.get(row) {
+            Some(written) => Ok(written.clone()),
+            None if base.is_absent(Lookup::Row(table, key)) => Ok(None),
+            None => base.row(row),
+        };
+        let mut rows = Vec::new();
+        for (row, after) in writes {
+            let Some((table, key)) = Table::of(row).filter(|(t, key)| scope.has(*t, key)) else {
+                continue;
+            };
+            let before = read(row, table, key)?;
+            if before != *after {
+                let (key, after) = (row.clone(), after.clone());
+                rows.push(RowChange { key, before, after });
+            }
+        }
+        if rows.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            log_index,
+            time_ms: proposal.time_ms,
+            command: command.name().to_owned(),
+            actor: proposal.actor.clone(),
+            rows,
+            gap: None,
+            feature_level: crate::view::Txn::new(base, batch, log_index, 0).feature_level()?,
+        }))
+    }
+}
+
+/// Which rows of a command are recorded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    /// None: it is bookkeeping of SVIDs, which have events of their own.
+    Nothing,
+    /// Those of records.
+    Records,
+    /// Also the cluster's own row. Other commands change only its clock and its counters.
+    RecordsAndCluster,
+}
+
+impl Scope {
+    fn of(command: &Command) -> Self {
+        match command {
+            Command::RenewAgent(_)
+            | Command::ActivateAgents(_)
+            | Command::SetAgentVersion(_)
+            | Command::ProveAuthority(_)
+            | Command::RecordServerSvid(_)
+            | Command::NoteHolders(_)
+            | Command::ReportRenewals(_)
+            | Command::PruneHolders(_)
+            | Command::ClaimQuota(_)
+            | Command::UseProof(_) => Self::Nothing,
+            Command::Found(_)
+            | Command::RaiseFeatureLevel(_)
+            | Command::SetClock(_)
+            | Command::SetIssuanceMode(_)
+            | Command::SetAuthorityScope(_)
+            | Command::AdoptKeys(_) => Self::RecordsAndCluster,
+            _ => Self::Records,
+        }
+    }
+
+    fn has(self, table: Table, key: &[u8]) -> bool {
+        match table {
+            Table::Meta => self == Self::RecordsAndCluster && key == meta::CLUSTER,
+            Table::Entries
+            | Table::Agents
+            | Table::JoinTokens
+            | Table::Authorities
+            | Table::Intents
+            | Table::Members
+            | Table::FederatedBundles
+            | Table::Relationships
+            | Table::BundleAuthorities
+            | Table::DownstreamCas
+            | Table::NodeTokens
+            | Table::TokenLogins
+            | Table::Children
+            | Table::Swarms
+            | Table::Revocations => self != Self::Nothing,
+            // Indexes and bookkeeping.
+            Table::EntrySequence
+            | Table::EntrySimilar
+            | Table::EntryParent
+            | Table::AgentSequence
+            | Table::Requests
+            | Table::RequestOrder
+            | Table::RequestFloor
+            | Table::DeletedEntries
+            | Table::EntryFederation
+            | Table::RemovedMembers
+            | Table::Holders
+            | Table::SwarmQuotas
+            | Table::RevocationPath
+            | Table::RevocationMinter
+            | Table::UsedProofs => false,
+        }
+    }
+}
