@@ -49,7 +49,7 @@ async fn export_while_a_node_is_killed_and_gets_a_snapshot_has_each_change_once(
         .iter()
         .find(|event| event["event"] == "changes_missed");
     let gap = gap.context("no gap is recorded")?;
-    ensure!(gap["source"]["node"].to_string() == away.id, "{gap}");
+    ensure!(gap["source"]["node"] == away.id.parse::<u64>()?, "{gap}");
     ensure!(created(&search(&cluster, &leader, "-log admin")?) == ids);
 
     // Each node has the change itself.
