@@ -98,7 +98,7 @@ fn write(directory: &Path, count: u64) -> Outcome<()> {
                 .field("id", id(number % WORKLOADS))
                 .field(
                     "serial",
-                    (u128::MAX / u128::from(number + 1) | 1 << 127).to_string(),
+                    ((u128::MAX / u128::from(number + 1)) | (1 << 127)).to_string(),
                 )
                 .field("authority", "0ba1f6c9d2e34f5a6b7c8d9e0f1a2b3c4d5e6f70")
                 .field("expires_at", seconds + 3_600)
