@@ -46,7 +46,7 @@ impl<'a> Order<'a> {
         index: Option<u64>,
         hash: &Hash,
     ) -> io::Result<()> {
-        // Whoever removed an event may have computed the tiles again.
+        // An attacker who removed an event may have computed the tiles again.
         let is_stored = match index {
             Some(index) => {
                 self.stored(index)?.is_none_or(|stored| stored == *hash)

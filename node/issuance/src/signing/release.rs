@@ -19,7 +19,7 @@ type Write<'a> = BoxFuture<'a, Result<(), Status>>;
 pub enum Holder<'a> {
     /// This agent, for its workloads.
     Workloads(&'a SpiffeId),
-    /// Whoever has the SPIFFE ID with this path, or one below it.
+    /// The holder of the SPIFFE ID with this path, or of one below it.
     Minted(&'a str),
     /// An agent itself.
     Agent(Write<'a>),

@@ -21,7 +21,7 @@ use crate::{output, text};
 #[command(after_help = "Examples:\n  \
     chancery audit verify copy/ -checkpoints checkpoints.txt\n  \
     chancery audit verify /var/lib/chancery/audit -partial\n\n\
-    The exit code is 1 if there is a problem. Whoever has a node's data directory can sign a changed log again; \
+    The exit code is 1 if there is a problem. A user with a node's data directory can sign a changed log again; \
     only checkpoints that were kept elsewhere show that.")]
 pub(crate) struct Verify {
     /// Copies of the audit directories of all nodes, or folders that contain them
