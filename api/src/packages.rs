@@ -12,6 +12,11 @@
 
 /// Chancery's own APIs: between nodes, for administration, and for its agent.
 pub mod chancery {
+    pub mod access {
+        pub mod v1 {
+            tonic::include_proto!("chancery.access.v1");
+        }
+    }
     pub mod audit {
         pub mod v1 {
             tonic::include_proto!("chancery.audit.v1");
@@ -25,6 +30,11 @@ pub mod chancery {
     pub mod cluster {
         pub mod v1 {
             tonic::include_proto!("chancery.cluster.v1");
+        }
+    }
+    pub mod department {
+        pub mod v1 {
+            tonic::include_proto!("chancery.department.v1");
         }
     }
     pub mod federation {

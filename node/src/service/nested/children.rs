@@ -74,6 +74,7 @@ pub(in crate::service) fn list(
             spiffe_id: format!("spiffe://{trust_domain}{path}"),
             has_entry: directory.downstream_entry(&path).is_some(),
             lacks_root: server.child.is_some() && lacks_root(directory, &child),
+            reports: Vec::new(),
             cluster_id,
             name: child.name,
             version: child.version,
