@@ -6,6 +6,8 @@
 mod agent;
 mod audit;
 mod authority;
+mod breach;
+mod department;
 mod entry;
 mod federation;
 mod housekeeping;
@@ -31,6 +33,8 @@ pub use self::authority::{
     AbandonKey, AuthorityName, BeginKey, ProveAuthority, RecordAuthority, RecordDownstreamCa,
     RecordServerSvid,
 };
+pub use self::breach::{Breach, Rule};
+pub use self::department::{CreateSignIn, DepartmentName, EndSignIns, EnrolDepartment, Principal, SetDepartmentBundle, SyncEstate, UpdateDepartment};
 pub use self::entry::{CreateEntries, DeleteEntries};
 pub use self::federation::{
     AppendBundle, BundleFields, DeleteFederatedBundles, DeleteMode, FederatedBundleResult,
@@ -56,7 +60,7 @@ pub use self::swarm::{
     SetSwarm, UseProof, WithdrawRevocation,
 };
 
-use crate::model::{AuditCheckpoint, Authority, AuthorityKind};
+use crate::model::{AuditCheckpoint, Authority, AuthorityKind, Binding, ChildHealth, Department};
 
 /// Identifies a request for ever: a retry with the same id is applied once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
@@ -94,7 +98,8 @@ pub struct Proposal {
         tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, \
                 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 48, 50, 60, 61, \
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
-                90, 91, 92, 93, 100, 101, 102, 103, 104, 105, 106, 110"
+                90, 91, 92, 93, 100, 101, 102, 103, 104, 105, 106, 110, \
+                120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132"
     )]
     pub command: Option<Command>,
 }
@@ -293,6 +298,45 @@ pub enum Command {
     /// A member reports the latest checkpoints of its audit logs.
     #[prost(message, tag = "110")]
     RecordCheckpoints(RecordCheckpoints),
+    /// Creates a department.
+    #[prost(message, tag = "120")]
+    CreateDepartment(Department),
+    /// Replaces the limits of a department.
+    #[prost(message, tag = "121")]
+    UpdateDepartment(UpdateDepartment),
+    /// Stops the issuance of a department.
+    #[prost(message, tag = "122")]
+    SuspendDepartment(DepartmentName),
+    /// Ends the suspension of a department.
+    #[prost(message, tag = "123")]
+    ResumeDepartment(DepartmentName),
+    /// Deletes a department that has no entries, agents or swarms.
+    #[prost(message, tag = "124")]
+    DeleteDepartment(DepartmentName),
+    /// Lets the nodes of a department's own cluster attach.
+    #[prost(message, tag = "125")]
+    EnrolDepartment(EnrolDepartment),
+    /// An isolated department reports its trust bundle.
+    #[prost(message, tag = "126")]
+    SetDepartmentBundle(SetDepartmentBundle),
+    /// Takes over the department and the bundles that the parent sent.
+    #[prost(message, tag = "127")]
+    SyncEstate(SyncEstate),
+    /// A downstream cluster reports its health.
+    #[prost(message, tag = "128")]
+    NoteChildHealth(ChildHealth),
+    /// Gives a subject a role.
+    #[prost(message, tag = "129")]
+    Bind(Binding),
+    /// Takes a role from a subject.
+    #[prost(message, tag = "130")]
+    Unbind(Binding),
+    /// Records a sign-in, and its token as used.
+    #[prost(message, tag = "131")]
+    CreateSignIn(CreateSignIn),
+    /// Ends sign-ins.
+    #[prost(message, tag = "132")]
+    EndSignIns(EndSignIns),
 }
 
 impl Proposal {
@@ -375,6 +419,19 @@ impl Command {
             Self::WithdrawRevocation(_) => "withdraw_revocation",
             Self::UseProof(_) => "use_proof",
             Self::RecordCheckpoints(_) => "record_checkpoints",
+            Self::CreateDepartment(_) => "create_department",
+            Self::UpdateDepartment(_) => "update_department",
+            Self::SuspendDepartment(_) => "suspend_department",
+            Self::ResumeDepartment(_) => "resume_department",
+            Self::DeleteDepartment(_) => "delete_department",
+            Self::EnrolDepartment(_) => "enrol_department",
+            Self::SetDepartmentBundle(_) => "set_department_bundle",
+            Self::SyncEstate(_) => "sync_estate",
+            Self::NoteChildHealth(_) => "note_child_health",
+            Self::Bind(_) => "bind",
+            Self::Unbind(_) => "unbind",
+            Self::CreateSignIn(_) => "create_sign_in",
+            Self::EndSignIns(_) => "end_sign_ins",
         }
     }
 
@@ -388,6 +445,7 @@ impl Command {
     /// older member would stop at it.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::CreateDepartment(_) | Self::UpdateDepartment(_) | Self::SuspendDepartment(_) | Self::ResumeDepartment(_) | Self::DeleteDepartment(_) | Self::EnrolDepartment(_) | Self::SetDepartmentBundle(_) | Self::SyncEstate(_) | Self::NoteChildHealth(_) | Self::Bind(_) | Self::Unbind(_) | Self::CreateSignIn(_) | Self::EndSignIns(_) => Department::FEATURE_LEVEL,
             Self::RecordCheckpoints(_) => AuditCheckpoint::FEATURE_LEVEL,
             Self::NoteChild(NoteChild {
                 child: Some(child), ..

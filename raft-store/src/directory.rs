@@ -3,8 +3,10 @@
 //! It receives the rows that `apply` wrote after they were stored, so it is never ahead of the
 //! tables. The cost of a lookup depends only on the size of its result.
 
+mod access;
 mod basis;
 mod by_name;
+mod departments;
 mod entries;
 mod expiry;
 mod federation;
@@ -19,7 +21,9 @@ use std::sync::Arc;
 use chancery_identity::swarm::is_within;
 use prost::Message;
 
+pub use self::access::Access;
 pub use self::basis::Basis;
+pub use self::departments::Departments;
 use self::basis::LookupKey;
 use self::entries::Entries;
 use self::expiry::Expiry;
@@ -29,11 +33,11 @@ pub(crate) use self::loading::{DirectoryBuilder, LoadedRow};
 pub use self::swarms::Swarms;
 use crate::command::NoteHolders;
 use crate::model::{
-    Agent, Authority, AuthorityKind, AuthorityStatus, Child, Cluster, DownstreamCa, Entry,
+    Agent, Authority, AuthorityKind, AuthorityStatus, Child, Cluster, Department, DownstreamCa, Entry,
     JoinToken, KeyIntent, Member, Selector, TokenLogin,
 };
 use crate::store::StoreError;
-use crate::view::{Lookup, Table, Writes, decode, meta, parent_key};
+use crate::view::{Guarded, Lookup, Table, Writes, decode, meta, parent_key};
 
 /// Path of the server's own SPIFFE ID: parent of node aliases.
 pub const SERVER_PATH: &str = "/spire/server";
@@ -49,8 +53,8 @@ pub struct Directory {
     agent_sequence: BTreeMap<u64, Arc<Agent>>,
     /// Without banned agents.
     agent_expiry: Expiry<String>,
-    /// Expiry by token digest.
-    join_tokens: BTreeMap<Vec<u8>, i64>,
+    /// Expiry and department by token digest.
+    join_tokens: BTreeMap<Vec<u8>, (i64, Box<str>)>,
     join_token_expiry: Expiry<Vec<u8>>,
     authorities: BTreeMap<(i32, String), Arc<Authority>>,
     intents: BTreeMap<String, KeyIntent>,
@@ -65,6 +69,8 @@ pub struct Directory {
     federation: Federation,
     ledger: Ledger,
     swarms: Swarms,
+    departments: Departments,
+    access: Access,
     digest: Vec<u8>,
     /// All rows that nearly every command reads, in their stored form; see [`is_hot`].
     hot: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -110,10 +116,15 @@ impl Directory {
                 self.cluster = value_of(table, value)?.unwrap_or_default()
             }
             Table::Meta if key == meta::DIGEST => self.digest = value.unwrap_or_default().to_vec(),
-            Table::Entries => match value {
-                Some(value) => self.entries.insert(entry_of(value)?),
-                None => self.entries.remove(&text(table, key)?),
-            },
+            Table::Entries => {
+                if let Some(old) = self.entries.remove(&text(table, key)?) {
+                    self.departments.remove_entry(&old);
+                }
+                if let Some(entry) = value.map(entry_of).transpose()? {
+                    self.departments.add_entry(&entry);
+                    self.entries.insert(entry);
+                }
+            }
             Table::DeletedEntries => {
                 self.deleted_entries.remove(key);
                 if value.is_some() {
@@ -125,10 +136,12 @@ impl Directory {
                 self.entries.changes.note(LookupKey::Agent(&path));
                 if let Some(old) = self.agents.remove(&path) {
                     self.agent_sequence.remove(&old.sequence);
+                    self.departments.agents.remove(&old.department);
                     self.agent_expiry.remove(old.expires_at, path.clone());
                 }
                 if let Some(agent) = value_of::<Agent>(table, value)? {
                     let agent = Arc::new(agent);
+                    self.departments.agents.add(&agent.department);
                     if !agent.is_banned() {
                         self.agent_expiry.add(agent.expires_at, path.clone());
                     }
@@ -138,12 +151,15 @@ impl Directory {
                 }
             }
             Table::JoinTokens => {
-                if let Some(old) = self.join_tokens.remove(key) {
+                if let Some((old, department)) = self.join_tokens.remove(key) {
+ self.departments.join_tokens.remove(&department);
                     self.join_token_expiry.remove(old, key.to_vec());
                 }
                 if let Some(token) = value_of::<JoinToken>(table, value)? {
                     self.join_token_expiry.add(token.expires_at, key.to_vec());
-                    self.join_tokens.insert(key.to_vec(), token.expires_at);
+                    self.departments.join_tokens.add(&token.department);
+let known = (token.expires_at, token.department.into());
+self.join_tokens.insert(key.to_vec(), known);
                 }
             }
             Table::Authorities => {
@@ -207,6 +223,22 @@ impl Directory {
                     None => self.nested.remove(key),
                 };
             }
+            Table::Departments => {
+                let (name, entries) = (text(table, key)?, self.entries.by_sequence.values());
+                self.departments.set(name, value_of(table, value)?, entries);
+            }
+            Table::Estate => {
+                self.entries.changes.note(LookupKey::Estate);
+                self.departments.estate = value_of(table, value)?.unwrap_or_default();
+                self.departments.own = self.departments.estate.department.clone().map(Arc::new);
+            }
+            Table::ChildHealth => {
+                match value_of(table, value)?.map(Arc::new) {
+                    Some(health) => self.departments.health.insert(key.to_vec(), health),
+                    None => self.departments.health.remove(key),
+                };
+            }
+            Table::Bindings | Table::SignIns => self.access.absorb(table, key, value)?,
             // Indexes that only `apply` reads.
             Table::RevocationPath | Table::RevocationMinter => {}
             // Either in `hot`, or in `LEFT_OUT`.
@@ -245,11 +277,41 @@ impl Directory {
             }
             Lookup::Row(Table::Holders, key) => !self.ledger.has(key),
             Lookup::Any(Table::DeletedEntries) => self.deleted_entries.is_empty(),
+            Lookup::Any(Table::Departments) => self.departments.all().next().is_none(),
             Lookup::Similar(entry) => !self.entries.may_have_similar(entry),
             Lookup::EntryWithin(prefix) => self.entry_within(prefix).is_none(),
             Lookup::SwarmCovering(path) => self.swarms.of_path(path).is_none(),
             Lookup::Row(..) | Lookup::Any(_) => false,
         }
+    }
+
+    /// See [`crate::view::View::count`].
+    pub fn count(&self, table: Table, of: Option<&Department>) -> Option<usize> {
+        match (table, of) {
+            (Table::Entries, None) => Some(self.entry_count()),
+            (Table::Entries, Some(of)) if of.is_isolated() => Some(0),
+            (Table::Entries, Some(of)) => self.departments.entry_count(&of.prefix),
+            (Table::Agents, None) => Some(self.agent_count()),
+            (Table::Agents, Some(of)) => Some(self.departments.agent_count(&of.name)),
+            (Table::JoinTokens, None) => Some(self.join_tokens.len()),
+            (Table::JoinTokens, Some(of)) => Some(self.departments.join_token_count(&of.name)),
+            _ => None,
+        }
+    }
+
+    /// See [`crate::view::View::guarded`].
+    pub fn guarded(&self, department: &Department) -> Option<Guarded> {
+        self.departments.guarded(&department.prefix).cloned()
+    }
+
+    /// Departments and the estate.
+    pub fn departments(&self) -> &Departments {
+        &self.departments
+    }
+
+    /// Role bindings and sign-ins.
+    pub fn access(&self) -> &Access {
+        &self.access
     }
 
     /// State of the cluster as a whole.
@@ -479,7 +541,8 @@ impl Directory {
     /// Entries that the agent with this path is authorized for, in the order of their ids.
     ///
     /// The search starts at the agent itself and at every node alias whose selectors the agent has.
-    /// It follows entries from their SPIFFE ID to their children, each parent path once.
+    /// It follows entries from their SPIFFE ID to their children, each parent path once. An entry that
+    /// federates with the estate is [expanded](crate::model::Estate::expand).
     pub fn authorized_entries(&self, agent_path: &str) -> Vec<Arc<Entry>> {
         self.authorized(agent_path, |_| ())
     }
@@ -541,7 +604,9 @@ impl Directory {
             begins.then_with(|| one.id.cmp(&other.id))
         });
         let found = found.into_iter();
-        found.map(|(_, entry)| Arc::clone(entry)).collect()
+        looked_up(LookupKey::Estate);
+        let expand = |entry| self.departments.estate.expand(entry).map(Arc::new);
+        found.map(|(_, entry)| expand(entry).unwrap_or_else(|| Arc::clone(entry))).collect()
     }
 
     /// The ancestors of an entry, which may be deleted already. They determine which agents are, or
@@ -621,7 +686,7 @@ pub struct Above {
 fn is_hot(table: Table, key: &[u8]) -> bool {
     match table {
         Table::Meta => key == meta::CLUSTER || key == meta::REQUESTS_FROM,
-        Table::RequestFloor => true,
+        Table::RequestFloor | Table::Estate => true,
         _ => false,
     }
 }

@@ -256,6 +256,8 @@ impl<'a> Conversion<'a> {
             | Table::RequestOrder
             | Table::RequestFloor
             | Table::NodeTokens
+            // One that was ended after the backup must not be valid again.
+            | Table::SignIns
             | Table::RemovedMembers => return Ok(None),
             Table::JoinTokens => {
                 self.join_tokens += 1;
@@ -308,6 +310,7 @@ impl<'a> Conversion<'a> {
             | Table::RevocationPath
             | Table::RevocationMinter
             | Table::UsedProofs
+| Table::Departments | Table::Bindings | Table::ChildHealth | Table::Estate
             | Table::Revocations => None,
         };
         if let Some(rewritten) = &rewritten {

@@ -70,6 +70,8 @@ pub enum ChangeKind {
     RevocationAdded,
     /// A swarm was deleted.
     SwarmRemoved,
+    /// A department or the estate changed.
+    DepartmentsChanged,
     /// A snapshot replaced the state: everything must be read again.
     StateReplaced,
 }

@@ -309,7 +309,7 @@ impl Scope {
             | Table::NodeTokens
             | Table::TokenLogins
             | Table::Children
-            | Table::Swarms
+            | Table::Swarms | Table::Departments | Table::Bindings | Table::SignIns | Table::Estate
             | Table::Revocations => self != Self::Nothing,
             // Indexes and bookkeeping.
             Table::EntrySequence
@@ -326,7 +326,7 @@ impl Scope {
             | Table::SwarmQuotas
             | Table::RevocationPath
             | Table::RevocationMinter
-            | Table::UsedProofs => false,
+            | Table::ChildHealth | Table::UsedProofs => false,
         }
     }
 }

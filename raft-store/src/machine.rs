@@ -38,7 +38,8 @@ use crate::runtime;
 use crate::snapshot::{SnapshotFile, Snapshots};
 use crate::store::{Batch, Column, Durability, EngineError, Reader, Row, Store, StoreError};
 use crate::types::{LogEntry, LogId, SnapshotMeta, StoredMembership, Types};
-use crate::view::{Lookup, Table, View, Writes, meta, prefix_end};
+use crate::model::Department;
+use crate::view::{Guarded, Lookup, Table, View, Writes, meta, prefix_end};
 
 /// Changes by which a slow reader of the feed may lag behind before it must read the whole state
 /// again.
@@ -199,6 +200,14 @@ impl View for Tables<'_> {
 
     fn is_absent(&self, rows: Lookup<'_>) -> bool {
         self.directory.is_absent(rows)
+    }
+
+    fn count(&self, table: Table, of: Option<&Department>) -> Option<usize> {
+        self.directory.count(table, of)
+    }
+
+    fn guarded(&self, department: &Department) -> Option<Guarded> {
+        self.directory.guarded(department)
     }
 }
 

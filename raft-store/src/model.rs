@@ -5,16 +5,19 @@
 //! (`chancery-identity`): paths are SPIFFE paths of the cluster's trust domain, and selectors are
 //! valid.
 
+mod access;
 mod agent;
 mod audit;
 mod authority;
 mod bundle;
 mod cluster;
+mod department;
 mod entry;
 mod login;
 mod nested;
 mod swarm;
 
+pub use self::access::{Binding, Right, Rights, Role, SignIn};
 pub use self::agent::{Agent, JoinToken, PendingSvid, TokenUse};
 pub use self::audit::AuditCheckpoint;
 pub use self::authority::{
@@ -28,6 +31,7 @@ pub use self::bundle::{
 pub use self::cluster::{
     Cluster, EpochEnd, Member, MemberRole, NodeToken, PastEpoch, RequestMemory,
 };
+pub use self::department::{ChildHealth, Department, Estate, Limits};
 pub use self::entry::{Entry, Selector};
 pub use self::login::{LoginAttempt, LoginRefused, TokenLogin};
 pub use self::nested::{BundleBounds, Child, UpstreamSeen};

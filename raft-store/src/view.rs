@@ -4,6 +4,7 @@
 //! the writes of a command on top of the existing rows. So a command sees its own writes, and a
 //! refused one leaves nothing behind.
 
+mod department;
 mod federation;
 mod ledger;
 mod login;
@@ -18,13 +19,15 @@ use std::sync::Arc;
 
 use prost::Message;
 
+pub(crate) use self::department::ESTATE_KEY;
+pub use self::department::Guarded;
 pub(crate) use self::ledger::{holder_key, holder_prefix};
 pub(crate) use self::nested::child_key;
 pub(crate) use self::revocation::revocation_key;
 pub(crate) use self::swarm::used_proof_key;
 use crate::feed::{Change, ChangeKind, FeedIndex};
 use crate::model::{
-    Agent, Authority, Cluster, DownstreamCa, Entry, JoinToken, KeyIntent, Member, NodeToken,
+    Agent, Authority, Cluster, Department, DownstreamCa, Entry, JoinToken, KeyIntent, Member, NodeToken,
     Selector,
 };
 use crate::store::{Row, StoreError};
@@ -95,6 +98,16 @@ pub enum Table {
     RevocationMinter = 36,
     /// No value; by expiry (8 bytes big-endian) and digest of a proof token. Since feature level 11.
     UsedProofs = 37,
+    /// [`Department`] by name. Since feature level 13, like the following tables.
+    Departments = 38,
+    /// [`crate::model::Binding`] by subject, department and role.
+    Bindings = 39,
+    /// [`crate::model::SignIn`] by expiry (8 bytes big-endian) and digest of its token.
+    SignIns = 40,
+    /// [`crate::model::ChildHealth`] by its key in [`Table::Children`].
+    ChildHealth = 41,
+    /// One row: [`crate::model::Estate`].
+    Estate = 42,
 }
 
 /// Names of the single rows of [`Table::Meta`].
@@ -122,7 +135,7 @@ impl Table {
 
     /// Table and record key of a row key; `None` if this version does not know the table.
     pub fn of(row_key: &[u8]) -> Option<(Self, &[u8])> {
-        const ALL: [Table; 31] = [
+        const ALL: [Table; 36] = [
             Table::Meta,
             Table::Entries,
             Table::EntrySequence,
@@ -153,7 +166,7 @@ impl Table {
             Table::Revocations,
             Table::RevocationPath,
             Table::RevocationMinter,
-            Table::UsedProofs,
+            Table::UsedProofs, Table::Departments, Table::Bindings, Table::SignIns, Table::ChildHealth, Table::Estate,
         ];
         let (tag, key) = row_key.split_first()?;
         ALL.into_iter().find(|t| *t as u8 == *tag).map(|t| (t, key))
@@ -172,6 +185,17 @@ pub trait View {
     /// existing one, and a search that finds nothing is the slowest.
     fn is_absent(&self, _rows: Lookup<'_>) -> bool {
         false
+    }
+
+    /// Number of entries, agents or join tokens of a department or of the whole cluster, if it is known
+    /// without reading them.
+    fn count(&self, _table: Table, _of: Option<&Department>) -> Option<usize> {
+        None
+    }
+
+    /// The guarded entries of a department, if they are known without reading all entries.
+    fn guarded(&self, _department: &Department) -> Option<Guarded> {
+        None
     }
 }
 

@@ -1,5 +1,8 @@
 //! Agents: join tokens, attestation, renewal, bans, eviction, pruning.
 
+use aws_lc_rs::digest::{SHA256, digest};
+
+use super::confine::Confinement;
 use super::{Ruling, entry, ledger};
 use crate::command::{
     ActivateAgents, AgentPath, AttestAgent, CreateJoinToken, ImportBan, NoteHolders, Outcome,
@@ -13,7 +16,14 @@ use crate::view::Txn;
 /// limits the cost of a command.
 const ALIAS_SCAN: usize = 10_000;
 
-pub(super) fn create_join_token(txn: &mut Txn<'_>, command: &CreateJoinToken) -> Ruling {
+/// SHA-256 of the join token in the path of an agent, if it has one.
+pub fn token_of_agent(path: &str) -> Option<Vec<u8>> {
+    let token = path.strip_prefix(Agent::JOIN_TOKEN_PATH)?;
+    Some(digest(&SHA256, token.as_bytes()).as_ref().to_vec())
+}
+
+/// The token and its agent belong to the department of its alias.
+pub(super) fn create_join_token(txn: &mut Txn<'_>, limits: &mut Confinement, command: &CreateJoinToken) -> Ruling {
     let Some(token) = &command.token else {
         return Ok(Err(Refusal::Malformed));
     };
@@ -24,7 +34,13 @@ pub(super) fn create_join_token(txn: &mut Txn<'_>, command: &CreateJoinToken) ->
         return Ok(Err(Refusal::AlreadyExists));
     }
     let expires_at = txn.now() + i64::from(command.ttl);
+    let mut department = None;
+    if let Some(alias) = &command.alias {
+        let mut all = txn.departments()?.into_iter();
+        department = all.find(|department| department.contains(&alias.spiffe_path));
+    }
     txn.put_join_token(&JoinToken {
+        department: department.map(|d| d.name).unwrap_or_default(),
         sha256: token.sha256.clone(),
         expires_at,
     });
@@ -33,7 +49,10 @@ pub(super) fn create_join_token(txn: &mut Txn<'_>, command: &CreateJoinToken) ->
         ..Outcome::default()
     };
     if let Some(alias) = &command.alias {
-        let result = entry::create_one(txn, alias)?;
+        let result = entry::create_one(txn, limits, alias)?;
+        if result.breach.is_some() {
+            return Ok(Ok(Outcome { breach: result.breach, ..Outcome::refused(Refusal::Breach) }));
+        }
         // Only a similar entry is returned with `AlreadyExists`; an entry that merely has the same
         // id is not.
         let serves = command.accept_similar_alias && result.entry.is_some();
@@ -51,6 +70,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     if command.serial.is_empty() || command.path.is_empty() {
         return Ok(Err(Refusal::Malformed));
     }
+    let mut department = String::new();
     if !command.token_sha256.is_empty() {
         let Some(token) = txn.join_token(&command.token_sha256)? else {
             return repeat(txn, command);
@@ -59,6 +79,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         if token.expires_at < txn.now() {
             return Ok(Err(Refusal::TokenExpired));
         }
+        department = token.department;
     }
     let existing = txn.agent(&command.path)?;
     if existing.as_ref().is_some_and(Agent::is_banned) {
@@ -82,6 +103,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         pending: Vec::new(),
         can_reattest: command.can_reattest,
         agent_version,
+        department,
         token_use: (!command.key_sha256.is_empty()).then(|| TokenUse {
             key_sha256: command.key_sha256.clone(),
             at: now,

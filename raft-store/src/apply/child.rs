@@ -83,7 +83,7 @@ fn make_room(txn: &mut Txn<'_>, path: &str) -> Result<bool, StoreError> {
     let same = children.iter().filter(|child| child.path == path);
     if same.clone().count() >= Child::OF_ONE_ID_MAX {
         if let Some(oldest) = same.min_by_key(|child| child.last_seen) {
-            txn.remove_child(oldest);
+            txn.remove_child(oldest)?;
         }
         return Ok(true);
     }
@@ -145,7 +145,7 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneChildren) -> Ruling {
         .filter(|child| gone.contains(&child.path) || is_forgotten(child))
         .filter(|child| !has_keys(child));
     for child in over.take(REMOVED_MAX) {
-        txn.remove_child(child);
+        txn.remove_child(child)?;
         outcome.removed += 1;
     }
     Ok(Ok(outcome))
@@ -167,7 +167,7 @@ pub(super) fn retire(txn: &mut Txn<'_>, command: &RetireChild) -> Ruling {
         return Ok(Err(Refusal::NotFound));
     }
     if let Some(child) = &child {
-        txn.remove_child(child);
+        txn.remove_child(child)?;
     }
     Ok(Ok(Outcome {
         pruned: remove_keys(txn, keys)?,

@@ -2,6 +2,7 @@
 
 use prost::Message;
 
+use super::confine::{Confinement, Stop};
 use super::{Ruling, federation, swarm};
 use crate::command::{
     CreateEntries, DeleteEntries, EntryResult, EntryUpdate, Outcome, PruneEntries, Refusal,
@@ -13,20 +14,23 @@ use crate::view::Txn;
 
 /// Each entry succeeds or fails on its own, in order. An entry may be similar to an earlier one of
 /// the same batch.
-pub(super) fn create(txn: &mut Txn<'_>, command: &CreateEntries) -> Ruling {
+pub(super) fn create(txn: &mut Txn<'_>, limits: &mut Confinement, command: &CreateEntries) -> Ruling {
     txn.forget_deleted_entries()?;
     let mut outcome = Outcome::default();
     let mut room = Room::new();
     for draft in &command.entries {
-        outcome.entries.push(room.fit(create_one(txn, draft)?));
+        outcome.entries.push(room.fit(create_one(txn, limits, draft)?));
     }
     Ok(Ok(outcome))
 }
 
-pub(super) fn create_one(txn: &mut Txn<'_>, draft: &Entry) -> Result<EntryResult, StoreError> {
+pub(super) fn create_one(txn: &mut Txn<'_>, limits: &mut Confinement, draft: &Entry) -> Result<EntryResult, StoreError> {
     if draft.id.is_empty() || draft.selectors.is_empty() {
         return Ok(refused(Refusal::Malformed));
     }
+    if let Err(stop) = limits.check_new(txn, draft) {
+ return stopped(stop);
+}
     // Look for a similar entry first: controllers learn from it that they need not create one.
     if let Some(existing) = txn.similar_entry(draft)? {
         return Ok(EntryResult {
@@ -44,6 +48,9 @@ pub(super) fn create_one(txn: &mut Txn<'_>, draft: &Entry) -> Result<EntryResult
     if swarm::reserves(txn, &draft.spiffe_path)? {
         return Ok(refused(Refusal::EntryInSwarm));
     }
+    if let Err(stop) = limits.take_room(txn, None, draft) {
+ return stopped(stop);
+}
     let entry = Entry {
         sequence: txn.next_sequence()?,
         revision_number: 0,
@@ -56,16 +63,16 @@ pub(super) fn create_one(txn: &mut Txn<'_>, draft: &Entry) -> Result<EntryResult
 
 /// Each entry succeeds or fails on its own, in order. An update may make two entries similar; only
 /// `create` checks for that.
-pub(super) fn update(txn: &mut Txn<'_>, command: &UpdateEntries) -> Ruling {
+pub(super) fn update(txn: &mut Txn<'_>, limits: &mut Confinement, command: &UpdateEntries) -> Ruling {
     let mut outcome = Outcome::default();
     let mut room = Room::new();
     for update in &command.updates {
-        outcome.entries.push(room.fit(update_one(txn, update)?));
+        outcome.entries.push(room.fit(update_one(txn, limits, update)?));
     }
     Ok(Ok(outcome))
 }
 
-fn update_one(txn: &mut Txn<'_>, update: &EntryUpdate) -> Result<EntryResult, StoreError> {
+fn update_one(txn: &mut Txn<'_>, limits: &mut Confinement, update: &EntryUpdate) -> Result<EntryResult, StoreError> {
     let Some(before) = txn.entry(&update.id)? else {
         return Ok(refused(Refusal::NotFound));
     };
@@ -75,6 +82,9 @@ fn update_one(txn: &mut Txn<'_>, update: &EntryUpdate) -> Result<EntryResult, St
         revision_number: before.revision_number.saturating_add(1).max(floor),
         ..update.onto(&before)
     };
+    if let Err(stop) = limits.check_old(txn, &before).and_then(|()| limits.check_new(txn, &entry)) {
+ return stopped(stop);
+}
     if entry.selectors.is_empty() {
         return Ok(refused(Refusal::Malformed));
     }
@@ -95,20 +105,26 @@ fn update_one(txn: &mut Txn<'_>, update: &EntryUpdate) -> Result<EntryResult, St
     {
         return Ok(refused);
     }
+    if let Err(stop) = limits.take_room(txn, Some(&before), &entry) {
+ return stopped(stop);
+}
     txn.replace_entry(&before, &entry);
     Ok(done(entry))
 }
 
-pub(super) fn delete(txn: &mut Txn<'_>, command: &DeleteEntries) -> Ruling {
+pub(super) fn delete(txn: &mut Txn<'_>, limits: &Confinement, command: &DeleteEntries) -> Ruling {
     txn.forget_deleted_entries()?;
     let mut outcome = Outcome::default();
     let mut room = Room::new();
     for id in &command.ids {
         let result = match txn.entry(id)? {
-            Some(entry) => {
-                txn.remove_entry(&entry);
-                room.fit(gone(entry))
-            }
+            Some(entry) => match limits.check_old(txn, &entry) {
+                Ok(()) => {
+                    txn.remove_entry(&entry);
+                    room.fit(gone(entry))
+                }
+                Err(stop) => stopped(stop)?,
+            },
             None => refused(Refusal::NotFound),
         };
         outcome.entries.push(result);
@@ -177,6 +193,11 @@ fn done(entry: Entry) -> EntryResult {
         entry: Some(entry),
         ..EntryResult::default()
     }
+}
+
+fn stopped(stop: Stop) -> Result<EntryResult, StoreError> {
+    let (refusal, breach) = stop.refusal()?;
+    Ok(EntryResult { breach, ..refused(refusal) })
 }
 
 fn refused(refusal: Refusal) -> EntryResult {

@@ -11,7 +11,7 @@ use crate::command::{
     FederatedBundles, Outcome, Refusal, RelationshipDraft, RelationshipFields, RelationshipResult,
     Relationships, TrustDomains, UpdateFederatedBundles, UpdateRelationships,
 };
-use crate::model::{EndpointProfile, FederatedBundle, FederationRelationship};
+use crate::model::{Department, EndpointProfile, Estate, FederatedBundle, FederationRelationship};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -22,7 +22,7 @@ pub(super) fn unknown_bundle(
     federates_with: &[String],
 ) -> Result<Option<EntryResult>, StoreError> {
     for name in federates_with {
-        if txn.federated_bundle(name)?.is_none() {
+        if txn.federated_bundle(name)?.is_none() && !is_managed(txn, name)? {
             return Ok(Some(EntryResult {
                 refusal: Refusal::NoFederatedBundle.into(),
                 unknown_bundle: name.clone(),
@@ -38,6 +38,9 @@ pub(super) fn create_bundles(txn: &mut Txn<'_>, command: &FederatedBundles) -> R
         if !is_foreign(txn, &bundle.trust_domain)? {
             return Ok(refused_bundle(Refusal::Malformed));
         }
+        if is_managed(txn, &bundle.trust_domain)? {
+ return Ok(refused_bundle(Refusal::EstateBundle));
+}
         if txn.federated_bundle(&bundle.trust_domain)?.is_some() {
             return Ok(refused_bundle(Refusal::AlreadyExists));
         }
@@ -51,6 +54,9 @@ pub(super) fn set_bundles(txn: &mut Txn<'_>, command: &FederatedBundles) -> Ruli
         if !is_foreign(txn, &bundle.trust_domain)? {
             return Ok(refused_bundle(Refusal::Malformed));
         }
+        if is_managed(txn, &bundle.trust_domain)? {
+ return Ok(refused_bundle(Refusal::EstateBundle));
+}
         set_bundle(txn, bundle)?;
         Ok(FederatedBundleResult::default())
     })
@@ -62,6 +68,9 @@ pub(super) fn update_bundles(txn: &mut Txn<'_>, command: &UpdateFederatedBundles
         let Some(stored) = txn.federated_bundle(&given.trust_domain)? else {
             return Ok(refused_bundle(Refusal::NotFound));
         };
+        if is_managed(txn, &given.trust_domain)? {
+ return Ok(refused_bundle(Refusal::EstateBundle));
+}
         txn.put_federated_bundle(merge(stored, given, fields))?;
         Ok(FederatedBundleResult::default())
     })
@@ -92,6 +101,9 @@ fn delete_bundle(
     if txn.federated_bundle(name)?.is_none() {
         return Ok(refused_bundle(Refusal::NotFound));
     }
+    if is_managed(txn, name)? {
+ return Ok(refused_bundle(Refusal::EstateBundle));
+}
     let mut result = FederatedBundleResult::default();
     if mode == DeleteMode::Restrict {
         result.entries = txn.count_federating_with(name)? as u64;
@@ -128,6 +140,9 @@ pub(super) fn create_relationships(txn: &mut Txn<'_>, command: &Relationships) -
         {
             return Ok(refused_relationship(Refusal::Malformed));
         }
+        if is_managed(txn, &relationship.trust_domain)? {
+ return Ok(refused_relationship(Refusal::EstateBundle));
+}
         if txn.relationship(&relationship.trust_domain)?.is_some() {
             return Ok(refused_relationship(Refusal::AlreadyExists));
         }
@@ -159,6 +174,9 @@ fn update_relationship(
     let Some(mut stored) = txn.relationship(&given.trust_domain)? else {
         return Ok(refused_relationship(Refusal::NotFound));
     };
+    if is_managed(txn, &given.trust_domain)? {
+ return Ok(refused_relationship(Refusal::EstateBundle));
+}
     if fields.endpoint_url {
         stored.endpoint_url.clone_from(&given.endpoint_url);
     }
@@ -194,7 +212,7 @@ pub(super) fn delete_relationships(txn: &mut Txn<'_>, command: &TrustDomains) ->
 }
 
 /// Creates or replaces a bundle. A replaced bundle keeps its position in lists.
-fn set_bundle(txn: &mut Txn<'_>, bundle: &FederatedBundle) -> Result<(), StoreError> {
+pub(super) fn set_bundle(txn: &mut Txn<'_>, bundle: &FederatedBundle) -> Result<(), StoreError> {
     let sequence = match txn.federated_bundle(&bundle.trust_domain)? {
         Some(stored) => stored.sequence,
         None => txn.next_sequence()?,
@@ -230,9 +248,16 @@ fn merge(
 
 /// Whether the name is valid and not the cluster's own: bundles of two trust domains are never
 /// mixed.
-fn is_foreign(txn: &Txn<'_>, name: &str) -> Result<bool, StoreError> {
+pub(super) fn is_foreign(txn: &Txn<'_>, name: &str) -> Result<bool, StoreError> {
     let is_own = txn.cluster()?.is_some_and(|c| c.trust_domain == name);
     Ok(!is_own && TrustDomain::parse(name).is_ok())
+}
+
+/// Whether the name is that of the estate or of one of its trust domains. Administrators do not change
+/// those bundles, and entries may federate with them while they are missing.
+pub(super) fn is_managed(txn: &Txn<'_>, name: &str) -> Result<bool, StoreError> {
+    let is_known = txn.feature_level()? >= Department::FEATURE_LEVEL;
+    Ok(is_known && (name == Estate::NAME || txn.estate()?.has(name)))
 }
 
 fn is_complete(relationship: &FederationRelationship) -> bool {

@@ -6,13 +6,17 @@
 //! nothing but the clock and the request memory; an error means that this
 //! node's storage is broken, and the node must stop.
 
+mod access;
 mod agent;
 mod authority;
 mod bundle;
 mod child;
 pub mod clock;
+mod confine;
+mod department;
 mod downstream;
 mod entry;
+mod estate;
 mod federation;
 mod issuance;
 mod ledger;
@@ -25,7 +29,9 @@ mod upstream;
 
 use prost::Message;
 
-use crate::command::{Command, FEATURE_LEVEL, Outcome, Proposal, RaiseFeatureLevel, Refusal};
+pub use self::agent::token_of_agent;
+use self::confine::Confinement;
+use crate::command::{Principal, Command, FEATURE_LEVEL, Outcome, Proposal, RaiseFeatureLevel, Refusal};
 use crate::feed::Change;
 use crate::model::Cluster;
 use crate::store::StoreError;
@@ -122,11 +128,16 @@ pub fn apply(
     }
 
     let ruling = if allowed {
-        run(&mut txn, command)?
+        let actor = proposal.actor.as_ref();
+        run(&mut txn, actor.and_then(|actor| actor.principal.as_deref()), command)?
     } else {
         Err(Refusal::ClockStep)
     };
     let outcome = match ruling {
+        Ok(outcome) if outcome.breach.is_some() => {
+ txn.roll_back();
+ outcome
+}
         Ok(outcome) => outcome,
         Err(refusal) => {
             // An expired token stays deleted although the command that presented it is refused.
@@ -157,10 +168,14 @@ pub fn apply(
 /// The inner `Err` is a refusal, the outer one a broken store.
 type Ruling = Result<Result<Outcome, Refusal>, StoreError>;
 
-fn run(txn: &mut Txn<'_>, command: &Command) -> Ruling {
+fn run(txn: &mut Txn<'_>, principal: Option<&Principal>, command: &Command) -> Ruling {
     let founded = txn.cluster()?.is_some_and(|c| !c.id.is_empty());
     if !founded && !matches!(command, Command::Found(_)) {
         return Ok(Err(Refusal::Conflict));
+    }
+    let limits = &mut Confinement::of(txn, principal)?;
+    if let Err(stop) = limits.check(txn, command) {
+        return stop.outcome().map(Ok);
     }
     match command {
         Command::Found(c) => member::found(txn, c),
@@ -168,11 +183,11 @@ fn run(txn: &mut Txn<'_>, command: &Command) -> Ruling {
         Command::AnnounceMember(c) => member::announce(txn, c),
         Command::RecordServerSvid(c) => member::record_server_svid(txn, c),
         Command::RecordCheckpoints(c) => member::record_checkpoints(txn, c),
-        Command::CreateEntries(c) => entry::create(txn, c),
-        Command::UpdateEntries(c) => entry::update(txn, c),
-        Command::DeleteEntries(c) => entry::delete(txn, c),
+        Command::CreateEntries(c) => entry::create(txn, limits, c),
+        Command::UpdateEntries(c) => entry::update(txn, limits, c),
+        Command::DeleteEntries(c) => entry::delete(txn, limits, c),
         Command::PruneEntries(c) => entry::prune(txn, c),
-        Command::CreateJoinToken(c) => agent::create_join_token(txn, c),
+        Command::CreateJoinToken(c) => agent::create_join_token(txn, limits, c),
         Command::AttestAgent(c) => agent::attest(txn, c),
         Command::AttestNewAgent(c) => agent::attest_new(txn, c),
         Command::RenewAgent(c) => agent::renew(txn, c),
@@ -226,6 +241,19 @@ fn run(txn: &mut Txn<'_>, command: &Command) -> Ruling {
         Command::UseProof(c) => swarm::use_proof(txn, c),
         Command::ClaimQuota(c) => swarm::claim(txn, c),
         Command::SetClock(c) => clock::set(txn, c),
+        Command::CreateDepartment(c) => department::create(txn, c),
+        Command::UpdateDepartment(c) => department::update(txn, c),
+        Command::SuspendDepartment(c) => department::suspend(txn, c, true),
+        Command::ResumeDepartment(c) => department::suspend(txn, c, false),
+        Command::DeleteDepartment(c) => department::delete(txn, c),
+        Command::EnrolDepartment(c) => department::enrol(txn, c),
+        Command::SetDepartmentBundle(c) => estate::set_bundle(txn, c),
+        Command::SyncEstate(c) => estate::sync(txn, c),
+        Command::NoteChildHealth(c) => estate::note_health(txn, c),
+        Command::Bind(c) => access::bind(txn, c),
+        Command::Unbind(c) => access::unbind(txn, c),
+        Command::CreateSignIn(c) => access::sign_in(txn, c),
+        Command::EndSignIns(c) => access::end_sign_ins(txn, c),
     }
 }
 

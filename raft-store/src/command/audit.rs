@@ -2,9 +2,10 @@
 
 use prost::Message;
 
+use super::Principal;
 use crate::model::AuditCheckpoint;
 
-/// Who caused a command. `apply` ignores it, so members of any version accept it.
+/// Who caused a command. `apply` reads only `principal`, so members of any version accept the rest.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Actor {
     /// A SPIFFE ID, `uid:N` on the admin socket, or a word for a part of the server.
@@ -16,6 +17,9 @@ pub struct Actor {
     /// The caller's IP address and port, or `pid:N` on the admin socket; empty if unknown.
     #[prost(string, tag = "3")]
     pub address: String,
+    /// Set if the caller's rights come from role bindings. Since feature level 13.
+    #[prost(message, optional, boxed, tag = "4")]
+    pub principal: Option<Box<Principal>>,
 }
 
 impl Actor {

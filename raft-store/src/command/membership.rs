@@ -23,7 +23,8 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 11: repeats of a join token; authorities of removed members become old; withdrawn revocations,
 ///   bound proofs, and prefixes of swarms that do not overlap entries.
 /// * 12: checkpoints of audit logs.
-pub const FEATURE_LEVEL: u32 = 12;
+/// * 13: departments, role bindings, sign-ins and the estate.
+pub const FEATURE_LEVEL: u32 = 13;
 
 /// Feature level of swarms, WIT-SVIDs and WAGs.
 pub const SWARMS_LEVEL: u32 = 10;

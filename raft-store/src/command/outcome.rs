@@ -2,7 +2,7 @@
 
 use prost::{Enumeration, Message};
 
-use super::{FederatedBundleResult, Grant, RelationshipResult, Revoked};
+use super::{Breach, FederatedBundleResult, Grant, RelationshipResult, Revoked};
 use crate::model::{BundleAuthority, Entry};
 
 /// Why a command changed nothing. Replicated, so it is the same on every node.
@@ -82,6 +82,18 @@ pub enum Refusal {
     PrefixCoversEntry = 114,
     /// The entry's SPIFFE ID is below the prefix of a swarm.
     EntryInSwarm = 115,
+    /// A rule of a role or a department forbids it; the [`Breach`] names the rule.
+    Breach = 120,
+    /// The prefix or the trust domain of a department is in use.
+    DepartmentOverlaps = 121,
+    /// The cluster has as many departments as it may have.
+    TooManyDepartments = 122,
+    /// The department still has entries, agents or swarms.
+    DepartmentInUse = 123,
+    /// The department has as many enrolled nodes as it may have.
+    TooManyEnrolled = 124,
+    /// The estate manages the bundle of this trust domain.
+    EstateBundle = 125,
 }
 
 /// Result of one item of a batch.
@@ -101,6 +113,9 @@ pub struct EntryResult {
     /// With [`Refusal::NoFederatedBundle`]: name of the trust domain.
     #[prost(string, tag = "40")]
     pub unknown_bundle: String,
+    /// With [`Refusal::Breach`]: the rule.
+    #[prost(message, optional, tag = "120")]
+    pub breach: Option<Breach>,
 }
 
 /// The result of `apply`: the same on every node.
@@ -141,6 +156,9 @@ pub struct Outcome {
     /// Result of a revocation in a swarm.
     #[prost(message, optional, tag = "101")]
     pub revoked: Option<Revoked>,
+    /// With [`Refusal::Breach`]: the rule.
+    #[prost(message, optional, tag = "120")]
+    pub breach: Option<Breach>,
 }
 
 impl Outcome {

@@ -21,6 +21,8 @@ pub(super) enum LookupKey<'a> {
     Aliases(&'a str, &'a str),
     /// Entries whose parent has this path.
     Children(&'a str),
+    /// The trust domains of the estate.
+    Estate,
 }
 
 impl<'a> LookupKey<'a> {

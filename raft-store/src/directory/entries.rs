@@ -45,9 +45,8 @@ impl Default for Entries {
 }
 
 impl Entries {
-    /// Adds an entry; it replaces one with the same id.
+    /// Adds an entry with a new id.
     pub(super) fn insert(&mut self, entry: Arc<Entry>) {
-        self.remove(&entry.id);
         self.index(&entry);
         self.by_sequence.insert(entry.sequence, entry);
     }
@@ -68,10 +67,8 @@ impl Entries {
         }
     }
 
-    pub(super) fn remove(&mut self, id: &str) {
-        let Some(entry) = self.get(id).cloned() else {
-            return;
-        };
+    pub(super) fn remove(&mut self, id: &str) -> Option<Arc<Entry>> {
+        let entry = self.get(id).cloned()?;
         self.changes.note(LookupKey::Children(&entry.parent_path));
         self.by_id.remove(&entry);
         self.named.remove(&entry);
@@ -87,6 +84,7 @@ impl Entries {
                 }
             }
         }
+        Some(entry)
     }
 
     pub(super) fn get(&self, id: &str) -> Option<&Arc<Entry>> {

@@ -47,6 +47,10 @@ impl DirectoryBuilder {
     pub(crate) fn finish(mut self) -> Directory {
         let entries = self.entries.into_iter();
         self.directory.entries.by_sequence = entries.map(|e| (e.sequence, e)).collect();
+        // The departments were added while there were no entries to count.
+        for entry in self.directory.entries.by_sequence.values() {
+            self.directory.departments.add_entry(entry);
+        }
         self.directory
     }
 }

@@ -69,6 +69,9 @@ pub struct Agent {
     /// Its first attestation, if that used a join token. Since feature level 11.
     #[prost(message, optional, tag = "10")]
     pub token_use: Option<TokenUse>,
+    /// The department of its join token; empty if there is none. Since feature level 13.
+    #[prost(string, tag = "11")]
+    pub department: String,
 }
 
 /// The attestation that used a join token. Its response may be lost, so the same key may repeat it.
@@ -98,6 +101,8 @@ impl Agent {
 
     /// Attestor name of agents that attested with a join token.
     pub const JOIN_TOKEN: &str = "join_token";
+    /// The path of such an agent is this and its token.
+    pub const JOIN_TOKEN_PATH: &str = "/spire/agent/join_token/";
 
     /// Whether an agent's SVID with this serial is the current one or pending.
     pub fn may_use(&self, serial: &str) -> bool {
@@ -140,4 +145,7 @@ pub struct JoinToken {
     /// Unix seconds.
     #[prost(int64, tag = "2")]
     pub expires_at: i64,
+    /// The department of its alias; empty if there is none. Since feature level 13.
+    #[prost(string, tag = "3")]
+    pub department: String,
 }

@@ -14,7 +14,7 @@ use super::{Header, decode};
 use crate::codec;
 use crate::command::{FEATURE_LEVEL, Outcome, RequestId};
 use crate::model::{
-    Agent, Authority, BundleAuthority, Child, Cluster, DownstreamCa, Entry, FederatedBundle,
+    Agent, Authority, Binding, ChildHealth, Department, Estate, SignIn, BundleAuthority, Child, Cluster, DownstreamCa, Entry, FederatedBundle,
     FederationRelationship, Holder, JoinToken, KeyIntent, Member, NodeToken, RequestMemory, Swarm,
     SwarmQuota, TokenLogin,
 };
@@ -192,6 +192,14 @@ fn check_row(header: &Header, table: Table, key: &[u8], value: &[u8]) -> Result<
         Table::Revocations => crate::view::revocation_key(&message(table, value)?) == key,
         Table::RevocationPath => str::from_utf8(key).is_ok() && value.len() == 16,
         Table::RevocationMinter => key.len() > 17 && value.is_empty(),
+        Table::Departments => message::<Department>(table, value)?.name.as_bytes() == key,
+        Table::Bindings => message::<Binding>(table, value)?.row_key() == key,
+        Table::SignIns => message::<SignIn>(table, value)?.row_key() == key,
+        Table::ChildHealth => {
+            let health = message::<ChildHealth>(table, value)?;
+            crate::view::parent_key(&health.path, Some(&health.cluster_id)) == key
+        }
+        Table::Estate => message::<Estate>(table, value).map(|_| key == crate::view::ESTATE_KEY)?,
         Table::UsedProofs => key.len() == 24 && value.is_empty(),
         Table::DeletedEntries => std::str::from_utf8(key).is_ok() && value.len() == 8,
         Table::EntrySequence | Table::AgentSequence => {

@@ -26,8 +26,12 @@ impl Txn<'_> {
     }
 
     /// Removes a downstream cluster.
-    pub fn remove_child(&mut self, child: &Child) {
+    pub fn remove_child(&mut self, child: &Child) -> Result<(), StoreError> {
         self.remove(Table::Children, &child_key(child));
+        if self.get_bytes(Table::ChildHealth, &child_key(child))?.is_some() {
+            self.remove(Table::ChildHealth, &child_key(child));
+        }
+        Ok(())
     }
 
     /// Paths and cluster ids of servers that hold a valid and trusted CA certificate; `None` if

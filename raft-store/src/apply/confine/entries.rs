@@ -1,0 +1,172 @@
+//! The rules of departments for registration entries.
+
+use std::collections::BTreeSet;
+
+use chancery_identity::swarm::is_within;
+
+use super::{Confinement, Member, Verdict, outside};
+use crate::apply::agent::token_of_agent;
+use crate::command::{Breach, Rule};
+use crate::directory::SERVER_PATH;
+use crate::model::{Agent, Department, Entry, Right};
+use crate::view::{Table, Txn};
+
+/// Entries below a SPIFFE ID that are searched for privileged ones. With more, the ID counts as
+/// privileged.
+const DESCENDANTS_MAX: usize = 20_000;
+
+impl Confinement {
+    /// Checks that the caller may change or delete an existing entry.
+    pub(in crate::apply) fn check_old(&self, txn: &Txn<'_>, entry: &Entry) -> Verdict {
+        let Some(member) = &self.member else {
+            return Ok(());
+        };
+        member.check_path(Right::Edit, &entry.spiffe_path)?;
+        let department = member.editing(&entry.spiffe_path)?;
+        // The entries of an evicted agent can still be removed.
+        let is_orphan = owner_of_agent(txn, &entry.parent_path)?.is_none()
+            && token_of_agent(&entry.parent_path).is_some();
+        if !is_orphan {
+            check_parent(txn, department, &entry.parent_path)?;
+        }
+        department.check_dns_names(&entry.dns_names)?;
+        member.check_rights(txn, department, entry)
+    }
+
+    /// Checks an entry as it is to be stored.
+    pub(in crate::apply) fn check_new(&self, txn: &Txn<'_>, entry: &Entry) -> Verdict {
+        if let Some(member) = &self.member {
+            let department = member.editing(&entry.spiffe_path)?;
+            check_parent(txn, department, &entry.parent_path)?;
+            check_values(department, entry)?;
+            member.check_rights(txn, department, entry)?;
+        }
+        match &self.own {
+            // No agent receives an SVID for a node alias.
+            Some(own) if entry.parent_path != SERVER_PATH => {
+                if !own.may_issue_entry(entry) {
+                    return Err(outside(own, &entry.spiffe_path));
+                }
+                check_values(own, entry)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes room in the quotas for an entry that is about to be stored. `before` is its old version.
+    pub(in crate::apply) fn take_room(
+        &mut self,
+        txn: &Txn<'_>,
+        before: Option<&Entry>,
+        entry: &Entry,
+    ) -> Verdict {
+        let member = self.member.as_ref();
+        let entered = member.and_then(|member| member.having(Right::Edit, &entry.spiffe_path));
+        let entered = entered.filter(|d| before.is_none_or(|old| !d.contains(&old.spiffe_path)));
+        let own = self.own.as_ref().filter(|_| before.is_none());
+        let quotas = [entered.map(|d| (d, Some(d))), own.map(|own| (own, None))];
+        let key = |counted: Option<&Department>| counted.map(|d| d.name.clone()).unwrap_or_default();
+        for (department, counted) in quotas.into_iter().flatten() {
+            let limit = department.limits.max_entries;
+            let room = match self.room.get(&key(counted)) {
+                Some(room) => *room,
+                None => (limit as usize).saturating_sub(txn.count(Table::Entries, counted)?),
+            };
+            self.room.insert(key(counted), room);
+            if room == 0 {
+                return Err(Breach::new(Rule::Entries, &department.name, "", limit).into());
+            }
+        }
+        for (_, counted) in quotas.into_iter().flatten() {
+            self.room.entry(key(counted)).and_modify(|room| *room -= 1);
+        }
+        Ok(())
+    }
+}
+
+impl Member {
+    /// Checks that the entry gives no rights beyond the caller's: by its flags, by its SPIFFE ID, or by
+    /// the entries below that ID, which its agents receive too.
+    fn check_rights(&self, txn: &Txn<'_>, department: &Department, entry: &Entry) -> Verdict {
+        let breach = |rule, value| Err(Breach::new(rule, &department.name, value, "").into());
+        if entry.admin || entry.downstream {
+            return breach(Rule::Flag, if entry.admin { "admin" } else { "downstream" });
+        }
+        let privileged = self.privileged_in(txn, department)?;
+        if privileged.is_empty() {
+            return Ok(());
+        }
+        let mut seen = BTreeSet::from([entry.spiffe_path.clone()]);
+        let (mut todo, mut left) = (vec![entry.spiffe_path.clone()], DESCENDANTS_MAX);
+        while let Some(path) = todo.pop() {
+            let children = txn.entries_of_parent(&path, left)?;
+            left -= children.len();
+            if left == 0 || privileged.contains(&path) {
+                return breach(Rule::Privileged, &entry.spiffe_path);
+            }
+            let paths = children.into_iter().map(|child| child.spiffe_path);
+            todo.extend(paths.filter(|path| seen.insert(path.clone())));
+        }
+        Ok(())
+    }
+
+    /// The paths of a department that have rights beyond the caller's.
+    pub(super) fn privileged_in(
+        &self,
+        txn: &Txn<'_>,
+        department: &Department,
+    ) -> Verdict<BTreeSet<String>> {
+        let own = self.privileged.iter();
+        let own = own.filter(|path| department.contains(path)).cloned();
+        Ok(own.chain(txn.guarded(department)?.into_values()).collect())
+    }
+}
+
+fn check_parent(txn: &Txn<'_>, department: &Department, parent: &str) -> Verdict {
+    let breach = |rule, value| Err(Breach::new(rule, &department.name, value, "").into());
+    if parent == SERVER_PATH {
+        return breach(Rule::NodeAlias, "");
+    }
+    let mut allowed = department.limits.allowed_parents.iter();
+    if department.contains(parent)
+        || allowed.any(|path| is_within(parent, path))
+        || owner_of_agent(txn, parent)?.as_ref() == Some(&department.name)
+    {
+        return Ok(());
+    }
+    match token_of_agent(parent) {
+        // The token may be unused, and so secret.
+        Some(_) => breach(Rule::Parent, &format!("{}TOKEN", Agent::JOIN_TOKEN_PATH)),
+        None => breach(Rule::Parent, parent),
+    }
+}
+
+/// The department of the agent with this path, or of its unused join token; empty if it has none.
+fn owner_of_agent(txn: &Txn<'_>, path: &str) -> Verdict<Option<String>> {
+    let Some(sha256) = token_of_agent(path) else {
+        return Ok(None);
+    };
+    Ok(match txn.agent(path)? {
+        Some(agent) => Some(agent.department),
+        None => txn.join_token(&sha256)?.map(|token| token.department),
+    })
+}
+
+fn check_values(department: &Department, entry: &Entry) -> Verdict {
+    let (name, limits) = (&department.name, &department.limits);
+    department.check_dns_names(&entry.dns_names)?;
+    let mut federated = entry.federates_with.iter();
+    if let Some(other) = federated.find(|other| !limits.federates_with.contains(other)) {
+        return Err(Breach::new(Rule::Federation, name, other, "").into());
+    }
+    let longest = (entry.x509_svid_ttl.max(entry.jwt_svid_ttl)).max(entry.wit_svid_ttl);
+    check_ttl(department, longest.into())
+}
+
+pub(super) fn check_ttl(department: &Department, ttl: i64) -> Verdict {
+    let limit = department.limits.max_ttl;
+    match ttl <= limit.into() {
+        true => Ok(()),
+        false => Err(Breach::new(Rule::Ttl, &department.name, &ttl.to_string(), limit).into()),
+    }
+}

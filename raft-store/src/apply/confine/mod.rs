@@ -1,0 +1,270 @@
+//! Keeps a command within the caller's roles, and within the department that this cluster belongs to.
+//!
+//! The node that received the call has authorized it by older state. The decision here uses the state
+//! at the command's place in the log, so a role that was removed in between no longer counts. An object
+//! that the caller cannot see is not found.
+
+mod entries;
+mod swarms;
+
+use std::collections::BTreeMap;
+
+use super::agent::token_of_agent;
+use super::department::check_server;
+use crate::command::{Breach, Command, CreateJoinToken, Outcome, Principal, Refusal, Rule};
+use crate::model::{Department, Right, Rights};
+use crate::store::StoreError;
+use crate::view::{Table, Txn};
+
+/// Why a command, or an item of it, is not allowed.
+pub(super) enum Stop {
+    Breach(Breach),
+    NotFound,
+    Store(StoreError),
+}
+
+pub(super) type Verdict<T = ()> = Result<T, Stop>;
+
+impl From<StoreError> for Stop {
+    fn from(error: StoreError) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl From<Breach> for Stop {
+    fn from(breach: Breach) -> Self {
+        Self::Breach(breach)
+    }
+}
+
+impl Stop {
+    /// The refusal, with the rule if there is one.
+    pub(super) fn refusal(self) -> Result<(Refusal, Option<Breach>), StoreError> {
+        match self {
+            Self::Breach(breach) => Ok((Refusal::Breach, Some(breach))),
+            Self::NotFound => Ok((Refusal::NotFound, None)),
+            Self::Store(error) => Err(error),
+        }
+    }
+
+    /// The outcome of a command that is refused as a whole.
+    pub(super) fn outcome(self) -> Result<Outcome, StoreError> {
+        let (refusal, breach) = self.refusal()?;
+        Ok(Outcome {
+            breach,
+            ..Outcome::refused(refusal)
+        })
+    }
+}
+
+/// The limits of one command.
+#[derive(Default)]
+pub(super) struct Confinement {
+    /// The department that the whole cluster belongs to.
+    own: Option<Department>,
+    /// `None` if the caller may do everything.
+    member: Option<Member>,
+    /// Entries that may still be added, by department; the empty name stands for `own`.
+    room: BTreeMap<String, usize>,
+}
+
+/// A caller with roles.
+struct Member {
+    rights: Rights,
+    departments: Vec<Department>,
+    /// Paths that have rights beyond the caller's, other than by an entry.
+    privileged: Vec<String>,
+}
+
+impl Confinement {
+    pub(super) fn of(txn: &Txn<'_>, principal: Option<&Principal>) -> Result<Self, StoreError> {
+        Ok(Self {
+            own: txn.estate()?.department,
+            member: principal.map(|p| Member::of(txn, p)).transpose()?.flatten(),
+            room: BTreeMap::new(),
+        })
+    }
+
+    /// Checks a command before it runs. Entries are checked one by one while it runs.
+    pub(super) fn check(&self, txn: &Txn<'_>, command: &Command) -> Verdict {
+        if let Some(member) = &self.member {
+            member.check(txn, command)?;
+        }
+        match command {
+            Command::RecordDownstreamCa(c) => {
+                c.ca.iter().try_for_each(|ca| check_server(txn, &ca.caller_path))?;
+            }
+            Command::AppendBundle(c) => {
+                c.authorities.iter().try_for_each(|key| check_server(txn, &key.publisher))?;
+            }
+            _ => {}
+        }
+        let Some(own) = &self.own else {
+            return Ok(());
+        };
+        match command {
+            Command::CreateJoinToken(_) => check_agents(txn, own, None),
+            Command::AttestAgent(c) | Command::AttestNewAgent(c)
+                if c.token_sha256.is_empty() && txn.agent(&c.path)?.is_none() =>
+            {
+                check_agents(txn, own, None)
+            }
+            Command::CreateSwarm(c) | Command::UpdateSwarm(c) => swarms::check_own(txn, own, c),
+            Command::CreateDepartment(d) if !d.is_isolated() && !own.may_issue(&d.prefix) => {
+                Err(outside(own, &d.prefix))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Member {
+    /// `None` for an administrator of the whole cluster.
+    fn of(txn: &Txn<'_>, principal: &Principal) -> Result<Option<Self>, StoreError> {
+        let sign_in = txn.sign_in(&principal.sign_in)?;
+        let subjects = match &sign_in {
+            Some(sign_in) if sign_in.is_valid(txn.now()) => sign_in.subjects().collect(),
+            None if principal.sign_in.is_empty() => vec![principal.spiffe_id.as_str()],
+            _ => Vec::new(),
+        };
+        let mut rights = Rights::default();
+        for subject in subjects {
+            rights.0.extend(txn.bindings_of(subject)?);
+        }
+        if rights.everywhere(Right::Administer) {
+            return Ok(None);
+        }
+        let mut ids = Vec::new();
+        for binding in txn.bindings()? {
+            if !rights.include(&binding) {
+                ids.push(binding.subject);
+            }
+        }
+        let mut member = Self {
+            rights,
+            departments: txn.departments()?,
+            privileged: principal.admin_paths.clone(),
+        };
+        for swarm in txn.swarms()? {
+            if member.having(Right::Edit, &swarm.prefix).is_none() {
+                ids.extend(swarm.minters);
+            }
+        }
+        for id in &ids {
+            member.privileged.extend(own_path(txn, id)?.map(str::to_owned));
+        }
+        Ok(Some(member))
+    }
+
+    /// Everything that is not named here needs an administrator of the whole cluster.
+    fn check(&self, txn: &Txn<'_>, command: &Command) -> Verdict {
+        match command {
+            Command::CreateEntries(_) | Command::UpdateEntries(_) | Command::DeleteEntries(_) => {
+                allow(self.rights.somewhere(Right::Edit))
+            }
+            Command::CreateJoinToken(c) => self.check_token(txn, c),
+            Command::BanAgent(c) | Command::DeleteAgent(c) => {
+                let agent = txn.agent(&c.path)?.ok_or(Stop::NotFound)?;
+                self.check_object(Right::Revoke, &agent.department)
+            }
+            Command::CreateSwarm(_)
+            | Command::UpdateSwarm(_)
+            | Command::DeleteSwarm(_)
+            | Command::RevokeInSwarm(_)
+            | Command::WithdrawRevocation(_) => self.check_swarm(txn, command),
+            Command::SuspendDepartment(c) => self.check_object(Right::Respond, &c.name),
+            Command::EndSignIns(_) => allow(self.rights.everywhere(Right::Respond)),
+            Command::Unbind(c) => allow(self.rights.within(Right::Administer, &c.department)),
+            Command::Bind(c) => {
+                allow(self.rights.within(Right::Administer, &c.department))?;
+                let department = self.departments.iter().find(|d| d.name == c.department);
+                match (department, own_path(txn, &c.subject)?) {
+                    (Some(own), Some(path)) if !own.contains(path) => Err(outside(own, path)),
+                    _ => Ok(()),
+                }
+            }
+            _ => allow(false),
+        }
+    }
+
+    /// The token's alias is checked like every entry.
+    fn check_token(&self, txn: &Txn<'_>, command: &CreateJoinToken) -> Verdict {
+        allow(self.rights.somewhere(Right::Edit))?;
+        let alias = command.alias.as_ref();
+        let alias = alias.ok_or_else(|| Breach::new(Rule::TokenAlias, "", "", ""))?;
+        let department = self.editing(&alias.spiffe_path)?;
+        // A token that was used before would give its holder the identity of that agent.
+        let is_new = txn.agent(&alias.parent_path)?.is_none()
+            && txn.entries_of_parent(&alias.parent_path, 1)?.is_empty();
+        let token = command.token.as_ref().map(|token| &token.sha256);
+        allow(is_new && token == token_of_agent(&alias.parent_path).as_ref())?;
+        check_agents(txn, department, Some(department))
+    }
+
+    /// Checks a right for an object of this department, or of none if the name is empty.
+    fn check_object(&self, right: Right, department: &str) -> Verdict {
+        if !self.rights.within(Right::View, department) {
+            return Err(Stop::NotFound);
+        }
+        match right {
+            // Outside departments an editor has no rights.
+            Right::Revoke if department.is_empty() => allow(self.rights.everywhere(Right::Respond)),
+            Right::Edit if department.is_empty() => allow(false),
+            _ => allow(self.rights.within(right, department)),
+        }
+    }
+
+    /// The same for the object with this path.
+    fn check_path(&self, right: Right, path: &str) -> Verdict {
+        let department = self.departments.iter().find(|d| d.contains(path));
+        self.check_object(right, department.map_or("", |d| &d.name))
+    }
+
+    /// The department of a path, if the caller has the right there.
+    fn having(&self, right: Right, path: &str) -> Option<&Department> {
+        let department = self.departments.iter().find(|d| d.contains(path));
+        department.filter(|d| self.rights.within(right, &d.name))
+    }
+
+    /// The department in which the caller may create this path. The error is the same whether or not
+    /// the path belongs to another department.
+    fn editing(&self, path: &str) -> Verdict<&Department> {
+        self.having(Right::Edit, path).ok_or_else(|| {
+            let all = self.departments.iter();
+            let own: Vec<_> = all
+                .filter(|d| self.rights.within(Right::Edit, &d.name))
+                .collect();
+            match own[..] {
+                [only] => outside(only, path),
+                _ => Breach::new(Rule::Prefix, "", path, "").into(),
+            }
+        })
+    }
+}
+
+fn allow(is_allowed: bool) -> Verdict {
+    let denied = || Breach::new(Rule::Role, "", "", "").into();
+    is_allowed.then_some(()).ok_or_else(denied)
+}
+
+fn outside(department: &Department, path: &str) -> Stop {
+    Breach::new(Rule::Prefix, &department.name, path, &department.prefix).into()
+}
+
+/// Checks that there is room for one more agent or join token among those of `counted`.
+fn check_agents(txn: &Txn<'_>, department: &Department, counted: Option<&Department>) -> Verdict {
+    let count = txn.count(Table::Agents, counted)? + txn.count(Table::JoinTokens, counted)?;
+    let limit = department.limits.max_agents;
+    match count < limit as usize {
+        true => Ok(()),
+        false => Err(Breach::new(Rule::Agents, &department.name, "", limit).into()),
+    }
+}
+
+/// The path of a SPIFFE ID of this cluster's trust domain.
+pub(super) fn own_path<'a>(txn: &Txn<'_>, id: &'a str) -> Result<Option<&'a str>, StoreError> {
+    let trust_domain = txn.cluster()?.map_or("", |c| &c.trust_domain);
+    let rest = id.strip_prefix("spiffe://");
+    let path = rest.and_then(|rest| rest.strip_prefix(trust_domain));
+    Ok(path.filter(|path| path.starts_with('/')))
+}

@@ -1,0 +1,153 @@
+//! Which rule of a department a command would break. Outcomes are replicated, so they have no text.
+
+use std::fmt;
+
+use prost::{Enumeration, Message};
+
+/// A rule that a command would break.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Breach {
+    /// The rule.
+    #[prost(enumeration = "Rule", tag = "1")]
+    pub rule: i32,
+    /// The department that has the rule; empty if there is none. Never one that the caller cannot see.
+    #[prost(string, tag = "2")]
+    pub department: String,
+    /// The value that breaks it.
+    #[prost(string, tag = "3")]
+    pub value: String,
+    /// What the rule allows.
+    #[prost(string, tag = "4")]
+    pub limit: String,
+}
+
+/// The rules of roles and departments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum Rule {
+    /// The caller has no role that allows the command.
+    Role = 0,
+    /// SPIFFE IDs must be below the prefix.
+    Prefix = 1,
+    /// Parents must be allowed.
+    Parent = 2,
+    /// DNS names must have an allowed suffix.
+    DnsName = 3,
+    /// No node aliases.
+    NodeAlias = 4,
+    /// No `admin` or `downstream` entries.
+    Flag = 5,
+    /// Federation must be allowed.
+    Federation = 6,
+    /// The longest TTL.
+    Ttl = 7,
+    /// The quota of entries.
+    Entries = 8,
+    /// The quota of agents.
+    Agents = 9,
+    /// No SPIFFE ID that has rights beyond the caller's.
+    Privileged = 10,
+    /// Names of entries and swarms begin with the department's.
+    Name = 11,
+    /// A join token needs a SPIFFE ID.
+    TokenAlias = 12,
+    /// Minters of swarms must be below the prefix.
+    Minter = 13,
+    /// The limit of swarms.
+    Swarms = 14,
+    /// The department is suspended.
+    Suspended = 15,
+    /// An isolated department gets no keys in this trust domain.
+    Isolated = 16,
+    /// A SPIFFE ID of a department gets roles only there.
+    Subject = 17,
+    /// The limit of role bindings.
+    Bindings = 18,
+    /// The quota of signatures.
+    Signatures = 19,
+}
+
+impl Breach {
+    /// A breach of a department's rule.
+    pub fn new(rule: Rule, department: &str, value: &str, limit: impl fmt::Display) -> Self {
+        Self {
+            rule: rule.into(),
+            department: department.to_owned(),
+            value: value.to_owned(),
+            limit: limit.to_string(),
+        }
+    }
+
+    /// Whether it is about a quota, not about a permission.
+    pub fn is_quota(&self) -> bool {
+        matches!(
+            self.rule(),
+            Rule::Entries | Rule::Agents | Rule::Swarms | Rule::Bindings | Rule::Signatures
+        )
+    }
+}
+
+impl fmt::Display for Breach {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            department: name,
+            value,
+            limit,
+            ..
+        } = self;
+        let update = format!("an administrator can change that with `chancery department update {name}");
+        f.write_str(&match self.rule() {
+            Rule::Role => "no role of the caller allows this; see `chancery whoami`".to_owned(),
+            Rule::Prefix if limit.is_empty() => {
+                format!("path {value} is not in a department that the caller may change")
+            }
+            Rule::Prefix => format!("path {value} is not below {limit}, the prefix of department {name}"),
+            Rule::Parent => format!(
+                "parent {value} is not an agent, an ID or an allowed parent of department {name}; {update} -allowParent`"
+            ),
+            Rule::DnsName => format!(
+                "DNS name {value} has none of the DNS suffixes of department {name} ({limit}); {update} -dnsSuffix`"
+            ),
+            Rule::NodeAlias => format!(
+                "department {name} may not have node aliases, because their selectors can match other hosts; ask an administrator of the cluster"
+            ),
+            Rule::Flag => format!(
+                "department {name} may not change entries with `{value}`; ask an administrator of the cluster"
+            ),
+            Rule::Federation => {
+                format!("department {name} may not federate with {value}; {update} -federatesWith`")
+            }
+            Rule::Ttl => {
+                format!("a TTL of {value} s is longer than the {limit} s that department {name} allows")
+            }
+            Rule::Entries => {
+                format!("department {name} has reached its quota of {limit} entries; {update} -maxEntries`")
+            }
+            Rule::Agents => format!(
+                "department {name} has reached its quota of {limit} agents and unused join tokens; {update} -maxAgents`"
+            ),
+            Rule::Privileged => format!(
+                "path {value} leads to an identity with rights beyond the caller's in department {name}; ask an administrator of the cluster"
+            ),
+            Rule::Name => format!("the name {value} must begin with `{name}.` in department {name}"),
+            Rule::TokenAlias => {
+                "a join token of a department needs a SPIFFE ID below its prefix; pass -spiffeID".to_owned()
+            }
+            Rule::Minter => format!("minter {value} is not below {limit}, the prefix of department {name}"),
+            Rule::Swarms => format!("department {name} has reached its limit of {limit} swarms"),
+            Rule::Suspended => format!(
+                "department {name} is suspended; an administrator can end that with `chancery department resume {name}`"
+            ),
+            Rule::Isolated => {
+                format!("department {name} is isolated, so it gets no keys in this trust domain")
+            }
+            Rule::Subject => format!(
+                "the editors of department {name} can issue {value}, so it can have roles only in that department"
+            ),
+            Rule::Bindings => format!("the limit of {limit} role bindings is reached; bind groups instead of people"),
+            Rule::Signatures => format!(
+                "department {name} has reached its quota of {limit} signatures per second on this node; {update} -maxSignatures`"
+            ),
+        })
+    }
+}

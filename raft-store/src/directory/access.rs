@@ -1,0 +1,79 @@
+//! Role bindings and sign-ins, in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use super::value_of;
+use crate::model::{Binding, Rights, SignIn};
+use crate::store::StoreError;
+use crate::view::{Table, parent_key};
+
+/// Who has which roles.
+#[derive(Debug, Default)]
+pub struct Access {
+    /// By row key.
+    bindings: BTreeMap<Vec<u8>, Binding>,
+    /// By row key.
+    sign_ins: BTreeMap<Vec<u8>, Arc<SignIn>>,
+    /// Digest of the client's key, and row key.
+    by_key: BTreeSet<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Access {
+    /// Every binding, by subject.
+    pub fn bindings(&self) -> impl Iterator<Item = &Binding> {
+        self.bindings.values()
+    }
+
+    /// The rights of a caller with these subjects.
+    pub fn rights<'a>(&self, subjects: impl IntoIterator<Item = &'a str>) -> Rights {
+        if self.bindings.is_empty() {
+            return Rights::default();
+        }
+        let of_subject = |subject: &'a str| {
+            let from = self.bindings.range(parent_key(subject, None)..);
+            from.map(|(_, binding)| binding)
+                .take_while(move |binding| binding.subject == subject)
+        };
+        Rights(subjects.into_iter().flat_map(of_subject).cloned().collect())
+    }
+
+    /// The sign-ins of a client's key, also ended ones.
+    pub fn sign_ins_of<'a>(&'a self, key_sha256: &[u8]) -> impl Iterator<Item = &'a Arc<SignIn>> {
+        let from = self.by_key.range((key_sha256.to_vec(), Vec::new())..);
+        from.take_while(move |(key, _)| key == key_sha256)
+            .filter_map(|(_, row_key)| self.sign_ins.get(row_key))
+    }
+
+    /// The sign-ins after this row key, also ended ones.
+    pub fn sign_ins_after(&self, row_key: &[u8]) -> impl Iterator<Item = &Arc<SignIn>> + use<'_> {
+        let after = self.sign_ins.range((Excluded(row_key.to_vec()), Unbounded));
+        after.map(|(_, sign_in)| sign_in)
+    }
+
+    /// Takes over a row of one of the two tables; `None` removes it.
+    pub(super) fn absorb(
+        &mut self,
+        table: Table,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), StoreError> {
+        if table == Table::Bindings {
+            match value_of(table, value)? {
+                Some(binding) => self.bindings.insert(key.to_vec(), binding),
+                None => self.bindings.remove(key),
+            };
+            return Ok(());
+        }
+        if let Some(old) = self.sign_ins.remove(key) {
+            self.by_key.remove(&(old.key_sha256.clone(), key.to_vec()));
+        }
+        if let Some(sign_in) = value_of::<SignIn>(table, value)? {
+            self.by_key
+                .insert((sign_in.key_sha256.clone(), key.to_vec()));
+            self.sign_ins.insert(key.to_vec(), Arc::new(sign_in));
+        }
+        Ok(())
+    }
+}

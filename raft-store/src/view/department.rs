@@ -1,0 +1,181 @@
+//! Departments and what they use, the estate, role bindings and sign-ins.
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+
+use super::{Lookup, Table, Txn, decode, parent_key};
+use crate::feed::ChangeKind;
+use crate::model::{Agent, Binding, ChildHealth, Department, Entry, Estate, JoinToken, SignIn};
+use crate::store::StoreError;
+
+/// Key of the one row of [`Table::Estate`].
+pub(crate) const ESTATE_KEY: &[u8] = b"estate";
+
+/// By entry id, the path in a department by which that entry gives rights beyond the department.
+pub type Guarded = BTreeMap<String, String>;
+
+/// Departments.
+impl Txn<'_> {
+    /// Department by name.
+    pub fn department(&self, name: &str) -> Result<Option<Department>, StoreError> {
+        self.get(Table::Departments, name.as_bytes())
+    }
+
+    /// Every department, by name.
+    pub fn departments(&self) -> Result<Vec<Department>, StoreError> {
+        self.records(Table::Departments, &[], Department::COUNT_MAX)
+    }
+
+    /// Inserts or replaces a department.
+    pub fn put_department(&mut self, department: &Department) {
+        self.put(Table::Departments, department.name.as_bytes(), department);
+        self.changed(ChangeKind::DepartmentsChanged);
+    }
+
+    /// Removes a department with its role bindings and its unused join tokens.
+    pub fn remove_department(&mut self, name: &str) -> Result<(), StoreError> {
+        for binding in self.bindings()? {
+            if binding.department == name {
+                self.remove_binding(&binding);
+            }
+        }
+        for token in self.records::<JoinToken>(Table::JoinTokens, &[], usize::MAX / 4)? {
+            if token.department == name {
+                self.remove_join_token(&token.sha256);
+            }
+        }
+        self.remove(Table::Departments, name.as_bytes());
+        self.changed(ChangeKind::DepartmentsChanged);
+        Ok(())
+    }
+
+    /// The estate; empty until the cluster has a parent or an isolated department.
+    pub fn estate(&self) -> Result<Estate, StoreError> {
+        Ok(self.get(Table::Estate, ESTATE_KEY)?.unwrap_or_default())
+    }
+
+    /// Replaces the estate.
+    pub fn put_estate(&mut self, estate: &Estate) {
+        self.put(Table::Estate, ESTATE_KEY, estate);
+        self.changed(ChangeKind::DepartmentsChanged);
+    }
+
+    /// Inserts or replaces the health of a downstream cluster.
+    pub fn put_child_health(&mut self, health: &ChildHealth) {
+        let key = parent_key(&health.path, Some(&health.cluster_id));
+        self.put(Table::ChildHealth, &key, health);
+    }
+
+    /// Number of entries, agents or join tokens of a department, or of the whole cluster.
+    pub fn count(&self, table: Table, of: Option<&Department>) -> Result<usize, StoreError> {
+        let counts = |value: Option<&[u8]>| -> Result<usize, StoreError> {
+            let is_counted = match (value, of) {
+                (None, _) => false,
+                (Some(_), None) => true,
+                (Some(value), Some(of)) => match table {
+                    Table::Entries => of.contains(&decode::<Entry>(table, value)?.spiffe_path),
+                    Table::Agents => decode::<Agent>(table, value)?.department == of.name,
+                    _ => decode::<JoinToken>(table, value)?.department == of.name,
+                },
+            };
+            Ok(is_counted.into())
+        };
+        let Some(mut count) = self.base.count(table, of) else {
+            let rows = self.pairs(table, &[], usize::MAX / 4)?;
+            return rows.iter().map(|(_, value)| counts(Some(value))).sum();
+        };
+        for (key, value) in self.written(table) {
+            count += counts(value)?;
+            if !self.base.is_absent(Lookup::Row(table, key)) {
+                count -= counts(self.base.row(&table.key(key))?.as_deref())?;
+            }
+        }
+        Ok(count)
+    }
+
+    /// The entries that give rights beyond a department by one of its paths.
+    pub fn guarded(&self, department: &Department) -> Result<Guarded, StoreError> {
+        let (mut guarded, entries) = match self.base.guarded(department) {
+            None => {
+                let all = self.records::<Entry>(Table::Entries, &[], usize::MAX / 4)?;
+                (Guarded::new(), all)
+            }
+            Some(mut guarded) => {
+                let written = self.written(Table::Entries);
+                guarded.retain(|id, _| !written.contains_key(id.as_bytes()));
+                let entries = written.into_values().flatten();
+                let entries = entries.map(|value| decode(Table::Entries, value));
+                (guarded, entries.collect::<Result<_, _>>()?)
+            }
+        };
+        for entry in &entries {
+            if let Some(path) = department.guarded_path(entry) {
+                guarded.insert(entry.id.clone(), path.to_owned());
+            }
+        }
+        Ok(guarded)
+    }
+
+    /// The rows of a table that this command and earlier ones of its batch have written.
+    fn written(&self, table: Table) -> BTreeMap<&[u8], Option<&[u8]>> {
+        let range = || vec![table as u8]..vec![table as u8 + 1];
+        let rows = self.batch.range(range()).chain(self.own.range(range()));
+        rows.map(|(key, value)| (&key[1..], value.as_deref()))
+            .collect()
+    }
+
+    fn records<M: Message + Default>(
+        &self,
+        table: Table,
+        prefix: &[u8],
+        limit: usize,
+    ) -> Result<Vec<M>, StoreError> {
+        let rows = self.pairs(table, prefix, limit)?.into_iter();
+        rows.map(|(_, bytes)| decode(table, &bytes)).collect()
+    }
+}
+
+/// Role bindings and sign-ins.
+impl Txn<'_> {
+    /// Every binding, by subject.
+    pub fn bindings(&self) -> Result<Vec<Binding>, StoreError> {
+        self.records(Table::Bindings, &[], Binding::COUNT_MAX)
+    }
+
+    /// The bindings of one subject.
+    pub fn bindings_of(&self, subject: &str) -> Result<Vec<Binding>, StoreError> {
+        let prefix = parent_key(subject, None);
+        self.records(Table::Bindings, &prefix, Binding::COUNT_MAX)
+    }
+
+    /// Inserts a binding.
+    pub fn put_binding(&mut self, binding: &Binding) {
+        self.put(Table::Bindings, &binding.row_key(), binding);
+    }
+
+    /// Removes a binding.
+    pub fn remove_binding(&mut self, binding: &Binding) {
+        self.remove(Table::Bindings, &binding.row_key());
+    }
+
+    /// Sign-in by the key of its row.
+    pub fn sign_in(&self, row_key: &[u8]) -> Result<Option<SignIn>, StoreError> {
+        self.get(Table::SignIns, row_key)
+    }
+
+    /// Inserts or replaces a sign-in.
+    pub fn put_sign_in(&mut self, sign_in: &SignIn) {
+        self.put(Table::SignIns, &sign_in.row_key(), sign_in);
+    }
+
+    /// Removes those of the `limit` oldest sign-ins that have ended and whose token has expired.
+    pub fn forget_sign_ins(&mut self, limit: usize) -> Result<(), StoreError> {
+        for sign_in in self.records::<SignIn>(Table::SignIns, &[], limit)? {
+            if sign_in.token_expires_at < self.now() && !sign_in.is_valid(self.now()) {
+                self.remove(Table::SignIns, &sign_in.row_key());
+            }
+        }
+        Ok(())
+    }
+}
