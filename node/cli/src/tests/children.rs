@@ -31,6 +31,7 @@ fn children() -> ListChildrenResponse {
         node_id: "2".into(),
         has_entry: true,
         lacks_root: false,
+        reports: Vec::new(),
     };
     let server = Child {
         spiffe_id: "spiffe://example.org/spire".into(),

@@ -1,0 +1,221 @@
+//! The rules for the claims of a token whose signature is valid (OpenID Connect Core §3.1.3.7).
+//!
+//! Errors go to callers that are not authenticated. They name claims, but never their values.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chancery_base::printable;
+use chancery_identity::jwt_svid::LEEWAY_SECONDS;
+use serde_json::{Map, Value};
+
+use crate::settings::{Kind, Provider};
+
+/// Most groups of a person.
+pub const GROUPS_MAX: usize = 256;
+
+/// Longest subject or group with its prefix, in bytes.
+pub const SUBJECT_BYTES_MAX: usize = 256;
+
+/// Longest `sub` claim. Those of CI platforms contain the names of repositories and branches.
+const TOKEN_SUBJECT_BYTES_MAX: usize = 1_024;
+
+/// `chancery login` sends an ID token as soon as it has it.
+const PERSON_TOKEN_SECONDS_MAX: i64 = 600;
+
+/// A job may receive its token long before it signs in.
+const JOB_TOKEN_SECONDS_MAX: i64 = 24 * 3_600;
+
+/// The payload of a token.
+pub(crate) type Claims = Map<String, Value>;
+
+/// Who a token is for; see [`crate::Verified`].
+#[derive(Debug)]
+pub(crate) struct Accepted {
+    pub(crate) subject: String,
+    pub(crate) groups: Vec<String>,
+    pub(crate) token_subject: String,
+    pub(crate) accepted_until: i64,
+}
+
+/// Checks the claims, or says which one is wrong.
+pub(crate) fn check(
+    provider: &Provider,
+    claims: &Claims,
+    key_sha256: &[u8; 32],
+    now: i64,
+) -> Result<Accepted, String> {
+    if text(claims, "iss")? != provider.issuer {
+        return Err("the `iss` claim is not the provider's issuer".into());
+    }
+    check_audience(provider, claims)?;
+    let accepted_until = check_times(provider, claims, now)?;
+    let token_subject = name(claims, "sub", TOKEN_SUBJECT_BYTES_MAX)?;
+
+    let (subject, groups) = match &provider.kind {
+        Kind::People {
+            username_claim,
+            groups_claim,
+            require_nonce,
+            ..
+        } => {
+            check_nonce(claims, key_sha256, *require_nonce)?;
+            let subject = person(&provider.name, claims, username_claim)?;
+            (subject, groups(&provider.name, claims, groups_claim)?)
+        }
+        Kind::Jobs { claims: expected } => {
+            check_exact(claims, expected)?;
+            (format!("job:{}", provider.name), Vec::new())
+        }
+    };
+    Ok(Accepted {
+        subject,
+        groups,
+        token_subject: token_subject.to_owned(),
+        accepted_until,
+    })
+}
+
+fn check_audience(provider: &Provider, claims: &Claims) -> Result<(), String> {
+    let audiences = texts(claims, "aud")?;
+    if !audiences.contains(&provider.audience.as_str()) {
+        return Err("the `aud` claim does not contain the provider's audience".into());
+    }
+    let needs_party = audiences.len() > 1 || claims.contains_key("azp");
+    if !provider.is_for_jobs() && needs_party && text(claims, "azp")? != provider.audience {
+        return Err("the token was issued to another client (`azp` claim)".into());
+    }
+    Ok(())
+}
+
+/// Returns the last second in which the token is accepted.
+fn check_times(provider: &Provider, claims: &Claims, now: i64) -> Result<i64, String> {
+    let issued_at = time(claims, "iat")?;
+    let not_before = match claims.contains_key("nbf") {
+        true => time(claims, "nbf")?.max(issued_at),
+        false => issued_at,
+    };
+    if not_before > now.saturating_add(LEEWAY_SECONDS) {
+        return Err(
+            "the token is not valid yet; check the clocks of the server and the provider".into(),
+        );
+    }
+    let expires_at = time(claims, "exp")?.saturating_add(LEEWAY_SECONDS);
+    if now > expires_at {
+        return Err("the token has expired".into());
+    }
+    let age_max = match provider.is_for_jobs() {
+        true => JOB_TOKEN_SECONDS_MAX,
+        false => PERSON_TOKEN_SECONDS_MAX,
+    };
+    let fresh_until = issued_at.saturating_add(age_max);
+    if now > fresh_until {
+        return Err(format!(
+            "the token was issued more than {} minutes ago; get a new one",
+            age_max / 60
+        ));
+    }
+    Ok(expires_at.min(fresh_until))
+}
+
+fn check_nonce(claims: &Claims, key_sha256: &[u8; 32], is_required: bool) -> Result<(), String> {
+    match claims.get("nonce") {
+        Some(nonce) if *nonce == hex::encode(key_sha256) => Ok(()),
+        Some(_) => Err("the token was issued for another key (`nonce` claim)".into()),
+        None if is_required => Err(
+            "the token has no `nonce` claim; sign in with the browser, or set `require_nonce = false` \
+             on the server if the provider's device flow drops the nonce"
+                .into(),
+        ),
+        None => Ok(()),
+    }
+}
+
+fn person(provider: &str, claims: &Claims, username_claim: &str) -> Result<String, String> {
+    let prefix = format!("user:{provider}:");
+    let username = name(claims, username_claim, SUBJECT_BYTES_MAX - prefix.len())?;
+    if is_spiffe_id(username) || is_spiffe_id(text(claims, "sub")?) {
+        return Err("the token belongs to a workload: its subject is a SPIFFE ID".into());
+    }
+    // Some providers send the string "true".
+    let is_verified = |value: &Value| *value == true || *value == "true";
+    if username_claim == "email" && !claims.get("email_verified").is_some_and(is_verified) {
+        return Err("the email address is not verified (`email_verified` claim)".into());
+    }
+    Ok(prefix + username)
+}
+
+/// Leaves out groups that no role binding can name. Groups only ever add rights.
+fn groups(provider: &str, claims: &Claims, groups_claim: &str) -> Result<Vec<String>, String> {
+    let prefix = format!("group:{provider}:");
+    let groups: BTreeSet<&str> = texts(claims, groups_claim)?
+        .into_iter()
+        .filter(|group| is_name(group, SUBJECT_BYTES_MAX - prefix.len()))
+        .collect();
+    if groups.len() > GROUPS_MAX {
+        return Err(format!(
+            "the `{groups_claim}` claim has more than {GROUPS_MAX} groups; \
+             configure the provider to send only those that have roles"
+        ));
+    }
+    Ok(groups
+        .into_iter()
+        .map(|group| format!("{prefix}{group}"))
+        .collect())
+}
+
+fn check_exact(claims: &Claims, expected: &BTreeMap<String, String>) -> Result<(), String> {
+    for (claim, expected) in expected {
+        let found = match claims.get(claim) {
+            Some(Value::String(text)) => Some(text.clone()),
+            Some(value @ (Value::Bool(_) | Value::Number(_))) => Some(value.to_string()),
+            _ => None,
+        };
+        if found.as_ref() != Some(expected) {
+            return Err(format!(
+                "the `{claim}` claim does not have the value in the server's configuration"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn is_spiffe_id(text: &str) -> bool {
+    let scheme = text.get(.."spiffe://".len());
+    scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("spiffe://"))
+}
+
+fn is_name(text: &str, bytes_max: usize) -> bool {
+    (1..=bytes_max).contains(&text.len()) && printable(text) == text
+}
+
+fn name<'a>(claims: &'a Claims, claim: &str, bytes_max: usize) -> Result<&'a str, String> {
+    Some(text(claims, claim)?)
+        .filter(|name| is_name(name, bytes_max))
+        .ok_or_else(|| {
+            format!(
+                "the `{claim}` claim must have 1 to {bytes_max} bytes and no control characters"
+            )
+        })
+}
+
+fn text<'a>(claims: &'a Claims, claim: &str) -> Result<&'a str, String> {
+    let text = claims.get(claim).and_then(Value::as_str);
+    text.ok_or_else(|| format!("the `{claim}` claim is missing or not a string"))
+}
+
+/// A string or a list of strings; empty if the claim is missing.
+fn texts<'a>(claims: &'a Claims, claim: &str) -> Result<Vec<&'a str>, String> {
+    let texts = match claims.get(claim) {
+        None | Some(Value::Null) => Some(Vec::new()),
+        Some(Value::Array(items)) => items.iter().map(Value::as_str).collect(),
+        Some(value) => value.as_str().map(|text| vec![text]),
+    };
+    texts.ok_or_else(|| format!("the `{claim}` claim is not a string or a list of strings"))
+}
+
+/// RFC 7519 §2 allows fractions of a second.
+fn time(claims: &Claims, claim: &str) -> Result<i64, String> {
+    let seconds = claims.get(claim).and_then(Value::as_f64);
+    let seconds = seconds.map(|seconds| seconds as i64);
+    seconds.ok_or_else(|| format!("the `{claim}` claim is missing or not a number"))
+}

@@ -1,0 +1,150 @@
+//! A provider's discovery document (OpenID Connect Discovery 1.0), and the HTTP client for it.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+use chancery_base::printable;
+use chancery_http_client::{Client, Request, Roots, Tls};
+use chancery_identity::pem;
+use serde::Deserialize;
+use url::{Host, Url};
+
+const CA_FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// The endpoints of a provider. They use HTTPS, unless they and the issuer are on loopback.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Discovery {
+    /// Its public keys.
+    pub jwks: Url,
+    /// Where the browser starts the authorization code flow.
+    pub authorization: Option<Url>,
+    /// Exchanges codes for tokens.
+    pub token: Option<Url>,
+    /// Starts the device flow (RFC 8628).
+    pub device_authorization: Option<Url>,
+}
+
+#[derive(Deserialize)]
+struct Document {
+    issuer: String,
+    jwks_uri: String,
+    authorization_endpoint: Option<String>,
+    token_endpoint: Option<String>,
+    device_authorization_endpoint: Option<String>,
+}
+
+impl Discovery {
+    /// Fetches the document of `issuer`.
+    ///
+    /// # Errors
+    /// The provider cannot be reached, or its document cannot be used.
+    pub async fn fetch(client: &Client, issuer: &str) -> Result<Self, String> {
+        let mut url = parse_issuer(issuer)?;
+        let path = url.path().trim_end_matches('/');
+        url.set_path(&format!("{path}/.well-known/openid-configuration"));
+        Self::parse(issuer, &get(client, url).await?)
+    }
+
+    pub(crate) fn parse(issuer: &str, bytes: &[u8]) -> Result<Self, String> {
+        let document: Document = serde_json::from_slice(bytes).map_err(|error| {
+            let error = error.to_string();
+            format!(
+                "the discovery document is invalid: {:.200}",
+                printable(&error)
+            )
+        })?;
+        // OpenID Connect Discovery §4.3.
+        if document.issuer != issuer {
+            return Err(format!(
+                "the discovery document names the issuer \"{:.200}\"; \
+                 the server's configuration must have exactly the same",
+                printable(&document.issuer)
+            ));
+        }
+        let allows_http = parse_issuer(issuer)?.scheme() == "http";
+        let endpoint = |name: &str, text: &str| {
+            parse_url(text, allows_http)
+                .map_err(|why| format!("`{name}` in the discovery document {why}"))
+        };
+        let optional =
+            |name, text: Option<String>| text.map(|text| endpoint(name, &text)).transpose();
+        Ok(Self {
+            jwks: endpoint("jwks_uri", &document.jwks_uri)?,
+            authorization: optional("authorization_endpoint", document.authorization_endpoint)?,
+            token: optional("token_endpoint", document.token_endpoint)?,
+            device_authorization: optional(
+                "device_authorization_endpoint",
+                document.device_authorization_endpoint,
+            )?,
+        })
+    }
+}
+
+/// A client that trusts the certificates in `ca_file`, or else the system's.
+///
+/// # Errors
+/// The file cannot be read or has no certificate.
+pub fn http_client(ca_file: Option<&Path>) -> Result<Client, String> {
+    let builder = Client::builder().attempts(2);
+    let Some(path) = ca_file else {
+        return Ok(builder.build());
+    };
+    let roots = read_roots(path).map_err(|why| format!("the CA file {} {why}", path.display()))?;
+    Ok(builder.tls(Tls::trusting(roots).build()?).build())
+}
+
+/// Parses a URL that begins with `https://`. With `allows_http`, `http://` is accepted for loopback
+/// addresses.
+///
+/// # Errors
+/// What is wrong; the message follows the name of the URL.
+pub fn parse_url(text: &str, allows_http: bool) -> Result<Url, String> {
+    let url = Url::parse(text).map_err(|error| format!("is not a URL: {error}"))?;
+    let is_loopback = match url.host() {
+        Some(Host::Ipv4(address)) => address.is_loopback(),
+        Some(Host::Ipv6(address)) => address.is_loopback(),
+        host => host == Some(Host::Domain("localhost")),
+    };
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err("must not contain a user or a password".into());
+    }
+    match url.scheme() {
+        "https" => Ok(url),
+        "http" if allows_http && is_loopback => Ok(url),
+        _ => Err("must begin with https://".into()),
+    }
+}
+
+pub(crate) fn parse_issuer(issuer: &str) -> Result<Url, String> {
+    let url = parse_url(issuer, true).map_err(|why| format!("the issuer {why}"))?;
+    if url.query().is_some() || url.fragment().is_some() {
+        return Err("the issuer must not have a query or a fragment".into());
+    }
+    Ok(url)
+}
+
+/// The body of a successful response.
+pub(crate) async fn get(client: &Client, url: Url) -> Result<Vec<u8>, String> {
+    let request = Request::get(url.clone()).header("accept", "application/json");
+    let response = client.send(request.follow_redirects()).await;
+    let response = response.map_err(|error| error.to_string())?;
+    if !response.status().is_success() {
+        return Err(format!("{url} returned HTTP status {}", response.status()));
+    }
+    Ok(response.into_body().into())
+}
+
+fn read_roots(path: &Path) -> Result<Roots, String> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(CA_FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| format!("cannot be read: {error}"))?;
+    if bytes.len() as u64 > CA_FILE_BYTES_MAX {
+        return Err(format!("is larger than {CA_FILE_BYTES_MAX} bytes"));
+    }
+    let certificates =
+        pem::certificates(&bytes).map_err(|error| format!("is not a valid PEM file: {error}"))?;
+    Roots::new(certificates.into_iter().map(|certificate| certificate.der))
+        .ok_or_else(|| "has no CA certificate".into())
+}

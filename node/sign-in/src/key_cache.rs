@@ -1,0 +1,117 @@
+//! Keeps the keys of one issuer, and limits how often they are fetched.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use chancery_base::environment::Clock;
+use chancery_http_client::Client;
+use chancery_identity::key::PublicKey;
+
+use crate::discovery::{self, Discovery};
+use crate::key_set::KeySet;
+use crate::token::Token;
+
+/// Older keys are fetched again before they are used.
+pub(crate) const REFRESH_AFTER: Duration = Duration::from_secs(300);
+
+/// Older keys are not used, even if the provider is down: it may have withdrawn them.
+pub(crate) const AGE_MAX: Duration = Duration::from_secs(3_600);
+
+/// Shortest time between two fetches. Anybody can send a token with an unknown key ID.
+pub(crate) const FETCH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The keys of one issuer.
+#[derive(Debug)]
+pub(crate) struct KeyCache {
+    issuer: String,
+    client: Client,
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+    /// When the last fetch ended. Locked during a fetch.
+    last_fetch: Arc<tokio::sync::Mutex<Option<Duration>>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The keys, and when they were received.
+    keys: Option<(KeySet, Duration)>,
+    failure: Option<String>,
+}
+
+impl KeyCache {
+    pub(crate) fn new(issuer: String, client: Client, clock: Arc<dyn Clock>) -> Self {
+        Self {
+            issuer,
+            client,
+            clock,
+            state: Mutex::default(),
+            last_fetch: Arc::default(),
+        }
+    }
+
+    /// The keys that may have signed `token`; none if the provider has no such key.
+    ///
+    /// # Errors
+    /// No such key is known, and the last fetch failed.
+    pub(crate) async fn keys_for(
+        self: &Arc<Self>,
+        token: &Token<'_>,
+    ) -> Result<Vec<PublicKey>, String> {
+        let keys = self.cached(token, REFRESH_AFTER);
+        if !keys.is_empty() {
+            return Ok(keys);
+        }
+        self.refresh().await;
+        let keys = self.cached(token, AGE_MAX);
+        match self.failure() {
+            Some(why) if keys.is_empty() => Err(why),
+            _ => Ok(keys),
+        }
+    }
+
+    /// Fetches the keys, unless a fetch has just ended.
+    pub(crate) async fn refresh(self: &Arc<Self>) {
+        let mut last_fetch = Arc::clone(&self.last_fetch).lock_owned().await;
+        if last_fetch.is_some_and(|at| self.age(at) < FETCH_INTERVAL) {
+            return;
+        }
+        // In a task, so that a caller that hangs up neither cancels the fetch nor evades the limit.
+        let cache = Arc::clone(self);
+        let fetch = tokio::spawn(async move {
+            let fetched = cache.fetch().await;
+            let now = cache.clock.boottime();
+            let mut state = cache.state();
+            state.failure = fetched.map(|keys| state.keys = Some((keys, now))).err();
+            *last_fetch = Some(now);
+        });
+        // The task fails only while the runtime shuts down.
+        let _ = fetch.await;
+    }
+
+    /// Why the last fetch failed, if it did.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.state().failure.clone()
+    }
+
+    async fn fetch(&self) -> Result<KeySet, String> {
+        let discovery = Discovery::fetch(&self.client, &self.issuer).await?;
+        KeySet::parse(&discovery::get(&self.client, discovery.jwks).await?)
+    }
+
+    fn cached(&self, token: &Token<'_>, age_max: Duration) -> Vec<PublicKey> {
+        match &self.state().keys {
+            Some((keys, at)) if self.age(*at) < age_max => {
+                keys.candidates(token.header.kid(), token.header.algorithm())
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn age(&self, at: Duration) -> Duration {
+        self.clock.boottime().saturating_sub(at)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

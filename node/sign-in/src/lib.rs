@@ -1,0 +1,61 @@
+//! Verifies the OpenID Connect tokens with which people and CI jobs sign in.
+//!
+//! | module | what it does |
+//! | --- | --- |
+//! | `settings` | `[sign_in]` in the server's configuration |
+//! | `verifier` | [`Verifier`]: finds the provider and its key, and verifies a token |
+//! | `token` | the signature of a token |
+//! | `claims` | the rules for claims, as a pure function |
+//! | `key_set` | parses a provider's keys (JWKS) |
+//! | `key_cache` | keeps the keys, and limits how often they are fetched |
+//! | [`discovery`] | a provider's discovery document; `chancery login` uses it too |
+//!
+//! The verifier does not remember tokens. The replicated state makes sure that each works once.
+
+mod claims;
+pub mod discovery;
+mod key_cache;
+mod key_set;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod token;
+mod verifier;
+
+pub use claims::{GROUPS_MAX, SUBJECT_BYTES_MAX};
+pub use settings::{Kind, Provider, Settings};
+pub use verifier::{Verified, Verifier, VerifyError};
+
+/// Parses `bytes` as a token, as its claims, as a key set and as a discovery document, for the fuzz
+/// target.
+pub fn read_as_every_input(bytes: &[u8]) {
+    const ISSUER: &str = "https://id.example.org";
+
+    let _ = discovery::Discovery::parse(ISSUER, bytes);
+    let _ = key_set::KeySet::parse(bytes);
+    if let Ok(text) = std::str::from_utf8(bytes) {
+        let _ = token::Token::parse(text);
+    }
+    let Ok(claims) = serde_json::from_slice(bytes) else {
+        return;
+    };
+    let people = Kind::People {
+        username_claim: "email".into(),
+        groups_claim: "groups".into(),
+        scopes: Vec::new(),
+        require_nonce: false,
+    };
+    let jobs = Kind::Jobs {
+        claims: [("ref".into(), "main".into())].into(),
+    };
+    for kind in [people, jobs] {
+        let provider = Provider {
+            name: "corp".into(),
+            issuer: ISSUER.into(),
+            audience: "chancery".into(),
+            ca_file: None,
+            kind,
+        };
+        let _ = claims::check(&provider, &claims, &[0; 32], 1_800_000_000);
+    }
+}

@@ -1,0 +1,249 @@
+//! `[sign_in]`: the identity providers, and how long a sign-in lasts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use chancery_config::WhenAbsent::{Absent, Required};
+use chancery_config::{
+    ConfigFile, DAY, HOUR, Key, Kind as Type, Problem, SECOND, duration, key, tables,
+};
+use serde::Deserialize;
+
+use crate::discovery;
+
+const PEOPLE: &str = "sign_in.people";
+const JOBS: &str = "sign_in.jobs";
+const NAME_BYTES_MAX: usize = 63;
+const CLAIMS_MAX: usize = 32;
+
+/// How people and CI jobs sign in.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    /// The providers; without one, nobody can sign in.
+    pub providers: Vec<Provider>,
+    /// Lifetime of a sign-in if the client requests none.
+    pub default_ttl: Duration,
+    /// Longest lifetime of a sign-in.
+    pub max_ttl: Duration,
+}
+
+/// An OpenID Connect issuer whose tokens the server accepts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Provider {
+    /// Its name in subjects: lower-case letters, digits and hyphens.
+    pub name: String,
+    /// The `iss` claim of its tokens, and the URL below which its discovery document is.
+    pub issuer: String,
+    /// The `aud` claim of its tokens. For people this is the OAuth client ID.
+    pub audience: String,
+    /// PEM file with the CA certificates of its HTTPS server; the system's if `None`.
+    pub ca_file: Option<PathBuf>,
+    /// Who receives its tokens.
+    pub kind: Kind,
+}
+
+/// Who receives a provider's tokens.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Kind {
+    /// People, who receive ID tokens.
+    People {
+        /// Claim with the person's name.
+        username_claim: String,
+        /// Claim with the person's groups.
+        groups_claim: String,
+        /// Scopes that `chancery login` requests.
+        scopes: Vec<String>,
+        /// Whether a token without a `nonce` claim is refused.
+        require_nonce: bool,
+    },
+    /// CI jobs.
+    Jobs {
+        /// Claims that a token must have, with exactly these values.
+        claims: BTreeMap<String, String>,
+    },
+}
+
+#[rustfmt::skip]
+const PEOPLE_KEYS: &[Key] = &[
+    key("name", Type::Text { bytes_max: NAME_BYTES_MAX }, Required, "Name of the provider in subjects such as `user:NAME:alice`: lower-case letters, digits and hyphens."),
+    key("issuer", Type::Text { bytes_max: 1_024 }, Required, "URL of the issuer, exactly as in the `iss` claim. It must begin with `https://`, unless its host is a loopback address."),
+    key("client_id", Type::Text { bytes_max: 256 }, Required, "ID of a public OAuth client that only this cluster uses."),
+    key("ca_file", Type::Path, Absent("the system's CAs"), "PEM file with the CA certificates of the provider's HTTPS server. Read when the server starts."),
+    key("username_claim", Type::Text { bytes_max: 256 }, Absent("`\"sub\"`"), "Claim with the person's name. Choose one that people cannot change. With `email`, the claim `email_verified` must be true."),
+    key("groups_claim", Type::Text { bytes_max: 256 }, Absent("`\"groups\"`"), "Claim with the person's groups."),
+    key("scopes", Type::Texts { items_max: 32 }, Absent("none"), "Scopes that `chancery login` requests in addition to `openid`."),
+    key("require_nonce", Type::Bool, Absent("`true`"), "Refuses ID tokens without a `nonce` claim, which binds a token to the key of the sign-in. Set it to `false` only for a provider whose device flow drops the nonce."),
+];
+
+#[rustfmt::skip]
+const JOBS_KEYS: &[Key] = &[
+    key("name", Type::Text { bytes_max: NAME_BYTES_MAX }, Required, "Name in the subject `job:NAME`: lower-case letters, digits and hyphens."),
+    key("issuer", Type::Text { bytes_max: 1_024 }, Required, "URL of the CI platform's issuer, exactly as in the `iss` claim."),
+    key("audience", Type::Text { bytes_max: 256 }, Required, "Value of the `aud` claim. Use one that only this cluster accepts."),
+    key("ca_file", Type::Path, Absent("the system's CAs"), "PEM file with the CA certificates of the issuer's HTTPS server. Read when the server starts."),
+    key("claims", Type::Other("table of 1 to 32 strings"), Required, "Claims that a token must have, with exactly these values."),
+];
+
+#[derive(Deserialize)]
+struct RawPeople {
+    name: String,
+    issuer: String,
+    client_id: String,
+    ca_file: Option<PathBuf>,
+    username_claim: Option<String>,
+    groups_claim: Option<String>,
+    #[serde(default)]
+    scopes: Vec<String>,
+    require_nonce: Option<bool>,
+}
+
+#[derive(Deserialize)]
+struct RawJobs {
+    name: String,
+    issuer: String,
+    audience: String,
+    ca_file: Option<PathBuf>,
+    claims: BTreeMap<String, String>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            providers: Vec::new(),
+            default_ttl: HOUR,
+            max_ttl: 12 * HOUR,
+        }
+    }
+}
+
+impl Settings {
+    /// Reads `[sign_in]`, and reports its problems to `file`.
+    #[rustfmt::skip]
+    pub fn read(file: &mut ConfigFile) -> Self {
+        let default_ttl = file.optional("sign_in.default_ttl", duration(SECOND, DAY), "`\"1h\"`, or `sign_in.max_ttl` if that is shorter",
+            "Lifetime of a [sign-in](sign-in.md) if `chancery login` has no `-ttl`.");
+        let max_ttl = file.or("sign_in.max_ttl", duration(SECOND, DAY), "\"12h\"",
+            "Longest lifetime of a sign-in. A person keeps the groups of the ID token for this long at most.");
+        let people: Vec<RawPeople> = file.or(PEOPLE, tables(16, PEOPLE_KEYS), "[]",
+            "OpenID Connect providers with which people sign in, each in a table `[[sign_in.people]]`. Must be the same on every node.");
+        let jobs: Vec<RawJobs> = file.or(JOBS, tables(256, JOBS_KEYS), "[]",
+            "CI jobs that may sign in with their platform's token, each in a table `[[sign_in.jobs]]`. Must be the same on every node.");
+
+        let default_ttl = default_ttl.unwrap_or(HOUR.min(max_ttl));
+        let providers = people.into_iter().map(Provider::from).chain(jobs.into_iter().map(Provider::from));
+        let settings = Self { providers: providers.collect(), default_ttl, max_ttl };
+        file.problems.extend(settings.problems());
+        settings
+    }
+
+    /// Problems of the providers' CA files.
+    pub fn check_files(&self) -> Vec<Problem> {
+        let problem = |provider: &Provider| {
+            let why = discovery::http_client(provider.ca_file.as_deref()).err()?;
+            Some(provider.problem(&why))
+        };
+        self.providers.iter().filter_map(problem).collect()
+    }
+
+    /// The provider with this name.
+    pub fn provider(&self, name: &str) -> Option<&Provider> {
+        self.providers.iter().find(|provider| provider.name == name)
+    }
+
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        if self.max_ttl > DAY {
+            problems.push(Problem::new("sign_in.max_ttl", "must be at most 24h"));
+        }
+        if self.default_ttl > self.max_ttl {
+            let why = "must not be longer than sign_in.max_ttl";
+            problems.push(Problem::new("sign_in.default_ttl", why));
+        }
+        let mut names = BTreeSet::new();
+        for provider in &self.providers {
+            if !names.insert(&provider.name) {
+                problems.push(provider.problem("another provider has the same name"));
+            }
+            problems.extend(provider.check().err().map(|why| provider.problem(&why)));
+        }
+        problems
+    }
+}
+
+impl Provider {
+    /// Whether its tokens are for CI jobs.
+    pub fn is_for_jobs(&self) -> bool {
+        matches!(self.kind, Kind::Jobs { .. })
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        if !(1..=NAME_BYTES_MAX).contains(&self.name.len()) || !self.name.chars().all(is_allowed) {
+            return Err("the name must be 1 to 63 lower-case letters, digits and hyphens".into());
+        }
+        discovery::parse_issuer(&self.issuer)?;
+        if self.audience.is_empty() {
+            return Err("the audience must not be empty".into());
+        }
+        match &self.kind {
+            Kind::People { scopes, .. } if scopes.iter().any(|scope| scope.contains(' ')) => {
+                Err("a scope must not contain spaces; list each scope separately".into())
+            }
+            Kind::People { .. } => Ok(()),
+            Kind::Jobs { claims } => check_claims(claims),
+        }
+    }
+
+    fn problem(&self, why: &str) -> Problem {
+        let path = if self.is_for_jobs() { JOBS } else { PEOPLE };
+        Problem::new(path, format!("provider {:?}: {why}", self.name))
+    }
+}
+
+fn check_claims(claims: &BTreeMap<String, String>) -> Result<(), String> {
+    // Every job of the platform can get a token with any audience.
+    if claims.keys().all(|name| name == "iss" || name == "aud") {
+        return Err(
+            "`claims` needs a claim that identifies the job, such as `sub`; \
+             otherwise every job on the platform could sign in"
+                .into(),
+        );
+    }
+    if claims.len() > CLAIMS_MAX {
+        return Err(format!("`claims` has more than {CLAIMS_MAX} claims"));
+    }
+    match claims.iter().find(|(_, value)| value.is_empty()) {
+        Some((name, _)) => Err(format!("the value of the claim {name:?} is empty")),
+        None => Ok(()),
+    }
+}
+
+impl From<RawPeople> for Provider {
+    fn from(raw: RawPeople) -> Self {
+        Self {
+            name: raw.name,
+            issuer: raw.issuer,
+            audience: raw.client_id,
+            ca_file: raw.ca_file,
+            kind: Kind::People {
+                username_claim: raw.username_claim.unwrap_or_else(|| "sub".into()),
+                groups_claim: raw.groups_claim.unwrap_or_else(|| "groups".into()),
+                scopes: raw.scopes,
+                require_nonce: raw.require_nonce.unwrap_or(true),
+            },
+        }
+    }
+}
+
+impl From<RawJobs> for Provider {
+    fn from(raw: RawJobs) -> Self {
+        Self {
+            name: raw.name,
+            issuer: raw.issuer,
+            audience: raw.audience,
+            ca_file: raw.ca_file,
+            kind: Kind::Jobs { claims: raw.claims },
+        }
+    }
+}

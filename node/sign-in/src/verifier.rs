@@ -1,0 +1,150 @@
+//! Verifies a token with the keys of its provider.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+use chancery_base::environment::{Clock, SystemClock};
+use chancery_base::printable;
+use chancery_identity::jws::TokenError;
+use tokio::task::JoinSet;
+
+use crate::key_cache::KeyCache;
+use crate::settings::Settings;
+use crate::token::Token;
+use crate::{claims, discovery};
+
+/// Verifies the tokens of the configured providers. Its clones share the cached keys.
+#[derive(Debug, Clone)]
+pub struct Verifier(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    settings: Settings,
+    /// By the name of the provider. Providers with the same issuer and CA file share a cache.
+    caches: BTreeMap<String, Arc<KeyCache>>,
+}
+
+/// Who a valid token is for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Verified {
+    /// `user:PROVIDER:NAME` or `job:PROVIDER`: at most 256 bytes, without control characters.
+    pub subject: String,
+    /// `group:PROVIDER:NAME`, sorted: at most 256, each with the same limits as `subject`.
+    pub groups: Vec<String>,
+    /// The `sub` claim: at most 1,024 bytes, without control characters.
+    pub token_subject: String,
+    /// SHA-256 of `header.payload`.
+    pub token_sha256: [u8; 32],
+    /// After this Unix second, [`Verifier::verify`] never accepts the token for this provider. At
+    /// most 24 hours after its `iat` claim.
+    pub accepted_until: i64,
+}
+
+/// Why a token is not accepted. No message contains the token.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum VerifyError {
+    /// The server has no provider with this name.
+    #[error("the server has no identity provider \"{0}\"")]
+    UnknownProvider(String),
+    /// The token is invalid.
+    #[error("the token is refused: {0}")]
+    Refused(String),
+    /// The provider's keys cannot be fetched. A later attempt may succeed.
+    #[error("cannot fetch the keys of the identity provider: {0}")]
+    Unavailable(String),
+}
+
+impl From<TokenError> for VerifyError {
+    fn from(error: TokenError) -> Self {
+        Self::Refused(error.to_string())
+    }
+}
+
+impl Verifier {
+    /// Reads the CA files. It calls no provider, so the server starts while one is down.
+    ///
+    /// # Errors
+    /// The settings are invalid, or a CA file cannot be used.
+    pub fn new(settings: Settings) -> Result<Self, String> {
+        Self::with_clock(settings, &(Arc::new(SystemClock) as Arc<dyn Clock>))
+    }
+
+    /// `clock` measures the age of cached keys.
+    pub(crate) fn with_clock(settings: Settings, clock: &Arc<dyn Clock>) -> Result<Self, String> {
+        if let Some(problem) = settings.problems().first() {
+            return Err(problem.to_string());
+        }
+        let (mut by_issuer, mut caches) = (BTreeMap::new(), BTreeMap::new());
+        for provider in &settings.providers {
+            let cache = match by_issuer.entry((&provider.issuer, &provider.ca_file)) {
+                Entry::Occupied(shared) => shared.into_mut(),
+                Entry::Vacant(new) => {
+                    let client = discovery::http_client(provider.ca_file.as_deref())
+                        .map_err(|why| format!("identity provider {}: {why}", provider.name))?;
+                    let cache = KeyCache::new(provider.issuer.clone(), client, Arc::clone(clock));
+                    new.insert(Arc::new(cache))
+                }
+            };
+            caches.insert(provider.name.clone(), Arc::clone(cache));
+        }
+        Ok(Self(Arc::new(Shared { settings, caches })))
+    }
+
+    /// The settings.
+    pub fn settings(&self) -> &Settings {
+        &self.0.settings
+    }
+
+    /// Verifies a token that the holder of the key with the hash `key_sha256` presents.
+    ///
+    /// # Errors
+    /// [`VerifyError`].
+    pub async fn verify(
+        &self,
+        provider: &str,
+        token: &str,
+        key_sha256: &[u8; 32],
+        now_unix: i64,
+    ) -> Result<Verified, VerifyError> {
+        let found = self.settings().provider(provider);
+        let Some((provider, cache)) = found.zip(self.0.caches.get(provider)) else {
+            let name = format!("{:.64}", printable(provider));
+            return Err(VerifyError::UnknownProvider(name));
+        };
+        let token = Token::parse(token)?;
+        // Access tokens and logout tokens have types of their own (RFC 8725 §3.11).
+        let typ = token.header.typ();
+        if !provider.is_for_jobs() && !typ.is_empty() && !typ.eq_ignore_ascii_case("JWT") {
+            return Err(TokenError::Type("that of an ID token").into());
+        }
+        let keys = cache.keys_for(&token).await;
+        let claims = token.verify(&keys.map_err(VerifyError::Unavailable)?)?;
+        let accepted =
+            claims::check(provider, &claims, key_sha256, now_unix).map_err(VerifyError::Refused)?;
+        Ok(Verified {
+            subject: accepted.subject,
+            groups: accepted.groups,
+            token_subject: accepted.token_subject,
+            token_sha256: token.sha256(),
+            accepted_until: accepted.accepted_until,
+        })
+    }
+
+    /// Fetches the keys of all providers, so that [`Self::failures`] is current without sign-ins.
+    pub async fn refresh(&self) {
+        let mut fetches = JoinSet::new();
+        for cache in self.0.caches.values().cloned() {
+            fetches.spawn(async move { cache.refresh().await });
+        }
+        while fetches.join_next().await.is_some() {}
+    }
+
+    /// The name of each provider whose last fetch of keys failed, and the cause.
+    pub fn failures(&self) -> Vec<(String, String)> {
+        let caches = self.0.caches.iter();
+        caches
+            .filter_map(|(name, cache)| Some((name.clone(), cache.failure()?)))
+            .collect()
+    }
+}
