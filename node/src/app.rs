@@ -12,6 +12,7 @@ mod catching_up;
 mod checks;
 mod cluster;
 mod data_dir;
+mod departments;
 #[cfg(feature = "faults")]
 mod faults;
 mod founding;
@@ -61,6 +62,7 @@ pub(crate) use self::checks::{check_all, check_start};
 use self::cluster::Cluster;
 pub(crate) use self::data_dir::{LockedDataDir, QUARANTINE, lock_data_dir};
 pub use self::data_dir::{SetAside, init_cluster, set_aside};
+use self::departments::{spawn_department_tasks, verifier};
 use self::founding::{announce_start, found_cluster};
 use self::host::Host;
 use self::issuance::Issuance;
@@ -78,7 +80,7 @@ pub use self::settings::pkcs11_config;
 use self::signals::StopSignals;
 use self::status_line::keep_status_line;
 use self::storage::{OpenStorage, make_room};
-use self::upstream_tasks::upstream_tasks;
+use self::upstream_tasks::{parent, upstream_tasks};
 use self::web::serve_web;
 use crate::config::{Config, Problem};
 
@@ -232,17 +234,24 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
 
     // CA keys and authorities: they need the state that the peers agree on.
     parts.keys.log_in(&parts.cluster, &parts.node)?;
-    let upstream = upstream_tasks(&parts)?;
+    let parent = parent(&parts)?;
+    let upstream = upstream_tasks(&parts, parent.clone())?;
     spawn_authority_tasks(&parts, upstream.as_ref(), &mut tasks);
     spawn_maintenance_tasks(&parts, &mut tasks);
+    spawn_department_tasks(&parts, parent, &mut tasks);
     spawn_kubernetes_tasks(&parts, &mut tasks);
     plugins.serve(&parts, &mut tasks);
 
     // Agents and administrators: last, because their calls need all of the above.
     serve_status(&parts, ports.status, &stop_api, &mut tasks);
     serve_web(&parts, ports.web, &stop_api, &mut tasks)?;
-    let api = Api::new(&parts, upstream, attestor_files);
-    let admin = api.serve_admins(&parts, admin_port);
+    let api = Api::new(
+        &parts,
+        upstream,
+        attestor_files,
+        verifier(&parts, &mut tasks)?,
+    );
+    let admin = api.serve_admins(admin_port);
     log_admin_api(&parts, &mut tasks);
     let agents = api.serve_agents(&parts, ports.agents, stop_api.clone(), &mut tasks);
     // From now on writes to a full disk wait instead of failing, because `stop` can end the wait.

@@ -34,7 +34,10 @@ pub use self::authority::{
     RecordServerSvid,
 };
 pub use self::breach::{Breach, Rule};
-pub use self::department::{CreateSignIn, DepartmentName, EndSignIns, EnrolDepartment, Principal, SetDepartmentBundle, SyncEstate, UpdateDepartment};
+pub use self::department::{
+    CreateSignIn, DepartmentName, EndSignIns, EnrolDepartment, Principal, SetDepartmentBundle,
+    SyncEstate, UpdateDepartment,
+};
 pub use self::entry::{CreateEntries, DeleteEntries};
 pub use self::federation::{
     AppendBundle, BundleFields, DeleteFederatedBundles, DeleteMode, FederatedBundleResult,
@@ -445,7 +448,19 @@ impl Command {
     /// older member would stop at it.
     pub fn feature_level(&self) -> u32 {
         match self {
-            Self::CreateDepartment(_) | Self::UpdateDepartment(_) | Self::SuspendDepartment(_) | Self::ResumeDepartment(_) | Self::DeleteDepartment(_) | Self::EnrolDepartment(_) | Self::SetDepartmentBundle(_) | Self::SyncEstate(_) | Self::NoteChildHealth(_) | Self::Bind(_) | Self::Unbind(_) | Self::CreateSignIn(_) | Self::EndSignIns(_) => Department::FEATURE_LEVEL,
+            Self::CreateDepartment(_)
+            | Self::UpdateDepartment(_)
+            | Self::SuspendDepartment(_)
+            | Self::ResumeDepartment(_)
+            | Self::DeleteDepartment(_)
+            | Self::EnrolDepartment(_)
+            | Self::SetDepartmentBundle(_)
+            | Self::SyncEstate(_)
+            | Self::NoteChildHealth(_)
+            | Self::Bind(_)
+            | Self::Unbind(_)
+            | Self::CreateSignIn(_)
+            | Self::EndSignIns(_) => Department::FEATURE_LEVEL,
             Self::RecordCheckpoints(_) => AuditCheckpoint::FEATURE_LEVEL,
             Self::NoteChild(NoteChild {
                 child: Some(child), ..

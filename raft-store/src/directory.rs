@@ -23,8 +23,8 @@ use prost::Message;
 
 pub use self::access::Access;
 pub use self::basis::Basis;
-pub use self::departments::Departments;
 use self::basis::LookupKey;
+pub use self::departments::Departments;
 use self::entries::Entries;
 use self::expiry::Expiry;
 pub use self::federation::Federation;
@@ -33,8 +33,8 @@ pub(crate) use self::loading::{DirectoryBuilder, LoadedRow};
 pub use self::swarms::Swarms;
 use crate::command::NoteHolders;
 use crate::model::{
-    Agent, Authority, AuthorityKind, AuthorityStatus, Child, Cluster, Department, DownstreamCa, Entry,
-    JoinToken, KeyIntent, Member, Selector, TokenLogin,
+    Agent, Authority, AuthorityKind, AuthorityStatus, Child, Cluster, Department, DownstreamCa,
+    Entry, JoinToken, KeyIntent, Member, Selector, TokenLogin,
 };
 use crate::store::StoreError;
 use crate::view::{Guarded, Lookup, Table, Writes, decode, meta, parent_key};
@@ -152,14 +152,14 @@ impl Directory {
             }
             Table::JoinTokens => {
                 if let Some((old, department)) = self.join_tokens.remove(key) {
- self.departments.join_tokens.remove(&department);
+                    self.departments.join_tokens.remove(&department);
                     self.join_token_expiry.remove(old, key.to_vec());
                 }
                 if let Some(token) = value_of::<JoinToken>(table, value)? {
                     self.join_token_expiry.add(token.expires_at, key.to_vec());
                     self.departments.join_tokens.add(&token.department);
-let known = (token.expires_at, token.department.into());
-self.join_tokens.insert(key.to_vec(), known);
+                    let known = (token.expires_at, token.department.into());
+                    self.join_tokens.insert(key.to_vec(), known);
                 }
             }
             Table::Authorities => {
@@ -606,7 +606,9 @@ impl Directory {
         let found = found.into_iter();
         looked_up(LookupKey::Estate);
         let expand = |entry| self.departments.estate.expand(entry).map(Arc::new);
-        found.map(|(_, entry)| expand(entry).unwrap_or_else(|| Arc::clone(entry))).collect()
+        found
+            .map(|(_, entry)| expand(entry).unwrap_or_else(|| Arc::clone(entry)))
+            .collect()
     }
 
     /// The ancestors of an entry, which may be deleted already. They determine which agents are, or

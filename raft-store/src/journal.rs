@@ -309,7 +309,11 @@ impl Scope {
             | Table::NodeTokens
             | Table::TokenLogins
             | Table::Children
-            | Table::Swarms | Table::Departments | Table::Bindings | Table::SignIns | Table::Estate
+            | Table::Swarms
+            | Table::Departments
+            | Table::Bindings
+            | Table::SignIns
+            | Table::Estate
             | Table::Revocations => self != Self::Nothing,
             // Indexes and bookkeeping.
             Table::EntrySequence
@@ -326,7 +330,8 @@ impl Scope {
             | Table::SwarmQuotas
             | Table::RevocationPath
             | Table::RevocationMinter
-            | Table::ChildHealth | Table::UsedProofs => false,
+            | Table::ChildHealth
+            | Table::UsedProofs => false,
         }
     }
 }

@@ -34,11 +34,11 @@ use crate::faults;
 use crate::feed::{Change, ChangeKind, FeedIndex};
 use crate::journal::{Journal, Record};
 use crate::log::key;
+use crate::model::Department;
 use crate::runtime;
 use crate::snapshot::{SnapshotFile, Snapshots};
 use crate::store::{Batch, Column, Durability, EngineError, Reader, Row, Store, StoreError};
 use crate::types::{LogEntry, LogId, SnapshotMeta, StoredMembership, Types};
-use crate::model::Department;
 use crate::view::{Guarded, Lookup, Table, View, Writes, meta, prefix_end};
 
 /// Changes by which a slow reader of the feed may lag behind before it must read the whole state

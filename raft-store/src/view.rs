@@ -27,8 +27,8 @@ pub(crate) use self::revocation::revocation_key;
 pub(crate) use self::swarm::used_proof_key;
 use crate::feed::{Change, ChangeKind, FeedIndex};
 use crate::model::{
-    Agent, Authority, Cluster, Department, DownstreamCa, Entry, JoinToken, KeyIntent, Member, NodeToken,
-    Selector,
+    Agent, Authority, Cluster, Department, DownstreamCa, Entry, JoinToken, KeyIntent, Member,
+    NodeToken, Selector,
 };
 use crate::store::{Row, StoreError};
 
@@ -166,7 +166,12 @@ impl Table {
             Table::Revocations,
             Table::RevocationPath,
             Table::RevocationMinter,
-            Table::UsedProofs, Table::Departments, Table::Bindings, Table::SignIns, Table::ChildHealth, Table::Estate,
+            Table::UsedProofs,
+            Table::Departments,
+            Table::Bindings,
+            Table::SignIns,
+            Table::ChildHealth,
+            Table::Estate,
         ];
         let (tag, key) = row_key.split_first()?;
         ALL.into_iter().find(|t| *t as u8 == *tag).map(|t| (t, key))

@@ -12,6 +12,8 @@ mod corruption;
 #[cfg(feature = "faults")]
 mod crash;
 #[cfg(test)]
+mod department_model;
+#[cfg(test)]
 mod directory;
 #[cfg(test)]
 mod durability;
@@ -23,6 +25,8 @@ mod journal;
 mod replay;
 #[cfg(test)]
 mod sampled_commands;
+#[cfg(test)]
+mod sampled_departments;
 #[cfg(test)]
 mod sampled_records;
 #[cfg(test)]

@@ -199,6 +199,7 @@ pub(crate) fn checkpoint() -> AuditCheckpoint {
 
 fn actor() -> Actor {
     Actor {
+principal: None,
         id: "uid:0".into(),
         method: "/a.B/C".into(),
         address: "pid:7".into(),
@@ -207,6 +208,7 @@ fn actor() -> Actor {
 
 pub(crate) fn records() -> Vec<(String, Sample)> {
     let agent = Agent {
+department: String::new(),
         token_use: None,
         path: agent_path().path,
         sequence: 3,
@@ -395,6 +397,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         (
             "record-join-token",
             message(JoinToken {
+department: String::new(),
                 sha256: vec![1; 32],
                 expires_at: 1_800_000_600,
             }),

@@ -52,12 +52,14 @@ pub fn actor(caller: &Caller, method: &str) -> Actor {
             (format!("uid:{}", local.uid()), pid.unwrap_or_default())
         }
         Caller::Anonymous(caller) => (Actor::ANONYMOUS.to_owned(), caller.address().to_string()),
+        Caller::Key(caller) => (Actor::ANONYMOUS.to_owned(), caller.address().to_string()),
         Caller::Certificate(caller) => (caller.id().to_string(), caller.address().to_string()),
     };
     Actor {
         id,
         method: method.to_owned(),
         address,
+        principal: None,
     }
 }
 
@@ -216,6 +218,7 @@ impl AuditedCall {
             id: actor,
             method,
             address,
+            ..
         } = &self.actor;
         let (event, request) = ("admin_call", self.request().unwrap_or_default());
         let mut events = Events::default();

@@ -132,6 +132,7 @@ impl Refusal<'_> {
             id: actor,
             method,
             address,
+            ..
         } = self.actor;
         let (result, reason) = (code_name(status.code()), cut(status.message()));
         let mut events = Events::default();

@@ -12,6 +12,7 @@ use std::sync::RwLockReadGuard;
 use std::time::Duration;
 
 use chancery_raft_store::command::{Actor, Command, Outcome};
+use chancery_raft_store::command::{Breach, Rule};
 use chancery_raft_store::{Directory, Registry};
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -220,7 +221,21 @@ impl StateHandle {
     /// The same with gRPC errors, for an API caller.
     pub async fn write(&self, actor: &Actor, command: Command) -> Result<Outcome, Status> {
         let proposed = self.propose_for(actor, command).await;
-        proposed.map_err(|e| write_failed(&e))
+        let outcome = proposed.map_err(|e| write_failed(&e))?;
+        match &outcome.breach {
+            Some(breach) => Err(breach_status(breach)),
+            None => Ok(outcome),
+        }
+    }
+}
+
+/// The gRPC error for something that a role or a department does not allow.
+pub fn breach_status(breach: &Breach) -> Status {
+    let text = breach.to_string();
+    match breach.rule() {
+        _ if breach.is_quota() => Status::resource_exhausted(text),
+        Rule::Suspended => Status::failed_precondition(text),
+        _ => Status::permission_denied(text),
     }
 }
 

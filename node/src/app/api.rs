@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use chancery_api::chancery::access::v1::roles_server::RolesServer;
+use chancery_api::chancery::access::v1::sign_ins_server::SignInsServer;
 use chancery_api::chancery::cluster::v1::cluster_server::ClusterServer;
 use chancery_api::chancery::kubernetes::v1::kubernetes_server::KubernetesServer;
 use chancery_api::chancery::oidc::v1::oidc_server::OidcServer;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
 use chancery_issuance::authority::{ManualRotation, UpstreamTasks};
-use chancery_transport::{Limits, ListenError, TcpPort, serve_agents};
+use chancery_sign_in::Verifier;
+use chancery_transport::{Limits, ListenError, Services, TcpPort, serve_agents};
 use tokio::net::TcpListener;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::{JoinHandle, JoinSet};
@@ -19,10 +22,11 @@ use super::attestors::{AttestorFiles, attestors};
 use super::parts::Parts;
 use super::plugins::with_plugin_attestors;
 use super::settings::pacing;
-use crate::authz::layer::GateLayer;
+use crate::authz::layer::{GateLayer, GateService};
 use crate::health::HealthService;
 use crate::http_status::{self, Endpoints};
 use crate::ratelimit::RateLimits;
+use crate::service::access::{RolesService, SignInsService};
 use crate::service::cluster::ClusterService;
 use crate::service::kubernetes::KubernetesService;
 use crate::service::oidc::OidcService;
@@ -30,8 +34,7 @@ use crate::service::{self, gate::LocalGate};
 
 /// Services of the agent port and the admin socket, with the authorization in front of both.
 pub(super) struct Api {
-    context: service::Context,
-    authorization: GateLayer,
+    services: GateService<Services>,
 }
 
 impl Api {
@@ -40,6 +43,7 @@ impl Api {
         parts: &Parts,
         upstream: Option<UpstreamTasks>,
         attestor_files: AttestorFiles,
+        verifier: Verifier,
     ) -> Self {
         let Parts {
             config,
@@ -63,19 +67,27 @@ impl Api {
             pacing(config),
             parts.watches.clone(),
             parts.swarms.clone(),
+            parts.meter.clone(),
             parts.audit_reader.clone(),
         )
         .with_attestors(with_plugin_attestors(parts, built_in))
         .with_upstream(upstream)
         .with_federation(parts.federation.clone());
-        let gate = LocalGate::new(&context, config.admin_ids.clone());
+        let gate = Arc::new(LocalGate::new(&context, config.admin_ids.clone()));
+        let sign_ins = SignInsService::new(context.clone(), Arc::clone(&gate), verifier.clone());
+        let services = Self::services(parts, &context)
+            .with(SignInsServer::new(sign_ins))
+            .with(RolesServer::new(RolesService::new(context, verifier)));
         Self {
-            authorization: GateLayer::new(Arc::new(gate), parts.process.audit.clone()),
-            context,
+            services: GateLayer::new(gate, parts.process.audit.clone()).layer(services),
         }
     }
 
-    pub(super) fn serve_admins(&self, parts: &Parts, port: AdminPort) -> JoinHandle<()> {
+    pub(super) fn serve_admins(&self, port: AdminPort) -> JoinHandle<()> {
+        port.serve(self.services.clone())
+    }
+
+    fn services(parts: &Parts, context: &service::Context) -> Services {
         let process = service::Process {
             log: parts.process.log.clone(),
             uptime: parts.process.uptime,
@@ -83,14 +95,14 @@ impl Api {
             last_backup: service::LastBackup::load(&parts.config.data_dir),
         };
         let cluster = ClusterService::new(
-            self.context.clone(),
+            context.clone(),
             Arc::new(parts.health.clone()),
             parts.keys.token.clone(),
             parts.cluster.finder.clone(),
         );
         let health = HealthService::new(parts.issuance.issuer.clone(), parts.agent_port.clone());
         let oidc = OidcService::new(
-            self.context.clone(),
+            context.clone(),
             parts.config.issuance.jwt_issuer.as_deref(),
             parts.config.web.jwks_uri.as_deref(),
         );
@@ -98,12 +110,11 @@ impl Api {
             parts.cluster.state.clone(),
             parts.config.kubernetes.registrars.clone(),
         );
-        let services = service::of_admins(&self.context, process)
+        service::all(context, process)
             .with(ClusterServer::new(cluster))
             .with(HealthServer::new(health))
             .with(KubernetesServer::new(kubernetes))
-            .with(OidcServer::new(oidc));
-        port.serve(self.authorization.layer(services))
+            .with(OidcServer::new(oidc))
     }
 
     /// The port accepts connections once the server has an SVID.
@@ -126,7 +137,7 @@ impl Api {
             Arc::clone(&tls),
             Arc::clone(&host.clock),
             limits,
-            self.authorization.layer(service::of_agents(&self.context)),
+            self.services.clone(),
             stop,
         );
         let state = parts.agent_port.clone();

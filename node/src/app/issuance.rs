@@ -60,6 +60,12 @@ impl Issuance {
         let ledger = Ledger::open(cluster.state.clone(), node.record.boot, &config.data_dir)
             .map_err(anyhow::Error::msg)
             .context("cannot open the ledger of holders")?;
+        let tls = TlsState::new(trust_domain.clone(), config.admin_ids.iter().cloned());
+        tls.set_node_key(
+            node.peer_tls
+                .identity()
+                .context("TLS does not support the node's key")?,
+        );
         Ok(Self {
             acme: acme_store(config)?,
             ca_keys,
@@ -67,7 +73,7 @@ impl Issuance {
             composers,
             ledger,
             server_svid,
-            tls: TlsState::new(trust_domain.clone(), config.admin_ids.iter().cloned()),
+            tls,
         })
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use chancery_audit::{Changes, Reader};
+use chancery_department::meter::Meter;
 use chancery_issuance::upstream::Settings as Upstream;
 use chancery_plugin::Plugins;
 use chancery_web::bundle::BundleSource;
@@ -36,6 +37,8 @@ pub(super) struct Parts {
     /// Agents that follow the registry here.
     pub(super) watches: Watches,
     pub(super) swarms: Swarms,
+    /// Counts the signatures of departments.
+    pub(super) meter: Meter,
     /// Records applied changes in the audit log.
     pub(super) changes: Changes,
     pub(super) audit_reader: Reader,
@@ -74,6 +77,7 @@ impl Parts {
         Self {
             audit_reader: Reader::new(changes.clone(), state, peer_keys, node.peer_tls.clone()),
             changes,
+            meter: Meter::default(),
             swarms: Swarms::new(
                 cluster.state.clone(),
                 members.clone(),

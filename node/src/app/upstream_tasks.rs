@@ -20,7 +20,10 @@ const FOLDER: &str = "upstream";
 ///
 /// # Errors
 /// The settings cannot work on this node, whatever the upstream answers.
-pub(super) fn upstream_tasks(parts: &Parts) -> anyhow::Result<Option<UpstreamTasks>> {
+pub(super) fn upstream_tasks(
+    parts: &Parts,
+    parent: Option<Arc<Parent>>,
+) -> anyhow::Result<Option<UpstreamTasks>> {
     let Parts {
         config, cluster, ..
     } = parts;
@@ -30,26 +33,7 @@ pub(super) fn upstream_tasks(parts: &Parts) -> anyhow::Result<Option<UpstreamTas
     let trust_domain = config.trust_domain.clone();
     let clock = Arc::clone(cluster.consensus.clock());
     let upstream: Arc<dyn Upstream> = match settings {
-        Settings::Parent(settings) => {
-            let recorded = cluster.state.clone();
-            let recall = move || {
-                let directory = recorded.local();
-                LocalCluster {
-                    audit_checkpoints: chancery_audit::of_members(&directory),
-                    cluster_id: directory.cluster().id.clone(),
-                    bundle_sequence: directory.cluster().bundle_sequence,
-                    upstream_sequence: directory.cluster().upstream.map_or(0, |seen| seen.sequence),
-                }
-            };
-            let parent = Parent::new(
-                settings,
-                trust_domain,
-                VERSION.to_owned(),
-                config.data_dir.join(FOLDER),
-                Arc::new(recall),
-            );
-            Arc::new(parent.context("[upstream.parent]")?)
-        }
+        Settings::Parent(_) => parent.context("no parent")?,
         Settings::Vault(settings) => {
             let issuer = parts.issuance.issuer.clone();
             let has_authority = move || issuer.upstream_certified_until().is_some();
@@ -70,4 +54,47 @@ pub(super) fn upstream_tasks(parts: &Parts) -> anyhow::Result<Option<UpstreamTas
         }
     };
     Ok(Some(UpstreamTasks::new(upstream)))
+}
+
+/// Starts to authenticate to the parent cluster, if there is one.
+///
+/// # Errors
+/// The settings cannot work on this node, whatever the parent answers.
+pub(super) fn parent(parts: &Parts) -> anyhow::Result<Option<Arc<Parent>>> {
+    let config = &parts.config;
+    let (settings, trust_domain) = match (&config.isolated_parent, &config.upstream) {
+        (Some(parent), _) => (parent.settings.clone(), parent.trust_domain.clone()),
+        (None, Some(Settings::Parent(settings))) => (settings.clone(), config.trust_domain.clone()),
+        _ => return Ok(None),
+    };
+    let state = parts.cluster.state.clone();
+    let foreign = config
+        .isolated_parent
+        .as_ref()
+        .map(|p| p.trust_domain.to_string());
+    let recall = move || {
+        let directory = state.local();
+        let cluster = directory.cluster();
+        // An isolated department has the parent's bundle as a federated one.
+        let federated = foreign.as_ref().map(|name| {
+            let bundle = directory.federation().bundle(name);
+            bundle.map_or(0, |bundle| bundle.sequence_number)
+        });
+        LocalCluster {
+            audit_checkpoints: chancery_audit::of_members(&directory),
+            cluster_id: cluster.id.clone(),
+            bundle_sequence: federated.unwrap_or(cluster.bundle_sequence),
+            upstream_sequence: federated
+                .unwrap_or(cluster.upstream.map_or(0, |seen| seen.sequence)),
+        }
+    };
+    let folder = config.data_dir.join(FOLDER);
+    let parent = Parent::new(
+        settings,
+        trust_domain,
+        VERSION.to_owned(),
+        folder,
+        Arc::new(recall),
+    );
+    Ok(Some(Arc::new(parent.context("[upstream.parent]")?)))
 }

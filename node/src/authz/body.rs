@@ -11,11 +11,15 @@ use tonic::body::Body;
 
 use chancery_transport::Caller;
 
+use super::table;
+
 const ATTEST_AGENT: &str = "/spire.api.server.agent.v1.Agent/AttestAgent";
 const GET_BUNDLE: &str = "/spire.api.server.bundle.v1.Bundle/GetBundle";
 const SYNC_ENTRIES: &str = "/spire.api.server.entry.v1.Entry/SyncAuthorizedEntries";
 const SUBSCRIBE: &str = "/chancery.watch.v1.Watch/Subscribe";
 const ATTACH: &str = "/chancery.nested.v1.Nested/Attach";
+const ATTACH_ESTATE: &str = "/chancery.department.v1.Estate/Attach";
+const CREATE_SIGN_IN: &str = "/chancery.access.v1.SignIns/CreateSignIn";
 const MINT: &str = "/chancery.swarm.v1.Minter/Mint";
 const RENEW: &str = "/chancery.swarm.v1.Minter/Renew";
 
@@ -27,7 +31,7 @@ const ATTEST_BYTES_MAX: usize = 2 * chancery_attest::PAYLOAD_BYTES_MAX;
 /// Largest message of a downstream cluster: it has the IDs of all its JWT keys.
 const ATTACH_BYTES_MAX: usize = 512 << 10;
 /// Largest message of an agent of a swarm, which needs no certificate: its WIT-SVID and 500 P-256
-/// keys.
+/// keys. Also of a sign-in.
 const PROVED_BYTES_MAX: usize = 64 << 10;
 /// Largest message of all other calls: gRPC's usual limit.
 const BYTES_MAX: usize = 4 << 20;
@@ -45,13 +49,22 @@ impl RequestLimits {
         let message_bytes_max = match (method, caller) {
             (_, Caller::Local(_)) => return None,
             (ATTEST_AGENT, _) => ATTEST_BYTES_MAX,
-            (MINT | RENEW, Caller::Anonymous(_)) => PROVED_BYTES_MAX,
+            (MINT | RENEW, Caller::Anonymous(_) | Caller::Key(_)) | (CREATE_SIGN_IN, _) => {
+                PROVED_BYTES_MAX
+            }
             (GET_BUNDLE | SUBSCRIBE, _) | (_, Caller::Anonymous(_)) => SMALL_BYTES_MAX,
-            (ATTACH, Caller::Certificate(_)) => ATTACH_BYTES_MAX,
-            (_, Caller::Certificate(_)) => BYTES_MAX,
+            // Anybody can make a key.
+            (_, Caller::Key(_)) if table::find(method).is_none_or(|row| row.callers.any) => {
+                SMALL_BYTES_MAX
+            }
+            (ATTACH | ATTACH_ESTATE, Caller::Certificate(_)) => ATTACH_BYTES_MAX,
+            (_, Caller::Certificate(_) | Caller::Key(_)) => BYTES_MAX,
         };
         // The services limit each message of these streams themselves.
-        let streams = matches!(method, ATTEST_AGENT | SYNC_ENTRIES | SUBSCRIBE | ATTACH);
+        let streams = matches!(
+            method,
+            ATTEST_AGENT | SYNC_ENTRIES | SUBSCRIBE | ATTACH | ATTACH_ESTATE
+        );
         Some(Self {
             message_bytes_max,
             receipt: (!streams).then_some(RECEIPT_LIMIT),

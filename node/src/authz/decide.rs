@@ -5,6 +5,7 @@ use chancery_transport::Caller;
 
 use super::denial::{Denial, Reason};
 use super::permit::{Admitted, Permit, Role};
+use super::roles::{Member, Need};
 use super::table::{self, Row};
 
 /// Permissions of an ID by its registration entries. Those of several entries add up.
@@ -42,6 +43,10 @@ pub trait CallerFacts {
     fn entry_flags(&self, id: &SpiffeId) -> EntryFlags;
     /// State of the agent with this ID.
     fn agent(&self, id: &SpiffeId) -> AgentStanding<'_>;
+    /// The caller's role bindings; `None` for a key without a valid sign-in.
+    fn member(&self) -> Option<Member>;
+    /// Paths of this trust domain in `admin_ids`.
+    fn admin_paths(&self) -> Vec<String>;
 }
 
 /// The caller, as far as the decision needs it.
@@ -51,6 +56,8 @@ pub enum CallerKind<'a> {
     Local,
     /// Over TCP, without a certificate.
     Anonymous,
+    /// Over TCP, with a key that may have a sign-in.
+    Key,
     /// Over TCP, with a certificate that was verified during the TLS handshake.
     Certificate {
         /// Its one URI SAN.
@@ -67,6 +74,7 @@ impl<'a> From<&'a Caller> for CallerKind<'a> {
         match caller {
             Caller::Local(_) => Self::Local,
             Caller::Anonymous(_) => Self::Anonymous,
+            Caller::Key(_) => Self::Key,
             Caller::Certificate(caller) => Self::Certificate {
                 id: caller.id(),
                 serial: caller.serial(),
@@ -100,7 +108,7 @@ pub(super) fn decide(
     let row = table::find(method).ok_or_else(|| Denial::settled(method, None))?;
     let id = match caller {
         CallerKind::Certificate { id, .. } => Some(id),
-        CallerKind::Local | CallerKind::Anonymous => None,
+        CallerKind::Local | CallerKind::Anonymous | CallerKind::Key => None,
     };
     let admit = |role, activate_serial| {
         Ok(Admitted {
@@ -119,11 +127,40 @@ pub(super) fn decide(
             serial,
             not_after,
         } => {
-            let (role, activate_serial) =
-                role_of_certificate(row, id, serial, not_after < now, facts)?;
-            admit(role, activate_serial)
+            let is_expired = not_after < now;
+            let denial = match role_of_certificate(row, id, serial, is_expired, facts) {
+                Ok((role, activate_serial)) => return admit(role, activate_serial),
+                Err(denial) => denial,
+            };
+            let member = (row.need != Need::Nothing && !is_expired).then(|| facts.member());
+            match member
+                .flatten()
+                .filter(|member| !member.rights.0.is_empty())
+            {
+                Some(member) => admit_member(row, Some(id), member, facts),
+                None => Err(denial),
+            }
+        }
+        CallerKind::Key => {
+            let member = facts.member().ok_or_else(|| Denial::signed_out(method))?;
+            admit_member(row, None, member, facts)
         }
     }
+}
+
+fn admit_member(
+    row: &Row,
+    id: Option<&SpiffeId>,
+    member: Member,
+    facts: &dyn CallerFacts,
+) -> Result<Admitted, Denial> {
+    if !row.need.is_met(&member.rights) {
+        return Err(Denial::of_roles(row.method, row.need));
+    }
+    Ok(Admitted {
+        permit: Permit::of_member(row.method, row.need, id, member, facts.admin_paths()),
+        activate_serial: None,
+    })
 }
 
 fn role_of_certificate(

@@ -7,17 +7,25 @@ use prost::Message as _;
 use prost_types::Any;
 use tonic::{Code, Status};
 
+use super::roles::Need;
+
 /// Type URL by which SPIRE's clients find the detail.
 const DETAILS_TYPE_URL: &str = "type.googleapis.com/spire.api.types.PermissionDeniedDetails";
 
+/// The error for a key without a valid sign-in.
+pub const SIGN_IN_AGAIN: &str =
+    "the caller is not signed in, or its sign-in has ended; run `chancery login`";
+
 /// The caller may not call the method.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("authorization denied for method {method}")]
+#[error("authorization denied for method {method}{why}")]
 pub struct Denial {
     method: Box<str>,
     reason: Option<Reason>,
     /// Whether newer state cannot change the denial.
     settled: bool,
+    /// For callers with roles: the end of the message.
+    why: String,
 }
 
 impl Denial {
@@ -27,6 +35,7 @@ impl Denial {
             method: method.into(),
             reason,
             settled: true,
+            why: String::new(),
         }
     }
 
@@ -36,6 +45,23 @@ impl Denial {
             method: method.into(),
             reason,
             settled: false,
+            why: String::new(),
+        }
+    }
+
+    /// The caller's roles do not meet the method's need.
+    pub(super) fn of_roles(method: &str, need: Need) -> Self {
+        Self {
+            why: need.explain(),
+            ..Self::of_this_state(method, None)
+        }
+    }
+
+    /// The caller's key has no valid sign-in.
+    pub(super) fn signed_out(method: &str) -> Self {
+        Self {
+            why: SIGN_IN_AGAIN.to_owned(),
+            ..Self::of_this_state(method, None)
         }
     }
 
@@ -61,6 +87,9 @@ impl Denial {
     /// SPIRE's agents read only `grpc-status-details-bin`. Without it, a banned or evicted agent
     /// retries forever.
     pub fn into_status(self) -> Status {
+        if self.why == SIGN_IN_AGAIN {
+            return Status::unauthenticated(SIGN_IN_AGAIN);
+        }
         let message = self.to_string();
         let Some(reason) = self.reason else {
             return Status::permission_denied(message);

@@ -39,6 +39,16 @@ pub trait Gate: Send + Sync + 'static {
         caller: &Caller,
         deadline: CallDeadline,
     ) -> Result<Permit, Status>;
+
+    /// Whether a role binding applies to the caller.
+    fn has_roles(&self, _caller: &Caller) -> bool {
+        false
+    }
+
+    /// The subject of the caller's sign-in, if it has one.
+    fn name(&self, _caller: &Caller) -> Option<String> {
+        None
+    }
 }
 
 /// Puts a [`GateService`] in front of routes.
@@ -155,13 +165,16 @@ async fn authorize(
         tracing::error!("a request came without a caller");
         return Err(Status::internal("caller is unknown"));
     };
-    let actor = actor(&caller, row.method);
-    // SPIRE does not serve these services over the network.
-    let is_hidden = row.callers.are_local_only() && !matches!(caller, Caller::Local(_));
+    let mut actor = actor(&caller, row.method);
+    // SPIRE does not serve these services over the network. Only callers with roles learn of them.
+    let is_hidden = row.callers.are_local_only()
+        && matches!(caller, Caller::Anonymous(_) | Caller::Certificate(_))
+        && !gate.has_roles(&caller);
     let admitted = match is_hidden {
         true => Err(unknown_service(path)),
         false => gate.admit(row.method, &caller, deadline).await,
     };
+    actor.id = gate.name(&caller).unwrap_or(actor.id);
     let limits = RequestLimits::of(path, &caller);
     let mut request = match limits {
         Some(limits) => request.map(|body| limits.limit(body)),
@@ -169,7 +182,13 @@ async fn authorize(
     };
     let permit = match admitted {
         Ok(permit) => permit.with_actor(actor),
-        Err(status) if is_hidden || status.code() == Code::PermissionDenied => {
+        Err(status)
+            if is_hidden
+                || matches!(
+                    status.code(),
+                    Code::PermissionDenied | Code::Unauthenticated
+                ) =>
+        {
             audit.denied(&actor, &status, request.into_body()).await;
             return Err(status);
         }

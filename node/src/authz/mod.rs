@@ -9,7 +9,7 @@
 //! - Typed reasons are those that SPIRE's agents know. An agent drops its identity for some of
 //!   them.
 //! - The order of the checks is SPIRE's: anyone, local, administrator by configuration,
-//!   administrator by entry, downstream by entry, agent.
+//!   administrator by entry, downstream by entry, agent. Role bindings count last.
 //!
 //! Authentication is in `transport`.
 
@@ -21,14 +21,16 @@ mod denial;
 pub mod layer;
 mod measured;
 mod permit;
+mod roles;
 pub(crate) mod served;
 mod table;
 
 pub use deadline::CallDeadline;
 pub use decide::{AgentStanding, CallerFacts, CallerKind, EntryFlags, authorize};
-pub use denial::{Denial, Reason, typed_denial};
+pub use denial::{Denial, Reason, SIGN_IN_AGAIN, typed_denial};
 pub use layer::{Gate, GateLayer, GateService};
 pub use permit::{Admitted, Permit, Role};
+pub use roles::Member;
 
 #[cfg(test)]
 mod tests;

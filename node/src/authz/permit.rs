@@ -2,6 +2,10 @@
 
 use chancery_identity::id::SpiffeId;
 use chancery_raft_store::Actor;
+use chancery_raft_store::command::Principal;
+use chancery_raft_store::model::{Right, Rights};
+
+use super::roles::{Member, Need};
 
 /// The role in which a caller was admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +18,8 @@ pub enum Role {
     AdminByConfig,
     /// An administrator by a registration entry.
     AdminByEntry,
+    /// A person, a CI job or a workload, by role bindings.
+    Member,
     /// A downstream server, by a registration entry.
     Downstream,
     /// An attested agent.
@@ -27,6 +33,7 @@ impl Role {
             Self::Anyone => "nobody",
             Self::Local => "local",
             Self::AdminByConfig | Self::AdminByEntry => "admin",
+            Self::Member => "role",
             Self::Downstream => "downstream",
             Self::Agent => "agent",
         }
@@ -39,6 +46,7 @@ impl Role {
             Self::Local => "transport",
             Self::AdminByConfig => "config",
             Self::AdminByEntry | Self::Downstream => "entries",
+            Self::Member => "bindings",
             Self::Agent => "datastore",
         }
     }
@@ -52,6 +60,8 @@ pub struct Permit {
     role: Role,
     id: Option<SpiffeId>,
     actor: Actor,
+    /// Of a [`Role::Member`]: its bindings, and the right by which it sees objects.
+    rights: Option<(Rights, Right)>,
 }
 
 impl Permit {
@@ -62,12 +72,40 @@ impl Permit {
             role,
             id,
             actor: Actor::default(),
+            rights: None,
         }
     }
 
     /// Only for the layer, which knows the connection.
     pub(super) fn with_actor(self, actor: Actor) -> Self {
-        Self { actor, ..self }
+        let principal = self.actor.principal.clone();
+        Self {
+            actor: Actor { principal, ..actor },
+            ..self
+        }
+    }
+
+    /// The permit of a caller with roles. Its commands name it, so that `apply` checks them.
+    pub(super) fn of_member(
+        method: &'static str,
+        need: Need,
+        id: Option<&SpiffeId>,
+        member: Member,
+        admin_paths: Vec<String>,
+    ) -> Self {
+        let mut permit = Self::new(method, Role::Member, id.cloned());
+        permit.actor.principal = Some(Box::new(Principal {
+            sign_in: member.sign_in.map(|s| s.row_key()).unwrap_or_default(),
+            spiffe_id: id.map(SpiffeId::to_string).unwrap_or_default(),
+            admin_paths,
+        }));
+        permit.rights = Some((member.rights, need.sight()));
+        permit
+    }
+
+    /// The bindings of a caller that was admitted by them, and the right by which it sees objects.
+    pub fn rights(&self) -> Option<(&Rights, Right)> {
+        self.rights.as_ref().map(|(rights, right)| (rights, *right))
     }
 
     /// The caller as commands and audit events name it.
@@ -85,12 +123,12 @@ impl Permit {
         self.role
     }
 
-    /// Whether the caller is an administrator: by the admin socket, by configuration or by an
-    /// entry.
+    /// Whether the caller is an administrator: by the admin socket, by configuration, by an
+    /// entry, or of some objects by a role.
     pub fn is_administrator(&self) -> bool {
         matches!(
             self.role,
-            Role::Local | Role::AdminByConfig | Role::AdminByEntry
+            Role::Local | Role::AdminByConfig | Role::AdminByEntry | Role::Member
         )
     }
 

@@ -4,10 +4,12 @@
 use chancery_api::METHODS;
 
 /// Path prefixes of the implemented services.
-const SERVICES: [&str; 17] = [
+const SERVICES: [&str; 19] = [
+    "/chancery.access.v1.",
     "/chancery.audit.v1.Audit/",
     "/chancery.backup.v1.",
     "/chancery.cluster.v1.",
+    "/chancery.department.v1.",
     "/chancery.federation.v1.Federation/",
     "/chancery.keys.v1.",
     "/chancery.ledger.v1.",

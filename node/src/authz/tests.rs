@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use chancery_audit::calls::Audited;
 use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_raft_store::model;
 
 use super::decide::decide;
 use super::table::{TABLE, Target};
@@ -26,6 +28,7 @@ struct Facts {
     admin_ids: Vec<SpiffeId>,
     entries: BTreeMap<SpiffeId, EntryFlags>,
     agents: BTreeMap<SpiffeId, AgentStanding<'static>>,
+    member: Option<Member>,
 }
 
 impl Facts {
@@ -43,6 +46,7 @@ impl Facts {
             downstream: true,
         };
         Self {
+            member: None,
             trust_domain: TrustDomain::parse("here.test").unwrap(),
             admin_ids: vec![id("here.test/boss"), id("there.test/boss")],
             entries: [
@@ -79,6 +83,14 @@ impl CallerFacts for Facts {
     fn entry_flags(&self, id: &SpiffeId) -> EntryFlags {
         self.entries.get(id).copied().unwrap_or_default()
     }
+    fn member(&self) -> Option<Member> {
+        self.member.clone()
+    }
+
+    fn admin_paths(&self) -> Vec<String> {
+        vec!["/boss".into()]
+    }
+
     fn agent(&self, id: &SpiffeId) -> AgentStanding<'_> {
         self.agents
             .get(id)
@@ -223,6 +235,93 @@ fn golden() -> String {
 #[test]
 fn decide_for_every_method_and_caller_equals_the_reviewed_table() {
     chancery_base::golden::check_file("node/src/authz/golden.txt", &golden());
+}
+
+/// Head of the golden file of roles.
+const ROLES_LEGEND: &str = "\
+# Authorization by role bindings: every method of the server, by every role. A test generates it from the
+# code. A change of this file means that some callers get more or fewer permissions: review it as such.
+#
+# Callers. no-login: a key without a sign-in. no-role: a sign-in without a binding. ROLE/one: that role in one
+# department. ROLE/all: in all departments. A SPIFFE ID with a binding has the same rights as a sign-in.
+#
+# Cells. open: the method admits anybody. -: denied. own: admitted, and kept within its departments by the
+# service and by `apply`. yes: admitted.
+";
+
+fn with_role(role: model::Role, department: &str) -> Facts {
+    let binding = model::Binding {
+        subject: "any".into(),
+        role: role.into(),
+        department: department.into(),
+    };
+    let member = Member {
+        sign_in: None,
+        rights: model::Rights(vec![binding]),
+    };
+    Facts {
+        member: Some(member),
+        ..Facts::new()
+    }
+}
+
+#[test]
+fn decide_for_every_method_and_role_equals_the_reviewed_table() {
+    let no_role = Facts {
+        member: Some(Member::default()),
+        ..Facts::new()
+    };
+    let mut callers = vec![
+        ("no-login".to_owned(), Facts::new()),
+        ("no-role".to_owned(), no_role),
+    ];
+    for role in model::Role::ALL {
+        let name = role.as_str().replace("istrator", "");
+        callers.push((format!("{name}/one"), with_role(role, "a")));
+        callers.push((format!("{name}/all"), with_role(role, "")));
+    }
+    let line = |first: &str, cells: Vec<&str>| {
+        let cells: Vec<_> = cells.iter().map(|cell| format!("{cell:<13}")).collect();
+        format!(
+            "{}\n",
+            format!("{first:<78} {}", cells.join(" ")).trim_end()
+        )
+    };
+    let mut text = ROLES_LEGEND.to_owned()
+        + &line("method", callers.iter().map(|(name, _)| &**name).collect());
+    for row in TABLE {
+        let cell = |(name, facts): &(String, Facts)| {
+            let role = |answer: Result<Admitted, Denial>| {
+                answer.ok().map(|admitted| admitted.permit.role())
+            };
+            let by_key = role(decide(row.method, CallerKind::Key, NOW, facts));
+            assert_eq!(
+                by_key,
+                role(ask(facts, row.method, "here.test/shop", "1", NOW)),
+                "{name}"
+            );
+            match by_key {
+                None => "-",
+                Some(Role::Anyone) => "open",
+                Some(_)
+                    if name.ends_with("/one")
+                        || name == "editor/all" && row.audited != Audited::Reads =>
+                {
+                    "own"
+                }
+                Some(_) => "yes",
+            }
+        };
+        text += &line(row.method, callers.iter().map(cell).collect());
+    }
+    chancery_base::golden::check_file("node/src/authz/golden_roles.txt", &text);
+}
+
+#[test]
+fn decide_for_role_with_expired_svid_denies() {
+    let facts = with_role(model::Role::Viewer, "");
+    assert!(ask(&facts, LIST_ENTRIES, "here.test/shop", "1", NOW).is_ok());
+    assert!(ask(&facts, LIST_ENTRIES, "here.test/shop", "1", NOW - 1).is_err());
 }
 
 #[test]

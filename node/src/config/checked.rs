@@ -65,6 +65,10 @@ pub struct Config {
     pub plugins: Vec<chancery_plugin::PluginConfig>,
     /// Upstream CA that signs this cluster's authorities; `None`: each is a root.
     pub upstream: Option<chancery_issuance::upstream::Settings>,
+    /// The parent, if this cluster is an isolated department.
+    pub isolated_parent: Option<super::IsolatedParent>,
+    /// Identity providers for people and CI jobs.
+    pub sign_in: chancery_sign_in::Settings,
     /// Address that serves `/metrics`.
     pub metrics: Option<SocketAddr>,
     /// Whether metrics are also served under SPIRE's names.

@@ -88,6 +88,16 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
         problem,
         prevents: Prevents::Nothing,
     }));
+    findings.extend(
+        config
+            .sign_in
+            .check_files()
+            .into_iter()
+            .map(|problem| Finding {
+                problem,
+                prevents: Prevents::Start,
+            }),
+    );
     if let Some(settings) = &config.upstream {
         let mut problems = upstream::check_files(settings);
         // It needs all of the files.

@@ -16,6 +16,7 @@
 
 mod built_in_attestors;
 mod checked;
+mod enrolment;
 mod environment;
 mod keys;
 mod kubernetes;
@@ -42,6 +43,7 @@ pub use checked::{
     Agents, Api, CaKeyType, CaSubject, Cluster, Config, HealthPaths, Issuance, Pacing, Peer, Raft,
     RaftProfile, Storage,
 };
+pub use enrolment::IsolatedParent;
 pub use keys::{DiskKeys, Keys, PinSource, Pkcs11, TokenName};
 pub use kubernetes::{BundleConfigMap, Kubernetes, StatefulSet};
 pub use node_attestors::{NodeAttestors, X509PopConfig, X509PopRoots};

@@ -23,7 +23,7 @@ use super::checked::{
 };
 use super::keys::{self, Keys};
 use super::raw::RawWeb;
-use super::{kubernetes, node_attestors, ratelimit, schema, upstream, web};
+use super::{enrolment, kubernetes, node_attestors, ratelimit, schema, upstream, web};
 use crate::pacing::RenewalWindow;
 
 /// Longest path of a Unix socket on Linux, in bytes.
@@ -111,7 +111,9 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     let keys = keys::read(file, data_dir.as_deref(), &plugins);
     let node_attestors = node_attestors::read(file);
     let kubernetes = kubernetes::read(file, trust_domain.as_ref(), peer_advertise.as_ref(), &cluster);
-    let upstream = upstream::read(file, keys.as_ref(), &plugins);
+    let sign_in = chancery_sign_in::Settings::read(file);
+    let mut upstream = upstream::read(file, keys.as_ref(), &plugins);
+    let isolated_parent = enrolment::read(file, trust_domain.as_ref(), &mut upstream);
     let issuance = issuance(file, keys.as_ref(), upstream.as_ref());
     let metrics = file.optional("metrics.address", bind(), "no listener",
         "Address that serves `/metrics` over HTTP. May be the same as `health.address`.");
@@ -161,6 +163,8 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
         node_attestors,
         kubernetes,
         upstream,
+        isolated_parent,
+        sign_in,
         metrics,
         spire_metric_names,
         health,

@@ -194,8 +194,12 @@ pub(super) fn check_files(settings: &Settings) -> Vec<Problem> {
                 trust_bundle,
                 proof,
             } => {
-                files.roots("parent.trust_bundle_path", Some(trust_bundle));
+                if !matches!(proof, Proof::Enrolment(_)) {
+                    files.roots("parent.trust_bundle_path", Some(trust_bundle));
+                }
                 match proof {
+                    // It was read with the configuration.
+                    Proof::Enrolment(_) => {}
                     // Used once, so it may be deleted.
                     Proof::JoinToken(file) if !file.exists() => {}
                     Proof::JoinToken(file) => {

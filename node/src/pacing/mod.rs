@@ -8,6 +8,7 @@
 //!   atomic operations.
 //! - Otherwise renewals of agents come first, then SVIDs of workloads, then attestations. No class
 //!   starves (`queue`).
+//! - Within a class, departments that wait get equal shares (`lanes`).
 //! - A call that would be signed after its deadline is refused at once, with the time after which
 //!   to retry. These times are spread, so that refused clients do not all return together.
 //! - The number of waiting SVIDs is limited by class, and they leave the queue at their deadline.
@@ -18,6 +19,7 @@
 //! certificates do not use the queue, because they are few. `docs/pacing.md` describes the effect.
 
 mod contention;
+mod lanes;
 mod queue;
 mod rate;
 mod renewal_window;
@@ -26,6 +28,7 @@ mod slots;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use self::lanes::Lane;
 pub use self::renewal_window::RenewalWindow;
 pub use self::slots::{Admission, Slot, Slots};
 

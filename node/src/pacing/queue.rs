@@ -1,6 +1,6 @@
 //! The order of waiting SVIDs; a data structure without clock or threads.
 //!
-//! The most urgent class comes first, and within a class the oldest call with all its SVIDs. A
+//! The most urgent class comes first, and within a class the call with the lowest ticket, with all its SVIDs. A
 //! waiting class is skipped at most [`SKIPPED_MAX`] times in a row, so none starves.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ pub(super) const SKIPPED_MAX: u32 = 15;
 /// Position of one SVID in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
-    /// Number of its call, in the order of arrival.
+    /// Place of its call; see `lanes`.
     ticket: u64,
     /// Its own number, in the order of arrival.
     number: u64,
@@ -44,7 +44,7 @@ impl<W> Queue<W> {
         }
     }
 
-    /// Returns the next number, also used as a call's ticket.
+    /// Returns the next number.
     pub(super) fn number(&mut self) -> u64 {
         self.numbers += 1;
         self.numbers

@@ -12,6 +12,7 @@ use tonic::Status;
 
 use super::Class;
 use super::contention::Contention;
+use super::lanes::{Lane, Lanes};
 use super::queue::{Position, Queue};
 use super::rate::SigningRate;
 use crate::authz::CallDeadline;
@@ -39,9 +40,10 @@ const WAITING: u32 = 1 << 31;
 
 #[derive(Debug)]
 struct State {
-    queue: Queue<oneshot::Sender<u32>>,
-    /// SVIDs of the calls that were admitted while the queue was not empty, by class.
-    queued: [usize; Class::ALL.len()],
+    /// With the ticket of each SVID's call.
+    queue: Queue<(u64, oneshot::Sender<u32>)>,
+    /// By class.
+    lanes: [Lanes; Class::ALL.len()],
     /// Last retry time given to a refused call.
     retry_at: Instant,
 }
@@ -51,7 +53,7 @@ impl Slots {
     pub(super) fn new(capacity: u32, waiting_max: usize) -> Self {
         let state = State {
             queue: Queue::new(),
-            queued: [0; Class::ALL.len()],
+            lanes: Default::default(),
             retry_at: Instant::now(),
         };
         Self {
@@ -81,16 +83,31 @@ impl Slots {
         svids: usize,
         deadline: CallDeadline,
     ) -> Result<Admission<'_>, Status> {
+        self.admit_in(Lane::default(), class, svids, deadline)
+    }
+
+    /// The same for SVIDs that may belong to a department.
+    ///
+    /// # Errors
+    /// As [`Self::admit`].
+    pub fn admit_in(
+        &self,
+        lane: Lane,
+        class: Class,
+        svids: usize,
+        deadline: CallDeadline,
+    ) -> Result<Admission<'_>, Status> {
         let mut queued = 0;
-        if self.in_use.load(Ordering::Relaxed) & WAITING != 0 {
-            self.enqueue(class, svids, deadline)?;
+        if svids > 0 && self.in_use.load(Ordering::Relaxed) & WAITING != 0 {
+            self.enqueue(&lane, class, svids, deadline)?;
             queued = svids;
         }
         Ok(Admission {
             slots: self,
             class,
             deadline,
-            is_single: svids == 1,
+            lane,
+            svids,
             queued,
             ticket: OnceLock::new(),
         })
@@ -115,18 +132,23 @@ impl Slots {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn enqueue(&self, class: Class, svids: usize, deadline: CallDeadline) -> Result<(), Status> {
+    fn enqueue(
+        &self,
+        lane: &Lane,
+        class: Class,
+        svids: usize,
+        deadline: CallDeadline,
+    ) -> Result<(), Status> {
         let mut state = self.state();
         let under_way = self.in_use.load(Ordering::Relaxed) & !WAITING;
-        let before: usize = state.queued[..=class as usize].iter().sum();
-        let before = before + under_way as usize;
-        let own = &mut state.queued[class as usize];
-        // A single call is admitted however large it is.
-        let is_full = *own > 0 && *own + svids > self.waiting_max;
+        let urgent: usize = state.lanes[..class as usize].iter().map(Lanes::total).sum();
+        let own = &mut state.lanes[class as usize];
+        let before = urgent + own.before(lane, svids) + under_way as usize;
+        let is_full = own.is_full(lane, svids, self.waiting_max);
         let needed = self.rate.time_of(before + svids);
         // A quarter of the time is reserved for more urgent calls that arrive later.
         if !is_full && needed <= deadline.remaining() / 4 * 3 {
-            *own += svids;
+            own.add(lane, svids);
             return Ok(());
         }
         let now = Instant::now();
@@ -165,9 +187,10 @@ impl Slots {
     /// Gives free slots to waiting SVIDs.
     fn grant(&self, state: &mut State) {
         while self.in_use.load(Ordering::Acquire) & !WAITING < self.capacity {
-            let Some((class, waiter)) = state.queue.pop() else {
+            let Some((class, (ticket, waiter))) = state.queue.pop() else {
                 break;
             };
+            state.lanes[class as usize].serve(ticket);
             chancery_telemetry::signing_waits(class.as_str(), false);
             let in_use = self.in_use.fetch_add(1, Ordering::AcqRel) & !WAITING;
             // The receiver exists: a cancelled waiter leaves the queue first.
@@ -186,9 +209,9 @@ pub struct Admission<'a> {
     slots: &'a Slots,
     class: Class,
     deadline: CallDeadline,
-    /// Whether it is for one SVID.
-    is_single: bool,
-    /// Its SVIDs in [`State::queued`].
+    lane: Lane,
+    svids: usize,
+    /// Its SVIDs in [`State::lanes`].
     queued: usize,
     /// Its position among the waiting calls, once it waits.
     ticket: OnceLock<u64>,
@@ -204,7 +227,7 @@ impl Admission<'_> {
         let slots = self.slots;
         if let Some(under_way) = slots.try_acquire() {
             let slot = Slot::new(slots, under_way);
-            if self.is_single {
+            if self.svids == 1 {
                 slots.contention.yield_if_busy(slot.began).await;
             } else {
                 // One call must not occupy its thread for all its SVIDs.
@@ -227,8 +250,10 @@ impl Admission<'_> {
     fn wait(&self) -> Waiting<'_> {
         let (sender, granted) = oneshot::channel();
         let mut state = self.slots.state();
-        let ticket = *self.ticket.get_or_init(|| state.queue.number());
-        let position = state.queue.push(self.class, ticket, sender);
+        let ticket = *self
+            .ticket
+            .get_or_init(|| state.lanes[self.class as usize].ticket(&self.lane, self.svids));
+        let position = state.queue.push(self.class, ticket, (ticket, sender));
         chancery_telemetry::signing_waits(self.class.as_str(), true);
         self.slots.in_use.fetch_or(WAITING, Ordering::AcqRel);
         // A slot may have been released before `WAITING` was set.
@@ -245,7 +270,7 @@ impl Admission<'_> {
 impl Drop for Admission<'_> {
     fn drop(&mut self) {
         if self.queued > 0 {
-            self.slots.state().queued[self.class as usize] -= self.queued;
+            self.slots.state().lanes[self.class as usize].remove(&self.lane, self.queued);
         }
     }
 }

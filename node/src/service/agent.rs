@@ -14,7 +14,9 @@ use chancery_attest::join_token::JoinToken;
 use chancery_base::environment::uuid_v4;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_raft_store::command::{AgentPath, Command, CreateJoinToken};
-use chancery_raft_store::model::{Agent as Record, AuthorityKind, Entry, JoinToken as StoredToken};
+use chancery_raft_store::model::{
+    Agent as Record, AuthorityKind, Entry, JoinToken as StoredToken, Right,
+};
 use chancery_transport::Caller;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -23,7 +25,7 @@ use self::filter::Filter;
 pub(super) use self::versions::AgentVersions;
 use super::page::{self, PageRequest};
 use super::status::{self, Subject};
-use super::{Context, permit, propagation, wire};
+use super::{Context, permit, propagation, sight, wire};
 use crate::authz::Permit;
 use crate::pacing::Class;
 use chancery_housekeeping::events;
@@ -110,14 +112,19 @@ impl Agent for AgentService {
         &self,
         request: Request<api::CountAgentsRequest>,
     ) -> Result<Response<api::CountAgentsResponse>, Status> {
-        permit(&request)?;
+        let sight = sight(&self.context, &request)?;
         let filter = match request.into_inner().filter {
             Some(filter) => Filter::parse("failed to count agents", filter::of_count(filter))
                 .map_err(status::logged)?,
             None => Filter::default(),
         };
         let freshness = self.context.state.linearizable().await;
-        let count = page::count(self.records(), |a| a.sequence, |a| filter.matches(a)).await;
+        let count = page::count(
+            self.records(),
+            |a| a.sequence,
+            |a| sight.has_department(&a.department) && filter.matches(a),
+        )
+        .await;
         Ok(freshness.mark(Response::new(api::CountAgentsResponse { count })))
     }
 
@@ -126,19 +133,18 @@ impl Agent for AgentService {
         request: Request<api::ListAgentsRequest>,
     ) -> Result<Response<api::ListAgentsResponse>, Status> {
         const WHAT: &str = "failed to list agents";
-        permit(&request)?;
+        let sight = sight(&self.context, &request)?;
         let request = request.into_inner();
         let filter = match request.filter {
             Some(filter) => Filter::parse(WHAT, filter).map_err(status::logged)?,
             None => Filter::default(),
         };
-        let pages = PageRequest::new(WHAT, request.page_size, &request.page_token)
+        let pages = PageRequest::of_caller(&sight, WHAT, request.page_size, &request.page_token)
             .map_err(status::logged)?;
         let freshness = self.context.state.linearizable().await;
         let (trust_domain, mask) = (self.trust_domain(), request.output_mask.as_ref());
         let convert = |a: &Arc<Record>| {
-            filter
-                .matches(a)
+            (sight.has_department(&a.department) && filter.matches(a))
                 .then(|| filter::message(trust_domain, a, mask))
         };
         let page = pages
@@ -146,7 +152,7 @@ impl Agent for AgentService {
             .await?;
         let response = api::ListAgentsResponse {
             agents: page.items,
-            next_page_token: page.next,
+            next_page_token: sight.seal_page_token(page.next),
         };
         Ok(freshness.mark(Response::new(response)))
     }
@@ -155,11 +161,12 @@ impl Agent for AgentService {
         &self,
         request: Request<api::GetAgentRequest>,
     ) -> Result<Response<types::Agent>, Status> {
-        permit(&request)?;
+        let sight = sight(&self.context, &request)?;
         let request = request.into_inner();
         let id = self.parse_id(request.id.as_ref())?;
         let freshness = self.context.state.linearizable().await;
         let record = self.context.state.local().agent(id.path()).cloned();
+        let record = record.filter(|agent| sight.has_department(&agent.department));
         let record = record.ok_or_else(|| {
             freshness.mark_error(refused(&id, Status::not_found("agent not found")))
         })?;
@@ -234,6 +241,15 @@ impl Agent for AgentService {
         request: Request<api::CreateJoinTokenRequest>,
     ) -> Result<Response<types::JoinToken>, Status> {
         let actor = super::actor(&request)?;
+        let rights = permit(&request)?.rights();
+        // A chosen token could be somebody else's, and the error would show that.
+        if rights.is_some_and(|(rights, _)| !rights.everywhere(Right::Administer))
+            && !request.get_ref().token.is_empty()
+        {
+            return Err(Status::permission_denied(
+                "only an administrator of the cluster may choose the value of a join token",
+            ));
+        }
         let request = request.into_inner();
         let (value, command) =
             new_join_token(self.trust_domain(), &request).map_err(status::logged)?;
@@ -309,7 +325,7 @@ fn new_join_token(
     });
     let stored = StoredToken {
         sha256: token.sha256().to_vec(),
-        expires_at: 0,
+        ..StoredToken::default()
     };
     let command = CreateJoinToken {
         token: Some(stored),

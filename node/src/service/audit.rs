@@ -2,12 +2,11 @@
 
 use chancery_api::chancery::audit::v1 as api;
 use chancery_api::chancery::audit::v1::audit_server::Audit;
-use chancery_audit::Reader;
 use tonic::{Request, Response, Status};
 
-use super::permit;
+use super::{Context, permit, sight};
 
-pub(super) struct AuditService(pub(super) Reader);
+pub(super) struct AuditService(pub(super) Context);
 
 #[tonic::async_trait]
 impl Audit for AuditService {
@@ -15,15 +14,29 @@ impl Audit for AuditService {
         &self,
         request: Request<api::GetCheckpointsRequest>,
     ) -> Result<Response<api::GetCheckpointsResponse>, Status> {
-        permit(&request)?;
-        Ok(Response::new(self.0.checkpoints()))
+        let mut response = self.0.audit_reader.checkpoints();
+        if !sight(&self.0, &request)?.is_whole() {
+            (response.checkpoints, response.downstream) = (Vec::new(), Vec::new());
+        }
+        Ok(Response::new(response))
     }
 
     async fn read_events(
         &self,
         request: Request<api::ReadEventsRequest>,
     ) -> Result<Response<api::ReadEventsResponse>, Status> {
-        permit(&request)?;
-        self.0.read(request.into_inner()).await.map(Response::new)
+        let (sight, caller) = (
+            sight(&self.0, &request)?,
+            permit(&request)?.actor().id.clone(),
+        );
+        let root = self.0.issuer.trust_domain().id_string();
+        let mut request = request.into_inner();
+        request
+            .matches
+            .extend(sight.audit_condition(&root, &caller));
+        let mut page = self.0.audit_reader.read(request).await?;
+        page.events
+            .retain(|event| sight.has_event(&root, &caller, &event.json));
+        Ok(Response::new(page))
     }
 }

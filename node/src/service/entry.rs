@@ -13,6 +13,7 @@ use std::sync::Arc;
 use chancery_api::spire::api::server::entry::v1 as api;
 use chancery_api::spire::api::server::entry::v1::entry_server::Entry;
 use chancery_api::spire::api::types;
+use chancery_department::sight::Sight;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::model::Entry as Record;
 use futures::stream::BoxStream;
@@ -23,7 +24,7 @@ use self::response_cache::ResponseCache;
 use super::gate::CallAuthorization;
 use super::page::{self, PageRequest, RESPONSE_BYTES_MAX};
 use super::status::{self, Subject};
-use super::{Context, permit, propagation, watch};
+use super::{Context, propagation, sight, watch};
 
 pub(super) struct EntryService {
     context: Context,
@@ -40,6 +41,16 @@ impl EntryService {
 
     fn trust_domain(&self) -> &TrustDomain {
         self.context.issuer.trust_domain()
+    }
+
+    fn message(
+        &self,
+        sight: &Sight,
+        entry: &Record,
+        mask: Option<&types::EntryMask>,
+    ) -> types::Entry {
+        let entry = sight.entry(&self.context.state, entry);
+        convert::message(self.trust_domain(), &entry, mask)
     }
 
     /// Reads entries after a sequence number that may match the filter, up to a limit.
@@ -72,17 +83,18 @@ impl Entry for EntryService {
         &self,
         request: Request<api::CountEntriesRequest>,
     ) -> Result<Response<api::CountEntriesResponse>, Status> {
-        permit(&request)?;
+        let sight = sight(&self.context, &request)?;
         let filter = match request.into_inner().filter {
             Some(filter) => Filter::parse(self.trust_domain(), filter::of_count(filter))
                 .map_err(status::logged)?,
             None => Filter::default(),
         };
         let freshness = self.context.state.linearizable().await;
-        let count = if filter == Filter::default() {
+        let count = if filter == Filter::default() && sight.is_whole() {
             i32::try_from(self.context.state.local().entry_count()).unwrap_or(i32::MAX)
         } else {
-            page::count(self.records(&filter), |e| e.sequence, |e| filter.matches(e)).await
+            let is_counted = |e: &Arc<Record>| sight.has_path(&e.spiffe_path) && filter.matches(e);
+            page::count(self.records(&filter), |e| e.sequence, is_counted).await
         };
         Ok(freshness.mark(Response::new(api::CountEntriesResponse { count })))
     }
@@ -91,31 +103,31 @@ impl Entry for EntryService {
         &self,
         request: Request<api::ListEntriesRequest>,
     ) -> Result<Response<api::ListEntriesResponse>, Status> {
-        permit(&request)?;
+        let sight = sight(&self.context, &request)?;
         let request = request.into_inner();
         let filter = match request.filter {
             Some(filter) => Filter::parse(self.trust_domain(), filter).map_err(status::logged)?,
             None => Filter::default(),
         };
-        let pages = PageRequest::new(
+        let pages = PageRequest::of_caller(
+            &sight,
             "failed to list entries",
             request.page_size,
             &request.page_token,
         )
         .map_err(status::logged)?;
         let freshness = self.context.state.linearizable().await;
-        let (trust_domain, mask) = (self.trust_domain(), request.output_mask.as_ref());
+        let mask = request.output_mask.as_ref();
         let convert = |e: &Arc<Record>| {
-            filter
-                .matches(e)
-                .then(|| convert::message(trust_domain, e, mask))
+            (sight.has_path(&e.spiffe_path) && filter.matches(e))
+                .then(|| self.message(&sight, e, mask))
         };
         let page = pages
             .collect(self.records(&filter), |e| e.sequence, convert)
             .await?;
         let response = api::ListEntriesResponse {
             entries: page.items,
-            next_page_token: page.next,
+            next_page_token: sight.seal_page_token(page.next),
         };
         Ok(freshness.mark(Response::new(response)))
     }
@@ -124,13 +136,14 @@ impl Entry for EntryService {
         &self,
         request: Request<api::GetEntryRequest>,
     ) -> Result<Response<types::Entry>, Status> {
-        permit(&request)?;
+        let sight = sight(&self.context, &request)?;
         let request = request.into_inner();
         if request.id.is_empty() {
             return Err(status::logged(Status::invalid_argument("missing ID")));
         }
         let freshness = self.context.state.linearizable().await;
         let entry = self.context.state.local().entry(&request.id).cloned();
+        let entry = entry.filter(|entry| sight.has_path(&entry.spiffe_path));
         let entry = entry.ok_or_else(|| {
             let status = Status::not_found("entry not found");
             let subject = Subject {
@@ -140,7 +153,7 @@ impl Entry for EntryService {
             status::log(&status, subject);
             freshness.mark_error(status)
         })?;
-        let message = convert::message(self.trust_domain(), &entry, request.output_mask.as_ref());
+        let message = self.message(&sight, &entry, request.output_mask.as_ref());
         Ok(freshness.mark(Response::new(message)))
     }
 
@@ -149,6 +162,7 @@ impl Entry for EntryService {
         request: Request<api::BatchCreateEntryRequest>,
     ) -> Result<Response<api::BatchCreateEntryResponse>, Status> {
         let actor = super::actor(&request)?;
+        let sight = sight(&self.context, &request)?;
         let wait = watch::requested_wait(request.metadata())?;
         let request = request.into_inner();
         batch::check_size(&request.entries)?;
@@ -159,6 +173,7 @@ impl Entry for EntryService {
             &actor,
             self.trust_domain(),
             request.entries,
+            &sight,
             mask,
         )
         .await?;

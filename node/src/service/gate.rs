@@ -6,6 +6,7 @@
 //! identity.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use chancery_attest::signed_here::{own_cas, signed_here};
@@ -14,13 +15,14 @@ use chancery_cluster::status::Members;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::issue::BACKDATE_SECONDS;
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::Agent;
-use chancery_transport::Caller;
+use chancery_raft_store::model::{Agent, Right, SignIn};
+use chancery_transport::{Caller, KeyCaller};
 use tonic::{Request, Status};
 
 use super::{Context, activator::Activator};
 use crate::authz::{
-    Admitted, AgentStanding, CallDeadline, CallerFacts, Denial, EntryFlags, Gate, Permit, authorize,
+    Admitted, AgentStanding, CallDeadline, CallerFacts, Denial, EntryFlags, Gate, Member, Permit,
+    authorize,
 };
 use crate::ratelimit::RateLimits;
 
@@ -62,6 +64,24 @@ impl LocalGate {
         authorize(method, caller, now, &facts)
     }
 
+    /// The caller's role bindings, and whether it is an administrator without them.
+    pub(super) fn standing(&self, caller: &Caller) -> (Option<Member>, bool) {
+        let facts = Facts {
+            now: caller_clock(caller, &self.state, &self.members),
+            directory: &self.state.local(),
+            caller,
+            trust_domain: &self.trust_domain,
+            admin_ids: &self.admin_ids,
+        };
+        let is_admin = caller
+            .id()
+            .is_some_and(|id| facts.is_admin_id(id) || facts.entry_flags(id).admin);
+        (
+            facts.member(),
+            is_admin || matches!(caller, Caller::Local(_)),
+        )
+    }
+
     /// Authorizes by local state; checks a denial again after a read barrier.
     async fn authorize_exactly(&self, method: &str, caller: &Caller) -> Result<Admitted, Status> {
         let result = match self.authorize_locally(method, caller) {
@@ -97,6 +117,29 @@ impl Gate for LocalGate {
             self.activator.activate(agent, serial);
         }
         Ok(permit)
+    }
+
+    fn has_roles(&self, caller: &Caller) -> bool {
+        self.standing(caller)
+            .0
+            .is_some_and(|member| !member.rights.0.is_empty())
+    }
+
+    fn name(&self, caller: &Caller) -> Option<String> {
+        let Caller::Key(caller) = caller else {
+            return None;
+        };
+        // Also after it has ended, so that the audit log names who tried to use it.
+        let directory = self.state.local();
+        let now = self
+            .state
+            .consensus()
+            .clock()
+            .now_unix_ms()
+            .div_euclid(1000);
+        let sign_in = sign_in_of(&directory, caller, now)
+            .or_else(|| directory.access().sign_ins_of(caller.key_sha256()).next());
+        sign_in.map(|sign_in| sign_in.subject.clone())
     }
 }
 
@@ -168,6 +211,31 @@ pub(super) fn is_signed_here(context: &Context, caller: &Caller) -> bool {
         admin_ids: &BTreeSet::new(),
     };
     caller.id().is_some_and(|id| id.is_member_of(trust_domain)) && facts.is_ours()
+}
+
+/// Whether the caller has signed in as an administrator of the whole cluster.
+pub(super) fn is_administrator(context: &Context, caller: &KeyCaller) -> bool {
+    let now = context
+        .state
+        .consensus()
+        .clock()
+        .now_unix_ms()
+        .div_euclid(1000);
+    let directory = context.state.local();
+    let rights =
+        sign_in_of(&directory, caller, now).map(|s| directory.access().rights(s.subjects()));
+    rights.is_some_and(|rights| rights.everywhere(Right::Administer))
+}
+
+fn sign_in_of<'a>(
+    directory: &'a Directory,
+    caller: &'a KeyCaller,
+    now: i64,
+) -> Option<&'a Arc<SignIn>> {
+    directory
+        .access()
+        .sign_ins_of(caller.key_sha256())
+        .find(|sign_in| sign_in.is_valid(now))
 }
 
 /// The time, in Unix seconds, at which the caller's certificate must be valid. It has expired only
@@ -262,6 +330,36 @@ impl CallerFacts for Facts<'_> {
             return EntryFlags::default();
         }
         flags
+    }
+
+    fn member(&self) -> Option<Member> {
+        let access = self.directory.access();
+        if let Caller::Key(caller) = self.caller {
+            let sign_in = sign_in_of(self.directory, caller, self.now)?;
+            return Some(Member {
+                rights: access.rights(sign_in.subjects()),
+                sign_in: Some(Arc::clone(sign_in)),
+            });
+        }
+        let id = self
+            .caller
+            .id()
+            .filter(|id| id.is_member_of(self.trust_domain));
+        let rights = access.rights(id.map(SpiffeId::as_str));
+        // Like an entry, a binding gives rights only to SVIDs that this cluster signed.
+        let counts = !rights.0.is_empty() && self.is_ours();
+        Some(Member {
+            rights: if counts { rights } else { Default::default() },
+            sign_in: None,
+        })
+    }
+
+    fn admin_paths(&self) -> Vec<String> {
+        let own = self
+            .admin_ids
+            .iter()
+            .filter(|id| id.is_member_of(self.trust_domain));
+        own.map(|id| id.path().to_owned()).collect()
     }
 
     fn agent(&self, id: &SpiffeId) -> AgentStanding<'_> {

@@ -9,6 +9,7 @@
 //!
 //! Authentication is in `transport`, authorization in `authz`, signing in `issuance`.
 
+pub mod access;
 mod activator;
 mod agent;
 mod audit;
@@ -17,6 +18,7 @@ mod batch;
 mod bundle;
 pub mod cluster;
 mod debug;
+mod department;
 pub mod entry;
 mod federation;
 pub mod fuzzing;
@@ -44,6 +46,8 @@ use std::time::Duration;
 
 use chancery_api::chancery::audit::v1::audit_server::AuditServer;
 use chancery_api::chancery::backup::v1::backup_server::BackupServer;
+use chancery_api::chancery::department::v1::departments_server::DepartmentsServer;
+use chancery_api::chancery::department::v1::estate_server::EstateServer;
 use chancery_api::chancery::federation::v1::federation_server::FederationServer;
 use chancery_api::chancery::keys::v1::keys_server::KeysServer;
 use chancery_api::chancery::ledger::v1::ledger_server::LedgerServer;
@@ -67,6 +71,8 @@ use chancery_audit::{Audit, Reader};
 use chancery_base::environment::Stopwatch;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
+use chancery_department::meter::Meter;
+use chancery_department::sight::Sight;
 use chancery_identity::id::SpiffeId;
 use chancery_issuance::authority::{Issuer, ManualRotation, ServerSvid, UpstreamTasks};
 use chancery_issuance::ledger::Ledger;
@@ -81,9 +87,10 @@ use tonic::{Request, Status};
 use self::agent::AgentVersions;
 pub use self::backup::LastBackup;
 use self::nested::ChildClusters;
+pub use self::nested::estate::bundles as estate_bundles;
 use self::watch::Watches;
 use crate::authz::{CallDeadline, Permit};
-use crate::pacing::{Pacing, Slots};
+use crate::pacing::{Lane, Pacing, Slots};
 use crate::ratelimit::{Allowance, RateLimits};
 use chancery_swarm::Swarms;
 
@@ -104,6 +111,7 @@ pub struct Context {
     attestors: Attestors,
     watches: Watches,
     swarms: Swarms,
+    meter: Meter,
     child_clusters: ChildClusters,
     upstream_tasks: Option<UpstreamTasks>,
     federation: Option<Federation>,
@@ -122,6 +130,7 @@ impl Context {
         pacing: Pacing,
         watches: Watches,
         swarms: Swarms,
+        meter: Meter,
         audit_reader: Reader,
     ) -> Self {
         let audit = audit_reader.audit().clone();
@@ -142,6 +151,7 @@ impl Context {
             attestors: Attestors::default(),
             watches,
             swarms,
+            meter,
             child_clusters,
             upstream_tasks: None,
             federation: None,
@@ -158,6 +168,23 @@ impl Context {
     /// The queue in which requests wait for a signature by authorities of this kind.
     fn signing_queue(&self, kind: AuthorityKind) -> &Slots {
         self.pacing.slots(self.issuer.signs_in_token(kind))
+    }
+
+    /// Takes signatures for an SVID with this path from the quotas of its departments.
+    fn take_signatures(&self, path: &str, count: u32) -> Result<(), Status> {
+        let now = self.state.consensus().clock().boottime();
+        self.meter.take(&self.state.local(), path, count, now)
+    }
+
+    /// The lane of the signing queues for SVIDs with this path.
+    fn lane(&self, path: &str) -> Lane {
+        let directory = self.state.local();
+        Lane(
+            directory
+                .departments()
+                .of_path(path)
+                .map(|department| department.name.as_str().into()),
+        )
     }
 
     /// Time over which agents replace the X.509-SVIDs of a tainted authority. Assumes that this
@@ -194,7 +221,7 @@ impl Context {
     }
 }
 
-/// This process, for the services that only the admin socket has.
+/// This process, for the services that are about it.
 pub struct Process {
     /// Its log levels.
     pub log: LogLevels,
@@ -206,8 +233,8 @@ pub struct Process {
     pub last_backup: LastBackup,
 }
 
-/// The services on the TCP port. Without a [`gate`] in front of them they reject every call.
-pub fn of_agents(context: &Context) -> Services {
+/// The services that need only the context. Without a [`gate`] in front of them they reject every call.
+fn of_context(context: &Context) -> Services {
     Services::default()
         .with(AgentServer::new(agent::AgentService::new(context.clone())))
         .with(EntryServer::new(entry::EntryService::new(context.clone())))
@@ -239,8 +266,12 @@ pub fn of_agents(context: &Context) -> Services {
         .with(WagAuthorityServer::new(
             local_authority::LocalAuthorityService::new(context.clone()),
         ))
-        .with(AuditServer::new(audit::AuditService(
-            context.audit_reader.clone(),
+        .with(AuditServer::new(audit::AuditService(context.clone())))
+        .with(DepartmentsServer::new(department::DepartmentsService(
+            context.clone(),
+        )))
+        .with(EstateServer::new(nested::estate::EstateService(
+            context.clone(),
         )))
         .with(WatchServer::new(watch::WatchService::new(context.clone())))
         .with(NestedServer::new(nested::NestedService::new(
@@ -251,17 +282,17 @@ pub fn of_agents(context: &Context) -> Services {
         )))
 }
 
-/// The services on the admin socket: all of [`of_agents`] and those for local administrators.
+/// The services of the admin socket and the agent port; the table in `authz` says who may call them.
 /// `app` adds [`cluster::ClusterService`] and `health::HealthService`, which need more of the node's
 /// state.
-pub fn of_admins(context: &Context, process: Process) -> Services {
+pub fn all(context: &Context, process: Process) -> Services {
     let Process {
         log,
         uptime,
         server_svid,
         last_backup,
     } = process;
-    of_agents(context)
+    of_context(context)
         .with(BackupServer::new(backup::BackupService::new(
             context.clone(),
             last_backup,
@@ -278,6 +309,13 @@ pub fn of_admins(context: &Context, process: Process) -> Services {
 /// The proof that the call was authorized. Every method checks it first.
 fn permit<T>(request: &Request<T>) -> Result<&Permit, Status> {
     Permit::of(request.extensions())
+}
+
+/// What the caller of an authorized call may see.
+fn sight<T>(context: &Context, request: &Request<T>) -> Result<Sight, Status> {
+    let rights = permit(request)?.rights();
+    let of_member = rights.map(|(rights, right)| Sight::of(&context.state.local(), rights, right));
+    Ok(of_member.unwrap_or_default())
 }
 
 /// The caller of an authorized call, for its commands and audit events.

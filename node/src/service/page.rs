@@ -8,6 +8,7 @@
 //! records found, never for the size requested. The registry is locked for one chunk at a time, so
 //! that long lists do not delay the application of log entries.
 
+use chancery_department::sight::Sight;
 use prost::Message;
 use tonic::Status;
 
@@ -61,6 +62,23 @@ impl PageRequest {
                 "{what}: could not parse token '{token}'"
             ))),
         }
+    }
+
+    /// The same for a caller that may have received a sealed token.
+    pub(super) fn of_caller(
+        sight: &Sight,
+        what: &str,
+        size: i32,
+        token: &str,
+    ) -> Result<Self, Status> {
+        let foreign = || {
+            Status::invalid_argument(format!("{what}: the token is not that of an earlier page"))
+        };
+        Self::new(
+            what,
+            size,
+            &sight.open_page_token(token).ok_or_else(foreign)?,
+        )
     }
 
     /// Collects the page. `next` returns records after a sequence number, in order, up to a limit.

@@ -5,13 +5,23 @@
 
 use chancery_api::spire::api::types;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
+use chancery_cluster::state_handle::breach_status;
 use chancery_issuance::ledger;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::apply::member::VOTERS_MAX;
-use chancery_raft_store::model::{Revocation, Swarm};
+use chancery_raft_store::command::EntryResult;
+use chancery_raft_store::model::{Department, Revocation, Swarm};
 use tonic::{Code, Status};
 
 use crate::authz::typed_denial;
+
+/// The status of a refused item of a batch of entries.
+pub(super) fn of_entry(result: &EntryResult) -> Status {
+    result
+        .breach
+        .as_ref()
+        .map_or_else(|| refused(result.refusal(), "entry"), breach_status)
+}
 
 /// The status of a refused command; `subject` names what it was about, such as `agent` or `entry`.
 pub(super) fn refused(refusal: Refusal, subject: &str) -> Status {
@@ -50,6 +60,27 @@ pub(super) fn refused(refusal: Refusal, subject: &str) -> Status {
         Refusal::LastAuthority => {
             Status::failed_precondition("the trust bundle would lose its last authority")
         }
+        // `StateHandle::write` and `of_entry` name the rule.
+        Refusal::Breach => {
+            Status::permission_denied(format!("a department's rule does not allow this {subject}"))
+        }
+        Refusal::DepartmentOverlaps => Status::already_exists(
+            "the prefix overlaps that of another department or lies within a swarm, or the cluster knows the trust domain already; choose another one",
+        ),
+        Refusal::TooManyDepartments => Status::resource_exhausted(format!(
+            "a cluster has at most {} departments",
+            Department::COUNT_MAX
+        )),
+        Refusal::DepartmentInUse => Status::failed_precondition(format!(
+            "{subject} still has entries, agents or swarms; delete them first"
+        )),
+        Refusal::TooManyEnrolled => Status::resource_exhausted(format!(
+            "{subject} may have at most {} enrolled nodes; remove those that are gone with `chancery agent evict`",
+            Department::ENROLLED_MAX
+        )),
+        Refusal::EstateBundle => Status::failed_precondition(
+            "the trust domain belongs to the estate, which manages its bundle; use `chancery department` in the cluster that defines it",
+        ),
         Refusal::EvenVoters => Status::failed_precondition(
             "the cluster would have an even number of voters, which tolerates no more failures than one voter \
              fewer; change one more node, or pass -allowEven",

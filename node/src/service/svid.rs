@@ -28,7 +28,8 @@ use tonic::{Code, Request, Response, Status};
 
 use super::nested::cluster_of;
 use super::{Context, actor, permit, status, wire};
-use crate::pacing::{Admission, Class};
+use crate::authz::CallDeadline;
+use crate::pacing::{Admission, Class, Slots};
 
 /// SVIDs of one call that are signed concurrently.
 const SIGNING_MAX: usize = 32;
@@ -93,7 +94,7 @@ impl Svid for SvidService {
         let entries = self.authorized_entries(&agent, &ids).await;
 
         let queue = self.context.signing_queue(AuthorityKind::X509);
-        let admission = queue.admit(Class::Workload, items.len(), deadline)?;
+        let admission = admit(&self.context, queue, &entries, deadline)?;
         let signed: Vec<_> = futures::stream::iter(items.into_iter().zip(entries))
             .map(|(item, entry)| sign_item(&signing, &admission, item, entry))
             .buffered(SIGNING_MAX)
@@ -139,8 +140,12 @@ impl Svid for SvidService {
         let audience = check_audience(request.audience)?;
 
         let queue = self.context.signing_queue(AuthorityKind::Jwt);
-        let svid = signing.workload_jwt(&id, entry, audience);
-        let svid = queue.run(Class::Workload, deadline, svid).await?;
+        let admission =
+            queue.admit_in(self.context.lane(id.path()), Class::Workload, 1, deadline)?;
+        let slot = admission.slot().await?;
+        let svid = signing.workload_jwt(&id, entry, audience).await;
+        drop(slot);
+        drop(admission);
         let svid = svid.map_err(|e| signing_error("JWT-SVID", e))?;
         let svid = signing
             .finish(Holder::Workloads(&agent))
@@ -204,8 +209,34 @@ impl SvidService {
         } else {
             None
         };
-        merge_lookups(local, newer)
+        let take = |entry: Arc<Entry>| match entry.downstream {
+            // A downstream server must stay attached, also during a suspension.
+            true => Ok(entry),
+            false => self
+                .context
+                .take_signatures(&entry.spiffe_path, 1)
+                .map(|()| entry),
+        };
+        let entries = merge_lookups(local, newer).into_iter();
+        entries.map(|entry| entry.and_then(take)).collect()
     }
+}
+
+/// Admits the items of a batch that have an entry, in the lane of the first.
+fn admit<'a, 'e>(
+    context: &Context,
+    queue: &'a Slots,
+    entries: impl IntoIterator<Item = &'e Result<Arc<Entry>, Status>>,
+    deadline: CallDeadline,
+) -> Result<Admission<'a>, Status> {
+    let mut found = entries.into_iter().flatten().peekable();
+    let lane = found.peek().map(|entry| context.lane(&entry.spiffe_path));
+    queue.admit_in(
+        lane.unwrap_or_default(),
+        Class::Workload,
+        found.count(),
+        deadline,
+    )
 }
 
 /// Signs the SVID of one item of a batch.

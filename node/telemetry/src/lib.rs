@@ -7,6 +7,7 @@
 
 mod audit_tap;
 mod calls;
+pub mod departments;
 mod levels;
 mod lines;
 mod logging;
@@ -353,6 +354,9 @@ mod tests {
             ledger(1, 1);
             old_authority_holders("x509", 1);
             children_attached(1);
+            departments::department_signatures("a", 1, true);
+            departments::department("a", None);
+            departments::child(&Default::default(), None);
             registrar_errors("a", 1);
             registrar_watch_failed("a");
             plugin_publication("a", true);

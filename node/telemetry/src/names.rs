@@ -98,6 +98,19 @@ pub const CHILDREN_ATTACHED: &str = "chancery_children_attached";
 /// JWT keys of downstream servers in the bundle.
 pub const PUBLISHED_JWT_KEYS: &str = "chancery_published_jwt_keys";
 
+/// Use of a department.
+pub const DEPARTMENT_USED: &str = "chancery_department_used";
+/// Quota of a department.
+pub const DEPARTMENT_QUOTA: &str = "chancery_department_quota";
+/// Whether a department is suspended.
+pub const DEPARTMENT_SUSPENDED: &str = "chancery_department_suspended";
+/// Signatures of a department.
+pub const DEPARTMENT_SIGNATURES: &str = "chancery_department_signatures_total";
+/// Health of a downstream cluster.
+pub const CHILD_HEALTH: &str = "chancery_child_health";
+/// Counts of a downstream cluster.
+pub const CHILD_OBJECTS: &str = "chancery_child_objects";
+
 /// Custom resources with an error.
 pub const REGISTRAR_ERRORS: &str = "chancery_registrar_resource_errors";
 /// Failed lists and watches of the registrar.
@@ -445,6 +458,41 @@ pub const DECLARED: &[Metric] = &[
         REGISTRAR_WATCH_ERRORS,
         &["cluster"],
         "Failed attempts of the registrar to list or watch objects of Kubernetes",
+    ),
+    gauge(
+        DEPARTMENT_USED,
+        Unit::Count,
+        &["department", "resource"],
+        "What a department uses: `entries`, `agents` with unused join tokens, and `signatures_per_second` on this node",
+    ),
+    gauge(
+        DEPARTMENT_QUOTA,
+        Unit::Count,
+        &["department", "resource"],
+        "Quota of a department for the same resources",
+    ),
+    gauge(
+        DEPARTMENT_SUSPENDED,
+        Unit::Count,
+        &["department"],
+        "1 while a department is suspended",
+    ),
+    counter(
+        DEPARTMENT_SIGNATURES,
+        &["department", "result"],
+        "Signatures that a department's quota has `allowed` or `refused` on this node",
+    ),
+    gauge(
+        CHILD_HEALTH,
+        Unit::Count,
+        &["cluster_id", "name", "department"],
+        "Health of a downstream cluster on any level: 0 healthy, 1 warning, 2 critical, 3 unknown",
+    ),
+    gauge(
+        CHILD_OBJECTS,
+        Unit::Count,
+        &["cluster_id", "name", "department", "kind"],
+        "The `nodes`, `ready_nodes`, `entries`, `agents` and `conditions` that a downstream cluster reported",
     ),
     gauge(
         CHILDREN_ATTACHED,

@@ -12,11 +12,12 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::accept::{self, ListenError, PortHandler, Refusal, TcpPort};
-use super::caller::{AnonymousCaller, Caller, CertificateCaller};
+use super::caller::{AnonymousCaller, Caller, CertificateCaller, KeyCaller};
 use super::descriptors::Rank;
 use super::http2::GrpcService;
 use super::limits::Limits;
 use super::proxy::TrustedProxies;
+use super::sign_in_tls::key_of;
 use super::tls::{ALPN_HTTP2, TlsState};
 
 /// Serves agents on `port` until `shutdown`, and returns when their calls have ended. The port is
@@ -65,7 +66,8 @@ impl PortHandler for AgentPort {
     }
 
     fn is_anonymous(&self, caller: &Caller) -> bool {
-        matches!(caller, Caller::Anonymous(_))
+        // Anybody can make a key.
+        matches!(caller, Caller::Anonymous(_) | Caller::Key(_))
     }
 
     fn proxies(&self) -> Option<&TrustedProxies> {
@@ -85,6 +87,10 @@ impl PortHandler for AgentPort {
         let (_, session) = stream.get_ref();
         if session.alpn_protocol() != Some(ALPN_HTTP2) {
             return Err(Refusal::Protocol);
+        }
+        let leaf = session.peer_certificates().and_then(<[_]>::first);
+        if let Some(key) = leaf.and_then(key_of) {
+            return Ok((stream, Caller::Key(KeyCaller::new(from, key))));
         }
         let caller = match session.peer_certificates() {
             None | Some([]) => Caller::Anonymous(AnonymousCaller::new(from)),

@@ -17,6 +17,34 @@ pub enum Caller {
     Anonymous(AnonymousCaller),
     /// A TLS client with a valid X.509-SVID.
     Certificate(Arc<CertificateCaller>),
+    /// A TLS client with a key of its own, which may have a sign-in. It never has a SPIFFE ID.
+    Key(KeyCaller),
+}
+
+/// A TLS client that has proved a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyCaller {
+    address: SocketAddr,
+    key_sha256: [u8; 32],
+}
+
+impl KeyCaller {
+    pub(crate) fn new(address: SocketAddr, key_sha256: [u8; 32]) -> Self {
+        Self {
+            address,
+            key_sha256,
+        }
+    }
+
+    /// Address of the client.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// SHA-256 of the SubjectPublicKeyInfo of its key.
+    pub fn key_sha256(&self) -> &[u8; 32] {
+        &self.key_sha256
+    }
 }
 
 /// A process on this machine.
@@ -153,13 +181,14 @@ impl Caller {
             Self::Local(_) => None,
             Self::Anonymous(caller) => Some(caller.address),
             Self::Certificate(caller) => Some(caller.address),
+            Self::Key(caller) => Some(caller.address),
         }
     }
 
     /// The authenticated SPIFFE ID, if there is one.
     pub fn id(&self) -> Option<&SpiffeId> {
         match self {
-            Self::Local(_) | Self::Anonymous(_) => None,
+            Self::Local(_) | Self::Anonymous(_) | Self::Key(_) => None,
             Self::Certificate(caller) => Some(&caller.id),
         }
     }
@@ -170,6 +199,7 @@ impl Caller {
             Self::Local(_) => "local",
             Self::Anonymous(_) => "anonymous",
             Self::Certificate(_) => "certificate",
+            Self::Key(_) => "key",
         }
     }
 }

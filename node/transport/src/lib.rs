@@ -2,7 +2,7 @@
 //!
 //! | port | clients | authentication |
 //! | --- | --- | --- |
-//! | [`serve_agents`] | agents, administrators | an optional X.509-SVID, verified with the current trust bundles |
+//! | [`serve_agents`] | agents, administrators | an optional X.509-SVID, verified with the current trust bundles, or the key of a sign-in |
 //! | [`serve_peers`] | nodes of the cluster | a key on both sides |
 //! | [`AdminSocket`] | processes on this machine | file permissions |
 //!
@@ -32,6 +32,7 @@ mod refusal_log;
 pub mod roots_file;
 mod scheduler;
 mod services;
+mod sign_in_tls;
 mod source;
 mod tls;
 mod tls_clock;
@@ -39,7 +40,7 @@ mod tls_clock;
 pub use accept::{ListenError, TcpPort, note_accept_error};
 pub use admin::{AdminSocket, AdminSocketError};
 pub use agent_port::serve_agents;
-pub use caller::{AnonymousCaller, Caller, CertificateCaller, LocalCaller};
+pub use caller::{AnonymousCaller, Caller, CertificateCaller, KeyCaller, LocalCaller};
 pub use descriptors::{Descriptors, Rank};
 pub use http2::{GrpcService, Leaving};
 pub use limits::{AgentPortLimits, Limits};

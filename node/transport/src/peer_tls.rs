@@ -31,7 +31,7 @@ use tonic::transport::{Channel, Endpoint};
 use zeroize::Zeroizing;
 
 use super::scheduler::ClientExecutor;
-use super::tls::{ALPN_HTTP2, forbid_resumption, provider};
+use super::tls::{ALPN_HTTP2, ServerIdentity, forbid_resumption, provider};
 use crate::TlsClock;
 
 /// Label of the exported value that binds a proof to one connection (RFC 8446 §7.5).
@@ -238,6 +238,11 @@ impl fmt::Debug for PeerTls {
 }
 
 impl PeerTls {
+    /// The node's key, for clients of the agent port that ask for it.
+    pub fn identity(&self) -> Option<ServerIdentity> {
+        ServerIdentity::new(vec![self.certificate.clone()], &private_key(&self.key)).ok()
+    }
+
     /// The configuration for `key`.
     ///
     /// # Errors
@@ -450,7 +455,7 @@ fn sha256(bytes: &[u8]) -> [u8; 32] {
     out
 }
 
-fn spki_sha256_of(certificate: &CertificateDer<'_>) -> Result<[u8; 32], webpki::Error> {
+pub(super) fn spki_sha256_of(certificate: &CertificateDer<'_>) -> Result<[u8; 32], webpki::Error> {
     let leaf = webpki::EndEntityCert::try_from(certificate)?;
     Ok(sha256(&leaf.subject_public_key_info()))
 }

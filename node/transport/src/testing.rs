@@ -50,6 +50,7 @@ impl Service<Request<Body>> for Echo {
         let said = match request.extensions().get::<Caller>() {
             Some(Caller::Local(caller)) => format!("local {}", caller.uid()),
             Some(Caller::Anonymous(_)) => "anonymous".to_owned(),
+            Some(Caller::Key(caller)) => format!("key {}", hex::encode(caller.key_sha256())),
             Some(Caller::Certificate(caller)) => format!(
                 "certificate {} {} {}",
                 caller.id(),

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use chancery_base::environment::Clock;
@@ -21,6 +21,7 @@ use rustls::{CertificateError, DistinguishedName, OtherError, ServerConfig, vers
 use tokio::sync::watch;
 
 use crate::TlsClock;
+use crate::sign_in_tls::{ALPN_NODE_KEY, key_of};
 
 /// The only supported application protocol.
 pub(super) const ALPN_HTTP2: &[u8] = b"h2";
@@ -70,6 +71,7 @@ pub struct TlsState {
     trust_domain: TrustDomain,
     admins: BTreeSet<SpiffeId>,
     identity: watch::Sender<Option<ServerIdentity>>,
+    node_key: OnceLock<ServerIdentity>,
     roots: ArcSwap<BTreeMap<TrustDomain, Vec<Vec<u8>>>>,
 }
 
@@ -81,6 +83,7 @@ impl TlsState {
             trust_domain,
             admins: admins.into_iter().collect(),
             identity: watch::Sender::new(None),
+            node_key: OnceLock::new(),
             roots: ArcSwap::default(),
         })
     }
@@ -88,6 +91,11 @@ impl TlsState {
     /// The next handshake uses `identity`. With `None` the agent port closes.
     pub fn set_identity(&self, identity: Option<ServerIdentity>) {
         self.identity.send_replace(identity);
+    }
+
+    /// Clients of the agent port that ask for the node's key receive this one.
+    pub fn set_node_key(&self, key: ServerIdentity) {
+        self.node_key.get_or_init(|| key);
     }
 
     /// Serves the server's SVID on a port with a TLS configuration of its own.
@@ -151,7 +159,7 @@ impl TlsState {
             ServerConfig::builder_with_details(provider, Arc::new(TlsClock::new(clock)))
                 .with_protocol_versions(&[&version::TLS13, &version::TLS12])?
                 .with_client_cert_verifier(Arc::new(verifier))
-                .with_cert_resolver(Arc::new(CurrentIdentity(self.clone())));
+                .with_cert_resolver(Arc::new(IdentityOrKey(CurrentIdentity(self.clone()))));
         config.alpn_protocols = vec![ALPN_HTTP2.to_vec()];
         forbid_resumption(&mut config);
         Ok(config)
@@ -233,6 +241,23 @@ impl ResolvesServerCert for CurrentIdentity {
 }
 
 #[derive(Debug)]
+struct IdentityOrKey(CurrentIdentity);
+
+impl ResolvesServerCert for IdentityOrKey {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let Self(identity) = self;
+        let mut protocols = hello.alpn().into_iter().flatten();
+        match protocols.any(|protocol| protocol == ALPN_NODE_KEY) {
+            true => identity.0.node_key.get().map(|key| key.0.clone()),
+            false => {
+                drop(protocols);
+                identity.resolve(hello)
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
 struct SvidVerifier {
     state: Arc<TlsState>,
     algorithms: WebPkiSupportedAlgorithms,
@@ -256,7 +281,9 @@ impl ClientCertVerifier for SvidVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        self.state.verify(end_entity, intermediates, now)?;
+        if key_of(end_entity).is_none() {
+            self.state.verify(end_entity, intermediates, now)?;
+        }
         Ok(ClientCertVerified::assertion())
     }
 

@@ -30,7 +30,12 @@ pub(super) fn bind(txn: &mut Txn<'_>, binding: &Binding) -> Ruling {
     }
     let beside = all.iter().filter(|other| other.department == *name).count();
     if !name.is_empty() && beside >= Binding::OF_DEPARTMENT_MAX {
-        return refuse(Breach::new(Rule::Bindings, name, "", Binding::OF_DEPARTMENT_MAX));
+        return refuse(Breach::new(
+            Rule::Bindings,
+            name,
+            "",
+            Binding::OF_DEPARTMENT_MAX,
+        ));
     }
     if all.len() >= Binding::COUNT_MAX {
         return refuse(Breach::new(Rule::Bindings, "", "", Binding::COUNT_MAX));

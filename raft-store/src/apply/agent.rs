@@ -23,7 +23,11 @@ pub fn token_of_agent(path: &str) -> Option<Vec<u8>> {
 }
 
 /// The token and its agent belong to the department of its alias.
-pub(super) fn create_join_token(txn: &mut Txn<'_>, limits: &mut Confinement, command: &CreateJoinToken) -> Ruling {
+pub(super) fn create_join_token(
+    txn: &mut Txn<'_>,
+    limits: &mut Confinement,
+    command: &CreateJoinToken,
+) -> Ruling {
     let Some(token) = &command.token else {
         return Ok(Err(Refusal::Malformed));
     };
@@ -51,7 +55,10 @@ pub(super) fn create_join_token(txn: &mut Txn<'_>, limits: &mut Confinement, com
     if let Some(alias) = &command.alias {
         let result = entry::create_one(txn, limits, alias)?;
         if result.breach.is_some() {
-            return Ok(Ok(Outcome { breach: result.breach, ..Outcome::refused(Refusal::Breach) }));
+            return Ok(Ok(Outcome {
+                breach: result.breach,
+                ..Outcome::refused(Refusal::Breach)
+            }));
         }
         // Only a similar entry is returned with `AlreadyExists`; an entry that merely has the same
         // id is not.

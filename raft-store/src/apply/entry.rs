@@ -14,23 +14,33 @@ use crate::view::Txn;
 
 /// Each entry succeeds or fails on its own, in order. An entry may be similar to an earlier one of
 /// the same batch.
-pub(super) fn create(txn: &mut Txn<'_>, limits: &mut Confinement, command: &CreateEntries) -> Ruling {
+pub(super) fn create(
+    txn: &mut Txn<'_>,
+    limits: &mut Confinement,
+    command: &CreateEntries,
+) -> Ruling {
     txn.forget_deleted_entries()?;
     let mut outcome = Outcome::default();
     let mut room = Room::new();
     for draft in &command.entries {
-        outcome.entries.push(room.fit(create_one(txn, limits, draft)?));
+        outcome
+            .entries
+            .push(room.fit(create_one(txn, limits, draft)?));
     }
     Ok(Ok(outcome))
 }
 
-pub(super) fn create_one(txn: &mut Txn<'_>, limits: &mut Confinement, draft: &Entry) -> Result<EntryResult, StoreError> {
+pub(super) fn create_one(
+    txn: &mut Txn<'_>,
+    limits: &mut Confinement,
+    draft: &Entry,
+) -> Result<EntryResult, StoreError> {
     if draft.id.is_empty() || draft.selectors.is_empty() {
         return Ok(refused(Refusal::Malformed));
     }
     if let Err(stop) = limits.check_new(txn, draft) {
- return stopped(stop);
-}
+        return stopped(stop);
+    }
     // Look for a similar entry first: controllers learn from it that they need not create one.
     if let Some(existing) = txn.similar_entry(draft)? {
         return Ok(EntryResult {
@@ -49,8 +59,8 @@ pub(super) fn create_one(txn: &mut Txn<'_>, limits: &mut Confinement, draft: &En
         return Ok(refused(Refusal::EntryInSwarm));
     }
     if let Err(stop) = limits.take_room(txn, None, draft) {
- return stopped(stop);
-}
+        return stopped(stop);
+    }
     let entry = Entry {
         sequence: txn.next_sequence()?,
         revision_number: 0,
@@ -63,16 +73,26 @@ pub(super) fn create_one(txn: &mut Txn<'_>, limits: &mut Confinement, draft: &En
 
 /// Each entry succeeds or fails on its own, in order. An update may make two entries similar; only
 /// `create` checks for that.
-pub(super) fn update(txn: &mut Txn<'_>, limits: &mut Confinement, command: &UpdateEntries) -> Ruling {
+pub(super) fn update(
+    txn: &mut Txn<'_>,
+    limits: &mut Confinement,
+    command: &UpdateEntries,
+) -> Ruling {
     let mut outcome = Outcome::default();
     let mut room = Room::new();
     for update in &command.updates {
-        outcome.entries.push(room.fit(update_one(txn, limits, update)?));
+        outcome
+            .entries
+            .push(room.fit(update_one(txn, limits, update)?));
     }
     Ok(Ok(outcome))
 }
 
-fn update_one(txn: &mut Txn<'_>, limits: &mut Confinement, update: &EntryUpdate) -> Result<EntryResult, StoreError> {
+fn update_one(
+    txn: &mut Txn<'_>,
+    limits: &mut Confinement,
+    update: &EntryUpdate,
+) -> Result<EntryResult, StoreError> {
     let Some(before) = txn.entry(&update.id)? else {
         return Ok(refused(Refusal::NotFound));
     };
@@ -82,9 +102,12 @@ fn update_one(txn: &mut Txn<'_>, limits: &mut Confinement, update: &EntryUpdate)
         revision_number: before.revision_number.saturating_add(1).max(floor),
         ..update.onto(&before)
     };
-    if let Err(stop) = limits.check_old(txn, &before).and_then(|()| limits.check_new(txn, &entry)) {
- return stopped(stop);
-}
+    if let Err(stop) = limits
+        .check_old(txn, &before)
+        .and_then(|()| limits.check_new(txn, &entry))
+    {
+        return stopped(stop);
+    }
     if entry.selectors.is_empty() {
         return Ok(refused(Refusal::Malformed));
     }
@@ -106,8 +129,8 @@ fn update_one(txn: &mut Txn<'_>, limits: &mut Confinement, update: &EntryUpdate)
         return Ok(refused);
     }
     if let Err(stop) = limits.take_room(txn, Some(&before), &entry) {
- return stopped(stop);
-}
+        return stopped(stop);
+    }
     txn.replace_entry(&before, &entry);
     Ok(done(entry))
 }
@@ -197,7 +220,10 @@ fn done(entry: Entry) -> EntryResult {
 
 fn stopped(stop: Stop) -> Result<EntryResult, StoreError> {
     let (refusal, breach) = stop.refusal()?;
-    Ok(EntryResult { breach, ..refused(refusal) })
+    Ok(EntryResult {
+        breach,
+        ..refused(refusal)
+    })
 }
 
 fn refused(refusal: Refusal) -> EntryResult {

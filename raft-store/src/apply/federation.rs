@@ -39,8 +39,8 @@ pub(super) fn create_bundles(txn: &mut Txn<'_>, command: &FederatedBundles) -> R
             return Ok(refused_bundle(Refusal::Malformed));
         }
         if is_managed(txn, &bundle.trust_domain)? {
- return Ok(refused_bundle(Refusal::EstateBundle));
-}
+            return Ok(refused_bundle(Refusal::EstateBundle));
+        }
         if txn.federated_bundle(&bundle.trust_domain)?.is_some() {
             return Ok(refused_bundle(Refusal::AlreadyExists));
         }
@@ -55,8 +55,8 @@ pub(super) fn set_bundles(txn: &mut Txn<'_>, command: &FederatedBundles) -> Ruli
             return Ok(refused_bundle(Refusal::Malformed));
         }
         if is_managed(txn, &bundle.trust_domain)? {
- return Ok(refused_bundle(Refusal::EstateBundle));
-}
+            return Ok(refused_bundle(Refusal::EstateBundle));
+        }
         set_bundle(txn, bundle)?;
         Ok(FederatedBundleResult::default())
     })
@@ -69,8 +69,8 @@ pub(super) fn update_bundles(txn: &mut Txn<'_>, command: &UpdateFederatedBundles
             return Ok(refused_bundle(Refusal::NotFound));
         };
         if is_managed(txn, &given.trust_domain)? {
- return Ok(refused_bundle(Refusal::EstateBundle));
-}
+            return Ok(refused_bundle(Refusal::EstateBundle));
+        }
         txn.put_federated_bundle(merge(stored, given, fields))?;
         Ok(FederatedBundleResult::default())
     })
@@ -102,8 +102,8 @@ fn delete_bundle(
         return Ok(refused_bundle(Refusal::NotFound));
     }
     if is_managed(txn, name)? {
- return Ok(refused_bundle(Refusal::EstateBundle));
-}
+        return Ok(refused_bundle(Refusal::EstateBundle));
+    }
     let mut result = FederatedBundleResult::default();
     if mode == DeleteMode::Restrict {
         result.entries = txn.count_federating_with(name)? as u64;
@@ -141,8 +141,8 @@ pub(super) fn create_relationships(txn: &mut Txn<'_>, command: &Relationships) -
             return Ok(refused_relationship(Refusal::Malformed));
         }
         if is_managed(txn, &relationship.trust_domain)? {
- return Ok(refused_relationship(Refusal::EstateBundle));
-}
+            return Ok(refused_relationship(Refusal::EstateBundle));
+        }
         if txn.relationship(&relationship.trust_domain)?.is_some() {
             return Ok(refused_relationship(Refusal::AlreadyExists));
         }
@@ -175,8 +175,8 @@ fn update_relationship(
         return Ok(refused_relationship(Refusal::NotFound));
     };
     if is_managed(txn, &given.trust_domain)? {
- return Ok(refused_relationship(Refusal::EstateBundle));
-}
+        return Ok(refused_relationship(Refusal::EstateBundle));
+    }
     if fields.endpoint_url {
         stored.endpoint_url.clone_from(&given.endpoint_url);
     }

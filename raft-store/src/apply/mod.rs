@@ -31,7 +31,9 @@ use prost::Message;
 
 pub use self::agent::token_of_agent;
 use self::confine::Confinement;
-use crate::command::{Principal, Command, FEATURE_LEVEL, Outcome, Proposal, RaiseFeatureLevel, Refusal};
+use crate::command::{
+    Command, FEATURE_LEVEL, Outcome, Principal, Proposal, RaiseFeatureLevel, Refusal,
+};
 use crate::feed::Change;
 use crate::model::Cluster;
 use crate::store::StoreError;
@@ -129,15 +131,19 @@ pub fn apply(
 
     let ruling = if allowed {
         let actor = proposal.actor.as_ref();
-        run(&mut txn, actor.and_then(|actor| actor.principal.as_deref()), command)?
+        run(
+            &mut txn,
+            actor.and_then(|actor| actor.principal.as_deref()),
+            command,
+        )?
     } else {
         Err(Refusal::ClockStep)
     };
     let outcome = match ruling {
         Ok(outcome) if outcome.breach.is_some() => {
- txn.roll_back();
- outcome
-}
+            txn.roll_back();
+            outcome
+        }
         Ok(outcome) => outcome,
         Err(refusal) => {
             // An expired token stays deleted although the command that presented it is refused.

@@ -95,7 +95,8 @@ impl fmt::Display for Breach {
             limit,
             ..
         } = self;
-        let update = format!("an administrator can change that with `chancery department update {name}");
+        let update =
+            format!("an administrator can change that with `chancery department update {name}");
         f.write_str(&match self.rule() {
             Rule::Role => "no role of the caller allows this; see `chancery whoami`".to_owned(),
             Rule::Prefix if limit.is_empty() => {

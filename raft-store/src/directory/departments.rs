@@ -65,7 +65,7 @@ impl Departments {
     }
 
     /// Every department, by name.
-    pub fn all(&self) -> impl Iterator<Item = &Arc<Department>> {
+    pub fn all(&self) -> impl Iterator<Item = &Arc<Department>> + Clone {
         self.by_name.values()
     }
 

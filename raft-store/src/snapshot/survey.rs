@@ -14,9 +14,9 @@ use super::{Header, decode};
 use crate::codec;
 use crate::command::{FEATURE_LEVEL, Outcome, RequestId};
 use crate::model::{
-    Agent, Authority, Binding, ChildHealth, Department, Estate, SignIn, BundleAuthority, Child, Cluster, DownstreamCa, Entry, FederatedBundle,
-    FederationRelationship, Holder, JoinToken, KeyIntent, Member, NodeToken, RequestMemory, Swarm,
-    SwarmQuota, TokenLogin,
+    Agent, Authority, Binding, BundleAuthority, Child, ChildHealth, Cluster, Department,
+    DownstreamCa, Entry, Estate, FederatedBundle, FederationRelationship, Holder, JoinToken,
+    KeyIntent, Member, NodeToken, RequestMemory, SignIn, Swarm, SwarmQuota, TokenLogin,
 };
 use crate::store::StoreError;
 use crate::types::LogId;

@@ -28,7 +28,10 @@ impl Txn<'_> {
     /// Removes a downstream cluster.
     pub fn remove_child(&mut self, child: &Child) -> Result<(), StoreError> {
         self.remove(Table::Children, &child_key(child));
-        if self.get_bytes(Table::ChildHealth, &child_key(child))?.is_some() {
+        if self
+            .get_bytes(Table::ChildHealth, &child_key(child))?
+            .is_some()
+        {
             self.remove(Table::ChildHealth, &child_key(child));
         }
         Ok(())

@@ -6,6 +6,7 @@ mod bounds;
 mod bundle;
 mod children;
 mod clock;
+mod departments;
 mod downstream;
 mod entries;
 mod federation;
@@ -172,6 +173,7 @@ fn agent_path(path: &str) -> AgentPath {
 fn token(sha256: u8, ttl: i32) -> CreateJoinToken {
     CreateJoinToken {
         token: Some(JoinToken {
+department: String::new(),
             sha256: vec![sha256; 32],
             expires_at: 0,
         }),

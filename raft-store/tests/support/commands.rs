@@ -241,6 +241,7 @@ fn entry_command() -> impl Strategy<Value = Command> {
         1 => (token_sha256(), 0i32..4, prop::option::of(alias()), any::<bool>()).prop_map(
             |(sha256, ttl, alias, accept_similar_alias)| {
                 let token = Some(JoinToken { sha256, expires_at: 0 });
+department: String::new(),
                 Command::CreateJoinToken(CreateJoinToken { token, ttl, alias, accept_similar_alias })
             }
         ),

@@ -24,6 +24,7 @@ pub mod agent;
 pub mod audit;
 pub mod authorities;
 pub mod consensus;
+pub mod departments;
 pub mod members;
 pub mod process;
 pub mod revocations;
@@ -37,6 +38,7 @@ pub fn of_server() -> impl Iterator<Item = &'static Kind> {
         consensus::ALL,
         authorities::ALL,
         swarms::ALL,
+        departments::ALL,
         audit::ALL,
         server::ALL,
         process::ALL,

@@ -14,6 +14,7 @@ use chancery_raft_store::view::Table;
 use prost::Message;
 use serde_json::{Value, json};
 
+use super::departments::{binding, department, estate, sign_in};
 use crate::redact;
 
 /// A change of one object.
@@ -27,7 +28,7 @@ pub(super) struct Described {
 }
 
 /// The name of an object, and its value.
-type Named = (String, Value);
+pub(super) type Named = (String, Value);
 
 pub(super) struct Describer {
     /// `spiffe://` and the trust domain.
@@ -59,6 +60,10 @@ impl Describer {
             Table::TokenLogins => of("token_login", row, token_login),
             Table::Swarms => of("swarm", row, |swarm| self.swarm(swarm)),
             Table::Revocations => of("revocation", row, |r| self.revocation(r)),
+            Table::Departments => of("department", row, |d| department(&self.root, d)),
+            Table::Estate => of("estate", row, |found| estate(&self.root, found)),
+            Table::Bindings => of("role_binding", row, binding),
+            Table::SignIns => of("sign_in", row, sign_in),
             Table::Meta => of("cluster", row, |found| {
                 cluster(found, command == "set_clock")
             }),
@@ -130,7 +135,10 @@ impl Describer {
             "banned": agent.is_banned(),
             "can_reattest": agent.can_reattest,
         });
-        (self.id(&agent.path), value)
+        (
+            self.id(&agent.path),
+            in_department(value, &agent.department),
+        )
     }
 
     fn bundle_authority(&self, authority: BundleAuthority) -> Named {
@@ -220,6 +228,13 @@ fn of<M: Message + Default>(
     })
 }
 
+fn in_department(mut value: Value, department: &str) -> Value {
+    if !department.is_empty() {
+        value["department"] = department.into();
+    }
+    value
+}
+
 fn selectors(selectors: &[Selector]) -> Vec<String> {
     let text = |selector: &Selector| format!("{}:{}", selector.kind, selector.value);
     selectors.iter().map(text).collect()
@@ -233,7 +248,7 @@ fn word(variant: impl std::fmt::Debug) -> String {
 fn join_token(token: JoinToken) -> Named {
     (
         join_token_name(&token.sha256),
-        json!({"expires_at": token.expires_at}),
+        in_department(json!({"expires_at": token.expires_at}), &token.department),
     )
 }
 

@@ -3,6 +3,7 @@
 //! A record leaves the journal only after its events are synced. After a crash or a failed write,
 //! the last change in the files says which events are there already.
 
+mod departments;
 mod describe;
 mod render;
 

@@ -1,18 +1,20 @@
 //! Signs with the authority that is active on this node.
 
+pub(crate) mod departments;
 mod tokens;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use chancery_base::environment::Stopwatch;
-use chancery_cluster::state_handle::StateHandle;
+use chancery_cluster::state_handle::{StateHandle, breach_status};
 use chancery_conditions::catalogue::authorities::ISSUANCE_FAILING;
 use chancery_hsm::{BackendKind, SignerError};
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
 use chancery_identity::x509_svid::Profile;
+use chancery_raft_store::command::Breach;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Entry, IssuanceMode};
 use chancery_telemetry::Signatures;
 use chancery_transport::pushback;
@@ -116,6 +118,9 @@ pub enum IssueFailed {
     /// Issuance mode is `intermediate`, and this node has no intermediate CA and could not get one.
     #[error("this node has no intermediate CA to sign with and could not get one")]
     NoIntermediate(#[source] NotCertified),
+    /// A department does not allow the SVID.
+    #[error("{0}")]
+    Department(Breach),
     /// A stored ID or server key is invalid.
     #[error("{0}")]
     Invalid(String),
@@ -126,6 +131,7 @@ impl From<IssueFailed> for Status {
     /// INTERNAL for bugs: the details are logged, not returned.
     fn from(failed: IssueFailed) -> Self {
         match &failed {
+            IssueFailed::Department(breach) => breach_status(breach),
             IssueFailed::NoAuthority(_) => Self::unavailable(format!("{failed}; try another node")),
             IssueFailed::NoIntermediate(NotCertified {
                 retry_after: Some(retry_after),
@@ -369,7 +375,10 @@ impl Issuer {
             id: &id,
             public_key: key,
             subject: Subject::of_svids(),
-            ttl_seconds: ttl_or_default(entry.x509_svid_ttl, self.inner.lifetimes.x509),
+            ttl_seconds: self.confine_entry(
+                entry,
+                ttl_or_default(entry.x509_svid_ttl, self.inner.lifetimes.x509),
+            )?,
         };
         self.sign_certificate(&self.svid_ca().await?, request).await
     }
@@ -424,6 +433,8 @@ impl Issuer {
 
     /// Signs the X.509-SVID that an administrator requested.
     pub(crate) async fn mint_x509(&self, mint: Mint<'_>) -> Result<X509Svid, IssueFailed> {
+        let ttl = ttl_or_default(mint.ttl, self.inner.lifetimes.x509);
+        let ttl_seconds = self.confine(mint.id.path(), &mint.dns_names, ttl)?;
         let subject = if mint.subject.is_empty() {
             Subject::of_svids()
         } else {
@@ -436,7 +447,7 @@ impl Issuer {
             id: mint.id,
             public_key: mint.public_key,
             subject,
-            ttl_seconds: ttl_or_default(mint.ttl, self.inner.lifetimes.x509),
+            ttl_seconds,
         };
         self.sign_certificate(&self.svid_ca().await?, request).await
     }
@@ -515,7 +526,7 @@ impl Issuer {
             id,
             public_key: key,
             subject: Subject::of_svids(),
-            ttl_seconds: term.ttl,
+            ttl_seconds: self.confine(id.path(), &[], term.ttl)?,
         };
         self.sign_certificate_at(&self.svid_ca().await?, request, term.now)
             .await

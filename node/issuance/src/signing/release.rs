@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use tonic::Status;
 
 use super::{Basis, Credential, Sealed, Signed, Signing, events};
-use crate::authority::{SignedToken, X509Svid};
+use crate::authority::{SignedToken, X509Svid, longest_ttl_of_entry};
 
 /// A command that records a certificate. `apply` checks that the caller may have it.
 type Write<'a> = BoxFuture<'a, Result<(), Status>>;
@@ -59,6 +59,10 @@ impl Signing<'_> {
             _ => None,
         };
 
+        let minted = match holder {
+            Holder::Minted(path) => Some(path),
+            _ => None,
+        };
         self.record(holder, &signed).await?;
         if !signed.is_empty() {
             let events = events::issued(self.actor, &signed);
@@ -70,7 +74,13 @@ impl Signing<'_> {
         } else {
             signer.state.ensure_still_fresh()
         };
-        if let Err(status) = is_fresh.and_then(|()| check()) {
+        // The department may have been suspended meanwhile.
+        let is_allowed = |()| {
+            minted
+                .map_or(Ok(0), |path| signer.issuer.confine(path, &[], 0))
+                .map_err(Status::from)
+        };
+        if let Err(status) = is_fresh.and_then(is_allowed).and_then(|_| check()) {
             self.withhold(&signed, &status);
             return Err(status);
         }
@@ -165,7 +175,7 @@ impl Released {
     }
 }
 
-/// Whether neither the agent nor the entry changed while the SVID was signed.
+/// Whether neither the agent, nor the entry, nor its department changed while the SVID was signed.
 fn is_unchanged(directory: &Directory, agent: &SpiffeId, entry: &Arc<Entry>) -> bool {
     let is_in_good_standing = directory
         .agent(agent.path())
@@ -173,7 +183,8 @@ fn is_unchanged(directory: &Directory, agent: &SpiffeId, entry: &Arc<Entry>) -> 
     // An entry may have been deleted and created again with the same ID for something else.
     let is_same = |now: Arc<Entry>| Arc::ptr_eq(&now, entry) || now == *entry;
     let authorized = directory.authorized_entry(agent.path(), &entry.id);
-    is_in_good_standing && authorized.is_some_and(is_same)
+    let is_allowed = longest_ttl_of_entry(directory, entry).is_ok();
+    is_in_good_standing && is_allowed && authorized.is_some_and(is_same)
 }
 
 /// No typed reason, on which an agent would drop its identity: that needs a barrier.

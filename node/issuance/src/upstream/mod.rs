@@ -102,6 +102,8 @@ pub enum ParentIdentity {
 pub enum Proof {
     /// File with a join token of the upstream servers. It works once.
     JoinToken(PathBuf),
+    /// An [enrolment file](parent::Enrolment). It is also the trust bundle.
+    Enrolment(PathBuf),
     /// A certificate with its private key.
     X509Pop {
         /// PEM.

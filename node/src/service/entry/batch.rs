@@ -5,11 +5,13 @@ use chancery_api::spire::api::server::entry::v1::batch_create_entry_response::Re
 use chancery_api::spire::api::server::entry::v1::batch_delete_entry_response::Result as Deleted;
 use chancery_api::spire::api::server::entry::v1::batch_update_entry_response::Result as Updated;
 use chancery_api::spire::api::types;
-use chancery_cluster::state_handle::StateHandle;
+use chancery_cluster::state_handle::{StateHandle, breach_status};
+use chancery_department::sight::Sight;
 use chancery_identity::entry::EntryId;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::command::{
-    Actor, Command, CreateEntries, DeleteEntries, EntryResult, EntryUpdate, Outcome, UpdateEntries,
+    Actor, Breach, Command, CreateEntries, DeleteEntries, EntryResult, EntryUpdate, Outcome, Rule,
+    UpdateEntries,
 };
 use chancery_raft_store::model::Entry;
 use chancery_raft_store::{Directory, Refusal};
@@ -39,14 +41,37 @@ pub(super) async fn create(
     actor: &Actor,
     trust_domain: &TrustDomain,
     entries: Vec<types::Entry>,
+    sight: &Sight,
     mask: Option<&types::EntryMask>,
 ) -> Result<Vec<Created>, Status> {
-    let batch = Batch::validate(entries, |entry| convert::draft(trust_domain, entry));
+    let batch = Batch::validate(entries, |entry| {
+        let has_id = !entry.id.is_empty();
+        let draft = convert::draft(trust_domain, entry)?;
+        match has_id && !sight.is_whole() {
+            true => check_own_id(&state.local(), sight, draft),
+            false => Ok(draft),
+        }
+    });
     let command = |entries| Command::CreateEntries(CreateEntries { entries });
     let mut results = write(batch, state, actor, Entry::encoded_len, command).await?;
     read_omitted(&state.local(), &mut results);
     let created = |result| created(trust_domain, result, mask);
     Ok(drop_oversized(results.into_iter().map(created).collect()))
+}
+
+/// A member of a department chooses only IDs that are reserved for it. Any other could show that
+/// another department has an entry with that ID.
+fn check_own_id(directory: &Directory, sight: &Sight, draft: Entry) -> Result<Entry, Status> {
+    let department = directory.departments().of_path(&draft.spiffe_path);
+    match department.filter(|d| sight.has_department(&d.name) && !d.has_name(&draft.id)) {
+        Some(department) => Err(breach_status(&Breach::new(
+            Rule::Name,
+            &department.name,
+            &draft.id,
+            "",
+        ))),
+        None => Ok(draft),
+    }
 }
 
 pub(super) async fn update(
@@ -182,7 +207,7 @@ fn created(
         (Refusal::NoFederatedBundle, _) => {
             status::item(&convert::unknown_bundle(convert::CREATE, &result))
         }
-        (refusal, _) => status::item(&status::refused(refusal, "entry")),
+        _ => status::item(&status::of_entry(&result)),
     };
     let entry = result
         .entry
@@ -214,7 +239,7 @@ fn updated(
 fn deleted(id: String, result: Result<EntryResult, Status>) -> Deleted {
     let result = result.and_then(|result| match result.refusal() {
         Refusal::None => Ok(()),
-        refusal => Err(status::refused(refusal, "entry")),
+        _ => Err(status::of_entry(&result)),
     });
     let status = match result {
         Ok(()) => status::item_ok(),

@@ -260,8 +260,8 @@ pub(super) fn refused_update(result: &EntryResult) -> Status {
         Refusal::NotFound => Status::not_found(UPDATE),
         Refusal::EntryMixedSelectors => StoreError::MixedTypesOfStored.status(UPDATE),
         Refusal::EntryTooLarge => StoreError::TooLarge.status(UPDATE),
-        refusal => {
-            let status = status::refused(refusal, "entry");
+        _ => {
+            let status = status::of_entry(result);
             Status::new(status.code(), format!("{UPDATE}: {}", status.message()))
         }
     }

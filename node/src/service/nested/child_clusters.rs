@@ -20,6 +20,9 @@ const STREAMS_PER_ID_MAX: usize = 32;
 #[derive(Clone)]
 pub(in crate::service) struct ChildClusters {
     changes: watch::Sender<()>,
+    estate_changes: watch::Sender<()>,
+    /// As `streams`, for the streams of the estate.
+    estate_streams: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
     /// The cluster ID of each stream, by the path of the caller.
     streams: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
 }
@@ -30,9 +33,11 @@ impl ChildClusters {
         let clusters = Self {
             changes: watch::Sender::new(()),
             streams: Arc::default(),
+            estate_changes: watch::Sender::new(()),
+            estate_streams: Arc::default(),
         };
         tokio::spawn(super::conditions::report(state.clone(), clusters.clone()));
-        tokio::spawn(follow(state, clusters.changes.clone()));
+        tokio::spawn(follow(state, clusters.clone()));
         clusters
     }
 
@@ -41,12 +46,31 @@ impl ChildClusters {
         self.changes.subscribe()
     }
 
+    /// Notifies also when a department or another bundle may have changed.
+    pub(super) fn estate_changes(&self) -> watch::Receiver<()> {
+        self.estate_changes.subscribe()
+    }
+
     /// Counts a stream until the result is dropped.
     ///
     /// # Errors
     /// `ResourceExhausted` if the node or the SPIFFE ID has too many streams.
     pub(super) fn open(&self, path: &str, cluster_id: &str) -> Result<ChildStream, Status> {
-        let mut streams = self.streams();
+        self.count_stream(path, cluster_id, false)
+    }
+
+    /// The same for a stream of the estate.
+    pub(super) fn open_estate(&self, path: &str) -> Result<ChildStream, Status> {
+        self.count_stream(path, "", true)
+    }
+
+    fn count_stream(
+        &self,
+        path: &str,
+        cluster_id: &str,
+        is_estate: bool,
+    ) -> Result<ChildStream, Status> {
+        let mut streams = self.streams(is_estate);
         if count(&streams) >= STREAMS_MAX {
             return Err(Status::resource_exhausted(format!(
                 "{STREAMS_MAX} clusters are attached to this node, which is the limit; attach to another node"
@@ -59,8 +83,11 @@ impl ChildClusters {
             )));
         }
         own.push(cluster_id.to_owned());
-        chancery_telemetry::children_attached(count(&streams));
+        if !is_estate {
+            chancery_telemetry::children_attached(count(&streams));
+        }
         Ok(ChildStream {
+            is_estate,
             clusters: self.clone(),
             path: path.to_owned(),
             cluster_id: cluster_id.to_owned(),
@@ -69,13 +96,18 @@ impl ChildClusters {
 
     /// Whether a cluster has a stream to this node.
     pub(super) fn is_attached(&self, child: &Child) -> bool {
-        let streams = self.streams();
+        let streams = self.streams(false);
         let own = streams.get(&child.path);
         own.is_some_and(|ids| ids.contains(&child.cluster_id))
     }
 
-    fn streams(&self) -> MutexGuard<'_, BTreeMap<String, Vec<String>>> {
-        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+    fn streams(&self, is_estate: bool) -> MutexGuard<'_, BTreeMap<String, Vec<String>>> {
+        let streams = if is_estate {
+            &self.estate_streams
+        } else {
+            &self.streams
+        };
+        streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -84,6 +116,7 @@ pub(super) struct ChildStream {
     clusters: ChildClusters,
     path: String,
     cluster_id: String,
+    is_estate: bool,
 }
 
 impl ChildStream {
@@ -95,7 +128,7 @@ impl ChildStream {
 
 impl Drop for ChildStream {
     fn drop(&mut self) {
-        let mut streams = self.clusters.streams();
+        let mut streams = self.clusters.streams(self.is_estate);
         if let Some(own) = streams.get_mut(&self.path) {
             if let Some(at) = own.iter().position(|id| *id == self.cluster_id) {
                 own.swap_remove(at);
@@ -104,7 +137,9 @@ impl Drop for ChildStream {
                 streams.remove(&self.path);
             }
         }
-        chancery_telemetry::children_attached(count(&streams));
+        if !self.is_estate {
+            chancery_telemetry::children_attached(count(&streams));
+        }
     }
 }
 
@@ -113,17 +148,30 @@ fn count(streams: &BTreeMap<String, Vec<String>>) -> usize {
 }
 
 /// Forwards relevant changes of the feed to the streams.
-async fn follow(state: StateHandle, changes: watch::Sender<()>) {
+async fn follow(state: StateHandle, clusters: ChildClusters) {
     let mut feed = state.registry().subscribe();
     loop {
         match feed.recv().await {
+            Ok(change) if is_of_estate(&change) => {
+                clusters.estate_changes.send_replace(());
+            }
             Ok(change) if !is_relevant(&change) => {}
             Ok(_) | Err(RecvError::Lagged(_)) => {
-                changes.send_replace(());
+                clusters.changes.send_replace(());
+                clusters.estate_changes.send_replace(());
             }
             Err(RecvError::Closed) => return,
         }
     }
+}
+
+fn is_of_estate(change: &Change) -> bool {
+    matches!(
+        change.kind,
+        ChangeKind::DepartmentsChanged
+            | ChangeKind::FederatedBundleSet(_)
+            | ChangeKind::FederatedBundleRemoved(_)
+    )
 }
 
 fn is_relevant(change: &Change) -> bool {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use chancery_api::chancery::cluster::v1 as api;
 use chancery_audit::events;
+use chancery_department::health;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Command, RetireChild};
 use chancery_raft_store::model::{Child, DownstreamCa};
@@ -70,11 +71,14 @@ pub(in crate::service) fn list(
             authority_id: ca.authority_id.clone(),
             expires_at: ca.expires_at,
         };
+        let reported = directory.departments().health_of(&path, &cluster_id);
         api::Child {
+            reports: reported
+                .map(|record| health::reports(directory, record, now))
+                .unwrap_or_default(),
             spiffe_id: format!("spiffe://{trust_domain}{path}"),
             has_entry: directory.downstream_entry(&path).is_some(),
             lacks_root: server.child.is_some() && lacks_root(directory, &child),
-            reports: Vec::new(),
             cluster_id,
             name: child.name,
             version: child.version,

@@ -11,6 +11,7 @@ mod child_clusters;
 mod child_report;
 pub(super) mod children;
 mod conditions;
+pub(super) mod estate;
 mod roots;
 
 use std::sync::Arc;

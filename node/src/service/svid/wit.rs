@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::{SIGNING_MAX, check_enabled, check_workload, error_of_call, signing_error};
 use crate::authz::{CallDeadline, Permit};
-use crate::pacing::{Admission, Class};
+use crate::pacing::Admission;
 use crate::service::{Context, status, wire};
 
 /// An item of a batch, and its entry if the agent is authorized for it.
@@ -52,7 +52,12 @@ pub(super) async fn batch(
     deadline: CallDeadline,
 ) -> Result<Vec<Item>, Status> {
     let queue = context.signing_queue(AuthorityKind::Wit);
-    let admission = queue.admit(Class::Workload, items.len(), deadline)?;
+    let admission = super::admit(
+        context,
+        queue,
+        items.iter().map(|(_, entry)| entry),
+        deadline,
+    )?;
     let signed: Vec<_> = futures::stream::iter(items)
         .map(|item| sign(context, &signing, &admission, item))
         .buffered(SIGNING_MAX)

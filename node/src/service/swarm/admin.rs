@@ -5,6 +5,7 @@ use std::sync::Arc;
 use chancery_api::chancery::swarm::v1 as api;
 use chancery_api::chancery::swarm::v1::swarms_server::Swarms;
 use chancery_cluster::state_handle::Freshness;
+use chancery_department::sight::Sight;
 use chancery_identity::swarm::is_within;
 use chancery_raft_store::Actor;
 use chancery_raft_store::command::SetSwarm;
@@ -15,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::{find, not_found, revocation_message, revoke, rights, template, wait_for_members};
 use crate::service::actor;
-use crate::service::{Context, permit, status};
+use crate::service::{Context, sight, status};
 
 /// Most revocations that are shown with a swarm.
 const REVOCATIONS_MAX: usize = 1_000;
@@ -30,9 +31,15 @@ impl SwarmsService {
     }
 
     /// The swarm of this name after a read barrier, or from local state without a quorum.
-    async fn read(&self, name: &str) -> Result<(Arc<Swarm>, Freshness), Status> {
+    async fn read(&self, sight: &Sight, name: &str) -> Result<(Arc<Swarm>, Freshness), Status> {
         let freshness = self.context.state.linearizable().await;
         let swarm = find(&self.context.state.local(), name);
+        let swarm = swarm.and_then(|swarm| {
+            sight
+                .has_path(&swarm.prefix)
+                .then_some(swarm)
+                .ok_or_else(|| not_found(name))
+        });
         Ok((swarm.map_err(|e| freshness.mark_error(e))?, freshness))
     }
 
@@ -41,6 +48,31 @@ impl SwarmsService {
         let mut issued = AuthorityKind::ALL.to_vec();
         issued.retain(|kind| issuer.issues(*kind));
         template::record(issuer.trust_domain(), &issued, template)
+    }
+
+    /// The prefix of a swarm without one: in the department that its name begins with, or in that of the
+    /// whole cluster.
+    fn default_prefix(&self, sight: &Sight, name: &str) -> String {
+        let directory = self.context.state.local();
+        let departments = directory.departments();
+        let mut seen = departments
+            .all()
+            .filter(|d| !d.is_isolated() && sight.has_department(&d.name));
+        let named = seen
+            .clone()
+            .find(|d| d.has_name(name) && (name != d.name || !sight.is_whole()));
+        // The error then says what the name must be.
+        let department = named
+            .or(seen.next().filter(|_| !sight.is_whole()))
+            .or(departments.own());
+        let above = department.map_or("", |department| &department.prefix);
+        match self.context.swarms.is_downstream {
+            true => format!(
+                "{above}{}",
+                template::downstream_prefix(&directory.cluster().id, name)
+            ),
+            false => format!("{above}/swarm/{name}"),
+        }
     }
 
     /// Names an entry that a new swarm's prefix would cover. `apply` refuses that too, but cannot name
@@ -133,14 +165,15 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::CreateSwarmRequest>,
     ) -> Result<Response<api::Swarm>, Status> {
-        let caller = actor(&request)?;
+        let (caller, sight) = (actor(&request)?, sight(&self.context, &request)?);
         let mut template = request.into_inner().template.unwrap_or_default();
-        if template.prefix.is_empty() && self.context.swarms.is_downstream {
-            let cluster_id = self.context.state.consensus().cluster_id();
-            template.prefix = template::downstream_prefix(cluster_id, &template.name);
+        if template.prefix.is_empty() {
+            template.prefix = self.default_prefix(&sight, &template.name);
         }
         let draft = self.record(template)?;
-        self.check_entries(&draft).await?;
+        if sight.has_path(&draft.prefix) {
+            self.check_entries(&draft).await?;
+        }
         self.write(&caller, "swarm_created", Command::CreateSwarm, draft)
             .await
     }
@@ -149,10 +182,14 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::ListSwarmsRequest>,
     ) -> Result<Response<api::ListSwarmsResponse>, Status> {
-        permit(&request)?;
+        let sight = sight(&self.context, &request)?;
         let freshness = self.context.state.linearizable().await;
         let directory = self.context.state.local();
-        let swarms = directory.swarms().all().map(|swarm| self.message(swarm));
+        let swarms = directory
+            .swarms()
+            .all()
+            .filter(|swarm| sight.has_path(&swarm.prefix));
+        let swarms = swarms.map(|swarm| self.message(swarm));
         Ok(freshness.mark(Response::new(api::ListSwarmsResponse {
             swarms: swarms.collect(),
         })))
@@ -162,8 +199,8 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::GetSwarmRequest>,
     ) -> Result<Response<api::Swarm>, Status> {
-        permit(&request)?;
-        let (swarm, freshness) = self.read(&request.get_ref().name).await?;
+        let sight = sight(&self.context, &request)?;
+        let (swarm, freshness) = self.read(&sight, &request.get_ref().name).await?;
         Ok(freshness.mark(Response::new(self.details(&swarm))))
     }
 
@@ -171,10 +208,10 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::UpdateSwarmRequest>,
     ) -> Result<Response<api::Swarm>, Status> {
-        let caller = actor(&request)?;
+        let (caller, sight) = (actor(&request)?, sight(&self.context, &request)?);
         let request = request.into_inner();
         let mut template = request.template.unwrap_or_default();
-        let (before, _) = self.read(&template.name).await?;
+        let (before, _) = self.read(&sight, &template.name).await?;
         if !template.prefix.is_empty() && template.prefix != before.prefix {
             let text = "the prefix of a swarm cannot change; create another swarm";
             return Err(Status::invalid_argument(text));
@@ -206,8 +243,8 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::RevokeRequest>,
     ) -> Result<Response<api::RevokeResponse>, Status> {
-        let caller = actor(&request)?;
-        let (swarm, _) = self.read(&request.get_ref().swarm).await?;
+        let (caller, sight) = (actor(&request)?, sight(&self.context, &request)?);
+        let (swarm, _) = self.read(&sight, &request.get_ref().swarm).await?;
         revoke::revoke(&self.context, &caller, None, &swarm, request.get_ref()).await
     }
 
@@ -215,24 +252,25 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::UnrevokeRequest>,
     ) -> Result<Response<api::UnrevokeResponse>, Status> {
+        let sight = sight(&self.context, &request)?;
         let (caller, request) = (actor(&request)?, request.get_ref());
         let swarm = match request.id.is_empty() {
-            true => Some(self.read(&request.swarm).await?.0),
+            true => Some(self.read(&sight, &request.swarm).await?.0),
             false => None,
         };
-        revoke::withdraw(&self.context, &caller, swarm.as_deref(), request).await
+        revoke::withdraw(&self.context, &caller, &sight, swarm.as_deref(), request).await
     }
 
     async fn list_identities(
         &self,
         request: Request<api::ListIdentitiesRequest>,
     ) -> Result<Response<api::ListIdentitiesResponse>, Status> {
-        permit(&request)?;
+        let sight = sight(&self.context, &request)?;
         let request = request.get_ref();
         if !request.task.is_empty() {
             rights::check_task(&request.task)?;
         }
-        let (swarm, freshness) = self.read(&request.swarm).await?;
+        let (swarm, freshness) = self.read(&sight, &request.swarm).await?;
         let page = self.context.swarms.peers.list(&swarm, request).await;
         Ok(freshness.mark(Response::new(page)))
     }
@@ -241,8 +279,8 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::GetDiscoveryRequest>,
     ) -> Result<Response<api::GetDiscoveryResponse>, Status> {
-        permit(&request)?;
-        let (swarm, freshness) = self.read(&request.get_ref().swarm).await?;
+        let sight = sight(&self.context, &request)?;
+        let (swarm, freshness) = self.read(&sight, &request.get_ref().swarm).await?;
         let issuers = &self.context.swarms.issuers;
         let text = |keys: Document| String::from_utf8_lossy(keys.body()).into_owned();
         Ok(freshness.mark(Response::new(api::GetDiscoveryResponse {

@@ -33,7 +33,7 @@ pub(in crate::service) struct MinterService {
 
 /// An authenticated caller.
 enum Principal {
-    /// On the admin socket.
+    /// On the admin socket, or signed in as an administrator of the cluster.
     Local,
     /// With an X.509-SVID that this cluster signed.
     Workload(SpiffeId),
@@ -215,6 +215,12 @@ impl MinterService {
             Some(Caller::Certificate(_)) => Err(Status::permission_denied(
                 "another cluster signed the caller's X.509-SVID; a minter needs one of this cluster",
             )),
+            Some(Caller::Key(caller)) if gate::is_administrator(context, caller) => {
+                Ok(Principal::Local)
+            }
+            Some(Caller::Key(_)) => Err(Status::permission_denied(
+                "only a minter's X.509-SVID or an administrator of the cluster can mint; see `chancery whoami`",
+            )),
             Some(Caller::Anonymous(_)) | None => Err(Status::unauthenticated(
                 "the caller sent neither an X.509-SVID nor a WIT-SVID with a proof token",
             )),
@@ -347,6 +353,7 @@ impl MinterService {
             identities: if are_new { count } else { 0 },
             end,
         };
+        context.take_signatures(&plan.path, count * plan.credentials.kinds.len() as u32)?;
         let taken = context.swarms.quotas.take(&swarm, demand).await?;
 
         let how = if are_new { "minted" } else { "renewed" };

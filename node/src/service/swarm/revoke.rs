@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::swarm::v1 as api;
 use chancery_audit::events;
+use chancery_department::sight::Sight;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::swarm::Lineage;
 use chancery_raft_store::command::{
@@ -60,6 +61,7 @@ pub(super) async fn delete(
 pub(super) async fn withdraw(
     context: &Context,
     caller: &Actor,
+    sight: &Sight,
     swarm: Option<&Swarm>,
     request: &api::UnrevokeRequest,
 ) -> Result<Response<api::UnrevokeResponse>, Status> {
@@ -86,7 +88,12 @@ pub(super) async fn withdraw(
         let (now, directory) = (context.state.earlier_clock(), context.state.local());
         let swarm = directory.swarms().of_path(&path).map(|s| s.name.clone());
         let covering = directory.swarms().revocation_of(&path, now);
-        (swarm, covering.map(|r| revocation_message(trust_domain, r)))
+        (
+            swarm,
+            covering
+                .filter(|_| sight.has_path(&path))
+                .map(|r| revocation_message(trust_domain, r)),
+        )
     };
     outcome.map_err(|refusal| match (refusal, &still_covered_by) {
         (Refusal::NotFound, Some(other)) => Status::not_found(format!(

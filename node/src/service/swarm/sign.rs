@@ -110,7 +110,12 @@ pub(super) async fn all(
     // Tokens come last, and may need the HSM when X.509-SVIDs do not.
     let slowest = plan.credentials.kinds.last().copied().unwrap_or_default();
     let queue = context.signing_queue(slowest);
-    let admission = &queue.admit(Class::Workload, identities.len(), deadline)?;
+    let admission = &queue.admit_in(
+        context.lane(&plan.path),
+        Class::Workload,
+        identities.len(),
+        deadline,
+    )?;
     let call = &Arc::new(SwarmCall {
         how,
         task: plan.task.clone(),

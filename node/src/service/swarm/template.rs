@@ -29,12 +29,13 @@ const DEPTH_MAX: u32 = 16;
 pub(super) fn check_name(name: &str) -> Result<(), Status> {
     let is_allowed = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
     let is_valid = (1..=NAME_CHARS_MAX).contains(&name.len())
-        && name.bytes().all(is_allowed)
+        // A department's name and a dot may come first.
+        && name.splitn(2, '.').all(|part| !part.is_empty() && part.bytes().all(is_allowed))
         && !name.starts_with('-');
     is_valid.then_some(()).ok_or_else(|| {
         Status::invalid_argument(format!(
             "the name of a swarm must have 1 to {NAME_CHARS_MAX} lower-case letters, digits and dashes, \
-             and must not begin with a dash"
+             and must not begin with a dash; in a department it begins with the department's name and a dot"
         ))
     })
 }

@@ -271,6 +271,7 @@ impl FeedChanges {
                 self.agents.insert(path);
             }
             ChangeKind::BundleChanged
+            | ChangeKind::DepartmentsChanged
             | ChangeKind::FederatedBundleSet(_)
             | ChangeKind::FederatedBundleRemoved(_)
             | ChangeKind::MemberSet(_)

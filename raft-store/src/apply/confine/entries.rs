@@ -65,7 +65,8 @@ impl Confinement {
         let entered = entered.filter(|d| before.is_none_or(|old| !d.contains(&old.spiffe_path)));
         let own = self.own.as_ref().filter(|_| before.is_none());
         let quotas = [entered.map(|d| (d, Some(d))), own.map(|own| (own, None))];
-        let key = |counted: Option<&Department>| counted.map(|d| d.name.clone()).unwrap_or_default();
+        let key =
+            |counted: Option<&Department>| counted.map(|d| d.name.clone()).unwrap_or_default();
         for (department, counted) in quotas.into_iter().flatten() {
             let limit = department.limits.max_entries;
             let room = match self.room.get(&key(counted)) {

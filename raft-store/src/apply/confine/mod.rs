@@ -92,10 +92,13 @@ impl Confinement {
         }
         match command {
             Command::RecordDownstreamCa(c) => {
-                c.ca.iter().try_for_each(|ca| check_server(txn, &ca.caller_path))?;
+                c.ca.iter()
+                    .try_for_each(|ca| check_server(txn, &ca.caller_path))?;
             }
             Command::AppendBundle(c) => {
-                c.authorities.iter().try_for_each(|key| check_server(txn, &key.publisher))?;
+                c.authorities
+                    .iter()
+                    .try_for_each(|key| check_server(txn, &key.publisher))?;
             }
             _ => {}
         }
@@ -151,7 +154,9 @@ impl Member {
             }
         }
         for id in &ids {
-            member.privileged.extend(own_path(txn, id)?.map(str::to_owned));
+            member
+                .privileged
+                .extend(own_path(txn, id)?.map(str::to_owned));
         }
         Ok(Some(member))
     }

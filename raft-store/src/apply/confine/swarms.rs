@@ -29,7 +29,9 @@ impl Member {
             self.check_path(right, &swarm.prefix).map(|()| swarm)
         };
         match command {
-            Command::CreateSwarm(SetSwarm { swarm: Some(draft) }) => self.check_creation(txn, draft),
+            Command::CreateSwarm(SetSwarm { swarm: Some(draft) }) => {
+                self.check_creation(txn, draft)
+            }
             Command::UpdateSwarm(SetSwarm { swarm: Some(draft) }) => {
                 let known = existing(Right::Edit, &draft.name)?;
                 self.check_template(txn, &known.prefix, draft)
@@ -44,7 +46,8 @@ impl Member {
     fn check_creation(&self, txn: &Txn<'_>, draft: &Swarm) -> Verdict {
         allow(self.rights.somewhere(Right::Edit))?;
         let department = self.editing(&draft.prefix)?;
-        let breach = |rule, value, limit| Err(Breach::new(rule, &department.name, value, limit).into());
+        let breach =
+            |rule, value, limit| Err(Breach::new(rule, &department.name, value, limit).into());
         // Any other name could show that another department has a swarm of that name.
         if !department.has_name(&draft.name) {
             return breach(Rule::Name, &draft.name, 0);

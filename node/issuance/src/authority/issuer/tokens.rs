@@ -103,7 +103,7 @@ impl Issuer {
         let request = JwtRequest {
             id,
             audience,
-            ttl_seconds: term.ttl,
+            ttl_seconds: self.confine(id.path(), &[], term.ttl)?,
             issuer: self.inner.lifetimes.jwt_issuer.clone(),
             jwt_id: with_jwt_id.then(environment::random),
         };
@@ -229,7 +229,8 @@ impl Issuer {
             let id = record.id.clone();
             TokenAuthority::new(typ, id, key, &record.public_key, record.expires_at)
         })?;
-        let prepared = authority.prepare(term.ttl, &self.moment(term), signing_input)?;
+        let ttl = self.confine(id.path(), &[], term.ttl)?;
+        let prepared = authority.prepare(ttl, &self.moment(term), signing_input)?;
         let issued = prepared.sign(&**self.inner.ca_keys.signer()).await;
         self.measure(kind, authority.kid(), issued.is_ok(), watch);
         let issued = issued?;

@@ -5,6 +5,7 @@
 //! publishes keys; `follow` receives their trust bundle. Any of the servers can answer.
 
 mod call;
+mod enrolment;
 mod follow;
 mod identity;
 #[cfg(test)]
@@ -23,6 +24,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::Request;
 
 use super::{CLUSTER_METADATA, KeysInUse, Minted, ParentSettings, Upstream, UpstreamError};
+pub use enrolment::Enrolment;
 use identity::Identity;
 
 /// What this cluster has recorded about itself.
@@ -98,6 +100,19 @@ impl Parent {
             local_cluster,
             identity,
         })
+    }
+
+    /// The parent's servers, as soon as they accept this node as a downstream server.
+    ///
+    /// # Errors
+    /// Why they do not.
+    pub async fn servers(&self) -> Result<&Servers, UpstreamError> {
+        self.identity.servers().await
+    }
+
+    /// Name of this cluster in the parent's lists; may be empty.
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     /// Adds this cluster's id to a request.

@@ -28,8 +28,8 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
-use super::super::ReadLocalCluster;
 use super::super::call::trouble;
+use super::super::{Enrolment, ReadLocalCluster};
 use super::{Keeper, entry, tls};
 use crate::upstream::{Proof, UpstreamError};
 
@@ -58,6 +58,8 @@ pub(super) struct Direct {
     /// The key of the last attestation, if that failed. The parent may have used the join token for
     /// this key, and accepts only the same key again.
     failed_key: Option<credentials::KeyAndCsr>,
+    /// Which join token of an enrolment is tried next.
+    token_number: u32,
     /// Roots in the servers' last trust bundle (DER); without them the configured bundle is
     /// trusted.
     roots: Option<Vec<Vec<u8>>>,
@@ -96,6 +98,7 @@ impl Direct {
             agent: None,
             is_unsaved: false,
             failed_key: None,
+            token_number: 0,
             roots: None,
             tainted: BTreeSet::new(),
             svid: None,
@@ -283,7 +286,24 @@ impl Direct {
         })
     }
 
+    /// Attests. The join tokens of an enrolment are tried in turn, because other nodes use them too.
     async fn attest(&mut self) -> Result<(), UpstreamError> {
+        let tokens = match &self.proof {
+            Proof::Enrolment(path) => Enrolment::read(path).map_err(unusable)?.nodes,
+            _ => 1,
+        };
+        for _ in 1..tokens {
+            match self.attest_once().await {
+                Err(UpstreamError::Refused(_)) => {
+                    self.token_number = (self.token_number + 1) % tokens
+                }
+                attested => return attested,
+            }
+        }
+        self.attest_once().await
+    }
+
+    async fn attest_once(&mut self) -> Result<(), UpstreamError> {
         let roots = match &self.roots {
             Some(roots) => roots.clone(),
             None => self.configured_roots()?,
@@ -294,6 +314,11 @@ impl Direct {
         let proof = match &self.proof {
             Proof::JoinToken(path) => {
                 token = join_token(path)?;
+                attest::Proof::JoinToken(&token)
+            }
+            Proof::Enrolment(path) => {
+                let enrolment = Enrolment::read(path).map_err(unusable)?;
+                token = enrolment.join_token(self.token_number % enrolment.nodes);
                 attest::Proof::JoinToken(&token)
             }
             Proof::X509Pop {
@@ -334,6 +359,11 @@ impl Direct {
 
     fn configured_roots(&self) -> Result<Vec<Vec<u8>>, UpstreamError> {
         let path = &self.trust_bundle;
+        if matches!(self.proof, Proof::Enrolment(_)) {
+            return Enrolment::read(path)
+                .and_then(|file| file.roots())
+                .map_err(unusable);
+        }
         let wrong = |why: String| {
             UpstreamError::Unusable(format!(
                 "the parent's trust bundle {}: {why}; `chancery bundle show` there prints it",
@@ -458,6 +488,16 @@ fn not_attested(error: &AttestError, proof: &Proof) -> UpstreamError {
             UpstreamError::Refused(format!(
                 "{}; a join token works only once and expires: create another one at the parent with `chancery token \
                  generate` and put it into {}",
+                status.message(),
+                path.display()
+            ))
+        }
+        (AttestError::Call(status), Proof::Enrolment(path))
+            if is_refusal(status) || status.code() == Code::InvalidArgument =>
+        {
+            UpstreamError::Refused(format!(
+                "{}; the token in {} has expired or other nodes have used it up: run `chancery department enrol` \
+                 at the parent, and replace the file",
                 status.message(),
                 path.display()
             ))

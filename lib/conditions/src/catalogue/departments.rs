@@ -1,0 +1,32 @@
+//! Conditions of departments and sign-ins.
+
+kinds! {
+    DEPARTMENT_SUSPENDED: "department_suspended", Warning,
+        meaning: "A department is suspended, so its workloads get no new SVIDs.",
+        remedy: "When the cause is resolved, run `chancery department resume NAME` in the cluster that defines the department.",
+        runbook: "departments.md#suspending-a-department";
+    DEPARTMENT_FULL: "department_full", Warning,
+        meaning: "A department has reached its quota of entries or agents, so it cannot add more.",
+        remedy: "Delete what the department no longer needs, or raise the quota with `chancery department update`.",
+        runbook: "departments.md#limits";
+    DEPARTMENT_THROTTLED: "department_throttled", Warning,
+        meaning: "A node refused SVIDs in the last 15 seconds because a department reached its quota of signatures.",
+        remedy: "Find the cause of the load, or raise the quota with `chancery department update -maxSignatures`.",
+        runbook: "departments.md#limits";
+    DEPARTMENT_UNHEALTHY: "department_unhealthy", Warning,
+        meaning: "The cluster of a department reports a critical condition.",
+        remedy: "Run `chancery cluster children` here, and `chancery cluster status` in that cluster.",
+        runbook: "departments.md#health-of-departments";
+    DEPARTMENT_BUNDLE_REFUSED: "department_bundle_refused", Warning,
+        meaning: "The trust bundle of an isolated department was refused, so the estate keeps its earlier one.",
+        remedy: "Correct what the cause names in the department's cluster.",
+        runbook: "departments.md#isolated-departments";
+    ESTATE_OUTDATED: "estate_outdated", Warning,
+        meaning: "This cluster does not receive its department's limits and the estate's bundles from its parent, so it would miss a suspension.",
+        remedy: "Check that the parent has a quorum and can be reached, and that the department still exists there.",
+        runbook: "departments.md#if-the-parent-cannot-be-reached";
+    SIGN_IN_PROVIDER_FAILING: "sign_in_provider_failing", Warning,
+        meaning: "A node cannot fetch the keys of an identity provider, so sign-ins may fail.",
+        remedy: "Check the provider and its `issuer` and `ca_file` in the configuration. The admin socket works without it.",
+        runbook: "sign-in.md";
+}

@@ -1,0 +1,62 @@
+//! Departments, role bindings and sign-ins as the values of events.
+
+use chancery_raft_store::model::{Binding, Department, Estate, SignIn};
+use serde_json::json;
+
+use super::describe::Named;
+use crate::redact;
+
+/// `root` is `spiffe://` and the trust domain.
+pub(super) fn department(root: &str, department: Department) -> Named {
+    let limits = &department.limits;
+    let prefix = match department.is_isolated() {
+        true => format!("spiffe://{}{}", department.trust_domain, department.prefix),
+        false => format!("{root}{}", department.prefix),
+    };
+    let mut value = json!({
+        "department": department.name,
+        "prefix": prefix,
+        "isolated": department.is_isolated(),
+        "suspended": department.suspended,
+        "dns_suffixes": limits.dns_suffixes,
+        "allowed_parents": limits.allowed_parents,
+        "federates_with": limits.federates_with,
+        "max_ttl": limits.max_ttl,
+        "max_entries": limits.max_entries,
+        "max_agents": limits.max_agents,
+        "max_signatures_per_second": limits.max_signatures_per_second,
+        "enrolled_entries": department.enrolled,
+        "revision": department.revision,
+    });
+    redact::value(&mut value);
+    (department.name, value)
+}
+
+pub(super) fn estate(root: &str, estate: Estate) -> Named {
+    let value = json!({
+        "trust_domains": estate.trust_domains().collect::<Vec<_>>(),
+        "own_department": estate.department.clone().map(|own| department(root, own).1),
+    });
+    ("estate".to_owned(), value)
+}
+
+pub(super) fn binding(binding: Binding) -> Named {
+    let value = json!({
+        "subject": binding.subject,
+        "role": binding.role().as_str(),
+        "department": binding.department,
+    });
+    (binding.subject, value)
+}
+
+pub(super) fn sign_in(sign_in: SignIn) -> Named {
+    let value = json!({
+        "subject": sign_in.subject,
+        "groups": sign_in.groups,
+        "token_subject": sign_in.token_subject,
+        "key": hex::encode(&sign_in.key_sha256),
+        "expires_at": sign_in.expires_at,
+        "ended": sign_in.ended,
+    });
+    (sign_in.id(), value)
+}

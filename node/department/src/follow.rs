@@ -1,0 +1,230 @@
+//! A downstream cluster's side of the stream to its parent. The leader reports the cluster's health, and
+//! records the department and the bundles that the parent sends.
+//!
+//! While the parent cannot be reached, the cluster keeps what it has recorded.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chancery_api::chancery::cluster::v1::StatusResponse;
+use chancery_api::chancery::department::v1::estate_client::EstateClient;
+use chancery_api::chancery::department::v1::{AttachRequest, AttachResponse};
+use chancery_base::environment;
+use chancery_client::servers::{Backoff, is_from_server};
+use chancery_cluster::state_handle::StateHandle;
+use chancery_conditions::catalogue::departments::ESTATE_OUTDATED;
+use chancery_identity::bundle::{Bundle, X509Authority};
+use chancery_identity::id::TrustDomain;
+use chancery_issuance::upstream::parent::Parent;
+use chancery_issuance::upstream::{KeysInUse, Upstream as _};
+use chancery_raft_store::command::SyncEstate;
+use chancery_raft_store::{Actor, Command};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Status, Streaming};
+
+use crate::estate::{self, Bundles};
+use crate::health;
+
+/// How often it checks whether this node leads, and whether there is something to report.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// A leader with an older state has lost its quorum.
+const LEADS_WITHIN: Duration = Duration::from_secs(5);
+/// Shortest time between reports that differ only in their counts, and longest time between any.
+const COUNTS_EVERY: Duration = Duration::from_secs(10);
+const REPORT_EVERY: Duration = Duration::from_secs(60);
+/// Range of the first pause after a failure, and longest pause.
+const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Pause if the parent is SPIRE or an older version.
+const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(60);
+/// Time without a stream after which that is a condition.
+const OUTDATED_AFTER: Duration = Duration::from_secs(10);
+/// Largest estate.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+
+/// Follows the parent.
+pub struct Follower {
+    /// This cluster's state.
+    pub state: StateHandle,
+    /// This cluster's trust domain.
+    pub trust_domain: TrustDomain,
+    /// The parent.
+    pub parent: Arc<Parent>,
+    /// The parent has another trust domain, so it is not the upstream CA.
+    pub is_isolated: bool,
+    /// Converts bundles.
+    pub bundles: Bundles,
+    /// This cluster's status, as this node knows it.
+    pub status: Box<dyn Fn() -> StatusResponse + Send + Sync>,
+}
+
+/// An open stream, with its first response.
+type Attached = (
+    mpsc::Sender<AttachRequest>,
+    Streaming<AttachResponse>,
+    AttachResponse,
+);
+
+impl Follower {
+    /// Follows the parent while this node leads. Never returns.
+    pub async fn run(self) {
+        loop {
+            self.until_leading(true).await;
+            tokio::select! {
+                () = self.until_leading(false) => ESTATE_OUTDATED.clear(""),
+                () = self.follow() => {}
+                () = self.stay_known(), if self.is_isolated => {}
+            }
+        }
+    }
+
+    async fn until_leading(&self, wanted: bool) {
+        let is_confirmed = || self.state.age().is_some_and(|age| age < LEADS_WITHIN);
+        while (self.state.consensus().is_leader() && is_confirmed()) != wanted {
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    async fn follow(&self) {
+        let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
+        let mut current_at = None;
+        let began = Instant::now();
+        loop {
+            let before = current_at;
+            let Err(status) = self.attach(&mut current_at).await;
+            if current_at != before {
+                backoff.reset();
+            }
+            let why = status.message();
+            tracing::debug!(why, "the estate is not followed; this is retried");
+            // A cluster without a department or an estate misses nothing.
+            let has_estate = {
+                let directory = self.state.local();
+                let estate = directory.departments().estate();
+                self.is_isolated || estate.department.is_some() || !estate.received.is_empty()
+            };
+            let is_invalid = status.code() == Code::FailedPrecondition;
+            if (has_estate || is_invalid) && current_at.unwrap_or(began).elapsed() >= OUTDATED_AFTER
+            {
+                ESTATE_OUTDATED.raise(
+                    "",
+                    format!("the limits and bundles from the parent may be outdated: {why}"),
+                );
+            }
+            let pause = match status.code() {
+                Code::Unimplemented if !has_estate => UNSUPPORTED_PAUSE,
+                _ => backoff.next(environment::fraction()),
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Keeps one stream until it breaks. `current_at` is the last time at which the state was the parent's.
+    async fn attach(
+        &self,
+        current_at: &mut Option<Instant>,
+    ) -> Result<std::convert::Infallible, Status> {
+        let servers = self.parent.servers().await;
+        let servers = servers.map_err(|error| Status::unavailable(error.to_string()))?;
+        let (mut sent, mut sent_at) = (self.report(), Instant::now());
+        let opened = servers.open(|channel| open(channel, sent.clone())).await;
+        let ((requests, mut responses, first), address) = opened?;
+        self.record(first).await?;
+        ESTATE_OUTDATED.clear("");
+        let mut checks = tokio::time::interval(INTERVAL);
+        loop {
+            *current_at = Some(Instant::now());
+            tokio::select! {
+                response = responses.message() => {
+                    let response = response.inspect_err(|status| if !is_from_server(status) {
+                        servers.avoid(&address);
+                    })?;
+                    self.record(response.ok_or_else(ended)?).await?;
+                }
+                _ = checks.tick() => {
+                    let report = self.report();
+                    if is_due(&sent, &report, sent_at.elapsed()) && requests.try_send(report.clone()).is_ok() {
+                        (sent, sent_at) = (report, Instant::now());
+                    }
+                }
+            }
+        }
+    }
+
+    fn report(&self) -> AttachRequest {
+        let (status, now) = ((self.status)(), self.state.earlier_clock());
+        let bundle = self.is_isolated.then(|| (self.bundles.own)()).flatten();
+        AttachRequest {
+            clusters: health::own(&self.state.local(), status, self.parent.name(), now),
+            bundle,
+        }
+    }
+
+    async fn record(&self, response: AttachResponse) -> Result<(), Status> {
+        let wanted = estate::parse(&self.trust_domain, &self.bundles, response);
+        let wanted = wanted.map_err(Status::failed_precondition)?;
+        let mut last: Option<SyncEstate> = None;
+        loop {
+            let Some(command) = estate::next_command(&self.state.local(), &wanted) else {
+                return Ok(());
+            };
+            if last.replace(command.clone()).as_ref() == Some(&command) {
+                return Err(Status::failed_precondition(
+                    "this cluster did not accept the estate",
+                ));
+            }
+            let actor = Actor::internal("parent");
+            self.state
+                .write(&actor, Command::SyncEstate(command))
+                .await?;
+        }
+    }
+
+    /// Attaches as the cluster would to its upstream CA. So the parent lists this cluster, keeps the
+    /// checkpoints of its audit log, and knows which of its roots have arrived here.
+    async fn stay_known(&self) {
+        loop {
+            let (reported, keys_in_use) = watch::channel(KeysInUse::default());
+            let (sender, mut bundles) = mpsc::channel(1);
+            let confirm = async {
+                while let Some(bundle) = bundles.recv().await {
+                    let Bundle {
+                        x509_authorities: roots,
+                        ..
+                    } = bundle;
+                    let ids = roots.iter().map(X509Authority::authority_id).collect();
+                    reported.send_modify(|keys| keys.root_ids = ids);
+                }
+            };
+            let (lost, ()) = tokio::join!(self.parent.follow(keys_in_use, sender), confirm);
+            tracing::debug!(error = %lost, "not attached to the parent; this is retried");
+            tokio::time::sleep(2 * INTERVAL).await;
+        }
+    }
+}
+
+fn is_due(sent: &AttachRequest, report: &AttachRequest, age: Duration) -> bool {
+    age >= REPORT_EVERY
+        || sent.bundle != report.bundle
+        || health::differ_in_health(&sent.clusters, &report.clusters)
+        || age >= COUNTS_EVERY && health::differ_in_counts(&sent.clusters, &report.clusters)
+}
+
+async fn open(channel: Channel, report: AttachRequest) -> Result<Attached, Status> {
+    let (requests, outgoing) = mpsc::channel(1);
+    requests.send(report).await.map_err(|_| ended())?;
+    let mut client = EstateClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+    let mut responses = client
+        .attach(ReceiverStream::new(outgoing))
+        .await?
+        .into_inner();
+    let first = responses.message().await?.ok_or_else(ended)?;
+    Ok((requests, responses, first))
+}
+
+fn ended() -> Status {
+    Status::unavailable("the parent ended the stream")
+}

@@ -1,0 +1,202 @@
+//! Reports about the health of downstream clusters. Each cluster reports itself and those below it.
+
+use chancery_api::chancery::cluster::v1::{ClusterReport, Condition, StatusResponse};
+use chancery_api::chancery::department::v1::AttachRequest;
+use chancery_raft_store::Directory;
+use chancery_raft_store::model::ChildHealth;
+use prost::Message as _;
+
+/// Most clusters in one report.
+const CLUSTERS_MAX: usize = 256;
+/// Bytes of a report after which further clusters are left out.
+const BYTES_MAX: usize = 128 << 10;
+const CONDITIONS_MAX: usize = 8;
+/// Longest name, and longest cause of a condition.
+const NAME_CHARS_MAX: usize = 255;
+const CAUSE_CHARS_MAX: usize = 300;
+/// Seconds after which a report says nothing about the present.
+const UNKNOWN_AFTER: i64 = 180;
+/// The values of `health`, from good to bad.
+pub const HEALTH: [&str; 4] = ["healthy", "warning", "critical", "unknown"];
+
+/// This cluster's report for its parent: itself, then the clusters below it. `now` is in Unix seconds.
+pub fn own(
+    directory: &Directory,
+    status: StatusResponse,
+    name: &str,
+    now: i64,
+) -> Vec<ClusterReport> {
+    let mut conditions = status.conditions;
+    conditions.sort_by_key(|condition| condition.severity != "critical");
+    let ready = status
+        .members
+        .iter()
+        .filter(|m| m.reachable && m.not_ready.is_empty());
+    let own = ClusterReport {
+        name: name.to_owned(),
+        trust_domain: status.trust_domain,
+        health: conditions
+            .first()
+            .map_or(HEALTH[0], |worst| &worst.severity)
+            .to_owned(),
+        nodes: u32::try_from(status.members.len()).unwrap_or(u32::MAX),
+        ready_nodes: u32::try_from(ready.count()).unwrap_or(u32::MAX),
+        entries: directory.entry_count() as u64,
+        agents: directory.agent_count() as u64,
+        conditions,
+        cluster_id: status.cluster_id,
+        ..ClusterReport::default()
+    };
+    let mut below = all(directory, now);
+    for report in below.iter_mut().filter(|r| r.parent_cluster_id.is_empty()) {
+        report.parent_cluster_id.clone_from(&own.cluster_id);
+    }
+    bounded([own].into_iter().chain(below))
+}
+
+/// The record of what the downstream cluster with this path reported; `None` if it reported nothing.
+pub fn record(path: &str, reports: Vec<ClusterReport>) -> Option<ChildHealth> {
+    let mut clusters = bounded(reports);
+    let (first, below) = clusters.split_first_mut()?;
+    (first.parent_cluster_id, first.age_seconds) = (String::new(), 0);
+    // No cluster below it may pass as a sibling.
+    for report in below.iter_mut().filter(|r| r.parent_cluster_id.is_empty()) {
+        report.parent_cluster_id.clone_from(&first.cluster_id);
+    }
+    Some(ChildHealth {
+        path: path.to_owned(),
+        cluster_id: first.cluster_id.clone(),
+        received_at: 0,
+        reports: AttachRequest {
+            clusters,
+            bundle: None,
+        }
+        .encode_to_vec(),
+    })
+}
+
+/// The reports of a record at the Unix second `now`.
+pub fn reports(directory: &Directory, health: &ChildHealth, now: i64) -> Vec<ClusterReport> {
+    let request = AttachRequest::decode(health.reports.as_slice());
+    let mut reports = request.unwrap_or_default().clusters;
+    let age = now.saturating_sub(health.received_at).max(0);
+    for report in &mut reports {
+        report.age_seconds = report.age_seconds.saturating_add(age);
+        if age > UNKNOWN_AFTER {
+            report.health = HEALTH[3].to_owned();
+        }
+    }
+    if let Some(first) = reports.first_mut() {
+        let department = directory.departments().of_server(&health.path);
+        first.department = department.map(|d| d.name.clone()).unwrap_or_default();
+    }
+    reports
+}
+
+/// The reports about all clusters below this one, on all levels. Without those that have lost their entry.
+pub fn all(directory: &Directory, now: i64) -> Vec<ClusterReport> {
+    let records = directory.departments().health();
+    let records = records.filter(|health| directory.downstream_entry(&health.path).is_some());
+    records
+        .flat_map(|health| reports(directory, health, now))
+        .collect()
+}
+
+/// Whether reports differ in more than counts and wording.
+pub fn differ_in_health(one: &[ClusterReport], other: &[ClusterReport]) -> bool {
+    let gist = |report: &ClusterReport| {
+        let conditions = report
+            .conditions
+            .iter()
+            .map(|c| (c.name.clone(), c.subject.clone()));
+        let conditions: Vec<_> = conditions.collect();
+        (
+            report.cluster_id.clone(),
+            report.health.clone(),
+            report.nodes,
+            report.ready_nodes,
+            conditions,
+        )
+    };
+    !one.iter().map(gist).eq(other.iter().map(gist))
+}
+
+/// Whether they differ in their counts.
+pub fn differ_in_counts(one: &[ClusterReport], other: &[ClusterReport]) -> bool {
+    let counts = |report: &ClusterReport| (report.entries, report.agents);
+    !one.iter().map(counts).eq(other.iter().map(counts))
+}
+
+/// As many reports as fit, with short texts that have no control characters.
+fn bounded(reports: impl IntoIterator<Item = ClusterReport>) -> Vec<ClusterReport> {
+    let cut = |text: &str, chars| -> String {
+        text.chars()
+            .filter(|c| !c.is_control())
+            .take(chars)
+            .collect()
+    };
+    let name = |text: &str| cut(text, NAME_CHARS_MAX);
+    let condition = |condition: &Condition| Condition {
+        name: name(&condition.name),
+        severity: name(&condition.severity),
+        subject: name(&condition.subject),
+        cause: cut(&condition.cause, CAUSE_CHARS_MAX),
+        ..Condition::default()
+    };
+    let one = |report: ClusterReport| ClusterReport {
+        cluster_id: name(&report.cluster_id),
+        parent_cluster_id: name(&report.parent_cluster_id),
+        name: name(&report.name),
+        department: name(&report.department),
+        trust_domain: name(&report.trust_domain),
+        health: HEALTH
+            .into_iter()
+            .find(|known| *known == report.health)
+            .unwrap_or(HEALTH[3])
+            .to_owned(),
+        conditions: report
+            .conditions
+            .iter()
+            .take(CONDITIONS_MAX)
+            .map(condition)
+            .collect(),
+        ..report
+    };
+    let mut bytes = 0;
+    let reports = reports.into_iter().take(CLUSTERS_MAX).map(one);
+    let fits = |report: &ClusterReport| {
+        bytes += report.encoded_len();
+        bytes <= BYTES_MAX
+    };
+    reports.take_while(fits).collect()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_huge_report_is_bounded_and_becomes_unknown() {
+        let condition = Condition {
+            cause: "\u{1b}x".repeat(10_000),
+            ..Condition::default()
+        };
+        let report = ClusterReport {
+            cluster_id: "a".into(),
+            health: "healthy".into(),
+            conditions: vec![condition; 20],
+            ..ClusterReport::default()
+        };
+        let health = record("/a", vec![report; 300]).unwrap();
+        assert!(health.reports.len() < BYTES_MAX + 1_024);
+        let at = |now| reports(&Directory::default(), &health, now);
+        assert_eq!(
+            at(UNKNOWN_AFTER)[0].conditions[0].cause,
+            "x".repeat(CAUSE_CHARS_MAX)
+        );
+        assert_eq!(at(UNKNOWN_AFTER)[1].parent_cluster_id, "a");
+        assert_eq!(at(UNKNOWN_AFTER)[0].health, "healthy");
+        assert!(at(UNKNOWN_AFTER + 1).iter().all(|r| r.health == "unknown"));
+    }
+}

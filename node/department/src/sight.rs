@@ -1,0 +1,232 @@
+//! What a caller may see. A caller with roles in some departments must learn nothing about the others:
+//! no object, no count, and no difference between a missing object and a foreign one.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use aws_lc_rs::hmac;
+use chancery_api::chancery::audit::v1 as audit;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_raft_store::Directory;
+use chancery_raft_store::apply::token_of_agent;
+use chancery_raft_store::model::{Agent, Department, Entry, Right, Rights};
+use serde_json::Value;
+
+/// Fields of audit events that say what an event is about.
+const ABOUT: [&str; 5] = ["spiffe_id", "id", "prefix", "department", "actor"];
+/// Most values of a condition on audit events.
+const VALUES_MAX: usize = 8;
+/// Bytes of a page token that authenticate it.
+const TAG_BYTES: usize = 16;
+
+/// The objects that a caller may see.
+#[derive(Clone, Debug, Default)]
+pub struct Sight {
+    /// `None` for all objects, also those outside departments.
+    departments: Option<Vec<Arc<Department>>>,
+    /// An unused join token would give the caller identities that its roles do not.
+    hides_tokens: bool,
+}
+
+impl Sight {
+    /// What a caller with these bindings sees by one right. The default sees everything.
+    pub fn of(directory: &Directory, rights: &Rights, right: Right) -> Self {
+        let all = directory.departments().all();
+        let own = all.filter(|department| rights.within(right, &department.name));
+        Self {
+            departments: (!rights.everywhere(right)).then(|| own.cloned().collect()),
+            hides_tokens: !rights.everywhere(Right::Administer),
+        }
+    }
+
+    /// Whether the caller sees everything.
+    pub fn is_whole(&self) -> bool {
+        self.departments.is_none()
+    }
+
+    /// Whether it sees the objects of this department, or of none if the name is empty.
+    pub fn has_department(&self, name: &str) -> bool {
+        self.has(|department| department.name == name)
+    }
+
+    /// Whether it sees the entries or the swarm with this path.
+    pub fn has_path(&self, path: &str) -> bool {
+        self.has(|department| department.contains(path))
+    }
+
+    fn has(&self, is_it: impl Fn(&Department) -> bool) -> bool {
+        let own = self.departments.as_ref();
+        own.is_none_or(|own| own.iter().any(|department| is_it(department)))
+    }
+
+    /// The entry as the caller may see it: without an unused join token.
+    pub fn entry<'a>(&self, state: &StateHandle, entry: &'a Entry) -> Cow<'a, Entry> {
+        let token = self
+            .hides_tokens
+            .then(|| token_of_agent(&entry.parent_path));
+        if !token
+            .flatten()
+            .is_some_and(|token| state.local().has_join_token(&token))
+        {
+            return Cow::Borrowed(entry);
+        }
+        let mut hidden = entry.clone();
+        hidden.parent_path = format!("{}unused", Agent::JOIN_TOKEN_PATH);
+        for selector in &mut hidden.selectors {
+            selector.value = selector
+                .value
+                .replace(&entry.parent_path, &hidden.parent_path);
+        }
+        Cow::Owned(hidden)
+    }
+
+    /// The page token for the caller. A plain one is a number that grows with every object of the cluster.
+    pub fn seal_page_token(&self, token: String) -> String {
+        let (Some(key), Ok(number)) = (self.page_key(), token.parse::<u64>()) else {
+            return token;
+        };
+        let tag = hmac::sign(&key, &number.to_be_bytes());
+        let tag = &tag.as_ref()[..TAG_BYTES];
+        hex::encode([tag, &(number ^ mask(&key, tag)).to_be_bytes()].concat())
+    }
+
+    /// The plain page token; `None` if the caller did not get this one.
+    pub fn open_page_token(&self, token: &str) -> Option<String> {
+        let Some(key) = self.page_key().filter(|_| !token.is_empty()) else {
+            return Some(token.to_owned());
+        };
+        let bytes = hex::decode(token).ok()?;
+        let (tag, masked) = bytes.split_at_checked(TAG_BYTES)?;
+        let number = u64::from_be_bytes(masked.try_into().ok()?) ^ mask(&key, tag);
+        Some(number.to_string()).filter(|plain| self.seal_page_token(plain.clone()) == token)
+    }
+
+    fn page_key(&self) -> Option<hmac::Key> {
+        let first = self.departments.as_ref()?.first()?;
+        Some(hmac::Key::new(hmac::HMAC_SHA256, &first.page_key))
+    }
+
+    /// A condition that every audit event meets which the caller may see. It keeps other events from
+    /// deciding where pages end. `root` is `spiffe://` and the trust domain.
+    pub fn audit_condition(&self, root: &str, caller: &str) -> Option<audit::Match> {
+        let own = self.departments.as_ref()?.iter();
+        let each = |d: &Arc<Department>| {
+            let id = (!d.is_isolated()).then(|| format!("{root}{}", d.prefix));
+            id.into_iter().chain([d.name.clone()])
+        };
+        let values: Vec<_> = own.flat_map(each).chain([caller.to_owned()]).collect();
+        (values.len() <= VALUES_MAX).then(|| audit::Match {
+            fields: ABOUT.map(str::to_owned).into(),
+            values,
+            is_prefix: true,
+        })
+    }
+
+    /// Whether the caller may see an audit event: a change of its own objects, a credential of its own
+    /// IDs, or a refusal of one of its own calls.
+    pub fn has_event(&self, root: &str, caller: &str, json: &str) -> bool {
+        if self.is_whole() {
+            return true;
+        }
+        let event: Value = serde_json::from_str(json).unwrap_or_default();
+        let is_own = |value: &Value| {
+            let text = |field| value.get(field).and_then(Value::as_str);
+            match (
+                text("department"),
+                text("spiffe_id").or(text("prefix")).or(text("id")),
+            ) {
+                (Some(name), _) => self.has_department(name),
+                (None, id) => id
+                    .and_then(|id| id.strip_prefix(root))
+                    .is_some_and(|path| self.has_path(path)),
+            }
+        };
+        match event["event"].as_str() {
+            Some("call_refused") => event["actor"] == caller,
+            // An entry may have moved from one department to another.
+            _ if event.get("object").is_some() => {
+                let values = [&event["before"], &event["after"]];
+                values.iter().any(|v| !v.is_null())
+                    && values.iter().all(|v| v.is_null() || is_own(v))
+            }
+            _ => is_own(&event),
+        }
+    }
+}
+
+/// The key stream of a page token (a synthetic IV, as in RFC 5297).
+fn mask(key: &hmac::Key, tag: &[u8]) -> u64 {
+    let stream = hmac::sign(key, tag);
+    stream
+        .as_ref()
+        .first_chunk()
+        .map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+
+    fn of(name: &str) -> Sight {
+        let department = Department {
+            name: name.into(),
+            prefix: format!("/{name}"),
+            page_key: name.into(),
+            ..Department::default()
+        };
+        Sight {
+            departments: Some(vec![Arc::new(department)]),
+            hides_tokens: true,
+        }
+    }
+
+    #[test]
+    fn has_event_of_other_department_is_false() {
+        let sees =
+            |event: Value| of("a").has_event("spiffe://td", "user:corp:alice", &event.to_string());
+        let entry = |path: &str| json!({"spiffe_id": format!("spiffe://td{path}")});
+        assert!(sees(
+            json!({"object": "entry", "before": null, "after": entry("/a/x")})
+        ));
+        assert!(!sees(
+            json!({"object": "entry", "before": entry("/b/x"), "after": entry("/a/x")})
+        ));
+        assert!(!sees(
+            json!({"object": "entry", "before": entry("/ab"), "after": null})
+        ));
+        assert!(sees(
+            json!({"object": "agent", "after": {"department": "a", "spiffe_id": "spiffe://td/spire/agent/x"}})
+        ));
+        assert!(!sees(
+            json!({"object": "role_binding", "after": {"department": ""}})
+        ));
+        assert!(sees(
+            json!({"event": "workload_x509_svid", "id": "spiffe://td/a"})
+        ));
+        assert!(!sees(
+            json!({"event": "workload_x509_svid", "id": "spiffe://td.org/a"})
+        ));
+        assert!(sees(
+            json!({"event": "call_refused", "actor": "user:corp:alice"})
+        ));
+        assert!(!sees(
+            json!({"event": "call_refused", "actor": "user:corp:bob", "id": "spiffe://td/a"})
+        ));
+        assert!(!of("a").has_event("spiffe://td", "", "not JSON"));
+    }
+
+    proptest! {
+        #[test]
+        fn open_page_token_works_only_for_own_tokens(number: u64, other in ".{1,60}") {
+            let sealed = of("a").seal_page_token(number.to_string());
+            prop_assert_eq!(of("a").open_page_token(&sealed), Some(number.to_string()));
+            prop_assert_eq!(of("b").open_page_token(&sealed), None);
+            prop_assert_eq!(of("a").open_page_token(&number.to_string()), None);
+            prop_assert_eq!(of("a").open_page_token(&other), None);
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! `upstream.enrolment_file`: the one key with which a department attaches to its parent.
+
+use chancery_config::{ConfigFile, path};
+use chancery_identity::id::TrustDomain;
+use chancery_issuance::upstream::parent::Enrolment;
+use chancery_issuance::upstream::{ParentIdentity, ParentSettings, Proof, Settings};
+
+const KEY: &str = "upstream.enrolment_file";
+
+/// The parent of an isolated department. It is not the upstream CA.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IsolatedParent {
+    /// Its trust domain.
+    pub trust_domain: TrustDomain,
+    /// How to reach it.
+    pub settings: ParentSettings,
+}
+
+/// Reads the key and the file. A parent of the same trust domain becomes the `upstream`.
+pub(super) fn read(
+    file: &mut ConfigFile,
+    own: Option<&TrustDomain>,
+    upstream: &mut Option<Settings>,
+) -> Option<IsolatedParent> {
+    #[rustfmt::skip]
+    let path = file.optional(KEY, path(), "none",
+        "File that `chancery department enrol` wrote at the parent ([departments](departments.md#a-cluster-of-its-own)). It replaces `upstream.authority` and `upstream.parent`; an isolated department may have another upstream CA beside it. Keep the file.")?;
+    let enrolment = file.check(KEY, Enrolment::read(&path))?;
+    if own?.as_str() != enrolment.trust_domain {
+        let (name, wanted) = (&enrolment.department, &enrolment.trust_domain);
+        file.report(
+            "trust_domain",
+            format!("must be \"{wanted}\", the trust domain of department {name} in {KEY}"),
+        );
+        return None;
+    }
+    let is_isolated = enrolment.trust_domain != enrolment.parent_trust_domain;
+    if matches!(upstream, Some(Settings::Parent(_))) || upstream.is_some() && !is_isolated {
+        file.report(
+            "upstream.authority",
+            format!("cannot be combined with {KEY}, which names the parent; remove it"),
+        );
+        return None;
+    }
+    let settings = ParentSettings {
+        servers: enrolment.servers,
+        name: enrolment.department,
+        identity: ParentIdentity::Direct {
+            trust_bundle: path.clone(),
+            proof: Proof::Enrolment(path),
+        },
+    };
+    if !is_isolated {
+        *upstream = Some(Settings::Parent(settings));
+        return None;
+    }
+    let trust_domain = file.check(KEY, TrustDomain::parse(&enrolment.parent_trust_domain))?;
+    Some(IsolatedParent {
+        trust_domain,
+        settings,
+    })
+}

@@ -1,0 +1,124 @@
+//! `chancery.access.v1.Roles`: role bindings.
+
+use chancery_api::chancery::access::v1 as api;
+use chancery_api::chancery::access::v1::roles_server::Roles;
+use chancery_raft_store::model::{Binding, Role};
+use chancery_raft_store::{Command, Refusal};
+use chancery_sign_in::Verifier;
+use tonic::{Request, Response, Status};
+
+use crate::service::{Context, department, permit, propagation, sight, status};
+
+/// Serves `chancery.access.v1.Roles`.
+pub struct RolesService {
+    context: Context,
+    verifier: Verifier,
+}
+
+impl RolesService {
+    /// `verifier` knows the identity providers.
+    pub fn new(context: Context, verifier: Verifier) -> Self {
+        Self { context, verifier }
+    }
+
+    fn record(&self, message: Option<&api::Binding>) -> Result<Binding, Status> {
+        let message = message.ok_or_else(|| Status::invalid_argument("binding is missing"))?;
+        let mut roles = Role::ALL.into_iter();
+        let role = roles
+            .find(|role| role.as_str() == message.role)
+            .ok_or_else(|| {
+                let names = Role::ALL.map(Role::as_str).join(", ");
+                Status::invalid_argument(format!("the role must be one of {names}"))
+            })?;
+        if !message.department.is_empty() {
+            department::check_name(&message.department)?;
+        }
+        Ok(Binding {
+            subject: message.subject.clone(),
+            role: role.into(),
+            department: message.department.clone(),
+        })
+    }
+
+    fn subject(&self, text: &str) -> Result<String, Status> {
+        super::subject(
+            self.context.issuer.trust_domain(),
+            self.verifier.settings(),
+            text,
+        )
+    }
+}
+
+pub(super) fn message(binding: &Binding) -> api::Binding {
+    api::Binding {
+        subject: binding.subject.clone(),
+        role: binding.role().as_str().to_owned(),
+        department: binding.department.clone(),
+    }
+}
+
+#[tonic::async_trait]
+impl Roles for RolesService {
+    async fn bind(
+        &self,
+        request: Request<api::BindRequest>,
+    ) -> Result<Response<api::Binding>, Status> {
+        let actor = permit(&request)?.actor();
+        let mut binding = self.record(request.get_ref().binding.as_ref())?;
+        binding.subject = self.subject(&binding.subject)?;
+        let outcome = self
+            .context
+            .state
+            .write(actor, Command::Bind(binding.clone()))
+            .await?;
+        outcome
+            .accepted()
+            .map_err(|refusal| department::refused(refusal, &binding.department))?;
+        Ok(Response::new(message(&binding)))
+    }
+
+    async fn unbind(
+        &self,
+        request: Request<api::UnbindRequest>,
+    ) -> Result<Response<api::Binding>, Status> {
+        let (actor, state) = (permit(&request)?.actor(), &self.context.state);
+        let mut binding = self.record(request.get_ref().binding.as_ref())?;
+        // The provider of an existing binding may no longer be configured.
+        let sight = sight(&self.context, &request)?;
+        let exists = state
+            .local()
+            .access()
+            .bindings()
+            .any(|known| *known == binding);
+        if !exists || !sight.has_department(&binding.department) {
+            binding.subject = self.subject(&binding.subject)?;
+        }
+        let outcome = state.write(actor, Command::Unbind(binding.clone())).await?;
+        outcome.accepted().map_err(|refusal| match refusal {
+            Refusal::NotFound => Status::not_found(format!(
+                "{} does not have this role there; see `chancery role list`",
+                binding.subject
+            )),
+            refusal => status::refused(refusal, "role binding"),
+        })?;
+        Ok(propagation::wait(&self.context, Response::new(message(&binding))).await)
+    }
+
+    async fn list_bindings(
+        &self,
+        request: Request<api::ListBindingsRequest>,
+    ) -> Result<Response<api::ListBindingsResponse>, Status> {
+        let freshness = self.context.state.linearizable().await;
+        let (sight, wanted) = (
+            sight(&self.context, &request)?,
+            &request.get_ref().department,
+        );
+        let directory = self.context.state.local();
+        let bindings = directory.access().bindings();
+        let bindings = bindings
+            .filter(|binding| sight.has_department(&binding.department))
+            .filter(|binding| wanted.is_empty() || binding.department == *wanted);
+        let bindings = bindings.map(message).collect();
+        Ok(freshness.mark(Response::new(api::ListBindingsResponse { bindings })))
+    }
+}

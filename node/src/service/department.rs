@@ -1,0 +1,216 @@
+//! `chancery.department.v1.Departments`: administration of departments.
+
+use chancery_api::chancery::department::v1 as api;
+use chancery_api::chancery::department::v1::departments_server::Departments;
+use chancery_base::environment::random;
+use chancery_department::{enrol, health, observe, record};
+use chancery_raft_store::command::{DepartmentName, UpdateDepartment};
+use chancery_raft_store::model::Department;
+use chancery_raft_store::{Command, Directory, Refusal};
+use tonic::{Request, Response, Status};
+
+use super::{Context, permit, propagation, sight, status};
+
+pub(super) struct DepartmentsService(pub(super) Context);
+
+type Answer = Result<Response<api::Department>, Status>;
+
+impl DepartmentsService {
+    /// A department with its use. `is_own` if the whole cluster belongs to it.
+    fn message(
+        &self,
+        directory: &Directory,
+        department: &Department,
+        is_own: bool,
+    ) -> api::Department {
+        let Context { state, meter, .. } = &self.0;
+        let clock = state.consensus().clock();
+        let mut usage = observe::usage(directory, meter, department, is_own, clock.boottime());
+        let records = directory.departments().health();
+        for record in records.filter(|record| !is_own && department.has_server(&record.path)) {
+            let reports = health::reports(directory, record, clock.now_unix_ms().div_euclid(1000));
+            usage.clusters.extend(reports.into_iter().next());
+        }
+        api::Department {
+            usage: Some(usage),
+            ..record::message(department)
+        }
+    }
+
+    fn read(&self, name: &str) -> Answer {
+        let directory = self.0.state.local();
+        let department = directory
+            .departments()
+            .get(name)
+            .ok_or_else(|| refused(Refusal::NotFound, name))?;
+        Ok(Response::new(self.message(&directory, department, false)))
+    }
+
+    async fn write<T>(
+        &self,
+        request: &Request<T>,
+        name: &str,
+        command: Command,
+    ) -> Result<i64, Status> {
+        check_name(name)?;
+        let outcome = self
+            .0
+            .state
+            .write(permit(request)?.actor(), command)
+            .await?;
+        Ok(outcome
+            .accepted()
+            .map_err(|refusal| refused(refusal, name))?
+            .expires_at)
+    }
+
+    /// Writes a command that only names the department.
+    async fn act(
+        &self,
+        request: &Request<api::DepartmentName>,
+        command: fn(DepartmentName) -> Command,
+    ) -> Result<(), Status> {
+        let name = &request.get_ref().name;
+        self.write(
+            request,
+            name,
+            command(DepartmentName { name: name.clone() }),
+        )
+        .await
+        .map(drop)
+    }
+}
+
+#[tonic::async_trait]
+impl Departments for DepartmentsService {
+    async fn create_department(&self, request: Request<api::CreateDepartmentRequest>) -> Answer {
+        let own = self.0.state.local().departments().own().cloned();
+        let message = request.get_ref().department.clone().unwrap_or_default();
+        let above = own.as_ref().map_or("", |own| &own.prefix);
+        let draft = record::draft(self.0.issuer.trust_domain(), above, message);
+        let draft = Department {
+            page_key: random::<32>().to_vec(),
+            ..draft.map_err(Status::invalid_argument)?
+        };
+        let name = draft.name.clone();
+        self.write(&request, &name, Command::CreateDepartment(draft))
+            .await?;
+        self.read(&name)
+    }
+
+    async fn get_department(&self, request: Request<api::DepartmentName>) -> Answer {
+        let name = &request.get_ref().name;
+        check_name(name)?;
+        let freshness = self.0.state.linearizable().await;
+        if !sight(&self.0, &request)?.has_department(name) {
+            return Err(freshness.mark_error(refused(Refusal::NotFound, name)));
+        }
+        let own = {
+            let directory = self.0.state.local();
+            let own = directory
+                .departments()
+                .own()
+                .filter(|own| own.name == *name);
+            own.map(|own| Response::new(self.message(&directory, own, true)))
+        };
+        let found = self.read(name).or_else(|missing| own.ok_or(missing));
+        Ok(freshness.mark(found.map_err(|status| freshness.mark_error(status))?))
+    }
+
+    async fn list_departments(
+        &self,
+        request: Request<api::ListDepartmentsRequest>,
+    ) -> Result<Response<api::ListDepartmentsResponse>, Status> {
+        let freshness = self.0.state.linearizable().await;
+        let sight = sight(&self.0, &request)?;
+        let directory = self.0.state.local();
+        let seen = directory
+            .departments()
+            .all()
+            .filter(|d| sight.has_department(&d.name));
+        let own = directory.departments().own().filter(|_| sight.is_whole());
+        Ok(freshness.mark(Response::new(api::ListDepartmentsResponse {
+            departments: seen.map(|d| self.message(&directory, d, false)).collect(),
+            own: own.map(|own| self.message(&directory, own, true)),
+        })))
+    }
+
+    async fn update_department(&self, request: Request<api::UpdateDepartmentRequest>) -> Answer {
+        let api::UpdateDepartmentRequest {
+            name,
+            revision,
+            limits,
+        } = request.get_ref();
+        let limits = record::limits(
+            self.0.issuer.trust_domain(),
+            limits.clone().unwrap_or_default(),
+        );
+        let command = Command::UpdateDepartment(UpdateDepartment {
+            name: name.clone(),
+            revision: *revision,
+            limits: limits.map_err(Status::invalid_argument)?,
+        });
+        self.write(&request, name, command).await?;
+        self.read(name)
+    }
+
+    async fn suspend_department(&self, request: Request<api::DepartmentName>) -> Answer {
+        self.act(&request, Command::SuspendDepartment).await?;
+        let response = self.read(&request.get_ref().name)?;
+        Ok(propagation::wait(&self.0, response).await)
+    }
+
+    async fn resume_department(&self, request: Request<api::DepartmentName>) -> Answer {
+        self.act(&request, Command::ResumeDepartment).await?;
+        self.read(&request.get_ref().name)
+    }
+
+    async fn delete_department(&self, request: Request<api::DepartmentName>) -> Answer {
+        self.0.state.ensure_latest().await?;
+        let last = self.read(&request.get_ref().name);
+        self.act(&request, Command::DeleteDepartment).await?;
+        last
+    }
+
+    async fn enrol_department(
+        &self,
+        request: Request<api::EnrolDepartmentRequest>,
+    ) -> Result<Response<api::EnrolDepartmentResponse>, Status> {
+        let name = &request.get_ref().name;
+        check_name(name)?;
+        self.0.state.ensure_latest().await?;
+        let bundle = self.0.issuer.bundle();
+        let (enrolment, command) = {
+            let directory = self.0.state.local();
+            let department = directory
+                .departments()
+                .get(name)
+                .ok_or_else(|| refused(Refusal::NotFound, name))?;
+            enrol::prepare(&directory, &bundle, department, request.get_ref())
+                .map_err(Status::invalid_argument)?
+        };
+        let expires_at = self
+            .write(&request, name, Command::EnrolDepartment(command))
+            .await?;
+        Ok(Response::new(api::EnrolDepartmentResponse {
+            file: enrolment.to_json(),
+            nodes: enrolment.nodes,
+            trust_domain: enrolment.trust_domain,
+            expires_at,
+        }))
+    }
+}
+
+pub(super) fn check_name(name: &str) -> Result<(), Status> {
+    record::check_name(name).map_err(Status::invalid_argument)
+}
+
+/// The status of a refused command about this department.
+pub(super) fn refused(refusal: Refusal, name: &str) -> Status {
+    match refusal {
+        Refusal::NotFound => Status::not_found(format!(
+            "department {name} not found; see `chancery department list`"
+        )),
+        refusal => status::refused(refusal, &format!("department {name}")),
+    }
+}

@@ -1,0 +1,243 @@
+//! `chancery.department.v1.Estate`: a downstream cluster reports its health and receives its department's
+//! limits and the estate's bundles. An isolated department also reports its own bundle.
+//!
+//! Old state could undo a suspension in the downstream cluster. So a stream begins after a read barrier,
+//! and ends when this node loses its quorum.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chancery_api::chancery::department::v1 as api;
+use chancery_api::chancery::department::v1::estate_server::Estate;
+use chancery_conditions::catalogue::departments::DEPARTMENT_BUNDLE_REFUSED;
+use chancery_department::estate::{self, BUNDLE_BYTES_MAX, Bundles};
+use chancery_department::health;
+use chancery_issuance::authority::Issuer;
+use chancery_raft_store::command::SetDepartmentBundle;
+use chancery_raft_store::model::{ChildHealth, Department, FederatedBundle};
+use chancery_raft_store::{Actor, Command, Directory};
+use chancery_transport::Leaving;
+use futures::stream::BoxStream;
+use prost::Message as _;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::child_clusters::ChildStream;
+use super::{FIRST_REQUEST_TIMEOUT, STALE_LIMIT_MIN};
+use crate::service::bundle::convert;
+use crate::service::gate::CallAuthorization;
+use crate::service::{Context, actor, permit};
+
+/// How often a stream is checked, and how often it may read a report or repeat a write.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Changes within this time are sent together.
+const BATCH_WINDOW: Duration = Duration::from_millis(20);
+
+/// Converts the bundles of the estate.
+pub fn bundles(issuer: Issuer) -> Bundles {
+    Bundles {
+        parse: |message| convert::federated(message).map_err(|error| error.to_string()),
+        message: |bundle| convert::federated_message(bundle, None),
+        own: Arc::new(move || convert::own_message(&issuer.bundle(), None)),
+    }
+}
+
+pub(in crate::service) struct EstateService(pub(in crate::service) Context);
+
+#[tonic::async_trait]
+impl Estate for EstateService {
+    type AttachStream = BoxStream<'static, Result<api::AttachResponse, Status>>;
+
+    async fn attach(
+        &self,
+        request: Request<Streaming<api::AttachRequest>>,
+    ) -> Result<Response<Self::AttachStream>, Status> {
+        let context = self.0.clone();
+        let caller = permit(&request)?.downstream();
+        let caller =
+            caller.ok_or_else(|| Status::internal("caller is not a downstream workload"))?;
+        let (path, actor) = (caller.path().to_owned(), actor(&request)?);
+        let authorization = CallAuthorization::of(&context, &request)?;
+        let leaving = request.extensions().get::<Leaving>().cloned();
+        let mut requests = request.into_inner();
+        let first = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, requests.message()).await;
+        let first = first.map_err(|_| Status::deadline_exceeded("no first request"))??;
+        context.state.ensure_latest().await?;
+        let mut stream = EstateStream {
+            changes: context.child_clusters.estate_changes(),
+            counted: context.child_clusters.open_estate(&path)?,
+            bundles: bundles(context.issuer.clone()),
+            leaving: leaving.unwrap_or_default(),
+            context,
+            authorization,
+            actor,
+            requests,
+            sent: None,
+            health: None,
+            bundle: None,
+            read_from: Instant::now(),
+            write_from: Instant::now(),
+        };
+        stream.take(first.unwrap_or_default());
+        let responses = futures::stream::try_unfold(stream, |mut stream| async {
+            Ok(stream.next().await?.map(|response| (response, stream)))
+        });
+        Ok(Response::new(Box::pin(responses)))
+    }
+}
+
+struct EstateStream {
+    context: Context,
+    counted: ChildStream,
+    bundles: Bundles,
+    changes: watch::Receiver<()>,
+    authorization: CallAuthorization,
+    actor: Actor,
+    leaving: Leaving,
+    requests: Streaming<api::AttachRequest>,
+    sent: Option<api::AttachResponse>,
+    /// The last report, until it is recorded.
+    health: Option<ChildHealth>,
+    /// The last bundle of an isolated department.
+    bundle: Option<FederatedBundle>,
+    /// No request is read, and nothing is written, before these times.
+    read_from: Instant,
+    write_from: Instant,
+}
+
+impl EstateStream {
+    /// The next response; `None` if the cluster has disconnected.
+    async fn next(&mut self) -> Result<Option<api::AttachResponse>, Status> {
+        loop {
+            let response = self.response().await?;
+            if self.sent.as_ref() != Some(&response) {
+                return Ok(Some(self.sent.insert(response).clone()));
+            }
+            self.record().await;
+            let (requests, read_from) = (&mut self.requests, self.read_from);
+            let request = async {
+                tokio::time::sleep_until(read_from).await;
+                requests.message().await
+            };
+            tokio::select! {
+                () = self.leaving.told() => return Err(Status::unavailable("this node closes the connection; attach again")),
+                changed = self.changes.changed() => {
+                    changed.map_err(|_| Status::unavailable("this node is shutting down"))?;
+                    tokio::time::sleep(BATCH_WINDOW).await;
+                }
+                () = tokio::time::sleep(INTERVAL) => {}
+                request = request => match request {
+                    Ok(Some(request)) => self.take(request),
+                    Ok(None) | Err(_) => return Ok(None),
+                },
+            }
+        }
+    }
+
+    async fn response(&mut self) -> Result<api::AttachResponse, Status> {
+        if self
+            .context
+            .state
+            .age()
+            .is_none_or(|age| age >= STALE_LIMIT_MIN)
+        {
+            return Err(Status::unavailable(
+                "this node has no quorum; attach to another node",
+            ));
+        }
+        let (bundles, path, own) = (&self.bundles, self.counted.path(), (self.bundles.own)());
+        let read = |directory: &Directory| estate::response(directory, bundles, own.as_ref(), path);
+        let response = self.authorization.read(read).await;
+        response.map_err(|_| {
+            Status::unavailable("the caller's authorization has changed; attach again")
+        })
+    }
+
+    fn take(&mut self, request: api::AttachRequest) {
+        self.read_from = Instant::now() + INTERVAL;
+        let path = self.counted.path();
+        self.health = health::record(path, request.clusters);
+        let department = self
+            .context
+            .state
+            .local()
+            .departments()
+            .of_server(path)
+            .cloned();
+        let (Some(message), Some(department)) =
+            (request.bundle, department.filter(|d| d.is_isolated()))
+        else {
+            return;
+        };
+        let bundle = (self.bundles.parse)(&message).and_then(|bundle| check(&department, bundle));
+        let name = &department.name;
+        let cause = bundle
+            .as_ref()
+            .err()
+            .map(|why| format!("the bundle of department {name} is refused: {why}"));
+        DEPARTMENT_BUNDLE_REFUSED.set(name, cause);
+        self.bundle = bundle.ok();
+    }
+
+    /// Writes what the cluster has reported. A write that fails is repeated.
+    async fn record(&mut self) {
+        let (state, path) = (&self.context.state, self.counted.path());
+        let (bundle, health) = {
+            let directory = state.local();
+            if self.write_from > Instant::now()
+                || directory.cluster().feature_level < Department::FEATURE_LEVEL
+            {
+                return;
+            }
+            let is_active = directory
+                .departments()
+                .of_server(path)
+                .is_some_and(|d| !d.suspended);
+            let bundle = self
+                .bundle
+                .as_ref()
+                .filter(|b| is_active && !estate::is_stored(&directory, b));
+            let bundle = bundle
+                .zip(directory.downstream_entry(path))
+                .map(|(bundle, entry)| SetDepartmentBundle {
+                    entry_id: entry.id.clone(),
+                    bundle: bundle.clone(),
+                });
+            // The other stream of the cluster creates its record.
+            let is_known =
+                |health: &ChildHealth| directory.child(path, &health.cluster_id).is_some();
+            (bundle, self.health.clone().filter(is_known))
+        };
+        for command in bundle
+            .map(Command::SetDepartmentBundle)
+            .into_iter()
+            .chain(health.map(Command::NoteChildHealth))
+        {
+            self.write_from = Instant::now() + INTERVAL;
+            let is_health = matches!(command, Command::NoteChildHealth(_));
+            match state.write(&self.actor, command).await {
+                Ok(_) if is_health => self.health = None,
+                Ok(_) => {}
+                Err(status) => tracing::debug!(
+                    path,
+                    why = status.message(),
+                    "a report was not recorded; this is retried"
+                ),
+            }
+        }
+    }
+}
+
+fn check(department: &Department, bundle: FederatedBundle) -> Result<FederatedBundle, String> {
+    if bundle.trust_domain != department.trust_domain {
+        return Err(format!(
+            "it is of {}, not of {}",
+            bundle.trust_domain, department.trust_domain
+        ));
+    }
+    match bundle.encoded_len() <= BUNDLE_BYTES_MAX {
+        true => Ok(bundle),
+        false => Err(format!("it is larger than {BUNDLE_BYTES_MAX} bytes")),
+    }
+}
