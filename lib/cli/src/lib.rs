@@ -13,6 +13,10 @@ pub use man::write_man_pages;
 pub use reference::reference;
 pub use version::{commit, with_commit};
 
+/// The help heading of flags that all commands that call a server share. The reference lists them
+/// once.
+pub const CONNECTION_FLAGS: &str = "Connection flags";
+
 /// How users write a program's flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flags {

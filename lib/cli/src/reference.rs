@@ -2,8 +2,8 @@
 
 use clap::{Arg, ArgAction, Command};
 
-use crate::Flags;
 use crate::man::visible_subcommands;
+use crate::{CONNECTION_FLAGS, Flags};
 
 /// The page of `command` in `docs/reference`. `environment` has the name and the meaning of each
 /// environment variable that the program reads without a flag. Both are Markdown.
@@ -31,6 +31,7 @@ pub fn reference(command: Command, flags: Flags, environment: &[(&str, &str)]) -
         index(&root),
     ];
     blocks.extend(flag_table(&root, name, dashes));
+    blocks.extend(connection_section(&root, dashes));
     blocks.push("## Environment variables".to_owned());
     let variables = environment.iter();
     let variables = variables.map(|(name, meaning)| format!("| {name} | {meaning} |"));
@@ -139,11 +140,40 @@ fn arguments(command: &Command) -> impl Iterator<Item = &Arg> {
 
 fn flag_table(command: &Command, path: &str, dashes: &str) -> Option<String> {
     arguments(command).next()?;
-    let rows = arguments(command).map(|arg| {
-        let (name, meaning) = (spelling(arg, dashes), meaning(arg, path, dashes));
-        format!("| `{name}` | {} | {meaning} |", default(arg))
-    });
-    Some(table(&["flag or argument", "default", "description"], rows))
+    let (shared, own): (Vec<_>, Vec<_>) =
+        arguments(command).partition(|arg| is_connection_flag(arg));
+    let mut rows: Vec<_> = own.iter().map(|arg| flag_row(arg, path, dashes)).collect();
+    if !shared.is_empty() {
+        rows.push("| [connection flags](#connection-flags) |  | The server to call, and the credentials. |".to_owned());
+    }
+    Some(table(
+        &["flag or argument", "default", "description"],
+        rows.into_iter(),
+    ))
+}
+
+/// The flags that all commands that call a server share, if the program has any.
+fn connection_section(root: &Command, dashes: &str) -> Vec<String> {
+    let mut commands = descendants(root, root.get_name()).into_iter();
+    let found = commands.find(|(_, command)| arguments(command).any(is_connection_flag));
+    let Some((path, command)) = found else {
+        return Vec::new();
+    };
+    let shared = arguments(command).filter(|arg| is_connection_flag(arg));
+    let rows = shared.map(|arg| flag_row(arg, &path, dashes));
+    vec![
+        format!("## {CONNECTION_FLAGS}"),
+        table(&["flag", "default", "description"], rows),
+    ]
+}
+
+fn is_connection_flag(arg: &Arg) -> bool {
+    arg.get_help_heading() == Some(CONNECTION_FLAGS)
+}
+
+fn flag_row(arg: &Arg, path: &str, dashes: &str) -> String {
+    let (name, meaning) = (spelling(arg, dashes), meaning(arg, path, dashes));
+    format!("| `{name}` | {} | {meaning} |", default(arg))
 }
 
 /// `-name VALUE`, as users type it.

@@ -7,15 +7,16 @@ use std::time::Duration;
 use chancery_base::folders;
 use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::{Endpoint, Uri};
 
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::host::Host;
 
 /// SPIRE's default, which Chancery's server shares.
 pub(crate) const DEFAULT_SOCKET: &str = "/tmp/spire-server/private/api.sock";
 
-const SOCKET_VARIABLE: &str = "SPIRE_SERVER_PRIVATE_SOCKET";
+pub(crate) const SOCKET_VARIABLE: &str = "SPIRE_SERVER_PRIVATE_SOCKET";
 const TEMPLATE_VARIABLE: &str = "SPIRE_SERVER_PRIVATE_SOCKET_TEMPLATE";
 
 /// Longest wait for a connection.
@@ -77,7 +78,7 @@ pub(crate) async fn connect(socket: &Path) -> Result<Channel, CliError> {
     let endpoint = Endpoint::from_static("http://localhost");
     let connected = endpoint.connect_with_connector(connector);
     match tokio::time::timeout(CONNECT_DEADLINE, connected).await {
-        Ok(Ok(channel)) => Ok(channel),
+        Ok(Ok(channel)) => Ok(Channel::Socket(socket.to_owned(), channel)),
         Ok(Err(error)) => Err(unreachable(innermost(&error))),
         Err(_) => Err(unreachable(format!(
             "nothing accepted the connection within {} s",
@@ -204,7 +205,7 @@ mod tests {
         let stdout = server.stdout.take().unwrap();
         io::BufRead::read_line(&mut io::BufReader::new(stdout), &mut line).unwrap();
         assert_eq!(line, "listening\n");
-        let error = connect(&path).await.expect_err("it is nobody's");
+        let error = connect(&path).await.map(drop).expect_err("it is nobody's");
         let said = error.with_causes();
         for part in ["server runs as user 65534", "api.admin_socket"] {
             assert!(said.contains(part), "{said}");

@@ -8,6 +8,8 @@ use std::path::PathBuf;
 use chancery_base::printable;
 use chancery_identity::id::IdError;
 
+use crate::connect::innermost;
+use crate::network::NoNode;
 use crate::text::code_name;
 
 /// Why a command failed. `CliError::with_causes` returns the whole text.
@@ -132,19 +134,22 @@ pub enum CliError {
         /// The system's reason.
         cause: String,
     },
+    /// No node could be called over the network, so nothing was sent.
+    #[error("{0}")]
+    NoNode(String),
     /// The connection was lost during a call, so the effect of the call is unknown.
-    #[error("lost the connection to the server at unix:{}: {cause}", socket.display())]
+    #[error("lost the connection to the server at {server}: {cause}")]
     Lost {
-        /// Path of the socket.
-        socket: PathBuf,
+        /// `unix:PATH` or `HOST:PORT`.
+        server: String,
         /// The transport's reason.
         cause: String,
     },
     /// The call timed out, so its effect is unknown.
-    #[error("no answer from the server at unix:{} within {seconds} s", socket.display())]
+    #[error("no answer from the server at {server} within {seconds} s")]
     NoAnswer {
-        /// Path of the socket.
-        socket: PathBuf,
+        /// `unix:PATH` or `HOST:PORT`.
+        server: String,
         /// The limit.
         seconds: u64,
     },
@@ -194,6 +199,29 @@ impl CliError {
         move |error| CliError::While {
             doing: doing.to_owned(),
             source: Box::new(error),
+        }
+    }
+
+    /// The error for a call to `server` that ended with `status`.
+    pub(crate) fn of_call(server: String, status: tonic::Status) -> CliError {
+        // A status that the server sent has no source. One of the transport always has.
+        let Some(cause) = std::error::Error::source(&status) else {
+            return CliError::Refused(Box::new(status));
+        };
+        match cause.downcast_ref::<NoNode>() {
+            Some(error) => CliError::NoNode(error.to_string()),
+            None => CliError::Lost {
+                server,
+                cause: innermost(cause),
+            },
+        }
+    }
+
+    /// The error below all [`CliError::While`].
+    pub(crate) fn root(&self) -> &CliError {
+        match self {
+            CliError::While { source, .. } => source.root(),
+            error => error,
         }
     }
 

@@ -84,6 +84,20 @@ pub(crate) fn duration(text: &str) -> Result<Duration, DurationError> {
     parse_duration(text)
 }
 
+/// clap's value parser for a duration, in seconds and rounded up.
+pub(crate) fn seconds(text: &str) -> Result<u32, String> {
+    let duration = duration(text).map_err(|error| error.to_string())?;
+    let seconds = duration.as_secs() + u64::from(duration.subsec_nanos() > 0);
+    u32::try_from(seconds).map_err(|_| "is too long".to_owned())
+}
+
+/// The values of a repeated flag; `None` without the flag. An empty value adds nothing, so
+/// `-audience ""` is an empty list.
+pub(crate) fn values(flag: &[String]) -> Option<Vec<String>> {
+    let values = flag.iter().filter(|value| !value.is_empty());
+    (!flag.is_empty()).then(|| values.cloned().collect())
+}
+
 /// The name and the value of `-name`, `--name`, `-name=value` or `--name=value`.
 fn split_flag(arg: &str) -> Option<(&str, Option<&str>)> {
     let name = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-'))?;

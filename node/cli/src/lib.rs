@@ -7,8 +7,9 @@
 //! A command line passes through these modules:
 //!
 //! 1. `flags` rewrites SPIRE's spelling of flags for clap, which parses them.
-//! 2. `verbs` has one module for each noun. A verb calls a server through `session`, which
-//!    `connect` finds.
+//! 2. `verbs` has one module for each noun. A verb calls a server through `session`. `target`
+//!    chooses the server: an admin socket (`connect`), or a cluster on the `network`, which one of
+//!    the `contexts` may describe.
 //! 3. A verb that needs the server's own code goes as a [`LocalVerb`] to the function that [`main`]
 //!    received.
 //! 4. [`output`], [`text`] and `paint` format the result.
@@ -18,24 +19,30 @@
 //! - Results go to standard output, everything else to standard error.
 //! - Called as `spire-server`, the program behaves like SPIRE's command where the two differ.
 //! - The exit code is 0 or 1, and 127 for an unknown noun, as with SPIRE.
+//! - A write that a node may have applied is never sent again.
 //! - No call takes longer than `session::CALL_DEADLINE`.
 //! - Warnings that a server sends with a response are always shown: old state, or a ban that is not
 //!   in force on every node yet.
 
 mod batch;
 mod bundle_file;
+mod channel;
 mod connect;
+mod contexts;
 mod error;
 mod filter;
 mod flags;
 mod host;
 mod input;
 mod local_verb;
+mod network;
 mod notices;
 pub mod output;
 mod paint;
+mod part_file;
 mod progress;
 mod session;
+mod target;
 pub mod text;
 mod verbs;
 mod zone;
@@ -60,9 +67,9 @@ pub use local_verb::{
 pub use session::Format;
 pub use verbs::dev::{Dev, DevKeys};
 use verbs::{
-    agent, audit, backup, bundle, cluster, completion, debug, entry, federation, healthcheck, hsm,
-    issuance, k8s, localauthority, logger, man, migrate, mint, oidc, server, swarm, token,
-    upstreamauthority,
+    agent, audit, backup, bundle, cluster, completion, context, debug, department, entry,
+    federation, healthcheck, hsm, issuance, k8s, localauthority, logger, login, man, migrate, mint,
+    oidc, role, server, signin, swarm, token, upstreamauthority, whoami,
 };
 
 /// Runs one command line, program name first, with the process's streams and environment. Returns
@@ -87,6 +94,8 @@ pub fn read_as_every_input(bytes: &[u8]) {
     audit::read_as_every_input(bytes);
     entry::read_as_every_input(bytes);
     federation::read_as_input(bytes);
+    contexts::read_as_input(bytes);
+    login::read_as_every_input(bytes);
     bundle_file::read_as_every_input(bytes);
     mint::read_as_token(bytes);
     swarm::read_as_every_input(bytes);
@@ -191,6 +200,35 @@ enum Noun {
             chancery swarm revoke research -task survey"
     )]
     Swarm(swarm::Verb),
+    /// Departments: parts of the estate that teams manage themselves
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  \
+            chancery department create payments -dnsSuffix payments.example.org\n  \
+            chancery department show payments"
+    )]
+    Department(department::Verb),
+    /// Roles of people, groups, CI jobs and programs
+    #[command(
+        subcommand,
+        after_help = "Example:\n  chancery role bind editor -group team-a -department payments"
+    )]
+    Role(role::Verb),
+    /// Contexts: named clusters that commands call over the network
+    #[command(
+        subcommand,
+        after_help = "Example:\n  chancery context add prod -server chancery.example.org:8081 -trustBundle bundle.pem -use"
+    )]
+    Context(context::Verb),
+    /// Signs in to a cluster with an identity provider
+    Login(login::Login),
+    /// Ends your sign-in, and deletes its key
+    Logout(login::Logout),
+    /// Shows your identity and your roles
+    Whoami(whoami::Whoami),
+    /// Sign-ins of all people and CI jobs
+    #[command(subcommand, after_help = "Example:\n  chancery signin list")]
+    Signin(signin::Verb),
     /// Identities of pods in Kubernetes
     #[command(subcommand, after_help = "Example:\n  chancery k8s check shop/web-0")]
     K8s(k8s::Verb),
@@ -314,6 +352,13 @@ fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<
         Noun::Jwt(verb) => verb.run(host),
         Noun::Wit(verb) => verb.run(host),
         Noun::Swarm(verb) => verb.run(host),
+        Noun::Department(verb) => verb.run(host),
+        Noun::Role(verb) => verb.run(host),
+        Noun::Context(verb) => verb.run(host),
+        Noun::Login(verb) => verb.run(host),
+        Noun::Logout(verb) => verb.run(host),
+        Noun::Whoami(verb) => verb.run(host),
+        Noun::Signin(verb) => verb.run(host),
         Noun::K8s(verb) => verb.run(host),
         Noun::Oidc(verb) => verb.run(host),
         Noun::Localauthority(kind) => kind.run(host),

@@ -7,7 +7,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::text;
 
-const STALE: &str = "chancery-stale";
+pub(crate) const STALE: &str = "chancery-stale";
 const HOLDS_EVERYWHERE: &str = "chancery-holds-everywhere";
 const HOLDS_BY: &str = "chancery-holds-by";
 const MISSING: &str = "chancery-missing";

@@ -2,7 +2,7 @@
 //! in the chosen format.
 
 use std::future::Future;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use chancery_client::wire;
@@ -10,13 +10,14 @@ use clap::{Args, ValueEnum};
 use prost::Message;
 use serde::Serialize;
 use tonic::metadata::MetadataMap;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::connect::{self, DEFAULT_SOCKET};
+use crate::channel::Channel;
+use crate::connect;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::paint::Paint;
+use crate::target::{Scope, Target, TargetFlags};
 use crate::zone::Zone;
 use crate::{notices, output};
 
@@ -29,20 +30,11 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// Flags that every verb has.
 #[derive(Debug, Args)]
 pub(crate) struct Common {
-    /// Path to the server's admin socket; SPIRE_SERVER_PRIVATE_SOCKET replaces the default
-    #[arg(long = "socketPath", value_name = "PATH", default_value = DEFAULT_SOCKET)]
-    socket_path: PathBuf,
-    /// Name that replaces %i in the socket path of the variable SPIRE_SERVER_PRIVATE_SOCKET_TEMPLATE
-    #[arg(
-        long,
-        value_name = "NAME",
-        default_value = "",
-        hide_default_value = true
-    )]
-    instance: String,
+    #[command(flatten)]
+    pub(crate) target: TargetFlags,
     /// Output format
     #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Pretty)]
-    output: Format,
+    pub(crate) output: Format,
 }
 
 /// The format of results.
@@ -61,7 +53,7 @@ pub enum Format {
 pub(crate) struct Session<'h, 'p> {
     host: &'h mut Host<'p>,
     format: Format,
-    socket: PathBuf,
+    target: Target,
     /// Messages from the trailers of the last response.
     notices: Vec<String>,
 }
@@ -76,27 +68,63 @@ impl<'h, 'p> Session<'h, 'p> {
         host: &'h mut Host<'p>,
         verb: impl AsyncFnOnce(&mut Session<'h, 'p>) -> Result<T, CliError>,
     ) -> Result<T, CliError> {
+        let target = common.target.resolve(Scope::Cluster, host)?;
+        Self::run_at(target, common.output, host, verb)
+    }
+
+    /// [`Session::run`] for a verb that is about the node that it calls. Over the network, it stays
+    /// on one node, and names that node on standard error.
+    ///
+    /// # Errors
+    /// As [`Session::run`].
+    pub(crate) fn run_on_one_node<T>(
+        common: &Common,
+        host: &'h mut Host<'p>,
+        verb: impl AsyncFnOnce(&mut Session<'h, 'p>) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        let target = common.target.resolve(Scope::OneNode, host)?;
+        Self::run_at(target, common.output, host, verb)
+    }
+
+    /// [`Session::run`] with a target that the caller has chosen.
+    ///
+    /// # Errors
+    /// The errors of `verb`.
+    pub(crate) fn run_at<T>(
+        target: Target,
+        format: Format,
+        host: &'h mut Host<'p>,
+        verb: impl AsyncFnOnce(&mut Session<'h, 'p>) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(CliError::Runtime)?;
-        let socket = connect::socket(&common.socket_path, &common.instance, host)?;
         let mut session = Session {
             host,
-            format: common.output,
-            socket,
+            format,
+            target,
             notices: Vec::new(),
         };
-        runtime.block_on(verb(&mut session))
+        let result = runtime.block_on(verb(&mut session));
+        // A name lookup that hangs must not keep the process alive.
+        runtime.shutdown_background();
+        match &session.target {
+            Target::Socket(_) => result,
+            Target::Remote(remote) => remote.finish(result, session.host),
+        }
     }
 
     /// Connects to the server. Verbs check their flags first, so that an error in them does not
     /// need a server.
     ///
     /// # Errors
-    /// [`CliError::Unreachable`].
+    /// [`CliError::Unreachable`], [`CliError::NoNode`].
     pub(crate) async fn channel(&self) -> Result<Channel, CliError> {
-        connect::connect(&self.socket).await
+        match &self.target {
+            Target::Socket(path) => connect::connect(path).await,
+            Target::Remote(remote) => remote.channel().await,
+        }
     }
 
     /// Waits for a call and returns its response. Messages from its trailers go to standard error,
@@ -118,7 +146,7 @@ impl<'h, 'p> Session<'h, 'p> {
                 Err(self.failure(status))
             }
             Err(_) => Err(CliError::NoAnswer {
-                socket: self.socket.clone(),
+                server: self.server(),
                 seconds: CALL_DEADLINE.as_secs(),
             }),
         }
@@ -136,19 +164,23 @@ impl<'h, 'p> Session<'h, 'p> {
 
     /// The error for a call that ended with `status`.
     pub(crate) fn failure(&self, status: Status) -> CliError {
-        // A status that the server sent has no source. One of the transport always has.
-        match std::error::Error::source(&status) {
-            Some(cause) => CliError::Lost {
-                socket: self.socket.clone(),
-                cause: connect::innermost(cause),
-            },
-            None => CliError::Refused(Box::new(status)),
+        CliError::of_call(self.server(), status)
+    }
+
+    /// The server of the last call, for messages: `unix:PATH` or `HOST:PORT`.
+    pub(crate) fn server(&self) -> String {
+        match &self.target {
+            Target::Socket(path) => format!("unix:{}", path.display()),
+            Target::Remote(remote) => remote.network.server(),
         }
     }
 
-    /// The path of the server's socket.
-    pub(crate) fn socket(&self) -> &Path {
-        &self.socket
+    /// The path of the admin socket; `None` over the network.
+    pub(crate) fn socket(&self) -> Option<&Path> {
+        match &self.target {
+            Target::Socket(path) => Some(path),
+            Target::Remote(_) => None,
+        }
     }
 
     /// The output format.

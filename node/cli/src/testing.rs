@@ -70,9 +70,9 @@ impl Answer {
 
 /// The state that the server's thread shares with the test.
 #[derive(Default)]
-struct Script {
-    answers: VecDeque<Answer>,
-    requests: Vec<Bytes>,
+pub(crate) struct Script {
+    pub(crate) answers: VecDeque<Answer>,
+    pub(crate) requests: Vec<Bytes>,
 }
 
 /// A server on its own socket. It stops when it is dropped.
@@ -214,7 +214,7 @@ async fn serve(listener: UnixListener, script: Arc<Mutex<Script>>) {
 
 type Body = StreamBody<stream::Iter<std::vec::IntoIter<Result<Frame<Bytes>, Infallible>>>>;
 
-async fn answer(
+pub(crate) async fn answer(
     request: Request<Incoming>,
     script: &Mutex<Script>,
 ) -> Result<Response<Body>, io::Error> {
@@ -285,11 +285,11 @@ pub fn run_as_spire(words: &[&str], run_local: RunLocal<'_>) -> Outcome {
     )
 }
 
-fn no_local_verbs(verb: LocalVerb, _: &mut Host<'_>) -> anyhow::Result<()> {
+pub(crate) fn no_local_verbs(verb: LocalVerb, _: &mut Host<'_>) -> anyhow::Result<()> {
     anyhow::bail!("this test does not carry out {verb:?}")
 }
 
-fn run_in(
+pub(crate) fn run_in(
     program: &str,
     words: &[&str],
     input: &str,

@@ -6,6 +6,8 @@ use chancery_api::spire::api::types::{Selector, Spiffeid};
 use chancery_base::printable;
 use time::OffsetDateTime;
 
+use crate::paint::{Paint, Tone};
+
 /// Go's name of a gRPC status code, as in SPIRE's messages.
 pub(crate) fn code_name(code: i32) -> String {
     const NAMES: [&str; 17] = [
@@ -130,6 +132,39 @@ pub fn relative(unix_s: i64, now_unix_s: i64) -> String {
     } else {
         format!("{distance} ago")
     }
+}
+
+/// One line `label : value` for each field, with aligned colons. Control characters in values are
+/// escaped.
+pub(crate) fn fields(fields: &[(&str, String)], paint: Paint) -> String {
+    let width = fields.iter().map(|(label, _)| label.len() + 1).max();
+    let line = |(label, value): &(&str, String)| {
+        format!(
+            "{}{}\n",
+            paint.label(label, width.unwrap_or(0)),
+            printable(value)
+        )
+    };
+    fields.iter().map(line).collect()
+}
+
+/// `text`, or `otherwise` if it is empty.
+pub(crate) fn or(text: &str, otherwise: &str) -> String {
+    if text.is_empty() { otherwise } else { text }.to_owned()
+}
+
+/// A [`table`] with a row of headings.
+pub(crate) fn headed_table(
+    headings: &[&str],
+    rows: impl IntoIterator<Item = Vec<String>>,
+    paint: Paint,
+) -> String {
+    let headings = headings.iter().map(|heading| (*heading).to_owned());
+    let rows: Vec<_> = [headings.collect()].into_iter().chain(rows).collect();
+    painted_table(&rows, |row, _, cell| match row {
+        0 => paint.apply(Tone::Strong, cell),
+        _ => cell.to_owned(),
+    })
 }
 
 /// A table: columns as wide as their widest cell, with two spaces between them. Control characters

@@ -1,7 +1,8 @@
 //! `cluster children` and `cluster retire-child`.
 
 use chancery_api::chancery::cluster::v1::{
-    Child, ChildCa, ListChildrenResponse, RetireChildRequest, RetireChildResponse,
+    Child, ChildCa, ClusterReport, Condition, ListChildrenResponse, RetireChildRequest,
+    RetireChildResponse,
 };
 
 use crate::testing::{Answer, FakeServer};
@@ -100,4 +101,61 @@ fn cluster_retire_child_prints_how_long_it_can_sign() {
     assert!(!refused.success && refused.err.contains("entry e still makes it"));
     let asked: RetireChildRequest = server.request(0);
     assert_eq!(asked.child, CLUSTER);
+}
+
+fn report(id: &str, parent: &str) -> ClusterReport {
+    ClusterReport {
+        cluster_id: id.into(),
+        parent_cluster_id: parent.into(),
+        department: "pay".into(),
+        trust_domain: "example.org".into(),
+        health: "healthy".into(),
+        nodes: 3,
+        ready_nodes: 2,
+        entries: 40,
+        agents: 5,
+        age_seconds: 7,
+        ..ClusterReport::default()
+    }
+}
+
+#[test]
+fn cluster_children_with_reports_prints_each_once_in_a_tree() {
+    let mut list = children();
+    let parents = [
+        ("a", ""),
+        ("c", "b"),
+        ("b", "a"),
+        ("d", "a"),
+        ("x", "y"),
+        ("y", "x"),
+    ];
+    list.children[0].reports = parents.map(|(id, parent)| report(id, parent)).into();
+    list.children[0].reports[1].conditions.push(Condition {
+        name: "disk_low".into(),
+        severity: "warning".into(),
+        cause: "full\u{1b}[2J".into(),
+        ..Condition::default()
+    });
+    let server = FakeServer::start([Answer::ok(LIST, &list), Answer::ok(LIST, &list)]);
+
+    let page = server.run("cluster children").out;
+    let expected = "
+CLUSTER  DEPARTMENT  TRUST DOMAIN  HEALTH   READY NODES  ENTRIES  AGENTS  REPORTED
+a        pay         example.org   healthy  2 of 3       40       5       7 s ago
+└─ b     pay         example.org   healthy  2 of 3       40       5       7 s ago
+   └─ c  pay         example.org   healthy  2 of 3       40       5       7 s ago
+└─ d     pay         example.org   healthy  2 of 3       40       5       7 s ago
+x        pay         example.org   healthy  2 of 3       40       5       7 s ago
+└─ y     pay         example.org   healthy  2 of 3       40       5       7 s ago
+
+Conditions:
+- c: disk_low (warning): full\\u{1b}[2J
+";
+    assert!(page.ends_with(expected), "{page}");
+
+    let json = server.run("cluster children -output json").out;
+    let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+    assert_eq!(json[0]["reports"][1]["conditions"][0]["name"], "disk_low");
+    assert!(json[1].get("reports").is_none());
 }

@@ -15,6 +15,26 @@ const ENVIRONMENT: &[(&str, &str)] = &[
         "Path of the admin socket for `-instance NAME`, with `%i` in place of the name.",
     ),
     (
+        "`CHANCERY_SERVER`, `CHANCERY_CONTEXT`, `CHANCERY_TRUST_BUNDLE`",
+        "Defaults of `-server`, `-context` and `-trustBundle`; see [which server a command calls](../sign-in.md#which-server-a-command-calls).",
+    ),
+    (
+        "`SPIFFE_ENDPOINT_SOCKET`",
+        "Default of `-workloadSocket` for commands that use no context.",
+    ),
+    (
+        "`XDG_CONFIG_HOME`, `HOME`",
+        "Contexts and the keys of sign-ins are in `$XDG_CONFIG_HOME/chancery`, or else in `~/.config/chancery`.",
+    ),
+    (
+        "`BROWSER`",
+        "Command with which `chancery login` opens a URL.",
+    ),
+    (
+        "`ACTIONS_ID_TOKEN_REQUEST_URL`, `ACTIONS_ID_TOKEN_REQUEST_TOKEN`",
+        "Set by GitHub Actions: where `chancery login` gets the job's token.",
+    ),
+    (
         "`NO_COLOR`",
         "Any value turns colours off, as `TERM=dumb` does.",
     ),
@@ -25,11 +45,11 @@ const ENVIRONMENT: &[(&str, &str)] = &[
     ("`TZ`", "Time zone of dates that are printed in local time."),
     (
         "`HTTPS_PROXY`, `HTTP_PROXY`, `NO_PROXY`",
-        "Proxies for the server's requests to [outside services](../outside-services.md).",
+        "Proxies for the server's requests to [outside services](../outside-services.md), and for commands that call a cluster or an identity provider.",
     ),
     (
         "`SSL_CERT_FILE`, `SSL_CERT_DIR`",
-        "CA certificates that the server trusts for outside services, instead of those of the host.",
+        "CA certificates that the server and `chancery login` trust for outside services, instead of those of the host.",
     ),
     (
         "`CREDENTIALS_DIRECTORY`",

@@ -8,10 +8,10 @@ use chancery_api::spire::api::server::bundle::v1::{
 };
 use chancery_api::spire::api::types::Bundle;
 use clap::{Args, Subcommand};
-use tonic::transport::Channel;
 
 use crate::batch::failed;
 use crate::bundle_file::{self, Form};
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};

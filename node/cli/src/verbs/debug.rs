@@ -29,7 +29,7 @@ pub(crate) struct GetInfo {
 impl Verb {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
         let Verb::Getinfo(verb) = self;
-        Session::run(&verb.common, host, async |session| {
+        Session::run_on_one_node(&verb.common, host, async |session| {
             let mut client = DebugClient::new(session.channel().await?)
                 .max_decoding_message_size(ANSWER_BYTES_MAX);
             let info = session

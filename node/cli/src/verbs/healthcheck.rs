@@ -25,7 +25,7 @@ pub(crate) struct Healthcheck {
 
 impl Healthcheck {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
-        Session::run(&self.common, host, async |session| {
+        Session::run_on_one_node(&self.common, host, async |session| {
             self.check(session).await
         })
     }

@@ -73,7 +73,7 @@ impl Verb {
             Verb::Bench(verb) => LocalVerb::HsmBench(verb).run(host, run_local),
             Verb::Keys(verb) => verb.run(host),
             Verb::Adopt(verb) => verb.run(host),
-            Verb::Retry(verb) => Session::run(&verb.common, host, async |session| {
+            Verb::Retry(verb) => Session::run_on_one_node(&verb.common, host, async |session| {
                 verb.retry(session).await
             }),
         }

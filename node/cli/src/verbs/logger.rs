@@ -6,8 +6,8 @@ use chancery_api::spire::api::server::logger::v1::{
 };
 use chancery_api::spire::api::types::{LogLevel, Logger};
 use clap::{Args, Subcommand};
-use tonic::transport::Channel;
 
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::session::{Common, Session, request};
@@ -54,7 +54,7 @@ impl Verb {
             Verb::Get(verb) | Verb::Reset(verb) => &verb.common,
             Verb::Set(verb) => &verb.common,
         };
-        Session::run(common, host, async |session| {
+        Session::run_on_one_node(common, host, async |session| {
             let logger = match &self {
                 Verb::Get(_) => {
                     let mut client = client(session).await?;

@@ -5,9 +5,9 @@ use chancery_api::spire::api::server::localauthority::v1::{
     RevokeX509UpstreamAuthorityRequest, TaintX509UpstreamAuthorityRequest,
 };
 use clap::{Args, Subcommand};
-use tonic::transport::Channel;
 
 use super::localauthority::downstream::warn_without_root;
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};

@@ -13,8 +13,8 @@ use chancery_api::spire::api::types::{Agent, AgentMask, SelectorMatch, Spiffeid}
 use chancery_base::printable;
 use clap::{Args, Subcommand};
 use time::format_description::parse_borrowed;
-use tonic::transport::Channel;
 
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::paint::{Paint, Tone};

@@ -162,6 +162,7 @@ impl Stream {
                 }
                 Err(
                     error @ (CliError::Lost { .. }
+                    | CliError::NoNode(_)
                     | CliError::NoAnswer { .. }
                     | CliError::Refused(_)),
                 ) if self.follow => {

@@ -13,9 +13,9 @@ use chancery_base::environment::Stopwatch;
 use chancery_base::printable;
 use clap::Args;
 use tokio::task::JoinSet;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::input;
 use crate::session::{ANSWER_BYTES_MAX, CALL_DEADLINE, Common, Session, request};

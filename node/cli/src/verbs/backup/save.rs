@@ -3,9 +3,7 @@
 //! The backup is written to a temporary file beside `-file`, readable by its owner alone. It is
 //! synced and verified before it gets its name, so a file with that name is always complete.
 
-use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +14,7 @@ use tonic::Streaming;
 
 use crate::error::CliError;
 use crate::host::Host;
+use crate::part_file::Part;
 use crate::session::{Common, Format, Session, request};
 use crate::text::size;
 
@@ -82,7 +81,7 @@ impl ReceivedBackup {
 impl Save {
     /// Receives a backup from the server.
     pub(super) fn receive(self, host: &mut Host<'_>) -> Result<ReceivedBackup, CliError> {
-        Session::run(&self.common, host, async |session| {
+        Session::run_on_one_node(&self.common, host, async |session| {
             check_free(&self.file, self.force)?;
             let mut client = BackupClient::new(session.channel().await?);
             let mut part = Part::create(&self.file)?;
@@ -125,7 +124,7 @@ async fn write_chunks(
             Ok(Err(status)) => return Err(session.failure(status)),
             Err(_) => {
                 return Err(CliError::NoAnswer {
-                    socket: session.socket().to_owned(),
+                    server: session.server(),
                     seconds: CHUNK_DEADLINE.as_secs(),
                 });
             }
@@ -143,97 +142,4 @@ async fn write_chunks(
         session.err(&format!("\r{} received\n", size(bytes)))?;
     }
     Ok(())
-}
-
-/// The temporary file, `.part` behind the name that it will get.
-#[derive(Debug)]
-struct Part {
-    path: PathBuf,
-    file: File,
-    kept: bool,
-}
-
-impl Part {
-    fn create(of: &Path) -> Result<Self, CliError> {
-        let mut name = of.file_name().unwrap_or_default().to_owned();
-        name.push(".part");
-        let path = of.with_file_name(name);
-        // Always a new file. An existing one may belong to another user, or be a link to another
-        // place.
-        let removed = match fs::remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        };
-        let file = removed.and_then(|()| {
-            OpenOptions::new()
-                .write(true)
-                .create_new(true)
-                .mode(0o600)
-                .open(&path)
-        });
-        match file {
-            Ok(file) => Ok(Self {
-                path,
-                file,
-                kept: false,
-            }),
-            Err(source) => Err(CliError::Write { path, source }),
-        }
-    }
-
-    fn write_error(&self) -> impl Fn(std::io::Error) -> CliError + use<> {
-        let path = self.path.clone();
-        move |source| CliError::Write {
-            path: path.clone(),
-            source,
-        }
-    }
-
-    /// Renames the file to `name` and syncs the folder.
-    fn keep(mut self, name: &Path) -> Result<(), CliError> {
-        fs::rename(&self.path, name).map_err(self.write_error())?;
-        self.kept = true;
-        let folder = match name.parent() {
-            Some(folder) if !folder.as_os_str().is_empty() => folder,
-            _ => Path::new("."),
-        };
-        File::open(folder)
-            .and_then(|folder| folder.sync_all())
-            .map_err(self.write_error())
-    }
-}
-
-impl Drop for Part {
-    fn drop(&mut self) {
-        if !self.kept {
-            // If it cannot be removed, its name still shows that it is not a backup.
-            let _ = fs::remove_file(&self.path);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::{MetadataExt as _, symlink};
-
-    use super::*;
-
-    #[test]
-    fn create_part_that_exists_writes_to_a_new_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let (name, other) = (dir.path().join("b"), dir.path().join("other"));
-        let path = dir.path().join("b.part");
-        fs::write(&other, "other").unwrap();
-        symlink(&other, &path).unwrap();
-        let mut part = Part::create(&name).unwrap();
-        part.file.write_all(b"backup").unwrap();
-        drop(part);
-        assert_eq!(fs::read(&other).unwrap(), b"other");
-        fs::hard_link(&other, &path).unwrap();
-        let part = Part::create(&name).unwrap();
-        assert_eq!(part.file.metadata().unwrap().mode() & 0o777, 0o600);
-        part.keep(&name).unwrap();
-        assert_eq!(fs::read(&other).unwrap(), b"other");
-        assert_eq!(fs::read(&name).unwrap(), b"");
-    }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{ChangeMembersRequest, Member, StatusResponse};
 use clap::Args;
-use tonic::transport::Channel;
 
 use super::{client, get_status};
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::output;
@@ -172,7 +172,11 @@ async fn carry_out(
             let status = match get_status(session, client).await {
                 Ok(status) => status,
                 // The node that received the request was removed by it.
-                Err(CliError::Lost { .. }) if change.remove.contains(&this) => return Ok(()),
+                Err(CliError::Lost { .. } | CliError::NoNode(_))
+                    if change.remove.contains(&this) =>
+                {
+                    return Ok(());
+                }
                 Err(error) => return Err(error),
             };
             let steps = steps_left(&status, &change);

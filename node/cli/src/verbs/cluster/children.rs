@@ -6,9 +6,9 @@ use chancery_api::chancery::cluster::v1::{
 use clap::Args;
 use serde::Serialize;
 
-use super::client;
 use super::pretty::{headings, painted};
 use super::report::present;
+use super::{client, tree};
 use crate::error::CliError;
 use crate::output;
 use crate::paint::{Paint, Tone};
@@ -58,6 +58,8 @@ struct ChildReport<'a> {
     node_id: Option<&'a str>,
     has_entry: bool,
     lacks_root: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    reports: Vec<serde_json::Value>,
 }
 
 #[derive(Debug, Serialize)]
@@ -87,6 +89,7 @@ impl<'a> From<&'a Child> for ChildReport<'a> {
             node_id: present(&child.node_id),
             has_entry: child.has_entry,
             lacks_root: child.lacks_root,
+            reports: child.reports.iter().map(tree::json).collect(),
         }
     }
 }
@@ -106,7 +109,9 @@ impl Children {
         } else if children.is_empty() {
             "No clusters below.\n".to_owned()
         } else {
+            let reports = children.iter().map(|child| &child.reports[..]);
             table(&children, session.now_unix_s(), session.paint())
+                + &tree::page(reports, session.paint())
         };
         session.out(&text)
     }

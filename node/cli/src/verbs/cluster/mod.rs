@@ -10,14 +10,15 @@ mod clock;
 mod conditions;
 mod pretty;
 mod report;
+pub(crate) mod tree;
 
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{
     CreateTokenRequest, StatusRequest, StatusResponse, TransferLeaderRequest, UpdateMemberRequest,
 };
 use clap::{Args, Subcommand};
-use tonic::transport::Channel;
 
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::local_verb::{ClusterInit, ClusterRecover, ClusterRejoin, LocalVerb, RunLocal};
@@ -52,7 +53,7 @@ pub(crate) enum Verb {
     Update(Update),
     /// Transfers leadership to another voter
     TransferLeader(TransferLeader),
-    /// Lists downstream clusters and servers, with their certificates and last contact
+    /// Lists downstream clusters and servers, with their certificates, last contact and health
     Children(children::Children),
     /// Retires a downstream cluster that no longer runs: removes its JWT keys from the trust bundle
     RetireChild(children::RetireChild),
@@ -162,16 +163,16 @@ impl Verb {
             Self::Init(verb) => LocalVerb::ClusterInit(verb).run(host, run_local),
             Self::Rejoin(verb) => LocalVerb::ClusterRejoin(verb).run(host, run_local),
             Self::Recover(verb) => LocalVerb::ClusterRecover(verb).run(host, run_local),
-            Self::Status(verb) => {
-                Session::run(&verb.common, host, async |session| verb.show(session).await)
-            }
-            Self::Members(verb) => {
-                Session::run(&verb.common, host, async |session| verb.show(session).await)
-            }
+            Self::Status(verb) => Session::run_on_one_node(&verb.common, host, async |session| {
+                verb.show(session).await
+            }),
+            Self::Members(verb) => Session::run_on_one_node(&verb.common, host, async |session| {
+                verb.show(session).await
+            }),
             Self::Token(verb) => Session::run(&verb.common, host, async |session| {
                 verb.create(session).await
             }),
-            Self::Update(verb) => Session::run(&verb.common, host, async |session| {
+            Self::Update(verb) => Session::run_on_one_node(&verb.common, host, async |session| {
                 verb.update(session).await
             }),
             Self::TransferLeader(verb) => Session::run(&verb.common, host, async |session| {

@@ -127,7 +127,7 @@ impl Create {
         let fields = &self.fields;
         let wrong = if fields.selector.is_empty() {
             "at least one selector is required"
-        } else if self.node && !fields.federates_with.is_empty() {
+        } else if self.node && !fields.federates_with().is_empty() {
             "node entries can not federate"
         } else if fields.parent_id.is_empty() && !self.node {
             "a parent ID is required if the node flag is not set"

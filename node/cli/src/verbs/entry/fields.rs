@@ -6,6 +6,7 @@ use clap::Args;
 use super::data;
 use crate::error::CliError;
 use crate::host::Host;
+use crate::verbs::department::ESTATE;
 use crate::{filter, input};
 
 /// The fields of an entry, or a file with entries.
@@ -57,7 +58,10 @@ pub(super) struct Fields {
     pub(super) selector: Vec<String>,
     /// SPIFFE ID of a trust domain to federate with; may be repeated
     #[arg(long = "federatesWith", value_name = "ID")]
-    pub(super) federates_with: Vec<String>,
+    federates_with: Vec<String>,
+    /// Federates with every trust domain of the estate: that of the root, and those of isolated departments
+    #[arg(long = "federatesWithEstate")]
+    federates_with_estate: bool,
     /// Allows workloads with this SPIFFE ID to administer the cluster
     #[arg(long)]
     admin: bool,
@@ -96,6 +100,12 @@ impl Fields {
         entries.map(Some)
     }
 
+    /// The trust domains to federate with.
+    pub(super) fn federates_with(&self) -> Vec<String> {
+        let estate = self.federates_with_estate.then(|| ESTATE.to_owned());
+        self.federates_with.iter().cloned().chain(estate).collect()
+    }
+
     /// Rejects negative lifetimes.
     pub(super) fn check_ttls(&self) -> Result<(), CliError> {
         if self.x509_svid_ttl < 0 {
@@ -127,7 +137,7 @@ impl Fields {
             parent_id: Some(parent_id),
             selectors: filter::selectors(&self.selector)?,
             x509_svid_ttl,
-            federates_with: self.federates_with.clone(),
+            federates_with: self.federates_with(),
             admin: self.admin,
             downstream: self.downstream,
             expires_at: self.entry_expiry,

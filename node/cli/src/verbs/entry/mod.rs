@@ -14,9 +14,9 @@ use chancery_api::spire::api::server::entry::v1::{
 };
 use chancery_api::spire::api::types::{Entry, Selector, Spiffeid};
 use clap::{Args, Subcommand};
-use tonic::transport::Channel;
 
 use crate::batch::Batch;
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};

@@ -13,9 +13,9 @@ use chancery_api::spire::api::server::trustdomain::v1::{
 };
 use chancery_api::spire::api::types::{FederationRelationship, Status};
 use clap::{Args, Subcommand};
-use tonic::transport::Channel;
 
 use crate::batch::{Batch, failed};
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};

@@ -8,8 +8,8 @@ use chancery_api::chancery::keys::v1::{
 use chancery_base::printable;
 use clap::Args;
 use serde_json::json;
-use tonic::transport::Channel;
 
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::output;
@@ -58,7 +58,7 @@ async fn client(session: &Session<'_, '_>) -> Result<KeysClient<Channel>, CliErr
 
 impl Keys {
     pub(super) fn run(&self, host: &mut Host<'_>) -> Result<(), CliError> {
-        Session::run(&self.common, host, async |session| {
+        Session::run_on_one_node(&self.common, host, async |session| {
             let mut client = client(session).await?;
             let list = client.list(request(ListRequest {}));
             let list = session.call(list).await?;
@@ -88,7 +88,7 @@ impl Keys {
 
 impl Adopt {
     pub(super) fn run(&self, host: &mut Host<'_>) -> Result<(), CliError> {
-        Session::run(&self.common, host, async |session| {
+        Session::run_on_one_node(&self.common, host, async |session| {
             let mut client = client(session).await?;
             let list = client.list(request(ListRequest {}));
             let cluster_ids = session.call(list).await?.not_adopted;

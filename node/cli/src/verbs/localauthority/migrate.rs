@@ -7,8 +7,8 @@ use chancery_api::chancery::cluster::v1::{
     SetAuthorityScopeRequest, StatusRequest, StatusResponse,
 };
 use clap::Args;
-use tonic::transport::Channel;
 
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::output;
 use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};

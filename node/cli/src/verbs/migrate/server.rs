@@ -3,7 +3,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use chancery_api::chancery::migrate::v1::ImportAgentBanRequest;
 use chancery_api::chancery::migrate::v1::migration_client::MigrationClient;
@@ -32,8 +32,8 @@ use chancery_api::spire::api::types::{
     FederationRelationshipMask, JwtKey, Spiffeid, Status, X509Certificate,
 };
 use tonic::Code;
-use tonic::transport::Channel;
 
+use crate::channel::Channel;
 use crate::connect;
 use crate::error::CliError;
 use crate::notices;
@@ -50,7 +50,6 @@ const NOTICES_MAX: usize = 20;
 /// A server.
 pub(super) struct Server {
     name: &'static str,
-    socket: PathBuf,
     channel: Channel,
     warned: RefCell<BTreeSet<String>>,
 }
@@ -65,15 +64,18 @@ macro_rules! client {
 }
 
 impl Server {
-    /// Connects. `name` is `source` or `target`, for errors.
-    async fn connect(name: &'static str, socket: &Path) -> Result<Self, CliError> {
-        let channel = connect::connect(socket).await;
+    /// `name` is `source` or `target`, for errors.
+    fn new(name: &'static str, channel: Result<Channel, CliError>) -> Result<Self, CliError> {
         Ok(Self {
             name,
-            socket: socket.to_owned(),
             warned: RefCell::default(),
             channel: channel.map_err(|error| with_server(name, "connecting", error))?,
         })
+    }
+
+    /// `unix:PATH` or `HOST:PORT`.
+    pub(super) fn address(&self) -> String {
+        self.channel.server()
     }
 
     /// Waits for a call, at most until the common deadline.
@@ -83,22 +85,14 @@ impl Server {
         doing: &str,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T, CliError> {
-        let socket = || self.socket.clone();
         let error = match tokio::time::timeout(CALL_DEADLINE, call).await {
             Ok(Ok(response)) => {
                 self.print_warnings(session, response.metadata())?;
                 return Ok(response.into_inner());
             }
-            // A status that the server sent has no source. One of the transport always has.
-            Ok(Err(status)) => match std::error::Error::source(&status) {
-                Some(cause) => CliError::Lost {
-                    socket: socket(),
-                    cause: connect::innermost(cause),
-                },
-                None => CliError::Refused(Box::new(status)),
-            },
+            Ok(Err(status)) => CliError::of_call(self.address(), status),
             Err(_) => CliError::NoAnswer {
-                socket: socket(),
+                server: self.address(),
                 seconds: CALL_DEADLINE.as_secs(),
             },
         };
@@ -469,16 +463,16 @@ impl Server {
 pub(super) async fn connect_both(
     session: &mut Session<'_, '_>,
     from_socket: &Path,
-    to_socket: &Path,
 ) -> Result<(Server, Server, String), CliError> {
-    if is_same_file(from_socket, to_socket) {
+    let to_socket = session.socket();
+    if to_socket.is_some_and(|to_socket| is_same_file(from_socket, to_socket)) {
         return Err(CliError::Flags(
             "--from-socket and -socketPath name the same socket: set --from-socket to the source server and -socketPath \
              to the target server",
         ));
     }
-    let source = Server::connect("source", from_socket).await?;
-    let target = Server::connect("target", to_socket).await?;
+    let source = Server::new("source", connect::connect(from_socket).await)?;
+    let target = Server::new("target", session.channel().await)?;
     let from = source.trust_domain(session).await?;
     let to = target.trust_domain(session).await?;
     if from != to {

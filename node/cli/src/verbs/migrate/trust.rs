@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use chancery_api::spire::api::types::{Bundle, JwtKey, X509Certificate};
 use chancery_identity::bundle::split_certificates;
@@ -66,9 +66,7 @@ impl Trust {
     }
 
     async fn exchange(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let to_socket = session.socket().to_owned();
-        let (source, target, _) =
-            server::connect_both(session, &self.from_socket, &to_socket).await?;
+        let (source, target, _) = server::connect_both(session, &self.from_socket).await?;
         let from = source.bundle(session).await?;
         let to = target.bundle(session).await?;
         let missing_at_target = missing(&to, &from)?;
@@ -76,20 +74,15 @@ impl Trust {
         // The target comes first. An agent that receives the target's authorities from the source
         // can then use the target at once.
         let mut page = String::new();
-        for (name, socket, server, missing) in [
-            ("target", to_socket.as_path(), &target, &missing_at_target),
-            (
-                "source",
-                self.from_socket.as_path(),
-                &source,
-                &missing_at_source,
-            ),
+        for (name, server, missing) in [
+            ("target", &target, &missing_at_target),
+            ("source", &source, &missing_at_source),
         ] {
             if !self.dry_run && !missing.is_empty() {
                 let (x509, jwt) = (missing.x509.clone(), missing.jwt.clone());
                 server.append(session, x509, jwt).await?;
             }
-            page.push_str(&line(name, socket, missing, self.dry_run));
+            page.push_str(&line(name, &server.address(), missing, self.dry_run));
         }
         let text = if session.is_json() {
             output::value_json(&serde_json::json!({
@@ -112,8 +105,8 @@ fn counts(missing: &Missing) -> Counts {
     }
 }
 
-fn line(name: &str, socket: &Path, missing: &Missing, dry_run: bool) -> String {
-    let mut line = format!("{name} (unix:{}): ", socket.display());
+fn line(name: &str, address: &str, missing: &Missing, dry_run: bool) -> String {
+    let mut line = format!("{name} ({address}): ");
     if missing.is_empty() {
         line.push_str("has the other's authorities already");
     } else {

@@ -9,11 +9,11 @@ use chancery_client::wit::{WitKey, WitKeyType};
 use chancery_identity::swarm::{BATCH_MAX, MINT_METHOD};
 use clap::{ArgGroup, Args};
 use serde::Serialize;
-use tonic::transport::Channel;
 
 use super::folder::{self, Agent, Credentials};
 use super::retry::Retry;
 use super::{Kind, Name, client, get_swarm, pretty, scopes, seconds, template_of, values};
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::progress::Progress;
 use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};

@@ -18,10 +18,10 @@ mod unrevoke;
 use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
 use chancery_api::chancery::swarm::v1::{self as api, GetSwarmRequest, Swarm};
 use clap::{Args, Subcommand, ValueEnum};
-use tonic::transport::Channel;
 
+use crate::channel::Channel;
 use crate::error::CliError;
-use crate::flags::duration;
+use crate::flags::{seconds, values};
 use crate::host::Host;
 use crate::session::{ANSWER_BYTES_MAX, Session, request};
 
@@ -157,20 +157,6 @@ impl Kind {
     fn has_key(self) -> bool {
         matches!(self, Kind::X509 | Kind::Wit)
     }
-}
-
-/// clap's value parser for a duration, in seconds and rounded up.
-fn seconds(text: &str) -> Result<u32, String> {
-    let duration = duration(text).map_err(|error| error.to_string())?;
-    let seconds = duration.as_secs() + u64::from(duration.subsec_nanos() > 0);
-    u32::try_from(seconds).map_err(|_| "is too long".to_owned())
-}
-
-/// The values of a repeated flag; `None` without the flag. An empty value adds nothing, so
-/// `-audience ""` is an empty list.
-fn values(flag: &[String]) -> Option<Vec<String>> {
-    let values = flag.iter().filter(|value| !value.is_empty());
-    (!flag.is_empty()).then(|| values.cloned().collect())
 }
 
 /// [`values`] for `-scope`, which may have several, separated by spaces.

@@ -6,12 +6,12 @@ use chancery_api::chancery::swarm::v1::RenewRequest;
 use chancery_api::chancery::swarm::v1::minter_client::MinterClient;
 use chancery_identity::swarm::RENEW_METHOD;
 use clap::Args;
-use tonic::transport::Channel;
 
 use super::folder::{self, Agent, Credentials};
 use super::mint::{Minted, minter};
 use super::retry::Retry;
 use super::{Kind, pretty, seconds};
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::session::{Common, Session, request};
 
@@ -50,7 +50,10 @@ impl Renew {
                 Err(error) if self.folders.len() == 1 => return Err(error),
                 Err(error) => error,
             };
-            let is_server_gone = matches!(error, CliError::Lost { .. } | CliError::NoAnswer { .. });
+            let is_server_gone = matches!(
+                error,
+                CliError::Lost { .. } | CliError::NoAnswer { .. } | CliError::NoNode(_)
+            );
             let error = CliError::While {
                 doing: format!("Failed to renew {}", folder.display()),
                 source: Box::new(error),

@@ -6,10 +6,10 @@ use chancery_api::chancery::swarm::v1::{
 };
 use chancery_base::printable;
 use clap::{ArgGroup, Args};
-use tonic::transport::Channel;
 
 use super::identities::Identities;
 use super::{Name, client, get_swarm, pretty, template_of};
+use crate::channel::Channel;
 use crate::error::CliError;
 use crate::output;
 use crate::session::{Common, Session, request};

@@ -55,9 +55,7 @@ impl Data {
     async fn copy(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let parent = self.parent.as_deref();
         let parent = parent.map(|id| filter::id("parent ID", id)).transpose()?;
-        let to_socket = session.socket().to_owned();
-        let (source, target, from) =
-            server::connect_both(session, &self.from_socket, &to_socket).await?;
+        let (source, target, from) = server::connect_both(session, &self.from_socket).await?;
         let mut copy = Copy::new(source, target, from, self.dry_run, self.update);
         copy.parent = parent;
         let result = copy.all(session).await;

@@ -1,0 +1,156 @@
+//! Verifies nodes by their pinned keys, or by a trust bundle while no key is known.
+//!
+//! With pins, the bundle is never used: a downstream CA could sign the server's SPIFFE ID. Pins also
+//! outlast the rotation of roots.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use chancery_client::tls::{self, Trust};
+use chancery_identity::id::TrustDomain;
+use chancery_identity::{bundle, pem};
+use rustls::client::Resumption;
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ClientConfig};
+
+use super::Node;
+use super::credentials::{Credentials, Presented};
+use crate::contexts::Context;
+use crate::error::CliError;
+use crate::input;
+
+/// Asks a node for a certificate with its own key, instead of the server SVID.
+const NODE_KEY_PROTOCOL: &[u8] = b"chancery-node-key";
+
+/// The TLS configuration for new connections. It reads the credentials again, so that a command
+/// that runs for long gets a renewed SVID or a new sign-in.
+pub(super) async fn client_config(
+    context: &Context,
+    pins: &[Node],
+    credentials: &Credentials,
+) -> Result<Arc<ClientConfig>, CliError> {
+    let presented = credentials.load().await?;
+    let trust = pins
+        .is_empty()
+        .then(|| by_bundle(context, &presented))
+        .transpose()?;
+    let mut config = tls::client_config(trust, presented.identity.as_ref())
+        .map_err(|error| CliError::Message(format!("the client's key cannot be used: {error}")))?;
+    if !pins.is_empty() {
+        let verifier = PinnedKeys {
+            keys: pins.iter().map(|node| node.key_sha256.clone()).collect(),
+            algorithms: config.crypto_provider().signature_verification_algorithms,
+        };
+        config
+            .dangerous()
+            .set_certificate_verifier(Arc::new(verifier));
+        config.alpn_protocols.push(NODE_KEY_PROTOCOL.to_vec());
+    }
+    config.resumption = Resumption::disabled();
+    Ok(Arc::new(config))
+}
+
+/// SHA-256 of a certificate's SubjectPublicKeyInfo, in hex.
+pub(super) fn key_sha256(certificate: &CertificateDer<'_>) -> Result<String, rustls::Error> {
+    let key = ParsedCertificate::try_from(certificate)?.subject_public_key_info();
+    Ok(hex::encode(digest(&SHA256, &key)))
+}
+
+/// Why a handshake failed, and what to do.
+pub(super) fn explain(error: &io::Error) -> String {
+    match error.get_ref().and_then(|error| error.downcast_ref()) {
+        Some(rustls::Error::General(text)) => text.clone(),
+        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            "its certificate does not chain to the trust bundle; get the current bundle with `chancery bundle show` \
+             on a server"
+                .to_owned()
+        }
+        Some(rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)) => {
+            "its certificate does not have the SPIFFE ID of a server; check the address".to_owned()
+        }
+        _ => format!("the TLS handshake failed: {error}; check that this is the port of `api.address`"),
+    }
+}
+
+fn by_bundle(context: &Context, presented: &Presented) -> Result<Trust, CliError> {
+    let named = context
+        .trust_domain
+        .as_deref()
+        .map(TrustDomain::parse_name_or_id)
+        .transpose()?;
+    if let Some(path) = &context.trust_bundle {
+        return from_file(
+            path,
+            named.or_else(|| Some(presented.bundles.first()?.trust_domain.clone())),
+        );
+    }
+    let is_wanted = |trust: &&Trust| {
+        named
+            .as_ref()
+            .is_none_or(|named| *named == trust.trust_domain)
+    };
+    let found = presented.bundles.iter().find(is_wanted).cloned();
+    found.ok_or(CliError::Flags(
+        "there is no trust bundle to verify the server with; pass -trustBundle, or -context with the name of a context",
+    ))
+}
+
+fn from_file(path: &Path, trust_domain: Option<TrustDomain>) -> Result<Trust, CliError> {
+    let invalid =
+        |why: &str| CliError::Message(format!("the trust bundle {} {why}", path.display()));
+    let file = input::file(&path.to_string_lossy())?;
+    let roots = pem::certificates(&file)
+        .map_err(|error| invalid(&format!("is not a valid PEM file: {error}")))?;
+    let roots: Vec<_> = roots.into_iter().map(|root| root.der).collect();
+    if roots.is_empty() {
+        return Err(invalid(
+            "has no certificate; write it with `chancery bundle show` on a server",
+        ));
+    }
+    let mut named = roots
+        .iter()
+        .filter_map(|root| TrustDomain::parse_name_or_id(&bundle::uri(root)?).ok());
+    let of_roots = named
+        .next()
+        .filter(|first| named.all(|other| other == *first));
+    let trust_domain = trust_domain.or(of_roots);
+    Ok(Trust {
+        trust_domain: trust_domain
+            .ok_or_else(|| invalid("does not name one trust domain; pass -serverTrustDomain"))?,
+        roots,
+    })
+}
+
+/// Accepts a certificate with one of these keys, whatever its names and dates are.
+#[derive(Debug)]
+struct PinnedKeys {
+    keys: Vec<String>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for PinnedKeys {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        if self.keys.contains(&key_sha256(certificate)?) {
+            return Ok(ServerCertVerified::assertion());
+        }
+        Err(rustls::Error::General(
+            "its key is not that of a known node; if the cluster was restored or all its nodes were replaced, \
+             run `chancery context add` again with -force"
+                .to_owned(),
+        ))
+    }
+
+    chancery_base::verify_handshake_signatures!();
+}

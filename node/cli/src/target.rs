@@ -1,0 +1,336 @@
+//! Chooses the server that a verb calls, from flags, variables and contexts.
+//!
+//! Flags come before variables, and variables before the current context. The admin socket is the
+//! default. A command that names a socket reads no context, so it works whatever their state is.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use chancery_cli::CONNECTION_FLAGS;
+use chancery_config::HostPort;
+use clap::Args;
+use tonic::Code;
+
+use crate::channel::Channel;
+use crate::connect::{self, DEFAULT_SOCKET, SOCKET_VARIABLE};
+use crate::contexts::{Context, ContextFiles, Contexts};
+use crate::error::CliError;
+use crate::host::Host;
+use crate::input;
+use crate::network::{Credentials, Network};
+
+/// The flags that choose a server and the credentials.
+#[derive(Debug, Args)]
+pub(crate) struct TargetFlags {
+    /// Path to the server's admin socket; by default SPIRE_SERVER_PRIVATE_SOCKET, or /tmp/spire-server/private/api.sock
+    #[arg(long = "socketPath", value_name = "PATH", help_heading = CONNECTION_FLAGS)]
+    socket_path: Option<PathBuf>,
+    /// Name that replaces %i in the socket path of the variable SPIRE_SERVER_PRIVATE_SOCKET_TEMPLATE
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true, help_heading = CONNECTION_FLAGS)]
+    instance: String,
+    /// Calls the cluster of this context, instead of the current one or the admin socket
+    #[arg(long, value_name = "NAME", help_heading = CONNECTION_FLAGS)]
+    context: Option<String>,
+    /// Calls a cluster over the network: the API addresses of some of its nodes, separated by commas
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', help_heading = CONNECTION_FLAGS)]
+    server: Vec<HostPort>,
+    /// PEM file with the trust bundle that verifies the server, if no context has the keys of its nodes
+    #[arg(long = "trustBundle", value_name = "FILE", help_heading = CONNECTION_FLAGS)]
+    trust_bundle: Option<PathBuf>,
+    /// Trust domain of the server; by default that of the trust bundle or of the SVID
+    #[arg(long = "serverTrustDomain", value_name = "NAME", help_heading = CONNECTION_FLAGS)]
+    server_trust_domain: Option<String>,
+    /// Authenticates with an X.509-SVID from the Workload API at this socket, which also supplies the trust bundle
+    #[arg(long = "workloadSocket", value_name = "PATH", help_heading = CONNECTION_FLAGS)]
+    workload_socket: Option<String>,
+    /// SPIFFE ID of the SVID to authenticate with; by default the first one
+    #[arg(long = "clientSpiffeID", value_name = "ID", help_heading = CONNECTION_FLAGS)]
+    client_spiffe_id: Option<String>,
+}
+
+/// What a verb is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The cluster: any node can answer.
+    Cluster,
+    /// The node that it calls.
+    OneNode,
+}
+
+/// Where the calls of a verb go.
+pub(crate) enum Target {
+    Socket(PathBuf),
+    Remote(Remote),
+}
+
+/// A cluster on the network.
+#[derive(Clone)]
+pub(crate) struct Remote {
+    pub(crate) network: Arc<Network>,
+    /// The context that describes it, if there is one.
+    pub(crate) files: Option<ContextFiles>,
+}
+
+impl TargetFlags {
+    /// Chooses the target. It does not connect.
+    ///
+    /// # Errors
+    /// Flags contradict each other, or a context cannot be read.
+    pub(crate) fn resolve(&self, scope: Scope, host: &Host<'_>) -> Result<Target, CliError> {
+        let names_socket = self.socket_path.is_some() || !self.instance.is_empty();
+        let names_cluster = self.context.is_some() || !self.server.is_empty();
+        if names_socket && names_cluster {
+            return Err(CliError::Flags(
+                "-socketPath and -instance cannot be combined with -server or -context",
+            ));
+        }
+        let prefers_socket =
+            names_socket || variable(host, SOCKET_VARIABLE).is_some() || host.is_spire_server;
+        if (names_cluster || !prefers_socket)
+            && let Some(remote) = self.remote(scope, host)?
+        {
+            return Ok(Target::Remote(remote));
+        }
+        if self.trust_bundle.is_some()
+            || self.workload_socket.is_some()
+            || self.client_spiffe_id.is_some()
+        {
+            return Err(CliError::Flags(
+                "-trustBundle, -workloadSocket and -clientSpiffeID need -server or -context",
+            ));
+        }
+        let path = self
+            .socket_path
+            .as_deref()
+            .unwrap_or(Path::new(DEFAULT_SOCKET));
+        connect::socket(path, &self.instance, host).map(Target::Socket)
+    }
+
+    /// [`Self::resolve`] for verbs that make no sense on the admin socket.
+    ///
+    /// # Errors
+    /// Also if the target is a socket.
+    pub(crate) fn resolve_remote(&self, host: &Host<'_>) -> Result<Remote, CliError> {
+        match self.resolve(Scope::Cluster, host)? {
+            Target::Remote(remote) => Ok(remote),
+            Target::Socket(_) => Err(CliError::Flags(
+                "this command would use the admin socket, which needs no sign-in; name a cluster with -context, \
+                 or add one with `chancery context add`",
+            )),
+        }
+    }
+
+    /// A new context from the flags and variables.
+    ///
+    /// # Errors
+    /// No server is given, or a flag that chooses another target.
+    pub(crate) fn new_context(&self, host: &Host<'_>) -> Result<Context, CliError> {
+        if self.socket_path.is_some() || !self.instance.is_empty() || self.context.is_some() {
+            return Err(CliError::Flags(
+                "a new context takes -server, not -socketPath, -instance or -context",
+            ));
+        }
+        let context = self.without_context(self.servers(host)?, host);
+        if context.servers.is_empty() {
+            return Err(CliError::Flags("-server is required"));
+        }
+        Ok(context)
+    }
+
+    /// `None` if nothing names a cluster.
+    fn remote(&self, scope: Scope, host: &Host<'_>) -> Result<Option<Remote>, CliError> {
+        let servers = self.servers(host)?;
+        let is_fixed = scope == Scope::OneNode && !servers.is_empty();
+        let files = self.context_files(&servers, host)?;
+        let context = match &files {
+            Some(files) => self.applied_to(files.load()?, servers),
+            None if servers.is_empty() => return Ok(None),
+            None => self.without_context(servers, host),
+        };
+        let credentials = Credentials::of(&context, files.as_ref());
+        let network = Network::new(context, credentials, scope, is_fixed);
+        Ok(Some(Remote { network, files }))
+    }
+
+    fn servers(&self, host: &Host<'_>) -> Result<Vec<String>, CliError> {
+        match variable(host, "CHANCERY_SERVER") {
+            Some(list) if self.server.is_empty() && self.context.is_none() => {
+                let parse = |text: &str| match text.trim().parse::<HostPort>() {
+                    Ok(address) => Ok(address.to_string()),
+                    Err(why) => Err(CliError::Message(format!("CHANCERY_SERVER {why}"))),
+                };
+                list.split(',').map(parse).collect()
+            }
+            _ => Ok(self.server.iter().map(ToString::to_string).collect()),
+        }
+    }
+
+    /// The context that is named, or that knows one of `servers`, or that is current.
+    fn context_files(
+        &self,
+        servers: &[String],
+        host: &Host<'_>,
+    ) -> Result<Option<ContextFiles>, CliError> {
+        if let Some(name) = self
+            .context
+            .clone()
+            .or_else(|| variable(host, "CHANCERY_CONTEXT"))
+        {
+            return Contexts::of(host)?.named(&name).map(Some);
+        }
+        let (Ok(contexts), false) = (Contexts::of(host), host.is_spire_server) else {
+            return Ok(None);
+        };
+        let current = contexts.current()?;
+        if servers.is_empty() {
+            return current.map(|name| contexts.named(&name)).transpose();
+        }
+        let knows_a_server = |files: &ContextFiles| {
+            files.load().is_ok_and(|context| {
+                let nodes = context.nodes.iter().map(|node| &node.address);
+                nodes
+                    .chain(&context.servers)
+                    .any(|known| servers.contains(known))
+            })
+        };
+        let mut found: Vec<_> = contexts.all().into_iter().filter(knows_a_server).collect();
+        if found.len() <= 1 {
+            return Ok(found.pop());
+        }
+        let chosen = found
+            .into_iter()
+            .find(|files| Some(&files.name) == current.as_ref());
+        chosen.map(Some).ok_or(CliError::Flags(
+            "several contexts have the address in -server; choose one with -context",
+        ))
+    }
+
+    /// The variables for trust and credentials apply only here. So a person who has signed out of a
+    /// context does not continue as a workload.
+    fn without_context(&self, servers: Vec<String>, host: &Host<'_>) -> Context {
+        let from_variables = Context {
+            trust_bundle: variable(host, "CHANCERY_TRUST_BUNDLE").map(PathBuf::from),
+            workload_socket: variable(host, "SPIFFE_ENDPOINT_SOCKET"),
+            ..Context::default()
+        };
+        let context = self.applied_to(from_variables, servers);
+        Context {
+            trust_bundle: context.trust_bundle.as_deref().map(absolute),
+            ..context
+        }
+    }
+
+    fn applied_to(&self, context: Context, servers: Vec<String>) -> Context {
+        let workload_socket =
+            self.workload_socket
+                .as_ref()
+                .map(|socket| match socket.contains(':') {
+                    true => socket.clone(),
+                    false => format!("unix://{}", absolute(Path::new(socket)).display()),
+                });
+        Context {
+            servers: if servers.is_empty() {
+                context.servers
+            } else {
+                servers
+            },
+            trust_domain: self.server_trust_domain.clone().or(context.trust_domain),
+            trust_bundle: self.trust_bundle.clone().or(context.trust_bundle),
+            workload_socket: workload_socket.or(context.workload_socket),
+            client_spiffe_id: self.client_spiffe_id.clone().or(context.client_spiffe_id),
+            ..context
+        }
+    }
+}
+
+impl Remote {
+    /// Connects to a node.
+    ///
+    /// # Errors
+    /// [`CliError::NoNode`].
+    pub(crate) async fn channel(&self) -> Result<Channel, CliError> {
+        self.network.connect().await?;
+        Ok(Channel::Network(Arc::clone(&self.network)))
+    }
+
+    /// After a verb: stores the members that the cluster reported, and names the node that answered.
+    ///
+    /// # Errors
+    /// That of `result`, with advice.
+    pub(crate) fn finish<T>(
+        &self,
+        result: Result<T, CliError>,
+        host: &mut Host<'_>,
+    ) -> Result<T, CliError> {
+        if let Err(error) = self.save_nodes() {
+            let warning = format!("cannot update the context: {}", error.with_causes());
+            input::warn(&[warning], host)?;
+        }
+        let Some(node) = self.network.last_node() else {
+            return result;
+        };
+        let is_refused =
+            matches!(&result, Err(error) if matches!(error.root(), CliError::Refused(_)));
+        if self.network.scope == Scope::OneNode && !is_refused {
+            host.err(&format!("Called {node}.\n"))?;
+        }
+        result.map_err(|error| match self.advice(error.root(), &node) {
+            Some(advice) => CliError::Message(format!("{}\n{advice}", error.with_causes())),
+            None => error,
+        })
+    }
+
+    fn save_nodes(&self) -> Result<(), CliError> {
+        let (Some(files), Some(nodes)) = (&self.files, self.network.changed_nodes()) else {
+            return Ok(());
+        };
+        // Read again, so that flags of this command are not stored.
+        files.save(&Context {
+            nodes,
+            ..files.load()?
+        })
+    }
+
+    fn advice(&self, error: &CliError, node: &str) -> Option<String> {
+        let code = match error {
+            CliError::Refused(status) => status.code(),
+            CliError::Lost { .. } | CliError::NoAnswer { .. } if self.network.was_writing() => {
+                return Some(
+                    "The change may have been applied; check before you repeat it.".to_owned(),
+                );
+            }
+            _ => return None,
+        };
+        let (context, login) = match &self.files {
+            Some(ContextFiles { name, .. }) => (
+                format!(" (context {name})"),
+                format!("`chancery login -context {name}`"),
+            ),
+            None => (String::new(), "`chancery login`".to_owned()),
+        };
+        let remedy = match (code, self.network.credentials()) {
+            (Code::Unauthenticated | Code::PermissionDenied, Credentials::None) => {
+                format!(" You are not signed in; run {login}.")
+            }
+            (Code::Unauthenticated | Code::PermissionDenied, Credentials::Stored(files))
+                if !files.has_key() =>
+            {
+                format!(" You are not signed in; run {login}.")
+            }
+            (Code::Unauthenticated, Credentials::Stored(_)) => {
+                format!(" Your sign-in has expired or was ended; run {login}.")
+            }
+            _ => String::new(),
+        };
+        Some(format!("The error is from {node}{context}.{remedy}"))
+    }
+}
+
+/// A path that stays valid in another working directory.
+pub(crate) fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+fn variable(host: &Host<'_>, name: &str) -> Option<String> {
+    (host.variable)(name).filter(|value| !value.is_empty())
+}

@@ -1,0 +1,213 @@
+//! `context`: named clusters that commands call over the network.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use crate::contexts::{Context, ContextFiles, Contexts};
+use crate::error::CliError;
+use crate::host::Host;
+use crate::network::{Credentials, Network};
+use crate::paint::Paint;
+use crate::session::{Common, Format, Session};
+use crate::target::{Remote, Scope, Target, absolute};
+use crate::{input, output, text};
+
+/// The verbs of `context`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Verb {
+    /// Calls a cluster, and stores the addresses and keys of its nodes under a name
+    Add(Add),
+    /// Makes a context the current one, which commands use by default
+    #[command(after_help = "Example:\n  chancery context use prod")]
+    Use(Named),
+    /// Unsets the current context, so that commands use the admin socket again
+    #[command(after_help = "Example:\n  chancery context unset")]
+    Unset(Output),
+    /// Lists the contexts
+    #[command(
+        after_help = "Examples:\n  chancery context list\n  chancery context list -output json"
+    )]
+    List(Output),
+    /// Deletes a context and the key of its sign-in
+    #[command(after_help = "Example:\n  chancery context delete prod")]
+    Delete(Named),
+}
+
+/// `context add`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    chancery context add prod -server chancery.example.org:8081 -trustBundle bundle.pem -use\n  \
+    chancery context add prod -server 10.0.0.1:8081,10.0.0.2:8081 -workloadSocket /run/chancery-agent/api.sock\n\n\
+    `chancery bundle show` on a server prints the trust bundle. It verifies only this first connection; later \
+    commands verify the keys of the nodes.")]
+pub(crate) struct Add {
+    /// Name of the context
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Also makes it the current context
+    #[arg(long = "use")]
+    is_current: bool,
+    /// Replaces a context with this name, and deletes the key of its sign-in
+    #[arg(long)]
+    force: bool,
+    /// PEM file with the CA certificates of the identity provider, for `chancery login`
+    #[arg(long = "providerCAFile", value_name = "FILE")]
+    provider_ca_file: Option<PathBuf>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// A verb about one context.
+#[derive(Debug, Args)]
+pub(crate) struct Named {
+    /// Name of the context
+    #[arg(value_name = "NAME")]
+    name: String,
+    #[command(flatten)]
+    format: Output,
+}
+
+/// The flag of verbs that call no server.
+#[derive(Debug, Args)]
+pub(crate) struct Output {
+    /// Output format
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Pretty)]
+    output: Format,
+}
+
+impl Verb {
+    pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
+        let contexts = Contexts::of(host)?;
+        let (format, text) = match self {
+            Self::Add(verb) => (verb.common.output, verb.add(&contexts, host)?),
+            Self::Use(Named { name, format }) => {
+                contexts.named(&name)?.load()?;
+                contexts.set_current(Some(&name))?;
+                (
+                    format.output,
+                    format!("Commands now use the context {name}.\n"),
+                )
+            }
+            Self::Unset(format) => {
+                contexts.set_current(None)?;
+                (
+                    format.output,
+                    "Commands now use the admin socket.\n".to_owned(),
+                )
+            }
+            Self::List(format) => (format.output, table(&contexts, host)?),
+            Self::Delete(Named { name, format }) => {
+                contexts.named(&name)?.delete()?;
+                (format.output, format!("Deleted the context {name}.\n"))
+            }
+        };
+        let text = match format {
+            Format::Pretty => text,
+            Format::Json => list_json(&contexts)?,
+        };
+        host.out(&text)
+    }
+}
+
+impl Add {
+    fn add(&self, contexts: &Contexts, host: &mut Host<'_>) -> Result<String, CliError> {
+        let name = &self.name;
+        let files = contexts.named(name)?;
+        if files.exists() && !self.force {
+            return Err(CliError::Message(format!(
+                "the context {name} exists; choose another name, or replace it with -force"
+            )));
+        }
+        let mut context = self.common.target.new_context(host)?;
+        context.provider_ca_file = self.provider_ca_file.as_deref().map(absolute);
+        let credentials = Credentials::of(&context, None);
+        let network = Network::new(context, credentials, Scope::Cluster, false);
+        let target = Target::Remote(Remote {
+            network: network.clone(),
+            files: None,
+        });
+        let context = Session::run_at(target, self.common.output, host, async |_| {
+            network.discovered_context().await
+        })?;
+
+        files.delete_key()?;
+        files.save(&context)?;
+        let mut page = match context.nodes.len() {
+            0 => format!(
+                "Added the context {name}. The server reports no node keys, so the trust bundle verifies it.\n"
+            ),
+            nodes => format!(
+                "Added the context {name} with {}.\n",
+                text::count(nodes, "node", "nodes")
+            ),
+        };
+        if self.is_current {
+            contexts.set_current(Some(name))?;
+        }
+        page += &match contexts.current()?.as_ref() == Some(name) {
+            true => "Commands now use it.\n".to_owned(),
+            false => format!("To make it the default, run `chancery context use {name}`.\n"),
+        };
+        Ok(page)
+    }
+}
+
+fn table(contexts: &Contexts, host: &mut Host<'_>) -> Result<String, CliError> {
+    let current = contexts.current()?;
+    let mut rows = Vec::new();
+    for files in contexts.all() {
+        match files.load() {
+            Ok(context) => rows.push(vec![
+                if current.as_ref() == Some(&files.name) {
+                    "*"
+                } else {
+                    ""
+                }
+                .to_owned(),
+                files.name.clone(),
+                context
+                    .trust_domain
+                    .clone()
+                    .unwrap_or_else(|| "-".to_owned()),
+                context.servers.join(","),
+                context.nodes.len().to_string(),
+                credentials(&context, &files).to_owned(),
+            ]),
+            Err(error) => input::warn(&[error.with_causes()], host)?,
+        }
+    }
+    if rows.is_empty() {
+        return Ok("There are no contexts; commands use the admin socket.\n".to_owned());
+    }
+    let headings = [
+        "CURRENT",
+        "NAME",
+        "TRUST DOMAIN",
+        "SERVERS",
+        "NODES",
+        "CREDENTIALS",
+    ];
+    Ok(text::headed_table(&headings, rows, Paint::of(host)))
+}
+
+fn list_json(contexts: &Contexts) -> Result<String, CliError> {
+    let item = |files: &ContextFiles| {
+        let context = files.load().ok()?;
+        let mut item = serde_json::to_value(&context).ok()?;
+        item["name"] = json!(files.name);
+        item["credentials"] = json!(credentials(&context, files));
+        Some(item)
+    };
+    let items: Vec<_> = contexts.all().iter().filter_map(item).collect();
+    output::value_json(&json!({ "current": contexts.current()?, "contexts": items }))
+}
+
+fn credentials(context: &Context, files: &ContextFiles) -> &'static str {
+    match (&context.workload_socket, files.has_key()) {
+        (Some(_), _) => "svid",
+        (None, true) => "sign-in",
+        (None, false) => "none",
+    }
+}

@@ -1,0 +1,107 @@
+//! `department enrol`.
+
+use std::path::PathBuf;
+
+use chancery_api::chancery::department::v1::{EnrolDepartmentRequest, EnrolDepartmentResponse};
+use chancery_base::printable;
+use chancery_config::HostPort;
+use clap::Args;
+use serde_json::json;
+
+use super::client;
+use crate::error::CliError;
+use crate::flags::seconds;
+use crate::part_file::Part;
+use crate::session::{Common, Session, request};
+use crate::target::absolute;
+use crate::{output, text};
+
+/// `department enrol`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    chancery department enrol payments\n  \
+    chancery department enrol payments -nodes 5 -ttl 2h -parentAddress root.example.org:8081 -write payments.json")]
+pub(crate) struct Enrol {
+    /// Name of the department
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Number of nodes that may use the token; by default 3
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16))]
+    nodes: Option<u32>,
+    /// Lifetime of the token; by default 24h
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    ttl: Option<u32>,
+    /// Address at which the department reaches this cluster; may be repeated. By default those of the members
+    #[arg(
+        long = "parentAddress",
+        value_name = "HOST:PORT",
+        value_delimiter = ','
+    )]
+    parent_addresses: Vec<HostPort>,
+    /// File to write, readable by its owner alone; by default NAME.enrolment.json. An existing file is replaced
+    #[arg(long, value_name = "FILE")]
+    write: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) common: Common,
+}
+
+impl Enrol {
+    pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        let ttl = i64::from(self.ttl.unwrap_or(0));
+        let message = EnrolDepartmentRequest {
+            name: self.name.clone(),
+            nodes: self.nodes.unwrap_or(0),
+            ttl: ttl.try_into().map_err(|_| CliError::Range {
+                what: "TTL",
+                value: ttl,
+            })?,
+            servers: self
+                .parent_addresses
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+        };
+        let path = self
+            .write
+            .clone()
+            .unwrap_or_else(|| format!("{}.enrolment.json", self.name).into());
+        if path.metadata().is_ok_and(|found| !found.is_file()) {
+            return Err(CliError::Message(format!(
+                "{} is not a regular file; choose another -write",
+                path.display()
+            )));
+        }
+        // The server returns the token only once, so the file is created first.
+        let part = Part::create(&path)?;
+        let mut client = client(session).await?;
+        let enrolment = session
+            .call(client.enrol_department(request(message)))
+            .await?;
+        part.finish(enrolment.file.as_bytes(), &path)?;
+
+        let path = absolute(&path).display().to_string();
+        let text = match session.is_json() {
+            true => output::value_json(&json!({
+                "path": path,
+                "trust_domain": enrolment.trust_domain,
+                "nodes": enrolment.nodes,
+                "expires_at": enrolment.expires_at,
+            }))?,
+            false => next_steps(&enrolment, &path),
+        };
+        session.out(&text)
+    }
+}
+
+fn next_steps(enrolment: &EnrolDepartmentResponse, path: &str) -> String {
+    let nodes = text::count(enrolment.nodes as usize, "node", "nodes");
+    let until = text::date(enrolment.expires_at);
+    let (shown, trust_domain) = (printable(path), &enrolment.trust_domain);
+    format!(
+        "Wrote {shown}. Keep it secret: its token admits {nodes} until {until}.\n\
+         Copy it to each node of the department's cluster with mode 0600, and set in their configuration:\n\n  \
+         trust_domain = {trust_domain:?}\n\n  \
+         [upstream]\n  \
+         enrolment_file = {path:?}\n"
+    )
+}

@@ -1,0 +1,198 @@
+//! `department create` and `department update`.
+
+use chancery_api::chancery::department::v1::{
+    CreateDepartmentRequest, Department, Limits, UpdateDepartmentRequest,
+};
+use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
+use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
+use chancery_api::spire::api::types::BundleMask;
+use clap::Args;
+use tonic::Code;
+
+use super::{ESTATE, client, name, print};
+use crate::error::CliError;
+use crate::flags::{seconds, values};
+use crate::session::{Common, Session, request};
+
+/// Attempts of an update while others change the same department.
+const UPDATE_ATTEMPTS: usize = 5;
+
+/// `department create`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    chancery department create payments\n  \
+    chancery department create payments -prefix /pay -dnsSuffix payments.example.org -maxTTL 1h -maxEntries 500\n  \
+    chancery department create trading -isolated -federatesWithEstate")]
+pub(crate) struct Create {
+    /// Name of the department: lower-case letters, digits and hyphens
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Path that all its SPIFFE IDs begin with; by default /NAME. It cannot be changed later
+    #[arg(long, value_name = "PATH", conflicts_with = "isolated")]
+    prefix: Option<String>,
+    /// Gives it a trust domain and a root CA of its own, instead of a prefix
+    #[arg(long)]
+    isolated: bool,
+    /// Trust domain of an isolated department; by default NAME, a dot, and this cluster's trust domain
+    #[arg(long = "trustDomain", value_name = "NAME", requires = "isolated")]
+    trust_domain: Option<String>,
+    #[command(flatten)]
+    limits: LimitFlags,
+    #[command(flatten)]
+    pub(super) common: Common,
+}
+
+/// `department update`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    chancery department update payments -maxEntries 20000\n  \
+    chancery department update payments -dnsSuffix pay.example.org -dnsSuffix payments.example.org\n  \
+    chancery department update payments -allowParent \"\" -federatesWithEstate=false\n\n\
+    Limits without a flag keep their values. A flag that may be repeated replaces the whole list, and \"\" empties it.")]
+pub(crate) struct Update {
+    /// Name of the department
+    #[arg(value_name = "NAME")]
+    name: String,
+    #[command(flatten)]
+    limits: LimitFlags,
+    #[command(flatten)]
+    pub(super) common: Common,
+}
+
+#[derive(Debug, Args, Default, PartialEq)]
+struct LimitFlags {
+    /// A domain that DNS names of its entries may be in; may be repeated. A new department has none
+    #[arg(long = "dnsSuffix", value_name = "DOMAIN")]
+    dns_suffixes: Vec<String>,
+    /// A path or SPIFFE ID outside the department that its entries may have as parent, with all IDs below it; may be repeated
+    #[arg(long = "allowParent", value_name = "PATH")]
+    allowed_parents: Vec<String>,
+    /// A trust domain that its entries may federate with; may be repeated
+    #[arg(long = "federatesWith", value_name = "NAME")]
+    federates_with: Vec<String>,
+    /// Allows its entries to federate with the whole estate; =false turns it off
+    #[arg(long = "federatesWithEstate", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    federates_with_estate: Option<bool>,
+    /// Longest lifetime of an SVID; 24h for a new department
+    #[arg(long = "maxTTL", value_name = "DURATION", value_parser = lifetime)]
+    max_ttl: Option<u32>,
+    /// Maximum number of entries; 10000 for a new department
+    #[arg(long = "maxEntries", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    max_entries: Option<u32>,
+    /// Maximum number of agents and unused join tokens together; 1000 for a new department
+    #[arg(long = "maxAgents", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    max_agents: Option<u32>,
+    /// Maximum number of signatures per second on each node; 1000 for a new department
+    #[arg(long = "maxSignatures", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    max_signatures: Option<u32>,
+}
+
+impl Create {
+    pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        let given = self.trust_domain.as_deref().map(without_scheme);
+        let trust_domain = match given.filter(|name| !name.is_empty()) {
+            Some(name) => name,
+            None if self.isolated => format!("{}.{}", self.name, own_trust_domain(session).await?),
+            None => String::new(),
+        };
+        let department = Some(Department {
+            name: self.name.clone(),
+            prefix: self.prefix.clone().unwrap_or_default(),
+            trust_domain,
+            limits: Some(self.limits.applied_to(Limits::default())),
+            ..Department::default()
+        });
+        let mut client = client(session).await?;
+        let call = client.create_department(request(CreateDepartmentRequest { department }));
+        let created = session.call(call).await?;
+        print(session, &created)
+    }
+}
+
+impl Update {
+    pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        if self.limits == LimitFlags::default() {
+            return Err(CliError::Flags(
+                "nothing to change; give at least one flag, such as -maxEntries or -dnsSuffix",
+            ));
+        }
+        let mut client = client(session).await?;
+        let mut attempts = 0;
+        loop {
+            let before = session
+                .call(client.get_department(name(&self.name)))
+                .await?;
+            let limits = before
+                .limits
+                .ok_or_else(|| CliError::Answer("the department has no limits".to_owned()))?;
+            let call = client.update_department(request(UpdateDepartmentRequest {
+                name: self.name.clone(),
+                revision: before.revision,
+                limits: Some(self.limits.applied_to(limits)),
+            }));
+            attempts += 1;
+            match session.call(call).await {
+                Err(CliError::Refused(status))
+                    if status.code() == Code::Aborted && attempts < UPDATE_ATTEMPTS => {}
+                updated => return print(session, &updated?),
+            }
+        }
+    }
+}
+
+impl LimitFlags {
+    /// `limits` with those that have a flag replaced.
+    fn applied_to(&self, limits: Limits) -> Limits {
+        Limits {
+            federates_with: self.federation(limits.federates_with),
+            dns_suffixes: values(&self.dns_suffixes).unwrap_or(limits.dns_suffixes),
+            allowed_parents: values(&self.allowed_parents).unwrap_or(limits.allowed_parents),
+            max_ttl: self.max_ttl.unwrap_or(limits.max_ttl),
+            max_entries: self.max_entries.unwrap_or(limits.max_entries),
+            max_agents: self.max_agents.unwrap_or(limits.max_agents),
+            max_signatures_per_second: self
+                .max_signatures
+                .unwrap_or(limits.max_signatures_per_second),
+        }
+    }
+
+    /// The API has the estate in the same list as single trust domains. Each flag changes its part.
+    fn federation(&self, before: Vec<String>) -> Vec<String> {
+        let had_estate = before.iter().any(|name| name == ESTATE);
+        let names = values(&self.federates_with).unwrap_or(before);
+        let mut names: Vec<_> = names.iter().map(|name| without_scheme(name)).collect();
+        let names_estate = names.iter().any(|name| name == ESTATE);
+        names.retain(|name| name != ESTATE);
+        if self
+            .federates_with_estate
+            .unwrap_or(had_estate || names_estate)
+        {
+            names.push(ESTATE.to_owned());
+        }
+        names
+    }
+}
+
+/// 0 would get the server's default, which is not what the flag says.
+fn lifetime(text: &str) -> Result<u32, String> {
+    match seconds(text)? {
+        0 => Err("must be longer than 0s".to_owned()),
+        seconds => Ok(seconds),
+    }
+}
+
+fn without_scheme(trust_domain: &str) -> String {
+    trust_domain
+        .strip_prefix("spiffe://")
+        .unwrap_or(trust_domain)
+        .to_owned()
+}
+
+async fn own_trust_domain(session: &mut Session<'_, '_>) -> Result<String, CliError> {
+    let mut client = BundleClient::new(session.channel().await?);
+    let output_mask = Some(BundleMask::default());
+    let bundle = session
+        .call(client.get_bundle(request(GetBundleRequest { output_mask })))
+        .await?;
+    Ok(bundle.trust_domain)
+}

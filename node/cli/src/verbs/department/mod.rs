@@ -1,0 +1,159 @@
+//! `department`: parts of the estate that teams manage themselves.
+
+mod enrol;
+mod limits;
+mod pretty;
+
+use chancery_api::chancery::department::v1::departments_client::DepartmentsClient;
+use chancery_api::chancery::department::v1::{Department, DepartmentName, ListDepartmentsRequest};
+use chancery_base::printable;
+use clap::{Args, Subcommand};
+
+use crate::channel::Channel;
+use crate::error::CliError;
+use crate::host::Host;
+use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
+
+/// The name that stands for all trust domains of the estate, wherever one can federate.
+pub(crate) const ESTATE: &str = "estate.invalid";
+
+/// The protobuf name of a department.
+const DEPARTMENT_MESSAGE: &str = "chancery.department.v1.Department";
+
+/// The verbs of `department`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Verb {
+    /// Creates a department with a path prefix, or with a trust domain of its own
+    Create(limits::Create),
+    /// Shows a department: its limits, its use of each quota, and its clusters
+    #[command(after_help = "Examples:\n  \
+        chancery department show payments\n  \
+        chancery department show payments -output json")]
+    Show(Named),
+    /// Lists the departments
+    #[command(after_help = "Example:\n  chancery department list")]
+    List(List),
+    /// Changes the limits of a department
+    Update(limits::Update),
+    /// Stops the issuance of a department, and names the nodes that have not confirmed it
+    #[command(after_help = "Example:\n  chancery department suspend payments")]
+    Suspend(Named),
+    /// Ends the suspension of a department
+    #[command(after_help = "Example:\n  chancery department resume payments")]
+    Resume(Named),
+    /// Deletes a department and its role bindings; it must have no entries, agents or swarms
+    #[command(after_help = "Example:\n  chancery department delete payments")]
+    Delete(Named),
+    /// Writes the file with which a department's own cluster attaches to this one
+    #[command(alias = "enroll")]
+    Enrol(enrol::Enrol),
+}
+
+/// A verb that takes only the name of a department.
+#[derive(Debug, Args)]
+pub(crate) struct Named {
+    /// Name of the department
+    #[arg(value_name = "NAME")]
+    name: String,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// `department list`.
+#[derive(Debug, Args)]
+pub(crate) struct List {
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Verb {
+    pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
+        let common = match &self {
+            Self::Create(verb) => &verb.common,
+            Self::List(verb) => &verb.common,
+            Self::Update(verb) => &verb.common,
+            Self::Enrol(verb) => &verb.common,
+            Self::Show(verb) | Self::Suspend(verb) | Self::Resume(verb) | Self::Delete(verb) => {
+                &verb.common
+            }
+        };
+        Session::run(common, host, async |session| match &self {
+            Self::Create(verb) => verb.run(session).await,
+            Self::Update(verb) => verb.run(session).await,
+            Self::Enrol(verb) => verb.run(session).await,
+            Self::List(_) => list(session).await,
+            Self::Show(verb) => {
+                let mut client = client(session).await?;
+                let department = session
+                    .call(client.get_department(name(&verb.name)))
+                    .await?;
+                print(session, &department)
+            }
+            Self::Suspend(verb) => {
+                let mut client = client(session).await?;
+                let department = session
+                    .call(client.suspend_department(name(&verb.name)))
+                    .await?;
+                print_change(session, "Suspended", &department)
+            }
+            Self::Resume(verb) => {
+                let mut client = client(session).await?;
+                let department = session
+                    .call(client.resume_department(name(&verb.name)))
+                    .await?;
+                print_change(session, "Resumed", &department)
+            }
+            Self::Delete(verb) => {
+                let mut client = client(session).await?;
+                let department = session
+                    .call(client.delete_department(name(&verb.name)))
+                    .await?;
+                print_change(session, "Deleted", &department)
+            }
+        })
+    }
+}
+
+async fn client(session: &Session<'_, '_>) -> Result<DepartmentsClient<Channel>, CliError> {
+    let client = DepartmentsClient::new(session.channel().await?);
+    Ok(client.max_decoding_message_size(ANSWER_BYTES_MAX))
+}
+
+fn name(name: &str) -> tonic::Request<DepartmentName> {
+    request(DepartmentName {
+        name: name.to_owned(),
+    })
+}
+
+async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
+    let mut client = client(session).await?;
+    let list = session
+        .call(client.list_departments(request(ListDepartmentsRequest {})))
+        .await?;
+    let paint = session.paint();
+    session.print(
+        "chancery.department.v1.ListDepartmentsResponse",
+        &list,
+        || Ok(pretty::list(&list, paint)),
+    )
+}
+
+fn print(session: &mut Session<'_, '_>, department: &Department) -> Result<(), CliError> {
+    let paint = session.paint();
+    session.print(DEPARTMENT_MESSAGE, department, || {
+        Ok(pretty::department(department, paint))
+    })
+}
+
+fn print_change(
+    session: &mut Session<'_, '_>,
+    change: &str,
+    department: &Department,
+) -> Result<(), CliError> {
+    session.print(DEPARTMENT_MESSAGE, department, || {
+        Ok(format!(
+            "{change} the department {}.\n",
+            printable(&department.name)
+        ))
+    })
+}

@@ -1,0 +1,311 @@
+//! `login` and `logout`.
+//!
+//! A login creates a key, gets a token from an identity provider, and presents both to the cluster.
+//! Only the key is stored. The provider's tokens are never written or printed.
+//!
+//! | module | what it does |
+//! | --- | --- |
+//! | `oauth` | requests to the provider, and PKCE |
+//! | `code_flow`, `callback` | the authorization code flow, and its redirect to loopback |
+//! | `device_flow` | the device flow |
+//! | `browser` | opens a URL |
+//! | `job` | the token of a CI job |
+
+mod browser;
+mod callback;
+mod code_flow;
+mod device_flow;
+mod job;
+mod oauth;
+
+use std::path::PathBuf;
+
+use chancery_api::chancery::access::v1::{CreateSignInRequest, Provider, SignIn, SignOutRequest};
+use chancery_base::printable;
+use clap::Args;
+use zeroize::Zeroizing;
+
+use self::oauth::OAuth;
+use super::signin::client;
+use crate::contexts::{Context, ContextFiles, Contexts};
+use crate::error::CliError;
+use crate::flags::seconds;
+use crate::host::Host;
+use crate::network::{Credentials, SignInKey};
+use crate::session::{Common, Session, request};
+use crate::target::{Remote, Target, absolute};
+use crate::{input, output, text};
+
+/// A token of an identity provider.
+type Token = Zeroizing<String>;
+
+/// `login`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    chancery login\n  \
+    chancery login -context prod -ttl 8h\n  \
+    chancery login -device\n  \
+    chancery login -server chancery.example.org:8081 -trustBundle bundle.pem -provider deploy -tokenFile token.jwt\n\n\
+    With -server and no context, it adds a context with the name of the trust domain. In GitHub Actions it requests \
+    the job's token by itself.")]
+pub(crate) struct Login {
+    /// Name of the identity provider; required if the cluster has several
+    #[arg(long, value_name = "NAME")]
+    provider: Option<String>,
+    /// Lifetime of the sign-in, such as 8h; the server has a default and a limit
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    ttl: Option<u32>,
+    /// Uses the device flow: you enter a code in a browser on any machine
+    #[arg(long, conflicts_with_all = ["token_file", "callback_port"])]
+    device: bool,
+    /// File with the token of a CI job; - reads standard input
+    #[arg(long = "tokenFile", value_name = "FILE")]
+    token_file: Option<String>,
+    /// Port on 127.0.0.1 to which the provider redirects the browser; by default any free one
+    #[arg(
+        long = "callbackPort",
+        value_name = "PORT",
+        conflicts_with = "token_file"
+    )]
+    callback_port: Option<u16>,
+    /// PEM file with the CA certificates of the identity provider; by default the context's, or the system's
+    #[arg(long = "providerCAFile", value_name = "FILE")]
+    provider_ca_file: Option<PathBuf>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// `logout`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  chancery logout\n  chancery logout -context prod")]
+pub(crate) struct Logout {
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Login {
+    pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
+        let contexts = Contexts::of(host)?;
+        let remote = self.common.target.resolve_remote(host)?;
+        if let (Some(files), Some(_)) = (&remote.files, &remote.network.context.workload_socket) {
+            return Err(CliError::Message(format!(
+                "the context {} authenticates with an X.509-SVID; to sign in, add another one without -workloadSocket \
+                 and SPIFFE_ENDPOINT_SOCKET",
+                files.name
+            )));
+        }
+        Session::run_at(
+            Target::Remote(remote.clone()),
+            self.common.output,
+            host,
+            async |session| self.login(session, &remote, &contexts).await,
+        )
+    }
+
+    async fn login(
+        &self,
+        session: &mut Session<'_, '_>,
+        remote: &Remote,
+        contexts: &Contexts,
+    ) -> Result<(), CliError> {
+        let network = &remote.network;
+        let key = SignInKey::generate()?;
+        // Without a context, the Workload API may have to supply the trust bundle first.
+        if network.context.workload_socket.is_none() {
+            network.set_credentials(Credentials::Key(key.clone()));
+        }
+        let discovery = network.discovery().await?.ok_or(CliError::Flags(
+            "this server has no sign-ins; upgrade it, or authenticate with an X.509-SVID by -workloadSocket",
+        ))?;
+        let provider = self.choose(&discovery.providers, session.host())?;
+        let files = match &remote.files {
+            Some(files) => files.clone(),
+            None => unused_name(contexts, &discovery.trust_domain)?,
+        };
+
+        let token = self
+            .token(session, provider, &key, &network.context)
+            .await?;
+        network.set_credentials(Credentials::Key(key.clone()));
+        let mut client = client(session).await?;
+        let call = client.create_sign_in(request(CreateSignInRequest {
+            provider: provider.name.clone(),
+            token: token.to_string(),
+            ttl: self.ttl.unwrap_or(0).into(),
+        }));
+        let sign_in = session.call(call).await?;
+
+        if remote.files.is_none() {
+            self.add_context(session, remote, &files).await?;
+        }
+        let previous = files.load_key().unwrap_or_default();
+        files.save_key(&key)?;
+        print(session, &sign_in, &files)?;
+        if let Some(previous) = previous {
+            network.set_credentials(Credentials::Key(previous));
+            if let Err(error) = sign_out(session).await {
+                let warning = format!(
+                    "the previous sign-in could not be ended: {}",
+                    error.with_causes()
+                );
+                input::warn(&[warning], session.host())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The provider that is named, or the only one that fits.
+    fn choose<'a>(
+        &self,
+        providers: &'a [Provider],
+        host: &Host<'_>,
+    ) -> Result<&'a Provider, CliError> {
+        let is_job = self.token_file.is_some() || !self.device && job::is_in_github_actions(host);
+        let fits = |provider: &&Provider| match &self.provider {
+            Some(name) => provider.name == *name,
+            None => provider.is_for_jobs == is_job,
+        };
+        let fitting: Vec<_> = providers.iter().filter(fits).collect();
+        let (kind, section) = if is_job {
+            ("CI jobs", "jobs")
+        } else {
+            ("people", "people")
+        };
+        let names = |providers: &[&Provider]| {
+            let names: Vec<&str> = providers.iter().map(|provider| &*provider.name).collect();
+            printable(&text::or(&names.join(", "), "none")).into_owned()
+        };
+        Err(CliError::Message(match (&fitting[..], &self.provider) {
+            ([provider], _) => return Ok(provider),
+            (_, Some(name)) => format!(
+                "the cluster has no identity provider {name:?}; it has: {}",
+                names(&providers.iter().collect::<Vec<_>>())
+            ),
+            ([], None) => format!(
+                "the cluster has no identity provider for {kind}; add [[sign_in.{section}]] to the configuration of \
+                 its nodes"
+            ),
+            (several, None) => format!(
+                "the cluster has several identity providers for {kind}; choose one with -provider: {}",
+                names(several)
+            ),
+        }))
+    }
+
+    async fn token(
+        &self,
+        session: &mut Session<'_, '_>,
+        provider: &Provider,
+        key: &SignInKey,
+        context: &Context,
+    ) -> Result<Token, CliError> {
+        if let Some(path) = &self.token_file {
+            return job::from_file(path, session.host());
+        }
+        if provider.is_for_jobs {
+            return job::from_github_actions(&provider.audience, session.host()).await;
+        }
+        let ca_file = self
+            .provider_ca_file
+            .as_deref()
+            .or(context.provider_ca_file.as_deref());
+        let oauth = OAuth::discover(provider, ca_file, key.nonce()).await?;
+        match self.device {
+            true => device_flow::run(&oauth, session.host()).await,
+            false => code_flow::run(&oauth, self.callback_port.unwrap_or(0), session.host()).await,
+        }
+    }
+
+    async fn add_context(
+        &self,
+        session: &mut Session<'_, '_>,
+        remote: &Remote,
+        files: &ContextFiles,
+    ) -> Result<(), CliError> {
+        files.save(&Context {
+            workload_socket: None,
+            client_spiffe_id: None,
+            provider_ca_file: self.provider_ca_file.as_deref().map(absolute),
+            ..remote.network.discovered_context().await?
+        })?;
+        let name = &files.name;
+        session.err(&format!(
+            "Added the context {name}. Commands with the same -server use it. To make it the default, run \
+             `chancery context use {name}`.\n"
+        ))
+    }
+}
+
+impl Logout {
+    pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
+        let remote = self.common.target.resolve_remote(host)?;
+        let files = remote.files.clone().filter(ContextFiles::has_key);
+        Session::run_at(
+            Target::Remote(remote.clone()),
+            self.common.output,
+            host,
+            async |session| {
+                if let Some(files) = &files {
+                    remote
+                        .network
+                        .set_credentials(Credentials::Stored(files.clone()));
+                    let ended = sign_out(session).await;
+                    // Without the key, nobody on this machine can use the sign-in.
+                    files.delete_key()?;
+                    ended.map_err(CliError::during(
+                    "the key is deleted, but the sign-in lasts until it expires or `chancery signin end` ends it",
+                ))?;
+                }
+                let text = match (session.is_json(), files.is_some()) {
+                    (true, signed_out) => {
+                        output::value_json(&serde_json::json!({ "signed_out": signed_out }))?
+                    }
+                    (false, true) => "Signed out.\n".to_owned(),
+                    (false, false) => "You are not signed in.\n".to_owned(),
+                };
+                session.out(&text)
+            },
+        )
+    }
+}
+
+/// Part of [`crate::read_as_every_input`].
+pub(crate) fn read_as_every_input(bytes: &[u8]) {
+    let _ = callback::parse(bytes, "state", "https://id.example.org");
+    let _ = oauth::refusal(bytes);
+    device_flow::read_as_input(bytes);
+}
+
+fn unused_name(contexts: &Contexts, trust_domain: &str) -> Result<ContextFiles, CliError> {
+    let files = contexts.named(trust_domain)?;
+    if files.exists() {
+        return Err(CliError::Message(format!(
+            "the context {trust_domain} exists, but does not have this server; pass -context, or add a context \
+             with `chancery context add`"
+        )));
+    }
+    Ok(files)
+}
+
+async fn sign_out(session: &mut Session<'_, '_>) -> Result<(), CliError> {
+    let mut client = client(session).await?;
+    session
+        .call(client.sign_out(request(SignOutRequest {})))
+        .await
+        .map(drop)
+}
+
+fn print(
+    session: &mut Session<'_, '_>,
+    sign_in: &SignIn,
+    files: &ContextFiles,
+) -> Result<(), CliError> {
+    session.print("chancery.access.v1.SignIn", sign_in, || {
+        let lifetime = text::duration(sign_in.expires_at.abs_diff(sign_in.created_at));
+        let (subject, until) = (printable(&sign_in.subject), text::date(sign_in.expires_at));
+        Ok(format!(
+            "Signed in to {} as {subject} for {lifetime}, until {until}.\n",
+            files.name
+        ))
+    })
+}
