@@ -240,8 +240,7 @@ fn entry_command() -> impl Strategy<Value = Command> {
         1 => prop::collection::vec(entry_id(), 1..4).prop_map(|ids| Command::PruneEntries(PruneEntries { ids })),
         1 => (token_sha256(), 0i32..4, prop::option::of(alias()), any::<bool>()).prop_map(
             |(sha256, ttl, alias, accept_similar_alias)| {
-                let token = Some(JoinToken { sha256, expires_at: 0 });
-department: String::new(),
+                let token = Some(JoinToken { sha256, ..JoinToken::default() });
                 Command::CreateJoinToken(CreateJoinToken { token, ttl, alias, accept_similar_alias })
             }
         ),

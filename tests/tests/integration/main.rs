@@ -20,6 +20,7 @@ mod cluster;
 mod conditions;
 mod confirmed_writes;
 mod custody;
+mod departments;
 mod dev;
 mod disk_keys;
 mod disks;

@@ -28,9 +28,11 @@ impl Node {
 
     /// A call for `count` SVIDs, each of which takes [`SIGNATURE`].
     async fn call(&self, class: Class, count: usize, patience: Duration) -> Result<(), Status> {
-        let admission = self
-            .slots
-            .admit(class, count, CallDeadline::in_time(patience))?;
+        self.call_in(Lane::default(), class, count, patience).await
+    }
+
+    async fn call_in(&self, lane: Lane, class: Class, count: usize, patience: Duration) -> Result<(), Status> {
+        let admission = self.slots.admit_in(lane, class, count, CallDeadline::in_time(patience))?;
         let svids = (0..count).map(|_| async {
             let _slot = admission.slot().await?;
             tokio::time::sleep(SIGNATURE).await;
@@ -51,6 +53,24 @@ impl Node {
         let in_use = self.slots.in_use.load(Ordering::Relaxed);
         (in_use & !WAITING, in_use & WAITING != 0)
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn admit_in_while_another_department_fills_the_queue_is_served_at_once() {
+    let node = Node::new(1, 1_000);
+    let call = |name: &str, patience| node.call_in(Lane(Some(name.into())), Class::Workload, 10, patience);
+    let flood = join_all((0..200).map(|_| call("a", LONG)));
+    // The flood needs 10 s. In its lane, a call with a deadline of a second is refused.
+    let others = async {
+        tokio::time::sleep(5 * SIGNATURE).await;
+        let second = Duration::from_secs(1);
+        let began = Instant::now();
+        (call("a", second).await.is_ok(), call("b", second).await.is_ok(), began.elapsed())
+    };
+    let (flood, (own, other, took)) = tokio::join!(flood, others);
+    assert!(flood.iter().any(Result::is_err), "the queue was not full");
+    assert_eq!((own, other), (false, true));
+    assert!(took <= 30 * SIGNATURE, "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -116,7 +136,7 @@ async fn admit_after_deadline_refuses_with_retry_time() {
     assert!(busy.is_ok() && queue.is_ok() && late.is_ok());
     assert_eq!(node.in_use(), (0, false));
     let state = node.slots.state();
-    assert_eq!(state.queued, [0; 3]);
+    assert_eq!(state.lanes.each_ref().map(Lanes::total), [0; 3]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,165 @@
+//! Departments with clusters of their own.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, ensure};
+use chancery_tests::agent::Agent;
+use chancery_tests::cluster::{Cluster, Options, eventually};
+use chancery_tests::host::{Host, Setup};
+use chancery_tests::workload::{client, request};
+use serde_json::Value;
+
+use super::{LIMIT, Terminal as _};
+
+fn root() -> anyhow::Result<Cluster> {
+    Cluster::start(&Options { nodes: 1, keys: "disk", ..Options::default() })
+}
+
+/// Creates and enrols a department, and starts its cluster. `flags` are those of `department create`.
+async fn department(parent: &Cluster, name: &str, flags: &str, nodes: usize) -> anyhow::Result<Cluster> {
+    parent.ok(&format!("department create {name} {flags}"))?;
+    let file = parent.dir().join(format!("{name}.json"));
+    let enrolled = parent.value(&format!("department enrol {name} -write {}", file.display()))?;
+    let cluster = Cluster::start(&Options {
+        nodes,
+        keys: "disk",
+        trust_domain: enrolled["trust_domain"].as_str().context("a trust domain")?,
+        extra: &format!("\n[upstream]\nenrolment_file = {file:?}\n"),
+        ..Options::default()
+    })?;
+    until(&cluster, &format!("department show {name}"), name).await?;
+    Ok(cluster)
+}
+
+/// Waits until a command prints this text.
+async fn until(cluster: &Cluster, line: &str, wanted: &str) -> anyhow::Result<()> {
+    let prints = || async { Ok(cluster.ok(line).ok().filter(|said| said.contains(wanted))) };
+    let printed = eventually(&format!("{wanted:?} from {line}"), LIMIT, prints).await;
+    printed.map(drop).with_context(|| cluster.logs())
+}
+
+/// An agent with a workload that federates with the estate. `base` is a SPIFFE ID that the cluster may issue.
+async fn host(cluster: &Cluster, base: &str) -> anyhow::Result<Host> {
+    let token = cluster.join_token(&format!("{base}/host"))?;
+    cluster.register(&format!("-parentID {base}/host -spiffeID {base}/web -federatesWithEstate"))?;
+    let more = &format!("trust_domain = {:?}\n", cluster.trust()?.trust_domain.as_str());
+    let host = Host::with(Setup { token: Some(&token), more, ..Setup::of(cluster) })?;
+    host.serves().await?;
+    Ok(host)
+}
+
+/// Waits until the workload trusts exactly these other trust domains. Returns its certificate.
+async fn trusts(host: &Host, wanted: &[&str]) -> anyhow::Result<Vec<u8>> {
+    let wanted: BTreeSet<_> = wanted.iter().map(|name| format!("spiffe://{name}")).collect();
+    let fetch = || async {
+        let Ok(stream) = client(&host.socket()).await?.fetch_x509svid(request(Default::default())).await else {
+            return Ok(None);
+        };
+        let response = stream.into_inner().message().await?.context("a response")?;
+        let is_wanted = response.federated_bundles.keys().eq(&wanted);
+        Ok(is_wanted.then(|| response.svids[0].x509_svid.clone()))
+    };
+    eventually(&format!("the bundles {wanted:?}"), LIMIT, fetch).await.with_context(|| host.log())
+}
+
+/// The reports of all levels by their department.
+fn report_of(root: &Cluster, department: &str) -> anyhow::Result<Option<Value>> {
+    let children = root.value("cluster children")?;
+    let children = children.as_array().context("a list")?.iter();
+    let mut reports = children.filter_map(|child| child["reports"].as_array()).flatten();
+    Ok(reports.find(|report| report["department"] == department).cloned())
+}
+
+#[tokio::test]
+async fn enrolled_cluster_obeys_its_department_on_all_levels() -> anyhow::Result<()> {
+    let root = root()?;
+    let mut a = department(&root, "a", "-maxTTL 5m -dnsSuffix a.test", 3).await?;
+    // Each node has its own token from the one file.
+    until(&root, "agent count", "3").await?;
+
+    let create = "entry create -selector unix:uid:1 -parentID @/a/host -spiffeID";
+    a.refused(&format!("{create} @/b/db"), "not below /a")?;
+    a.refused("x509 mint -spiffeID @/b/db", "not below /a")?;
+    a.refused("jwt mint -spiffeID @/b/db -audience x", "not below /a")?;
+    a.refused("swarm create bots -kind x509 -prefix /b", "not below /a")?;
+    a.ok("swarm create bots -kind x509")?;
+    let api = a.nodes()[0].api.clone();
+    let agent = Agent::attest(&api, &a.trust()?, &a.join_token("@/a/host")?, None).await?;
+    let entries = [a.register("-parentID @/a/host -spiffeID @/a/web -dns web.a.test")?];
+    let sign = async || anyhow::Ok(agent.sign(agent.connect(&api).await?, &entries).await?.remove(0));
+    ensure!(sign().await?.is_ok_and(|svid| svid.expires_at <= chancery_base::environment::now() + 300));
+
+    // A stored entry is checked again when it is signed.
+    root.ok("department update a -dnsSuffix other.test")?;
+    until(&a, "department show a", "other.test").await?;
+    ensure!(sign().await?.is_err_and(|status| status.message.contains("DNS suffixes")));
+
+    let team = department(&a, "team", "", 1).await?;
+    team.refused("x509 mint -spiffeID @/a/web", "not below /a/team")?;
+    let counted = || async { Ok(report_of(&root, "team")?.filter(|report| report["ready_nodes"] == 1)) };
+    eventually("the report of the second level", LIMIT, counted).await?;
+    let nodes = |line: &str| line.starts_with("chancery_child_objects{") && line.contains("\"ready_nodes\"");
+    eventually("the metric", LIMIT, || async { Ok((root.nodes()[0].metric(nodes)? == 4.0).then_some(())) }).await?;
+
+    root.ok("department suspend a")?;
+    let is_stopped = || async { Ok(team.refused("x509 mint -spiffeID @/a/team/x", "is suspended").ok()) };
+    eventually("the suspension on the second level", LIMIT, is_stopped).await?;
+    until(&root, "cluster children", "department_suspended").await?;
+
+    // The record outlasts the parent and a restart.
+    root.signal(&root.nodes()[0].id, libc::SIGKILL)?;
+    let first = a.nodes()[0].id.clone();
+    a.signal(&first, libc::SIGKILL)?;
+    a.restart(&first, &[])?;
+    a.refused("x509 mint -spiffeID @/a/x", "is suspended")?;
+    a.condition(&a.nodes()[0], "estate_outdated").await.map(drop)
+}
+
+#[tokio::test]
+async fn suspend_isolated_department_withdraws_its_bundle_from_every_workload() -> anyhow::Result<()> {
+    const ROOT: &str = "example.org";
+    const LAB: &str = "lab.example.org";
+    const SHOP: &str = "shop.example.org";
+    let root = root()?;
+    let nested = department(&root, "b", "-federatesWithEstate", 1).await?;
+    let lab = department(&root, "lab", "-isolated", 1).await?;
+    let (at_root, at_b) = (host(&root, "@/a").await?, host(&nested, "@/b").await?);
+    let at_lab = host(&lab, "spiffe://lab.example.org").await?;
+    trusts(&at_b, &[LAB]).await?;
+
+    // A later department reaches existing entries.
+    let shop = department(&root, "shop", "-isolated", 1).await?;
+    trusts(&at_lab, &[ROOT, SHOP]).await?;
+    trusts(&at_b, &[LAB, SHOP]).await?;
+    trusts(&at_root, &[LAB, SHOP]).await?;
+    ensure!(!root.ok("bundle show")?.contains(lab.ok("bundle show")?.trim()), "the parent has the isolated root");
+    root.refused(&format!("bundle delete -id spiffe://{LAB}"), "belongs to the estate")?;
+
+    let authorities = root.ok("bundle show")?;
+    root.ok("department suspend shop")?;
+    trusts(&at_root, &[LAB]).await?;
+    trusts(&at_b, &[LAB]).await?;
+    trusts(&at_lab, &[ROOT]).await?;
+    assert_eq!(root.ok("bundle show")?, authorities);
+    let is_stopped = || async { Ok(shop.refused(&format!("x509 mint -spiffeID spiffe://{SHOP}/x"), "is suspended").ok()) };
+    eventually("the suspension", LIMIT, is_stopped).await?;
+    root.ok("department resume shop")?;
+    trusts(&at_lab, &[ROOT, SHOP]).await?;
+    root.ok("department delete shop")?;
+    trusts(&at_b, &[LAB]).await?;
+
+    // Both sides replace their roots, and the department stays attached without a new file.
+    for cluster in [&root, &lab] {
+        let node = &cluster.nodes()[0];
+        let old = cluster.value("localauthority x509 show")?["active"]["authority_id"].clone();
+        let (old, new) = (old.as_str().context("an authority")?, cluster.authority(node, "x509", "prepare", "")?);
+        let (other, name) = if std::ptr::eq(cluster, &root) { (&lab, ROOT) } else { (&nested, LAB) };
+        let list = format!("bundle list -id spiffe://{name}");
+        until(other, &list, cluster.ok("bundle show")?.trim()).await?;
+        cluster.authority(node, "x509", "activate", &new)?;
+        let taint = || async { Ok(cluster.authority(node, "x509", "taint", old).ok()) };
+        eventually("the taint", LIMIT, taint).await?;
+    }
+    root.ok("department update lab -maxEntries 77")?;
+    until(&lab, "department show lab", "77").await
+}
