@@ -19,6 +19,9 @@ use crate::host::Host;
 use crate::input;
 use crate::network::{Credentials, Network};
 
+pub(crate) const SERVER_VARIABLE: &str = "CHANCERY_SERVER";
+pub(crate) const CONTEXT_VARIABLE: &str = "CHANCERY_CONTEXT";
+
 /// The flags that choose a server and the credentials.
 #[derive(Debug, Args)]
 pub(crate) struct TargetFlags {
@@ -130,7 +133,11 @@ impl TargetFlags {
                 "a new context takes -server, not -socketPath, -instance or -context",
             ));
         }
-        let context = self.without_context(self.servers(host)?, host);
+        let mut context = self.without_context(self.servers(host)?, host);
+        // A person who passes a trust bundle may have SPIFFE_ENDPOINT_SOCKET set for other programs.
+        if context.trust_bundle.is_some() && self.workload_socket.is_none() {
+            context.workload_socket = None;
+        }
         if context.servers.is_empty() {
             return Err(CliError::Flags("-server is required"));
         }
@@ -153,11 +160,11 @@ impl TargetFlags {
     }
 
     fn servers(&self, host: &Host<'_>) -> Result<Vec<String>, CliError> {
-        match variable(host, "CHANCERY_SERVER") {
+        match variable(host, SERVER_VARIABLE) {
             Some(list) if self.server.is_empty() && self.context.is_none() => {
                 let parse = |text: &str| match text.trim().parse::<HostPort>() {
                     Ok(address) => Ok(address.to_string()),
-                    Err(why) => Err(CliError::Message(format!("CHANCERY_SERVER {why}"))),
+                    Err(why) => Err(CliError::Message(format!("{SERVER_VARIABLE} {why}"))),
                 };
                 list.split(',').map(parse).collect()
             }
@@ -174,7 +181,7 @@ impl TargetFlags {
         if let Some(name) = self
             .context
             .clone()
-            .or_else(|| variable(host, "CHANCERY_CONTEXT"))
+            .or_else(|| variable(host, CONTEXT_VARIABLE))
         {
             return Contexts::of(host)?.named(&name).map(Some);
         }
@@ -331,6 +338,7 @@ pub(crate) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
-fn variable(host: &Host<'_>, name: &str) -> Option<String> {
+/// The value of an environment variable, unless it is empty.
+pub(crate) fn variable(host: &Host<'_>, name: &str) -> Option<String> {
     (host.variable)(name).filter(|value| !value.is_empty())
 }

@@ -134,7 +134,8 @@ impl Verifier {
     /// Fetches the keys of all providers, so that [`Self::failures`] is current without sign-ins.
     pub async fn refresh(&self) {
         let mut fetches = JoinSet::new();
-        for cache in self.0.caches.values().cloned() {
+        for cache in self.0.caches.values() {
+            let cache = Arc::clone(cache);
             fetches.spawn(async move { cache.refresh().await });
         }
         while fetches.join_next().await.is_some() {}

@@ -261,7 +261,8 @@ fn call_with_the_workload_api_presents_the_chosen_svid() {
     );
 
     // A person's context does not fall back to the identity of the process.
-    cluster.run("context add prod -server NODE1 -trustBundle BUNDLE");
+    let added = run("context add prod -trustBundle BUNDLE -use");
+    assert!(added.err.contains("CHANCERY_SERVER is set"), "{added:?}");
     run("entry count -context prod");
     assert_eq!(cluster.nodes[0].callers()[1], None);
 }

@@ -17,8 +17,8 @@ fn two_nodes() -> Cluster {
     cluster
 }
 
-/// Every node gets the same first answer, because a slow machine may choose either node first.
-fn fails_once(first: impl Fn() -> Answer, line: &str) -> (usize, crate::testing::Outcome) {
+/// Runs `line` while each node answers with `first`. Also returns how many nodes received the call.
+fn fails_on_each_node(first: impl Fn() -> Answer, line: &str) -> (usize, crate::testing::Outcome) {
     let cluster = two_nodes();
     cluster.nodes.iter().for_each(|node| node.expect(first()));
     let outcome = cluster.run(line);
@@ -59,17 +59,18 @@ fn read_node_fails_during_the_call_is_repeated() {
         || Answer::ok(COUNT, &CountEntriesResponse::default()).with("chancery-stale", "9"),
     ];
     for failure in failures {
-        assert_eq!(fails_once(failure, "entry count").0, 2);
+        assert_eq!(fails_on_each_node(failure, "entry count").0, 2);
     }
     assert_eq!(
-        fails_once(|| Answer::refusal(COUNT, 3, "invalid"), "entry count").0,
+        fails_on_each_node(|| Answer::refusal(COUNT, 3, "invalid"), "entry count").0,
         1
     );
 }
 
 #[test]
 fn write_that_may_be_applied_is_not_repeated() {
-    let (calls, outcome) = fails_once(|| Answer::refusal("hang up", 0, ""), "token generate");
+    let (calls, outcome) =
+        fails_on_each_node(|| Answer::refusal("hang up", 0, ""), "token generate");
     assert_eq!(calls, 1);
     assert!(
         outcome
@@ -85,7 +86,7 @@ fn write_that_may_be_applied_is_not_repeated() {
     );
 
     let unknown = || Answer::refusal(CREATE_TOKEN, 14, "it may or may not take effect");
-    let (calls, outcome) = fails_once(unknown, "token generate");
+    let (calls, outcome) = fails_on_each_node(unknown, "token generate");
     assert_eq!(calls, 1);
     assert!(
         outcome.err.contains("The error is from node "),
@@ -97,7 +98,7 @@ fn write_that_may_be_applied_is_not_repeated() {
 #[test]
 fn write_that_the_node_has_not_proposed_is_repeated() {
     let refused = || Answer::refusal(CREATE_TOKEN, 14, "no leader is known; nothing was written");
-    assert_eq!(fails_once(refused, "token generate").0, 2);
+    assert_eq!(fails_on_each_node(refused, "token generate").0, 2);
 }
 
 #[test]

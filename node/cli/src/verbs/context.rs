@@ -5,20 +5,21 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use crate::connect::SOCKET_VARIABLE;
 use crate::contexts::{Context, ContextFiles, Contexts};
 use crate::error::CliError;
 use crate::host::Host;
 use crate::network::{Credentials, Network};
 use crate::paint::Paint;
 use crate::session::{Common, Format, Session};
-use crate::target::{Remote, Scope, Target, absolute};
+use crate::target::{CONTEXT_VARIABLE, Remote, SERVER_VARIABLE, Scope, Target, absolute, variable};
 use crate::{input, output, text};
 
 /// The verbs of `context`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
     /// Calls a cluster, and stores the addresses and keys of its nodes under a name
-    Add(Add),
+    Add(Box<Add>),
     /// Makes a context the current one, which commands use by default
     #[command(after_help = "Example:\n  chancery context use prod")]
     Use(Named),
@@ -39,7 +40,7 @@ pub(crate) enum Verb {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     chancery context add prod -server chancery.example.org:8081 -trustBundle bundle.pem -use\n  \
-    chancery context add prod -server 10.0.0.1:8081,10.0.0.2:8081 -workloadSocket /run/chancery-agent/api.sock\n\n\
+    chancery context add prod -server 10.0.0.1:8081,10.0.0.2:8081 -workloadSocket /run/chancery-agent/public/api.sock\n\n\
     `chancery bundle show` on a server prints the trust bundle. It verifies only this first connection; later \
     commands verify the keys of the nodes.")]
 pub(crate) struct Add {
@@ -84,7 +85,7 @@ impl Verb {
             Self::Add(verb) => (verb.common.output, verb.add(&contexts, host)?),
             Self::Use(Named { name, format }) => {
                 contexts.named(&name)?.load()?;
-                contexts.set_current(Some(&name))?;
+                make_current(&contexts, &name, host)?;
                 (
                     format.output,
                     format!("Commands now use the context {name}.\n"),
@@ -144,7 +145,7 @@ impl Add {
             ),
         };
         if self.is_current {
-            contexts.set_current(Some(name))?;
+            make_current(contexts, name, host)?;
         }
         page += &match contexts.current()?.as_ref() == Some(name) {
             true => "Commands now use it.\n".to_owned(),
@@ -152,6 +153,17 @@ impl Add {
         };
         Ok(page)
     }
+}
+
+fn make_current(contexts: &Contexts, name: &str, host: &mut Host<'_>) -> Result<(), CliError> {
+    contexts.set_current(Some(name))?;
+    let is_set = |name: &&str| variable(host, name).is_some();
+    let overriding = [SOCKET_VARIABLE, SERVER_VARIABLE, CONTEXT_VARIABLE]
+        .into_iter()
+        .find(is_set);
+    let warning = overriding
+        .map(|name| format!("{name} is set, and takes precedence over the current context"));
+    input::warn(warning.as_slice(), host)
 }
 
 fn table(contexts: &Contexts, host: &mut Host<'_>) -> Result<String, CliError> {

@@ -38,7 +38,8 @@ impl Healthcheck {
         let response = match Self::ask(session).await {
             Ok(response) => response,
             Err(error) => {
-                if self.verbose {
+                // Over the network the cause may be a missing sign-in.
+                if self.verbose || session.socket().is_none() {
                     let cause = error.with_causes();
                     session.err(&format!("Failed to check health: {cause}\n"))?;
                 }

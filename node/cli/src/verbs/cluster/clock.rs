@@ -53,12 +53,12 @@ pub(crate) struct Set {
 impl Verb {
     pub(super) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
         match self {
-            Self::Show(verb) => {
-                Session::run(&verb.common, host, async |session| verb.show(session).await)
-            }
-            Self::Set(verb) => {
-                Session::run(&verb.common, host, async |session| verb.set(session).await)
-            }
+            Self::Show(verb) => Session::run_on_one_node(&verb.common, host, async |session| {
+                verb.show(session).await
+            }),
+            Self::Set(verb) => Session::run_on_one_node(&verb.common, host, async |session| {
+                verb.set(session).await
+            }),
         }
     }
 }

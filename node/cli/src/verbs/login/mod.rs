@@ -89,8 +89,8 @@ impl Login {
         let remote = self.common.target.resolve_remote(host)?;
         if let (Some(files), Some(_)) = (&remote.files, &remote.network.context.workload_socket) {
             return Err(CliError::Message(format!(
-                "the context {} authenticates with an X.509-SVID; to sign in, add another one without -workloadSocket \
-                 and SPIFFE_ENDPOINT_SOCKET",
+                "the context {} authenticates with an X.509-SVID; to sign in, add another one with -trustBundle \
+                 and without -workloadSocket",
                 files.name
             )));
         }
@@ -111,7 +111,7 @@ impl Login {
         let network = &remote.network;
         let key = SignInKey::generate()?;
         // Without a context, the Workload API may have to supply the trust bundle first.
-        if network.context.workload_socket.is_none() {
+        if network.context.workload_socket.is_none() || network.context.trust_bundle.is_some() {
             network.set_credentials(Credentials::Key(key.clone()));
         }
         let discovery = network.discovery().await?.ok_or(CliError::Flags(
