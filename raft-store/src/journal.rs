@@ -310,6 +310,10 @@ impl Scope {
             | Table::TokenLogins
             | Table::Children
             | Table::Swarms
+            | Table::Departments
+            | Table::Bindings
+            | Table::SignIns
+            | Table::Estate
             | Table::Revocations => self != Self::Nothing,
             // Indexes and bookkeeping.
             Table::EntrySequence
@@ -326,6 +330,7 @@ impl Scope {
             | Table::SwarmQuotas
             | Table::RevocationPath
             | Table::RevocationMinter
+            | Table::ChildHealth
             | Table::UsedProofs => false,
         }
     }
