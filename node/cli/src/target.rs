@@ -299,8 +299,8 @@ impl Remote {
     }
 
     fn advice(&self, error: &CliError, node: &str) -> Option<String> {
-        let code = match error {
-            CliError::Refused(status) => status.code(),
+        let status = match error {
+            CliError::Refused(status) => status,
             CliError::Lost { .. } | CliError::NoAnswer { .. } if self.network.was_writing() => {
                 return Some(
                     "The change may have been applied; check before you repeat it.".to_owned(),
@@ -315,7 +315,8 @@ impl Remote {
             ),
             None => (String::new(), "`chancery login`".to_owned()),
         };
-        let remedy = match (code, self.network.credentials()) {
+        let remedy = match (status.code(), self.network.credentials()) {
+            _ if status.message().contains("chancery login") => String::new(),
             (Code::Unauthenticated | Code::PermissionDenied, Credentials::None) => {
                 format!(" You are not signed in; run {login}.")
             }
