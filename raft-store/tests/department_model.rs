@@ -54,7 +54,10 @@ impl Node {
         self.index += 1;
         let plain = apply(&Map(&self.plain), &Writes::new(), self.index, proposal).unwrap();
         let fast = apply(self, &self.batch, self.index, proposal).unwrap();
-        assert_eq!((&plain.outcome, &plain.writes), (&fast.outcome, &fast.writes));
+        assert_eq!(
+            (&plain.outcome, &plain.writes),
+            (&fast.outcome, &fast.writes)
+        );
         write_to(&mut self.plain, plain.writes);
         self.batch.extend(fast.writes);
         fast.outcome
@@ -67,7 +70,11 @@ impl Node {
 }
 
 fn answer(outcome: &Outcome) -> Answer {
-    match outcome.entries.first().map_or(outcome.refusal(), |item| item.refusal()) {
+    match outcome
+        .entries
+        .first()
+        .map_or(outcome.refusal(), |item| item.refusal())
+    {
         Refusal::None => Answer::Done,
         Refusal::NotFound => Answer::NotFound,
         Refusal::Breach => Answer::Denied,
@@ -80,9 +87,16 @@ fn apply_for_100_000_random_requests_agrees_with_the_model() {
     let mut seen: BTreeMap<(String, Answer), usize> = BTreeMap::new();
     for seed in 0..SEEDS {
         let (mut node, mut model, mut dice) = (Node::default(), Model::default(), Dice(seed));
-        let level = Command::RaiseFeatureLevel(RaiseFeatureLevel { level: FEATURE_LEVEL });
-        for command in [found("cluster"), level].into_iter().chain(requests::set_up()) {
-            node.propose(&at(requests::NOW_MS, command)).accepted().unwrap();
+        let level = Command::RaiseFeatureLevel(RaiseFeatureLevel {
+            level: FEATURE_LEVEL,
+        });
+        for command in [found("cluster"), level]
+            .into_iter()
+            .chain(requests::set_up())
+        {
+            node.propose(&at(requests::NOW_MS, command))
+                .accepted()
+                .unwrap();
         }
         for number in 0..REQUESTS_PER_SEED {
             let Request { caller, action } = Request::random(&mut dice, number);
@@ -107,7 +121,10 @@ fn apply_for_100_000_random_requests_agrees_with_the_model() {
                     create_swarm delete_swarm suspend_department bind unbind end_sign_ins";
     for command in commands.split_whitespace() {
         for answer in [Answer::Done, Answer::Denied] {
-            let count = seen.get(&(command.to_owned(), answer)).copied().unwrap_or(0);
+            let count = seen
+                .get(&(command.to_owned(), answer))
+                .copied()
+                .unwrap_or(0);
             assert!(count >= 10, "{command} {answer:?}: {seen:#?}");
         }
     }

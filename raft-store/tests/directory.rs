@@ -75,7 +75,7 @@ impl Model {
                 self.tokens.remove(&n);
                 if let Some(expires_at) = set {
                     let token = JoinToken {
-department: String::new(),
+                        department: String::new(),
                         sha256: vec![n; 32],
                         expires_at,
                     };

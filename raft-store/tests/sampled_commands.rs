@@ -92,7 +92,7 @@ pub(crate) fn registering() -> [Command; 11] {
         }),
         Command::CreateJoinToken(CreateJoinToken {
             token: Some(JoinToken {
-department: String::new(),
+                department: String::new(),
                 sha256: vec![1; 32],
                 expires_at: 0,
             }),
@@ -417,7 +417,8 @@ pub(crate) fn commands() -> Vec<(String, Sample)> {
             node_id: 2,
             checkpoints: vec![checkpoint()],
         })])
-        .chain(crate::sampled_swarms::commands()).chain(crate::sampled_departments::commands());
+        .chain(crate::sampled_swarms::commands())
+        .chain(crate::sampled_departments::commands());
     all.map(|command| {
         let name = format!("command-{}", command.name());
         let encode = |p: &Proposal| codec::encode_proposal(p);

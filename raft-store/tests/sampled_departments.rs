@@ -1,11 +1,12 @@
 //! The commands and records of departments, roles and sign-ins, as their stored samples have them.
 
 use chancery_raft_store::command::{
-    Breach, CreateSignIn, DepartmentName, EndSignIns, EnrolDepartment, EntryResult, Principal, Rule,
-    SetDepartmentBundle, SyncEstate, UpdateDepartment,
+    Breach, CreateSignIn, DepartmentName, EndSignIns, EnrolDepartment, EntryResult, Principal,
+    Rule, SetDepartmentBundle, SyncEstate, UpdateDepartment,
 };
 use chancery_raft_store::model::{
-    Agent, Binding, ChildHealth, Department, Estate, FederatedBundle, JoinToken, Limits, Role, SignIn,
+    Agent, Binding, ChildHealth, Department, Estate, FederatedBundle, JoinToken, Limits, Role,
+    SignIn,
 };
 use chancery_raft_store::{Actor, Command, Outcome, Refusal};
 
@@ -13,7 +14,11 @@ use crate::samples::{Sample, message};
 use crate::support::entry;
 
 fn bundle() -> FederatedBundle {
-    FederatedBundle { trust_domain: "lab.example.org".into(), sequence_number: 4, ..FederatedBundle::default() }
+    FederatedBundle {
+        trust_domain: "lab.example.org".into(),
+        sequence_number: 4,
+        ..FederatedBundle::default()
+    }
 }
 
 fn department() -> Department {
@@ -56,44 +61,101 @@ fn sign_in() -> SignIn {
 
 pub(crate) fn commands() -> Vec<Command> {
     let name = DepartmentName { name: "lab".into() };
-    let binding = Binding { subject: "group:corp:lab".into(), role: Role::Editor.into(), department: "lab".into() };
+    let binding = Binding {
+        subject: "group:corp:lab".into(),
+        role: Role::Editor.into(),
+        department: "lab".into(),
+    };
     vec![
         Command::CreateDepartment(department()),
-        Command::UpdateDepartment(UpdateDepartment { name: "lab".into(), revision: 3, limits: department().limits }),
+        Command::UpdateDepartment(UpdateDepartment {
+            name: "lab".into(),
+            revision: 3,
+            limits: department().limits,
+        }),
         Command::SuspendDepartment(name.clone()),
         Command::ResumeDepartment(name.clone()),
         Command::DeleteDepartment(name),
-        Command::EnrolDepartment(EnrolDepartment { name: "lab".into(), entries: vec![entry("e1", "/p", "/s", &["a"])], ttl: 60 }),
-        Command::SetDepartmentBundle(SetDepartmentBundle { entry_id: "e1".into(), bundle: bundle() }),
+        Command::EnrolDepartment(EnrolDepartment {
+            name: "lab".into(),
+            entries: vec![entry("e1", "/p", "/s", &["a"])],
+            ttl: 60,
+        }),
+        Command::SetDepartmentBundle(SetDepartmentBundle {
+            entry_id: "e1".into(),
+            bundle: bundle(),
+        }),
         Command::SyncEstate(SyncEstate {
             department: Some(department()),
             trust_domains: vec!["lab.example.org".into(), "other.test".into()],
             bundles: vec![bundle()],
             withdrawn: vec!["other.test".into()],
         }),
-        Command::NoteChildHealth(ChildHealth { path: "/s".into(), cluster_id: "c".into(), received_at: 1_800_000_000, reports: vec![10, 0] }),
+        Command::NoteChildHealth(ChildHealth {
+            path: "/s".into(),
+            cluster_id: "c".into(),
+            received_at: 1_800_000_000,
+            reports: vec![10, 0],
+        }),
         Command::Bind(binding.clone()),
         Command::Unbind(binding),
-        Command::CreateSignIn(CreateSignIn { sign_in: sign_in(), ttl: 3_600 }),
-        Command::EndSignIns(EndSignIns { row_keys: vec![sign_in().row_key()] }),
+        Command::CreateSignIn(CreateSignIn {
+            sign_in: sign_in(),
+            ttl: 3_600,
+        }),
+        Command::EndSignIns(EndSignIns {
+            row_keys: vec![sign_in().row_key()],
+        }),
     ]
 }
 
 pub(crate) fn records() -> Vec<(String, Sample)> {
     let breach = Some(Breach::new(Rule::Ttl, "lab", "700", 600));
-    let estate = Estate { department: Some(department()), received: vec!["a.test".into()], isolated: vec!["b.test".into()], revision: 2 };
-    let principal = Principal { sign_in: sign_in().row_key(), spiffe_id: "spiffe://example.org/ci".into(), admin_paths: vec!["/boss".into()] };
+    let estate = Estate {
+        department: Some(department()),
+        received: vec!["a.test".into()],
+        isolated: vec!["b.test".into()],
+        revision: 2,
+    };
+    let principal = Principal {
+        sign_in: sign_in().row_key(),
+        spiffe_id: "spiffe://example.org/ci".into(),
+        admin_paths: vec!["/boss".into()],
+    };
     let outcome = Outcome {
-        entries: vec![EntryResult { breach: breach.clone(), ..EntryResult::default() }],
+        entries: vec![EntryResult {
+            breach: breach.clone(),
+            ..EntryResult::default()
+        }],
         breach,
         ..Outcome::refused(Refusal::Breach)
     };
     let samples = [
         ("record-estate", message(estate)),
-        ("record-agent-of-a-department", message(Agent { department: "lab".into(), ..Agent::default() })),
-        ("record-join-token-of-a-department", message(JoinToken { department: "lab".into(), ..JoinToken::default() })),
-        ("record-actor-with-principal", message(Actor { principal: Some(Box::new(principal)), ..Actor::default() })),
+        (
+            "record-agent-of-a-department",
+            message(Agent {
+                department: "lab".into(),
+                ..Agent::default()
+            }),
+        ),
+        (
+            "record-join-token-of-a-department",
+            message(JoinToken {
+                department: "lab".into(),
+                ..JoinToken::default()
+            }),
+        ),
+        (
+            "record-actor-with-principal",
+            message(Actor {
+                principal: Some(Box::new(principal)),
+                ..Actor::default()
+            }),
+        ),
         ("outcome-of-departments", message(outcome)),
     ];
-    samples.map(|(name, sample)| (name.to_owned(), sample)).into()
+    samples
+        .map(|(name, sample)| (name.to_owned(), sample))
+        .into()
 }

@@ -199,7 +199,7 @@ pub(crate) fn checkpoint() -> AuditCheckpoint {
 
 fn actor() -> Actor {
     Actor {
-principal: None,
+        principal: None,
         id: "uid:0".into(),
         method: "/a.B/C".into(),
         address: "pid:7".into(),
@@ -208,7 +208,7 @@ principal: None,
 
 pub(crate) fn records() -> Vec<(String, Sample)> {
     let agent = Agent {
-department: String::new(),
+        department: String::new(),
         token_use: None,
         path: agent_path().path,
         sequence: 3,
@@ -397,7 +397,7 @@ department: String::new(),
         (
             "record-join-token",
             message(JoinToken {
-department: String::new(),
+                department: String::new(),
                 sha256: vec![1; 32],
                 expires_at: 1_800_000_600,
             }),

@@ -232,7 +232,8 @@ fn samples() -> Vec<(String, Sample)> {
         .into_iter()
         .chain(raft())
         .chain(records())
-        .chain(crate::sampled_swarms::records()).chain(crate::sampled_departments::records())
+        .chain(crate::sampled_swarms::records())
+        .chain(crate::sampled_departments::records())
         .chain(single)
         .collect()
 }

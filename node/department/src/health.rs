@@ -32,15 +32,19 @@ pub fn own(
         .members
         .iter()
         .filter(|m| m.reachable && m.not_ready.is_empty());
+    let ready = ready.count();
+    let health = match conditions.first() {
+        _ if ready == 0 => HEALTH[2],
+        Some(worst) => &worst.severity,
+        None if ready < status.members.len() => HEALTH[1],
+        None => HEALTH[0],
+    };
     let own = ClusterReport {
         name: name.to_owned(),
         trust_domain: status.trust_domain,
-        health: conditions
-            .first()
-            .map_or(HEALTH[0], |worst| &worst.severity)
-            .to_owned(),
+        health: health.to_owned(),
         nodes: u32::try_from(status.members.len()).unwrap_or(u32::MAX),
-        ready_nodes: u32::try_from(ready.count()).unwrap_or(u32::MAX),
+        ready_nodes: u32::try_from(ready).unwrap_or(u32::MAX),
         entries: directory.entry_count() as u64,
         agents: directory.agent_count() as u64,
         conditions,

@@ -21,3 +21,35 @@ pub mod meter;
 pub mod observe;
 pub mod record;
 pub mod sight;
+
+use chancery_api::chancery::department::v1::{AttachRequest, Department};
+use chancery_identity::id::TrustDomain;
+use chancery_issuance::upstream::parent::Enrolment;
+use chancery_raft_store::Directory;
+use prost::Message as _;
+
+/// Parses `bytes` as an enrolment file, as a department from a parent and as a report from a downstream
+/// cluster, for the fuzz target.
+///
+/// # Panics
+/// If what was read changes when it is written and read again.
+pub fn read_as_every_input(bytes: &[u8]) {
+    if let Ok(enrolment) = Enrolment::parse(bytes) {
+        assert_eq!(
+            Enrolment::parse(enrolment.to_json().as_bytes()),
+            Ok(enrolment)
+        );
+    }
+    if let (Ok(own), Ok(message)) = (TrustDomain::parse("example.org"), Department::decode(bytes))
+        && let Ok(department) = record::received(&own, message)
+    {
+        assert_eq!(
+            record::received(&own, record::message(&department)),
+            Ok(department)
+        );
+    }
+    let clusters = AttachRequest::decode(bytes).unwrap_or_default().clusters;
+    if let Some(record) = health::record("/a", clusters) {
+        assert!(!health::reports(&Directory::default(), &record, i64::MAX).is_empty());
+    }
+}

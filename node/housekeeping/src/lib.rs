@@ -483,7 +483,7 @@ mod tests {
         let mut directory = Directory::default();
         for (n, expires_at) in [(1u8, NOW), (2, NOW + 1)] {
             let token = JoinToken {
-department: String::new(),
+                department: String::new(),
                 sha256: vec![n; 32],
                 expires_at,
             };

@@ -173,7 +173,7 @@ fn agent_path(path: &str) -> AgentPath {
 fn token(sha256: u8, ttl: i32) -> CreateJoinToken {
     CreateJoinToken {
         token: Some(JoinToken {
-department: String::new(),
+            department: String::new(),
             sha256: vec![sha256; 32],
             expires_at: 0,
         }),

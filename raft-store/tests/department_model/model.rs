@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::requests::{AGENTS_MAX, Action, BOSS, DEPARTMENTS, ENTRIES_MAX, Grant, ROOT, TTL_MAX, Wish};
+use super::requests::{
+    AGENTS_MAX, Action, BOSS, DEPARTMENTS, ENTRIES_MAX, Grant, ROOT, TTL_MAX, Wish,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Answer {
@@ -35,7 +37,10 @@ pub(super) struct Model {
 /// The department of a path, or the empty string.
 fn owner(path: &str) -> &'static str {
     let first = path.split('/').nth(1);
-    DEPARTMENTS.into_iter().find(|name| Some(*name) == first).unwrap_or("")
+    DEPARTMENTS
+        .into_iter()
+        .find(|name| Some(*name) == first)
+        .unwrap_or("")
 }
 
 fn require(holds: bool, otherwise: Answer) -> Result<(), Answer> {
@@ -44,8 +49,13 @@ fn require(holds: bool, otherwise: Answer) -> Result<(), Answer> {
 
 impl Model {
     pub(super) fn decide(&mut self, caller: Option<&str>, action: &Action) -> Answer {
-        let allowed = caller.filter(|who| !self.is_root(who)).map_or(Ok(()), |who| self.allows(who, action));
-        allowed.and_then(|()| self.carry_out(action)).err().unwrap_or(Done)
+        let allowed = caller
+            .filter(|who| !self.is_root(who))
+            .map_or(Ok(()), |who| self.allows(who, action));
+        allowed
+            .and_then(|()| self.carry_out(action))
+            .err()
+            .unwrap_or(Done)
     }
 
     pub(super) fn is_root(&self, who: &str) -> bool {
@@ -54,10 +64,13 @@ impl Model {
 
     /// Whether the caller has one of the roles in this department, or in all.
     fn is(&self, who: &str, roles: &str, department: &str) -> bool {
-        let is_own = |subject| subject == who || subject == "group:p:all" && who.starts_with("user:");
+        let is_own =
+            |subject| subject == who || subject == "group:p:all" && who.starts_with("user:");
         let mut grants = self.grants.iter();
         !self.signed_out.contains(who)
-            && grants.any(|(subject, role, place)| is_own(*subject) && roles.contains(role) && ["", department].contains(place))
+            && grants.any(|(subject, role, place)| {
+                is_own(*subject) && roles.contains(role) && ["", department].contains(place)
+            })
     }
 
     fn edits(&self, who: &str, path: &str) -> bool {
@@ -73,8 +86,12 @@ impl Model {
                 require(is_editor, Denied)?;
                 let old = self.entries.get(id).ok_or(NotFound)?;
                 sees(owner(old.path))?;
-                let is_orphan = old.parent.contains("join_token") && self.owner_of_agent(&old.parent).is_none();
-                require(self.is_own(who, old) && (is_orphan || self.is_own_parent(old)), Denied)?;
+                let is_orphan =
+                    old.parent.contains("join_token") && self.owner_of_agent(&old.parent).is_none();
+                require(
+                    self.is_own(who, old) && (is_orphan || self.is_own_parent(old)),
+                    Denied,
+                )?;
                 match action {
                     Action::Update(new) => self.allows_new(who, new, Some(old)),
                     _ => Ok(()),
@@ -82,20 +99,37 @@ impl Model {
             }
             Action::Token(alias) => {
                 let department = owner(alias.path);
-                let agents = self.agents.values().map(|(of, _)| of).chain(self.tokens.values());
+                let agents = self
+                    .agents
+                    .values()
+                    .map(|(of, _)| of)
+                    .chain(self.tokens.values());
                 let has_room = agents.filter(|of| **of == department).count() < AGENTS_MAX;
-                let is_used = self.agents.contains_key(&alias.parent) || self.entries.values().any(|e| e.parent == alias.parent);
+                let is_used = self.agents.contains_key(&alias.parent)
+                    || self.entries.values().any(|e| e.parent == alias.parent);
                 require(self.edits(who, alias.path) && has_room && !is_used, Denied)?;
                 require(!self.tokens.contains_key(&alias.parent), Other)?;
-                self.allows_new(who, &Wish { parent: format!("/hosts/{department}"), ..alias.clone() }, None)
+                self.allows_new(
+                    who,
+                    &Wish {
+                        parent: format!("/hosts/{department}"),
+                        ..alias.clone()
+                    },
+                    None,
+                )
             }
             Action::Ban(path) | Action::Evict(path) => {
                 let (department, _) = self.agents.get(path).ok_or(NotFound)?;
                 sees(department)?;
-                require(self.is(who, RESPONDERS, department) || self.edits(who, &format!("/{department}")), Denied)
+                require(
+                    self.is(who, RESPONDERS, department)
+                        || self.edits(who, &format!("/{department}")),
+                    Denied,
+                )
             }
             Action::CreateSwarm(name, prefix, minter) => {
-                let is_own = name.split('.').next() == Some(owner(prefix)) && owner(minter) == owner(prefix);
+                let is_own =
+                    name.split('.').next() == Some(owner(prefix)) && owner(minter) == owner(prefix);
                 require(self.edits(who, prefix) && is_own, Denied)
             }
             Action::DeleteSwarm(name) => {
@@ -103,12 +137,18 @@ impl Model {
                 sees(owner(prefix))?;
                 require(self.edits(who, prefix), Denied)
             }
-            Action::Suspend(name) => sees(name).and(require(self.is(who, RESPONDERS, name), Denied)),
+            Action::Suspend(name) => {
+                sees(name).and(require(self.is(who, RESPONDERS, name), Denied))
+            }
             Action::Bind((subject, _, department)) => {
-                let is_own = subject.strip_prefix(ROOT).is_none_or(|path| owner(path) == *department);
+                let is_own = subject
+                    .strip_prefix(ROOT)
+                    .is_none_or(|path| owner(path) == *department);
                 require(self.is(who, "administrator", department) && is_own, Denied)
             }
-            Action::Unbind((_, _, department)) => require(self.is(who, "administrator", department), Denied),
+            Action::Unbind((_, _, department)) => {
+                require(self.is(who, "administrator", department), Denied)
+            }
             Action::EndSignIn(_) => require(self.is(who, RESPONDERS, ""), Denied),
             Action::Attest(_) | Action::Resume(_) | Action::SetBundle => Err(Denied),
         }
@@ -117,10 +157,20 @@ impl Model {
     fn allows_new(&self, who: &str, new: &Wish, old: Option<&Wish>) -> Result<(), Answer> {
         let department = owner(new.path);
         require(self.is_own(who, new) && self.is_own_parent(new), Denied)?;
-        require(new.ttl <= TTL_MAX && (!new.federates || department == "a"), Denied)?;
+        require(
+            new.ttl <= TTL_MAX && (!new.federates || department == "a"),
+            Denied,
+        )?;
         require(old.is_some() || !self.entries.contains_key(&new.id), Other)?;
-        let count = self.entries.values().filter(|e| owner(e.path) == department).count();
-        require(count < ENTRIES_MAX || old.is_some_and(|old| owner(old.path) == department), Denied)
+        let count = self
+            .entries
+            .values()
+            .filter(|e| owner(e.path) == department)
+            .count();
+        require(
+            count < ENTRIES_MAX || old.is_some_and(|old| owner(old.path) == department),
+            Denied,
+        )
     }
 
     fn is_own(&self, who: &str, entry: &Wish) -> bool {
@@ -128,7 +178,9 @@ impl Model {
         self.edits(who, entry.path)
             && !entry.admin
             && !entry.downstream
-            && entry.dns.is_none_or(|name| format!(".{name}").to_lowercase().ends_with(&suffix))
+            && entry
+                .dns
+                .is_none_or(|name| format!(".{name}").to_lowercase().ends_with(&suffix))
             && !self.gains_more(who, entry.path)
     }
 
@@ -140,7 +192,10 @@ impl Model {
     }
 
     fn owner_of_agent(&self, path: &str) -> Option<&'static str> {
-        self.agents.get(path).map(|(of, _)| *of).or(self.tokens.get(path).copied())
+        self.agents
+            .get(path)
+            .map(|(of, _)| *of)
+            .or(self.tokens.get(path).copied())
     }
 
     /// Whether an agent that holds `path` holds anything that the caller should not get by it.
@@ -158,12 +213,21 @@ impl Model {
                 "responder" => RESPONDERS,
                 _ => "administrator",
             };
-            let mut grants = self.grants.iter().filter(|(subject, ..)| *subject == format!("{ROOT}{id}"));
+            let mut grants = self
+                .grants
+                .iter()
+                .filter(|(subject, ..)| *subject == format!("{ROOT}{id}"));
             owner(id) != owner(path)
                 || *id == BOSS
-                || self.entries.values().any(|e| e.path == *id && (e.admin || e.downstream))
+                || self
+                    .entries
+                    .values()
+                    .any(|e| e.path == *id && (e.admin || e.downstream))
                 || grants.any(|(_, role, place)| !self.is(who, higher(*role), place))
-                || self.swarms.values().any(|(prefix, minter)| minter == id && !self.edits(who, prefix))
+                || self
+                    .swarms
+                    .values()
+                    .any(|(prefix, minter)| minter == id && !self.edits(who, prefix))
         };
         held.iter().any(has_more)
     }
@@ -182,14 +246,26 @@ impl Model {
                 self.tokens.insert(alias.parent.clone(), owner(alias.path));
             }
             Action::Attest(path) => {
-                require(!self.agents.get(path).is_some_and(|(_, is_banned)| *is_banned), Other)?;
+                require(
+                    !self
+                        .agents
+                        .get(path)
+                        .is_some_and(|(_, is_banned)| *is_banned),
+                    Other,
+                )?;
                 let department = self.tokens.remove(path).ok_or(Other)?;
                 self.agents.insert(path.clone(), (department, false));
             }
             Action::Ban(path) => self.agents.get_mut(path).ok_or(NotFound)?.1 = true,
             Action::Evict(path) => require(self.agents.remove(path).is_some(), NotFound)?,
             Action::CreateSwarm(name, prefix, minter) => {
-                require(!self.swarms.iter().any(|(other, (at, _))| other == name || at == prefix), Other)?;
+                require(
+                    !self
+                        .swarms
+                        .iter()
+                        .any(|(other, (at, _))| other == name || at == prefix),
+                    Other,
+                )?;
                 self.swarms.insert(name, (prefix, minter));
             }
             Action::DeleteSwarm(name) => require(self.swarms.remove(name).is_some(), NotFound)?,

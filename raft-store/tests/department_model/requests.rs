@@ -2,10 +2,13 @@
 
 use chancery_raft_store::apply::token_of_agent;
 use chancery_raft_store::command::{
-    AgentPath, AttestAgent, CreateEntries, CreateJoinToken, CreateSignIn, DeleteEntries, DeleteSwarm, DepartmentName,
-    EndSignIns, EntryFields, EntryUpdate, FederatedBundles, Principal, SetSwarm, UpdateEntries,
+    AgentPath, AttestAgent, CreateEntries, CreateJoinToken, CreateSignIn, DeleteEntries,
+    DeleteSwarm, DepartmentName, EndSignIns, EntryFields, EntryUpdate, FederatedBundles, Principal,
+    SetSwarm, UpdateEntries,
 };
-use chancery_raft_store::model::{Binding, Department, Entry, FederatedBundle, JoinToken, Limits, Role, SignIn, Swarm};
+use chancery_raft_store::model::{
+    Binding, Department, Entry, FederatedBundle, JoinToken, Limits, Role, SignIn, Swarm,
+};
 use chancery_raft_store::{Actor, Command, Proposal};
 
 use crate::support::{at, selector};
@@ -22,10 +25,34 @@ pub(super) const PARTNER: &str = "partner.test";
 /// In `admin_ids`.
 pub(super) const BOSS: &str = "/a/boss";
 /// The people are in `group:p:all`.
-pub(super) const CALLERS: [&str; 4] = ["user:p:0", "user:p:1", "spiffe://example.org/a/ci", "spiffe://example.org/ci"];
-const PATHS: [&str; 12] = ["/a", "/a/x", "/a/x", "/a/y", "/a/z", "/a/ci", BOSS, "/ab/x", "/b/x", "/b/y", "/b/z", "/ci"];
-const PARENTS: [&str; 8] = ["/hosts/a/1", "/hosts/a", "/hosts/ab", "/hosts/b/1", "/hosts", "/spire/server", "/a/y", "/b/y"];
-const ROLES: [&str; 7] = ["viewer", "auditor", "editor", "editor", "editor", "responder", "administrator"];
+pub(super) const CALLERS: [&str; 4] = [
+    "user:p:0",
+    "user:p:1",
+    "spiffe://example.org/a/ci",
+    "spiffe://example.org/ci",
+];
+const PATHS: [&str; 12] = [
+    "/a", "/a/x", "/a/x", "/a/y", "/a/z", "/a/ci", BOSS, "/ab/x", "/b/x", "/b/y", "/b/z", "/ci",
+];
+const PARENTS: [&str; 8] = [
+    "/hosts/a/1",
+    "/hosts/a",
+    "/hosts/ab",
+    "/hosts/b/1",
+    "/hosts",
+    "/spire/server",
+    "/a/y",
+    "/b/y",
+];
+const ROLES: [&str; 7] = [
+    "viewer",
+    "auditor",
+    "editor",
+    "editor",
+    "editor",
+    "responder",
+    "administrator",
+];
 
 /// A seeded generator (splitmix64).
 pub(super) struct Dice(pub(super) u64);
@@ -62,7 +89,9 @@ impl Dice {
             id: format!("e{}", self.below(12)),
             path,
             parent,
-            dns: self.rarely().then(|| self.pick(&["a.test", "W.A.test", "wa.test", "w.b.test"])),
+            dns: self
+                .rarely()
+                .then(|| self.pick(&["a.test", "W.A.test", "wa.test", "w.b.test"])),
             federates: self.rarely(),
             ttl: if self.rarely() { TTL_MAX + 1 } else { TTL_MAX },
             admin: self.below(30) == 0,
@@ -71,8 +100,16 @@ impl Dice {
     }
 
     fn grant(&mut self) -> Grant {
-        let subject = if self.below(5) == 0 { "group:p:all" } else { self.pick(&CALLERS) };
-        let department = if self.rarely() { "" } else { self.pick(&["a", "a", "ab", "b"]) };
+        let subject = if self.below(5) == 0 {
+            "group:p:all"
+        } else {
+            self.pick(&CALLERS)
+        };
+        let department = if self.rarely() {
+            ""
+        } else {
+            self.pick(&["a", "a", "ab", "b"])
+        };
         (subject, self.pick(&ROLES), department)
     }
 }
@@ -123,18 +160,33 @@ pub(super) struct Request {
 impl Request {
     pub(super) fn random(dice: &mut Dice, number: usize) -> Self {
         if number < 6 {
-            return Self { caller: None, action: Action::Bind(dice.grant()) };
+            return Self {
+                caller: None,
+                action: Action::Bind(dice.grant()),
+            };
         }
         let swarms = ["a.s", "b.s", "ab.s", "s"];
         let action = match dice.below(100) {
             0..25 => Action::Create(dice.wish()),
             25..43 => Action::Update(dice.wish()),
             43..58 => Action::Delete(dice.wish().id),
-            58..66 => Action::Token(Wish { parent: dice.agent(), ..dice.wish() }),
-            66..70 => return Self { caller: None, action: Action::Attest(dice.agent()) },
+            58..66 => Action::Token(Wish {
+                parent: dice.agent(),
+                ..dice.wish()
+            }),
+            66..70 => {
+                return Self {
+                    caller: None,
+                    action: Action::Attest(dice.agent()),
+                };
+            }
             70..73 => Action::Ban(dice.agent()),
             73..78 => Action::Evict(dice.agent()),
-            78..83 => Action::CreateSwarm(dice.pick(&swarms), dice.pick(&["/a/s", "/b/s", "/s"]), dice.pick(&PATHS)),
+            78..83 => Action::CreateSwarm(
+                dice.pick(&swarms),
+                dice.pick(&["/a/s", "/b/s", "/s"]),
+                dice.pick(&PATHS),
+            ),
             83..88 => Action::DeleteSwarm(dice.pick(&swarms)),
             88..90 => Action::Suspend(dice.pick(&DEPARTMENTS)),
             90 => Action::Resume(dice.pick(&DEPARTMENTS)),
@@ -143,7 +195,10 @@ impl Request {
             98 if number > 250 => Action::EndSignIn(dice.pick(&CALLERS[..2])),
             _ => Action::SetBundle,
         };
-        Self { caller: (dice.below(6) > 0).then(|| dice.pick(&CALLERS)), action }
+        Self {
+            caller: (dice.below(6) > 0).then(|| dice.pick(&CALLERS)),
+            action,
+        }
     }
 }
 
@@ -163,7 +218,12 @@ pub(super) fn set_up() -> Vec<Command> {
         },
         ..Department::default()
     };
-    let people = CALLERS[..2].iter().map(|who| Command::CreateSignIn(CreateSignIn { sign_in: sign_in(who), ttl: 60 }));
+    let people = CALLERS[..2].iter().map(|who| {
+        Command::CreateSignIn(CreateSignIn {
+            sign_in: sign_in(who),
+            ttl: 60,
+        })
+    });
     let departments = DEPARTMENTS.map(department).map(Command::CreateDepartment);
     people.chain(departments).chain([set_bundle()]).collect()
 }
@@ -172,19 +232,31 @@ pub(super) fn proposal(caller: Option<&str>, action: &Action) -> Proposal {
     let actor = caller.map(|who| {
         let is_person = who.starts_with("user:");
         let principal = Principal {
-            sign_in: if is_person { sign_in(who).row_key() } else { Vec::new() },
+            sign_in: if is_person {
+                sign_in(who).row_key()
+            } else {
+                Vec::new()
+            },
             spiffe_id: if is_person { String::new() } else { who.into() },
             admin_paths: vec![BOSS.into()],
         };
-        Actor { principal: Some(Box::new(principal)), ..Actor::default() }
+        Actor {
+            principal: Some(Box::new(principal)),
+            ..Actor::default()
+        }
     });
-    Proposal { actor, ..at(NOW_MS, command(action)) }
+    Proposal {
+        actor,
+        ..at(NOW_MS, command(action))
+    }
 }
 
 fn command(action: &Action) -> Command {
     let name = |name: &str| DepartmentName { name: name.into() };
     match action {
-        Action::Create(wish) => Command::CreateEntries(CreateEntries { entries: vec![entry(wish)] }),
+        Action::Create(wish) => Command::CreateEntries(CreateEntries {
+            entries: vec![entry(wish)],
+        }),
         Action::Update(wish) => {
             let fields = EntryFields {
                 spiffe_path: true,
@@ -196,12 +268,23 @@ fn command(action: &Action) -> Command {
                 downstream: true,
                 ..EntryFields::default()
             };
-            let update = EntryUpdate { id: wish.id.clone(), fields: Some(fields), values: Some(entry(wish)) };
-            Command::UpdateEntries(UpdateEntries { updates: vec![update] })
+            let update = EntryUpdate {
+                id: wish.id.clone(),
+                fields: Some(fields),
+                values: Some(entry(wish)),
+            };
+            Command::UpdateEntries(UpdateEntries {
+                updates: vec![update],
+            })
         }
-        Action::Delete(id) => Command::DeleteEntries(DeleteEntries { ids: vec![id.clone()] }),
+        Action::Delete(id) => Command::DeleteEntries(DeleteEntries {
+            ids: vec![id.clone()],
+        }),
         Action::Token(wish) => Command::CreateJoinToken(CreateJoinToken {
-            token: Some(JoinToken { sha256: token_of_agent(&wish.parent).unwrap(), ..JoinToken::default() }),
+            token: Some(JoinToken {
+                sha256: token_of_agent(&wish.parent).unwrap(),
+                ..JoinToken::default()
+            }),
             ttl: 60,
             alias: Some(entry(wish)),
             accept_similar_alias: false,
@@ -216,15 +299,24 @@ fn command(action: &Action) -> Command {
         Action::Evict(path) => Command::DeleteAgent(AgentPath { path: path.clone() }),
         Action::CreateSwarm(name, prefix, minter) => {
             let minters = vec![format!("{ROOT}{minter}")];
-            let swarm = Some(Swarm { name: (*name).into(), prefix: (*prefix).into(), minters, ..Swarm::default() });
+            let swarm = Some(Swarm {
+                name: (*name).into(),
+                prefix: (*prefix).into(),
+                minters,
+                ..Swarm::default()
+            });
             Command::CreateSwarm(SetSwarm { swarm })
         }
-        Action::DeleteSwarm(name) => Command::DeleteSwarm(DeleteSwarm { name: (*name).into() }),
+        Action::DeleteSwarm(name) => Command::DeleteSwarm(DeleteSwarm {
+            name: (*name).into(),
+        }),
         Action::Suspend(department) => Command::SuspendDepartment(name(department)),
         Action::Resume(department) => Command::ResumeDepartment(name(department)),
         Action::Bind(grant) => Command::Bind(binding(*grant)),
         Action::Unbind(grant) => Command::Unbind(binding(*grant)),
-        Action::EndSignIn(who) => Command::EndSignIns(EndSignIns { row_keys: vec![sign_in(who).row_key()] }),
+        Action::EndSignIn(who) => Command::EndSignIns(EndSignIns {
+            row_keys: vec![sign_in(who).row_key()],
+        }),
         Action::SetBundle => set_bundle(),
     }
 }
@@ -245,8 +337,15 @@ fn entry(wish: &Wish) -> Entry {
 }
 
 fn binding((subject, role, department): Grant) -> Binding {
-    let role = Role::ALL.into_iter().find(|known| known.as_str() == role).unwrap();
-    Binding { subject: subject.into(), role: role.into(), department: department.into() }
+    let role = Role::ALL
+        .into_iter()
+        .find(|known| known.as_str() == role)
+        .unwrap();
+    Binding {
+        subject: subject.into(),
+        role: role.into(),
+        department: department.into(),
+    }
 }
 
 fn sign_in(who: &str) -> SignIn {
@@ -262,6 +361,9 @@ fn sign_in(who: &str) -> SignIn {
 }
 
 fn set_bundle() -> Command {
-    let bundles = vec![FederatedBundle { trust_domain: PARTNER.into(), ..FederatedBundle::default() }];
+    let bundles = vec![FederatedBundle {
+        trust_domain: PARTNER.into(),
+        ..FederatedBundle::default()
+    }];
     Command::SetFederatedBundles(FederatedBundles { bundles })
 }

@@ -44,6 +44,8 @@ pub const TARGETS: &[super::Target] = &[
     ("cli_input", cli_input),
     ("audit_log", audit_log),
     ("audit_request", audit_request),
+    ("sign_in", sign_in),
+    ("department", department),
     ("k8s_objects", k8s_objects),
     ("web_certificate", web_certificate),
 ];
@@ -134,6 +136,16 @@ pub fn audit_log(data: &[u8]) {
 /// The request of a refused call. The first byte selects the method.
 pub fn audit_request(data: &[u8]) {
     chancery_audit::read_as_every_request(data);
+}
+
+/// The token of a sign-in, and the documents of its provider.
+pub fn sign_in(data: &[u8]) {
+    chancery_sign_in::read_as_every_input(data);
+}
+
+/// An enrolment file, and what a parent and a downstream cluster send each other.
+pub fn department(data: &[u8]) {
+    chancery_department::read_as_every_input(data);
 }
 
 /// Certificates of the HTTPS endpoints: from files, and from other members.

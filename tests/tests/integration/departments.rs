@@ -19,7 +19,9 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// The arguments of a command line. `@` stands for the start of a SPIFFE ID.
 fn words(line: &str) -> Vec<String> {
     let words = line.split_whitespace();
-    words.map(|word| word.replace('@', "spiffe://example.org")).collect()
+    words
+        .map(|word| word.replace('@', "spiffe://example.org"))
+        .collect()
 }
 
 /// Something that runs `chancery`.
@@ -38,14 +40,19 @@ trait Terminal {
     }
 
     fn value(&self, line: &str) -> anyhow::Result<Value> {
-        Ok(serde_json::from_str(&self.ok(&format!("{line} -output json"))?)?)
+        Ok(serde_json::from_str(
+            &self.ok(&format!("{line} -output json"))?,
+        )?)
     }
 
     /// All output of a command that fails and mentions `why`.
     fn refused(&self, line: &str, why: &str) -> anyhow::Result<String> {
         let output = self.run(line)?;
         let said = text(&output);
-        ensure!(!output.status.success() && said.contains(why), "{line}: no error with {why:?}: {said}");
+        ensure!(
+            !output.status.success() && said.contains(why),
+            "{line}: no error with {why:?}: {said}"
+        );
         Ok(said)
     }
 
@@ -89,15 +96,26 @@ impl Laptop {
     fn new(cluster: &Cluster) -> anyhow::Result<Self> {
         let laptop = Self(tempfile::tempdir()?);
         let (server, bundle) = (&cluster.nodes()[0].api, cluster.dir().join("bundle.pem"));
-        laptop.ok(&format!("context add test -server {server} -trustBundle {} -use", bundle.display()))?;
+        laptop.ok(&format!(
+            "context add test -server {server} -trustBundle {} -use",
+            bundle.display()
+        ))?;
         Ok(laptop)
     }
 
     fn login(&self, provider: &str, token: &str) -> anyhow::Result<Output> {
         let mut command = self.command()?;
         command.args(["login", "-provider", provider, "-tokenFile", "-"]);
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        child.stdin.take().context("stdin")?.write_all(token.as_bytes())?;
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        child
+            .stdin
+            .take()
+            .context("stdin")?
+            .write_all(token.as_bytes())?;
         Ok(child.wait_with_output()?)
     }
 }

@@ -31,8 +31,16 @@ impl Node {
         self.call_in(Lane::default(), class, count, patience).await
     }
 
-    async fn call_in(&self, lane: Lane, class: Class, count: usize, patience: Duration) -> Result<(), Status> {
-        let admission = self.slots.admit_in(lane, class, count, CallDeadline::in_time(patience))?;
+    async fn call_in(
+        &self,
+        lane: Lane,
+        class: Class,
+        count: usize,
+        patience: Duration,
+    ) -> Result<(), Status> {
+        let admission = self
+            .slots
+            .admit_in(lane, class, count, CallDeadline::in_time(patience))?;
         let svids = (0..count).map(|_| async {
             let _slot = admission.slot().await?;
             tokio::time::sleep(SIGNATURE).await;
@@ -58,14 +66,19 @@ impl Node {
 #[tokio::test(start_paused = true)]
 async fn admit_in_while_another_department_fills_the_queue_is_served_at_once() {
     let node = Node::new(1, 1_000);
-    let call = |name: &str, patience| node.call_in(Lane(Some(name.into())), Class::Workload, 10, patience);
+    let call =
+        |name: &str, patience| node.call_in(Lane(Some(name.into())), Class::Workload, 10, patience);
     let flood = join_all((0..200).map(|_| call("a", LONG)));
     // The flood needs 10 s. In its lane, a call with a deadline of a second is refused.
     let others = async {
         tokio::time::sleep(5 * SIGNATURE).await;
         let second = Duration::from_secs(1);
         let began = Instant::now();
-        (call("a", second).await.is_ok(), call("b", second).await.is_ok(), began.elapsed())
+        (
+            call("a", second).await.is_ok(),
+            call("b", second).await.is_ok(),
+            began.elapsed(),
+        )
     };
     let (flood, (own, other, took)) = tokio::join!(flood, others);
     assert!(flood.iter().any(Result::is_err), "the queue was not full");

@@ -103,6 +103,8 @@ impl SignIns for SignInsService {
         request: Request<api::GetDiscoveryRequest>,
     ) -> Result<Response<api::GetDiscoveryResponse>, Status> {
         permit(&request)?;
+        // Clients avoid a node without a quorum, and take no keys of members from it.
+        let freshness = self.context.state.linearizable().await;
         let roots = self.context.issuer.bundle().roots();
         let directory = self.context.state.local();
         let nodes = directory.members().map(|member| api::Node {
@@ -110,7 +112,7 @@ impl SignIns for SignInsService {
             address: member.api_address.clone(),
             key_sha256: member.spki_sha256.clone(),
         });
-        Ok(Response::new(api::GetDiscoveryResponse {
+        Ok(freshness.mark(Response::new(api::GetDiscoveryResponse {
             cluster_id: directory.cluster().id.clone(),
             trust_domain: directory.cluster().trust_domain.clone(),
             nodes: nodes.collect(),
@@ -122,7 +124,7 @@ impl SignIns for SignInsService {
                 .iter()
                 .map(provider)
                 .collect(),
-        }))
+        })))
     }
 
     async fn create_sign_in(

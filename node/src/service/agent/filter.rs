@@ -117,7 +117,7 @@ mod tests {
 
     fn agent() -> Agent {
         Agent {
-department: String::new(),
+            department: String::new(),
             token_use: None,
             path: "/spire/agent/x/1".into(),
             sequence: 9,

@@ -28,13 +28,18 @@ impl Issuer {
         let [x, y] = [x, y].map(|part| URL_SAFE_NO_PAD.encode(part));
         let keys = [json!({"kty": "EC", "crv": "P-256", "kid": "1", "x": x, "y": y})];
         // One document serves as both.
-        let body = json!({"issuer": url, "jwks_uri": format!("{url}/keys"), "keys": keys}).to_string();
+        let body =
+            json!({"issuer": url, "jwks_uri": format!("{url}/keys"), "keys": keys}).to_string();
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 let lines = BufReader::new(&stream).lines().map_while(Result::ok);
                 lines.take_while(|line| !line.is_empty()).for_each(drop);
                 let head = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\nconnection: close";
-                let _ = write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                let _ = write!(
+                    stream,
+                    "{head}\r\ncontent-length: {}\r\n\r\n{body}",
+                    body.len()
+                );
             }
         });
         Ok(Self { url, key })
@@ -44,7 +49,9 @@ impl Issuer {
     pub(super) fn config(&self, jobs: &[&str]) -> String {
         let table = |job| {
             let issuer = &self.url;
-            format!("\n[[sign_in.jobs]]\nname = {job:?}\nissuer = {issuer:?}\naudience = \"chancery\"\nclaims = {{ job = {job:?} }}\n")
+            format!(
+                "\n[[sign_in.jobs]]\nname = {job:?}\nissuer = {issuer:?}\naudience = \"chancery\"\nclaims = {{ job = {job:?} }}\n"
+            )
         };
         jobs.iter().map(table).collect()
     }
@@ -55,7 +62,9 @@ impl Issuer {
         let claims = json!({
             "iss": self.url, "aud": "chancery", "sub": environment::uuid_v4(), "job": job, "iat": now, "exp": now + 600,
         });
-        let input = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let input = [header, claims]
+            .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+            .join(".");
         let signature = self.key.sign(&environment::generator(), input.as_bytes())?;
         Ok(format!("{input}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }

@@ -1,6 +1,7 @@
 //! Departments with clusters of their own.
 
 use std::collections::BTreeSet;
+use std::os::unix::net::UnixStream;
 
 use anyhow::{Context as _, ensure};
 use chancery_tests::agent::Agent;
@@ -12,18 +13,32 @@ use serde_json::Value;
 use super::{LIMIT, Terminal as _};
 
 fn root() -> anyhow::Result<Cluster> {
-    Cluster::start(&Options { nodes: 1, keys: "disk", ..Options::default() })
+    Cluster::start(&Options {
+        nodes: 1,
+        keys: "disk",
+        ..Options::default()
+    })
 }
 
 /// Creates and enrols a department, and starts its cluster. `flags` are those of `department create`.
-async fn department(parent: &Cluster, name: &str, flags: &str, nodes: usize) -> anyhow::Result<Cluster> {
+async fn department(
+    parent: &Cluster,
+    name: &str,
+    flags: &str,
+    nodes: usize,
+) -> anyhow::Result<Cluster> {
     parent.ok(&format!("department create {name} {flags}"))?;
     let file = parent.dir().join(format!("{name}.json"));
-    let enrolled = parent.value(&format!("department enrol {name} -write {}", file.display()))?;
+    let enrolled = parent.value(&format!(
+        "department enrol {name} -write {}",
+        file.display()
+    ))?;
     let cluster = Cluster::start(&Options {
         nodes,
         keys: "disk",
-        trust_domain: enrolled["trust_domain"].as_str().context("a trust domain")?,
+        trust_domain: enrolled["trust_domain"]
+            .as_str()
+            .context("a trust domain")?,
         extra: &format!("\n[upstream]\nenrolment_file = {file:?}\n"),
         ..Options::default()
     })?;
@@ -41,33 +56,55 @@ async fn until(cluster: &Cluster, line: &str, wanted: &str) -> anyhow::Result<()
 /// An agent with a workload that federates with the estate. `base` is a SPIFFE ID that the cluster may issue.
 async fn host(cluster: &Cluster, base: &str) -> anyhow::Result<Host> {
     let token = cluster.join_token(&format!("{base}/host"))?;
-    cluster.register(&format!("-parentID {base}/host -spiffeID {base}/web -federatesWithEstate"))?;
-    let more = &format!("trust_domain = {:?}\n", cluster.trust()?.trust_domain.as_str());
-    let host = Host::with(Setup { token: Some(&token), more, ..Setup::of(cluster) })?;
+    cluster.register(&format!(
+        "-parentID {base}/host -spiffeID {base}/web -federatesWithEstate"
+    ))?;
+    let more = &format!(
+        "trust_domain = {:?}\n",
+        cluster.trust()?.trust_domain.as_str()
+    );
+    let host = Host::with(Setup {
+        token: Some(&token),
+        more,
+        ..Setup::of(cluster)
+    })?;
     host.serves().await?;
     Ok(host)
 }
 
 /// Waits until the workload trusts exactly these other trust domains. Returns its certificate.
 async fn trusts(host: &Host, wanted: &[&str]) -> anyhow::Result<Vec<u8>> {
-    let wanted: BTreeSet<_> = wanted.iter().map(|name| format!("spiffe://{name}")).collect();
+    let wanted: BTreeSet<_> = wanted
+        .iter()
+        .map(|name| format!("spiffe://{name}"))
+        .collect();
     let fetch = || async {
-        let Ok(stream) = client(&host.socket()).await?.fetch_x509svid(request(Default::default())).await else {
+        let Ok(stream) = client(UnixStream::connect(host.socket())?)
+            .await?
+            .fetch_x509svid(request(Default::default()))
+            .await
+        else {
             return Ok(None);
         };
         let response = stream.into_inner().message().await?.context("a response")?;
         let is_wanted = response.federated_bundles.keys().eq(&wanted);
         Ok(is_wanted.then(|| response.svids[0].x509_svid.clone()))
     };
-    eventually(&format!("the bundles {wanted:?}"), LIMIT, fetch).await.with_context(|| host.log())
+    eventually(&format!("the bundles {wanted:?}"), LIMIT, fetch)
+        .await
+        .with_context(|| host.log())
 }
 
 /// The reports of all levels by their department.
 fn report_of(root: &Cluster, department: &str) -> anyhow::Result<Option<Value>> {
     let children = root.value("cluster children")?;
     let children = children.as_array().context("a list")?.iter();
-    let mut reports = children.filter_map(|child| child["reports"].as_array()).flatten();
-    Ok(reports.find(|report| report["department"] == department).cloned())
+    let mut reports = children
+        .filter_map(|child| child["reports"].as_array())
+        .flatten();
+    Ok(reports
+        .find(|report| report["department"] == department)
+        .cloned())
 }
 
 #[tokio::test]
@@ -86,23 +123,48 @@ async fn enrolled_cluster_obeys_its_department_on_all_levels() -> anyhow::Result
     let api = a.nodes()[0].api.clone();
     let agent = Agent::attest(&api, &a.trust()?, &a.join_token("@/a/host")?, None).await?;
     let entries = [a.register("-parentID @/a/host -spiffeID @/a/web -dns web.a.test")?];
-    let sign = async || anyhow::Ok(agent.sign(agent.connect(&api).await?, &entries).await?.remove(0));
-    ensure!(sign().await?.is_ok_and(|svid| svid.expires_at <= chancery_base::environment::now() + 300));
+    let sign = async || {
+        anyhow::Ok(
+            agent
+                .sign(agent.connect(&api).await?, &entries)
+                .await?
+                .remove(0),
+        )
+    };
+    ensure!(
+        sign()
+            .await?
+            .is_ok_and(|svid| svid.expires_at <= chancery_base::environment::now() + 300)
+    );
 
     // A stored entry is checked again when it is signed.
     root.ok("department update a -dnsSuffix other.test")?;
     until(&a, "department show a", "other.test").await?;
-    ensure!(sign().await?.is_err_and(|status| status.message.contains("DNS suffixes")));
+    ensure!(
+        sign()
+            .await?
+            .is_err_and(|status| status.message.contains("DNS suffixes"))
+    );
 
     let team = department(&a, "team", "", 1).await?;
     team.refused("x509 mint -spiffeID @/a/web", "not below /a/team")?;
-    let counted = || async { Ok(report_of(&root, "team")?.filter(|report| report["ready_nodes"] == 1)) };
+    let counted =
+        || async { Ok(report_of(&root, "team")?.filter(|report| report["ready_nodes"] == 1)) };
     eventually("the report of the second level", LIMIT, counted).await?;
-    let nodes = |line: &str| line.starts_with("chancery_child_objects{") && line.contains("\"ready_nodes\"");
-    eventually("the metric", LIMIT, || async { Ok((root.nodes()[0].metric(nodes)? == 4.0).then_some(())) }).await?;
+    let nodes = |line: &str| {
+        line.starts_with("chancery_child_objects{") && line.contains("\"ready_nodes\"")
+    };
+    eventually("the metric", LIMIT, || async {
+        Ok((root.nodes()[0].metric(nodes)? == 4.0).then_some(()))
+    })
+    .await?;
 
     root.ok("department suspend a")?;
-    let is_stopped = || async { Ok(team.refused("x509 mint -spiffeID @/a/team/x", "is suspended").ok()) };
+    let is_stopped = || async {
+        Ok(team
+            .refused("x509 mint -spiffeID @/a/team/x", "is suspended")
+            .ok())
+    };
     eventually("the suspension on the second level", LIMIT, is_stopped).await?;
     until(&root, "cluster children", "department_suspended").await?;
 
@@ -112,11 +174,14 @@ async fn enrolled_cluster_obeys_its_department_on_all_levels() -> anyhow::Result
     a.signal(&first, libc::SIGKILL)?;
     a.restart(&first, &[])?;
     a.refused("x509 mint -spiffeID @/a/x", "is suspended")?;
-    a.condition(&a.nodes()[0], "estate_outdated").await.map(drop)
+    a.condition(&a.nodes()[0], "estate_outdated")
+        .await
+        .map(drop)
 }
 
 #[tokio::test]
-async fn suspend_isolated_department_withdraws_its_bundle_from_every_workload() -> anyhow::Result<()> {
+async fn suspend_isolated_department_withdraws_its_bundle_from_every_workload() -> anyhow::Result<()>
+{
     const ROOT: &str = "example.org";
     const LAB: &str = "lab.example.org";
     const SHOP: &str = "shop.example.org";
@@ -132,8 +197,16 @@ async fn suspend_isolated_department_withdraws_its_bundle_from_every_workload() 
     trusts(&at_lab, &[ROOT, SHOP]).await?;
     trusts(&at_b, &[LAB, SHOP]).await?;
     trusts(&at_root, &[LAB, SHOP]).await?;
-    ensure!(!root.ok("bundle show")?.contains(lab.ok("bundle show")?.trim()), "the parent has the isolated root");
-    root.refused(&format!("bundle delete -id spiffe://{LAB}"), "belongs to the estate")?;
+    ensure!(
+        !root
+            .ok("bundle show")?
+            .contains(lab.ok("bundle show")?.trim()),
+        "the parent has the isolated root"
+    );
+    root.refused(
+        &format!("bundle delete -id spiffe://{LAB}"),
+        "belongs to the estate",
+    )?;
 
     let authorities = root.ok("bundle show")?;
     root.ok("department suspend shop")?;
@@ -141,7 +214,14 @@ async fn suspend_isolated_department_withdraws_its_bundle_from_every_workload() 
     trusts(&at_b, &[LAB]).await?;
     trusts(&at_lab, &[ROOT]).await?;
     assert_eq!(root.ok("bundle show")?, authorities);
-    let is_stopped = || async { Ok(shop.refused(&format!("x509 mint -spiffeID spiffe://{SHOP}/x"), "is suspended").ok()) };
+    let is_stopped = || async {
+        Ok(shop
+            .refused(
+                &format!("x509 mint -spiffeID spiffe://{SHOP}/x"),
+                "is suspended",
+            )
+            .ok())
+    };
     eventually("the suspension", LIMIT, is_stopped).await?;
     root.ok("department resume shop")?;
     trusts(&at_lab, &[ROOT, SHOP]).await?;
@@ -152,8 +232,15 @@ async fn suspend_isolated_department_withdraws_its_bundle_from_every_workload() 
     for cluster in [&root, &lab] {
         let node = &cluster.nodes()[0];
         let old = cluster.value("localauthority x509 show")?["active"]["authority_id"].clone();
-        let (old, new) = (old.as_str().context("an authority")?, cluster.authority(node, "x509", "prepare", "")?);
-        let (other, name) = if std::ptr::eq(cluster, &root) { (&lab, ROOT) } else { (&nested, LAB) };
+        let (old, new) = (
+            old.as_str().context("an authority")?,
+            cluster.authority(node, "x509", "prepare", "")?,
+        );
+        let (other, name) = if std::ptr::eq(cluster, &root) {
+            (&lab, ROOT)
+        } else {
+            (&nested, LAB)
+        };
         let list = format!("bundle list -id spiffe://{name}");
         until(other, &list, cluster.ok("bundle show")?.trim()).await?;
         cluster.authority(node, "x509", "activate", &new)?;

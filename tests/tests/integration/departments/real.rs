@@ -20,22 +20,39 @@ impl Drop for Provider {
 
 #[test]
 fn login_in_chromium_gives_the_roles_of_the_groups() -> anyhow::Result<()> {
-    let (run, ports) = (root().join("node/cli/tests/provider/run"), Ports::reserve()?);
+    let (run, ports) = (
+        root().join("node/cli/tests/provider/run"),
+        Ports::reserve()?,
+    );
     let mut command = Command::new(&run);
-    command.args(["provider", &ports.first().to_string()]).stdout(Stdio::piped());
+    command
+        .args(["provider", &ports.first().to_string()])
+        .stdout(Stdio::piped());
     let mut provider = Provider(command.spawn()?);
     let mut lines = BufReader::new(provider.0.stdout.as_mut().context("stdout")?).lines();
     let issuer = lines.next().context("the provider did not start")??;
     // This provider drops the nonce in the device flow.
-    let extra = &format!("\n[[sign_in.people]]\nname = \"corp\"\nissuer = {issuer:?}\nclient_id = \"chancery\"\nrequire_nonce = false\n");
-    let cluster = Cluster::start(&Options { nodes: 1, keys: "memory", extra, ..Options::default() })?;
+    let extra = &format!(
+        "\n[[sign_in.people]]\nname = \"corp\"\nissuer = {issuer:?}\nclient_id = \"chancery\"\nrequire_nonce = false\n"
+    );
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        extra,
+        ..Options::default()
+    })?;
     cluster.ok("department create a")?;
     cluster.ok("role bind editor -group team-a -department a")?;
 
     let login = |user: &str, flags: &[&str]| {
         let laptop = Laptop::new(&cluster)?;
         let browser = format!("{} browser {user}", run.display());
-        let output = laptop.command()?.arg("login").args(flags).env("BROWSER", browser).output()?;
+        let output = laptop
+            .command()?
+            .arg("login")
+            .args(flags)
+            .env("BROWSER", browser)
+            .output()?;
         ensure!(output.status.success(), "{}", text(&output));
         Ok(laptop)
     };
@@ -43,7 +60,11 @@ fn login_in_chromium_gives_the_roles_of_the_groups() -> anyhow::Result<()> {
     alice.register("-parentID @/a -spiffeID @/a/web")?;
     ensure!(bob.ok("whoami")?.contains("group:corp:team-b"));
     bob.refused("entry show", "needs the role")?;
-    ensure!(cluster.ok("audit search -spiffeID @/a/web")?.contains("user:corp:alice"));
+    ensure!(
+        cluster
+            .ok("audit search -spiffeID @/a/web")?
+            .contains("user:corp:alice")
+    );
     cluster.ok("signin end -subject user:alice")?;
     alice.refused("entry show", "chancery login").map(drop)
 }
@@ -52,6 +73,10 @@ fn login_in_chromium_gives_the_roles_of_the_groups() -> anyhow::Result<()> {
 fn demo_departments_ends_with_ok() -> anyhow::Result<()> {
     let mut demo = Command::new(root().join("scripts/demo-departments"));
     let output = demo.env("CHANCERY_BIN_DIR", bin_dir()?).output()?;
-    ensure!(output.status.success() && text(&output).contains("demo-departments: ok"), "{}", text(&output));
+    ensure!(
+        output.status.success() && text(&output).contains("demo-departments: ok"),
+        "{}",
+        text(&output)
+    );
     Ok(())
 }
