@@ -1,7 +1,7 @@
 # Every target first installs missing tools and libraries (scripts/setup), which takes a
 # fraction of a second when nothing is missing.
 
-.PHONY: help setup setup-build setup-lint setup-demo setup-demo-swarm setup-basic build servers dist bin-dir demo demo-nested demo-swarm test is-root test-integrations test-long faults reliability sim planted bench cluster-bench token-rate scaling lint fmt clean
+.PHONY: help setup setup-build setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test is-root test-integrations test-long faults reliability sim planted bench cluster-bench token-rate scaling lint fmt clean
 
 # One feature set for every development build: cargo then builds nothing twice.
 # `faults` is among them, and never part of `make build`.
@@ -25,12 +25,12 @@ CARGO := cargo
 build dist: export CHANCERY_COMMIT = $(shell git rev-parse --short=12 HEAD 2>/dev/null)$(shell git diff --quiet HEAD 2>/dev/null || echo -dirty)
 
 help: ## this list
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
+	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 25
 
 setup: ## install everything that the build and the tests need; compile RocksDB once
 	@scripts/setup
 
-setup-build setup-lint setup-demo setup-demo-swarm setup-basic:
+setup-build setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic:
 	@scripts/setup $(@:setup-%=%)
 
 build: setup-build ## every program, release mode
@@ -57,6 +57,9 @@ demo-nested: servers ## nested clusters: a root and two downstream clusters; the
 
 demo-swarm: setup-demo-swarm servers ## 1,000 AI agents call a tool server; the leader is killed, a task revoked
 	@CHANCERY_BIN_DIR="$${CHANCERY_BIN_DIR:-$$(scripts/bin-dir debug)}" scripts/demo-swarm
+
+demo-departments: setup-demo-departments servers ## three departments: people sign in, workloads connect, one department is suspended
+	@CHANCERY_BIN_DIR="$${CHANCERY_BIN_DIR:-$$(scripts/bin-dir debug)}" scripts/demo-departments
 
 test: setup-basic ## the tests that need only SoftHSM, without root (ONLY=text: those with it in their name)
 	@scripts/progress $(CARGO) build $(TESTED)
