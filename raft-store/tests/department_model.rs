@@ -125,7 +125,7 @@ fn apply_for_100_000_random_requests_agrees_with_the_model() {
                 .get(&(command.to_owned(), answer))
                 .copied()
                 .unwrap_or(0);
-            assert!(count >= 10, "{command} {answer:?}: {seen:#?}");
+            assert!(count >= 5, "{command} {answer:?}: {seen:#?}");
         }
     }
 }

@@ -12,6 +12,7 @@ use chancery_api::chancery::department::v1::{AttachRequest, AttachResponse};
 use chancery_base::environment;
 use chancery_client::servers::{Backoff, is_from_server};
 use chancery_cluster::state_handle::StateHandle;
+use chancery_cluster::status::{Members, SelfStatus};
 use chancery_conditions::catalogue::departments::ESTATE_OUTDATED;
 use chancery_identity::bundle::{Bundle, X509Authority};
 use chancery_identity::id::TrustDomain;
@@ -30,6 +31,8 @@ use crate::health;
 
 /// How often it checks whether this node leads, and whether there is something to report.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// How often the members are asked for their conditions.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 /// A leader with an older state has lost its quorum.
 const LEADS_WITHIN: Duration = Duration::from_secs(5);
 /// Shortest time between reports that differ only in their counts, and longest time between any.
@@ -57,8 +60,10 @@ pub struct Follower {
     pub is_isolated: bool,
     /// Converts bundles.
     pub bundles: Bundles,
-    /// This cluster's status, as this node knows it.
-    pub status: Box<dyn Fn() -> StatusResponse + Send + Sync>,
+    /// The members of this cluster.
+    pub members: Members,
+    /// The status of this node.
+    pub this: Arc<dyn SelfStatus>,
 }
 
 /// An open stream, with its first response.
@@ -73,9 +78,11 @@ impl Follower {
     pub async fn run(self) {
         loop {
             self.until_leading(true).await;
+            let status = watch::Sender::new(self.members.report(&*self.this));
             tokio::select! {
                 () = self.until_leading(false) => ESTATE_OUTDATED.clear(""),
-                () = self.follow() => {}
+                () = self.follow(&status) => {}
+                () = self.survey(&status) => {}
                 () = self.stay_known(), if self.is_isolated => {}
             }
         }
@@ -88,13 +95,21 @@ impl Follower {
         }
     }
 
-    async fn follow(&self) {
+    /// A member that is down delays a survey, so it runs beside the stream.
+    async fn survey(&self, status: &watch::Sender<StatusResponse>) {
+        loop {
+            status.send_replace(self.members.survey(&*self.this).await);
+            tokio::time::sleep(SURVEY_INTERVAL).await;
+        }
+    }
+
+    async fn follow(&self, own: &watch::Sender<StatusResponse>) {
         let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
         let mut current_at = None;
         let began = Instant::now();
         loop {
             let before = current_at;
-            let Err(status) = self.attach(&mut current_at).await;
+            let Err(status) = self.attach(own, &mut current_at).await;
             if current_at != before {
                 backoff.reset();
             }
@@ -125,11 +140,12 @@ impl Follower {
     /// Keeps one stream until it breaks. `current_at` is the last time at which the state was the parent's.
     async fn attach(
         &self,
+        own: &watch::Sender<StatusResponse>,
         current_at: &mut Option<Instant>,
     ) -> Result<std::convert::Infallible, Status> {
         let servers = self.parent.servers().await;
         let servers = servers.map_err(|error| Status::unavailable(error.to_string()))?;
-        let (mut sent, mut sent_at) = (self.report(), Instant::now());
+        let (mut sent, mut sent_at) = (self.report(own), Instant::now());
         let opened = servers.open(|channel| open(channel, sent.clone())).await;
         let ((requests, mut responses, first), address) = opened?;
         self.record(first).await?;
@@ -143,9 +159,11 @@ impl Follower {
                         servers.avoid(&address);
                     })?;
                     self.record(response.ok_or_else(ended)?).await?;
+                    // The parent waits for the report of a suspension.
+                    checks.reset_immediately();
                 }
                 _ = checks.tick() => {
-                    let report = self.report();
+                    let report = self.report(own);
                     if is_due(&sent, &report, sent_at.elapsed()) && requests.try_send(report.clone()).is_ok() {
                         (sent, sent_at) = (report, Instant::now());
                     }
@@ -154,8 +172,8 @@ impl Follower {
         }
     }
 
-    fn report(&self) -> AttachRequest {
-        let (status, now) = ((self.status)(), self.state.earlier_clock());
+    fn report(&self, own: &watch::Sender<StatusResponse>) -> AttachRequest {
+        let (status, now) = (own.borrow().clone(), self.state.earlier_clock());
         let bundle = self.is_isolated.then(|| (self.bundles.own)()).flatten();
         AttachRequest {
             clusters: health::own(&self.state.local(), status, self.parent.name(), now),

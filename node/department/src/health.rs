@@ -48,6 +48,10 @@ pub fn own(
         entries: directory.entry_count() as u64,
         agents: directory.agent_count() as u64,
         conditions,
+        suspended: directory
+            .departments()
+            .own()
+            .is_some_and(|own| own.suspended),
         cluster_id: status.cluster_id,
         ..ClusterReport::default()
     };
@@ -119,6 +123,7 @@ pub fn differ_in_health(one: &[ClusterReport], other: &[ClusterReport]) -> bool 
             report.health.clone(),
             report.nodes,
             report.ready_nodes,
+            report.suspended,
             conditions,
         )
     };

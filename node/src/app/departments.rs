@@ -30,14 +30,14 @@ pub(super) fn spawn_department_tasks(
         parts.meter.clone(),
     ));
     let Some(parent) = parent else { return };
-    let (members, health) = (parts.cluster.members.clone(), parts.health.clone());
     let follower = Follower {
         state: state.clone(),
         trust_domain: parts.config.trust_domain.clone(),
         parent,
         is_isolated: parts.config.isolated_parent.is_some(),
         bundles: estate_bundles(parts.issuance.issuer.clone()),
-        status: Box::new(move || members.report(&health)),
+        members: parts.cluster.members.clone(),
+        this: Arc::new(parts.health.clone()),
     };
     tasks.spawn(follower.run());
 }

@@ -115,12 +115,13 @@ mod tests {
                 ATTEST_AGENT => (512 << 10, 512 << 10),
                 GET_BUNDLE | SUBSCRIBE => (4 << 10, 4 << 10),
                 MINT | RENEW => (64 << 10, 4 << 20),
-                ATTACH => (4 << 10, 512 << 10),
+                CREATE_SIGN_IN => (64 << 10, 64 << 10),
+                ATTACH | ATTACH_ESTATE => (4 << 10, 512 << 10),
                 _ => (4 << 10, 4 << 20),
             };
             assert_eq!(largest, expected, "{method}");
         }
-        assert_eq!(streams, 4, "all four streams are in the table");
+        assert_eq!(streams, 5, "all five streams are in the table");
     }
 
     #[tokio::test]

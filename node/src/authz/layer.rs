@@ -168,6 +168,7 @@ async fn authorize(
     let mut actor = actor(&caller, row.method);
     // SPIRE does not serve these services over the network. Only callers with roles learn of them.
     let is_hidden = row.callers.are_local_only()
+        && table::is_of_local_service(row)
         && matches!(caller, Caller::Anonymous(_) | Caller::Certificate(_))
         && !gate.has_roles(&caller);
     let admitted = match is_hidden {

@@ -41,10 +41,11 @@ impl Need {
         };
         let roles = Role::ALL.into_iter().filter(|role| role.has(right));
         let roles: Vec<_> = roles.map(Role::as_str).collect();
-        format!(
-            ": it needs the role {}{place}; see `chancery whoami`",
-            roles.join(" or ")
-        )
+        let needed = match roles.len() == Role::ALL.len() {
+            true => "a role".to_owned(),
+            false => format!("the role {}", roles.join(" or ")),
+        };
+        format!(": it needs {needed}{place}; see `chancery whoami`")
     }
 }
 

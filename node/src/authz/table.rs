@@ -271,6 +271,13 @@ pub(super) fn knows_service(service: &str) -> bool {
         .is_some_and(|row| row.method.starts_with(service))
 }
 
+/// Whether all methods of the row's service are for the admin socket and for roles only.
+pub(super) fn is_of_local_service(row: &Row) -> bool {
+    let service = |row: &Row| row.method.rsplit_once('/').map(|(service, _)| service);
+    let mut siblings = TABLE.iter().filter(|other| service(other) == service(row));
+    siblings.all(|sibling| sibling.callers.are_local_only())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,5 +1,7 @@
 //! `chancery.department.v1.Departments`: administration of departments.
 
+use std::time::Duration;
+
 use chancery_api::chancery::department::v1 as api;
 use chancery_api::chancery::department::v1::departments_server::Departments;
 use chancery_base::environment::random;
@@ -7,9 +9,14 @@ use chancery_department::{enrol, health, observe, record};
 use chancery_raft_store::command::{DepartmentName, UpdateDepartment};
 use chancery_raft_store::model::Department;
 use chancery_raft_store::{Command, Directory, Refusal};
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::{Context, permit, propagation, sight, status};
+
+/// How long `suspend` waits for the reports of a department's clusters, and how often it looks.
+const CLUSTERS_WAIT: Duration = Duration::from_secs(2);
+const CLUSTERS_INTERVAL: Duration = Duration::from_millis(25);
 
 pub(super) struct DepartmentsService(pub(super) Context);
 
@@ -27,9 +34,17 @@ impl DepartmentsService {
         let clock = state.consensus().clock();
         let mut usage = observe::usage(directory, meter, department, is_own, clock.boottime());
         let records = directory.departments().health();
-        for record in records.filter(|record| !is_own && department.has_server(&record.path)) {
+        for record in records.filter(|record| {
+            !is_own
+                && department.has_server(&record.path)
+                && directory.downstream_entry(&record.path).is_some()
+        }) {
             let reports = health::reports(directory, record, clock.now_unix_ms().div_euclid(1000));
             usage.clusters.extend(reports.into_iter().next());
+        }
+        for cluster in &usage.clusters {
+            usage.entries = usage.entries.max(cluster.entries);
+            usage.agents = usage.agents.max(cluster.agents);
         }
         api::Department {
             usage: Some(usage),
@@ -156,8 +171,24 @@ impl Departments for DepartmentsService {
 
     async fn suspend_department(&self, request: Request<api::DepartmentName>) -> Answer {
         self.act(&request, Command::SuspendDepartment).await?;
-        let response = self.read(&request.get_ref().name)?;
-        Ok(propagation::wait(&self.0, response).await)
+        let (name, limit) = (&request.get_ref().name, Instant::now() + CLUSTERS_WAIT);
+        let metadata = propagation::wait(&self.0, Response::new(()))
+            .await
+            .into_parts()
+            .0;
+        loop {
+            let mut response = self.read(name)?;
+            let mut clusters = response
+                .get_ref()
+                .usage
+                .iter()
+                .flat_map(|usage| &usage.clusters);
+            if clusters.all(|cluster| cluster.suspended) || limit <= Instant::now() {
+                *response.metadata_mut() = metadata;
+                return Ok(response);
+            }
+            tokio::time::sleep(CLUSTERS_INTERVAL).await;
+        }
     }
 
     async fn resume_department(&self, request: Request<api::DepartmentName>) -> Answer {

@@ -74,6 +74,9 @@ pub(super) fn refused(refusal: Refusal, subject: &str) -> Status {
         Refusal::DepartmentInUse => Status::failed_precondition(format!(
             "{subject} still has entries, agents or swarms; delete them first"
         )),
+        Refusal::DepartmentAttached => Status::failed_precondition(format!(
+            "{subject} has a cluster of its own; stop its issuance first with `chancery department suspend`"
+        )),
         Refusal::TooManyEnrolled => Status::resource_exhausted(format!(
             "{subject} may have at most {} enrolled nodes; remove those that are gone with `chancery agent evict`",
             Department::ENROLLED_MAX

@@ -97,6 +97,14 @@ pub(super) fn delete(txn: &mut Txn<'_>, command: &DepartmentName) -> Ruling {
     {
         return Ok(Err(Refusal::DepartmentInUse));
     }
+    // A cluster that is cut off keeps its last record, which must be one that stops it.
+    for id in department.enrolled.iter().filter(|_| !department.suspended) {
+        if let Some(entry) = txn.entry(id)?
+            && txn.agent(&entry.parent_path)?.is_some()
+        {
+            return Ok(Err(Refusal::DepartmentAttached));
+        }
+    }
     txn.forget_deleted_entries()?;
     for id in &department.enrolled {
         remove_enrolled(txn, &department, id)?;
@@ -151,7 +159,7 @@ pub(super) fn enrol(txn: &mut Txn<'_>, command: &EnrolDepartment) -> Ruling {
 
 /// Checks that the downstream server with this path may get a key in this trust domain.
 pub(super) fn check_server(txn: &Txn<'_>, path: &str) -> Result<(), Stop> {
-    if path.is_empty() {
+    if path.is_empty() || txn.feature_level()? < Department::FEATURE_LEVEL {
         return Ok(());
     }
     let departments = txn.departments()?;

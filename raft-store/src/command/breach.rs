@@ -65,6 +65,8 @@ pub enum Rule {
     Bindings = 18,
     /// The quota of signatures.
     Signatures = 19,
+    /// The largest entry.
+    Size = 20,
 }
 
 impl Breach {
@@ -135,9 +137,10 @@ impl fmt::Display for Breach {
                 "a join token of a department needs a SPIFFE ID below its prefix; pass -spiffeID".to_owned()
             }
             Rule::Minter => format!("minter {value} is not below {limit}, the prefix of department {name}"),
+            Rule::Size => format!("an entry of department {name} may have at most {limit} bytes; use fewer selectors or DNS names"),
             Rule::Swarms => format!("department {name} has reached its limit of {limit} swarms"),
             Rule::Suspended => format!(
-                "department {name} is suspended; an administrator can end that with `chancery department resume {name}`"
+                "department {name} is suspended; `chancery department resume {name}` in the cluster that defines it ends that"
             ),
             Rule::Isolated => {
                 format!("department {name} is isolated, so it gets no keys in this trust domain")

@@ -94,6 +94,8 @@ pub enum Refusal {
     TooManyEnrolled = 124,
     /// The estate manages the bundle of this trust domain.
     EstateBundle = 125,
+    /// The department has enrolled nodes, and is not suspended.
+    DepartmentAttached = 126,
 }
 
 /// Result of one item of a batch.

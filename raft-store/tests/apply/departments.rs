@@ -168,6 +168,11 @@ fn enrol_again_withdraws_unused_tokens_and_delete_removes_the_rest() {
     );
     assert_eq!(world.of(Table::JoinTokens), 1);
     world.ok(report(LAB));
+    assert_eq!(
+        world.refused(Command::DeleteDepartment(named("lab"))),
+        Refusal::DepartmentAttached
+    );
+    world.ok(Command::SuspendDepartment(named("lab")));
     world.ok(Command::DeleteDepartment(named("lab")));
     let tables = [
         Table::Entries,

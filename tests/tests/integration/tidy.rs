@@ -231,6 +231,29 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
             ],
         ),
         (
+            "chancery-sign-in",
+            &[
+                "chancery-base",
+                "chancery-config",
+                "chancery-http-client",
+                "chancery-identity",
+            ],
+        ),
+        (
+            "chancery-department",
+            &[
+                "chancery-api",
+                "chancery-base",
+                "chancery-client",
+                "chancery-cluster",
+                "chancery-identity",
+                "chancery-issuance",
+                "chancery-raft-store",
+                "chancery-telemetry",
+                "chancery-transport",
+            ],
+        ),
+        (
             "chancery-housekeeping",
             &[
                 "chancery-base",
@@ -244,6 +267,9 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-server-cli",
             &[
+                "chancery-config",
+                "chancery-http-client",
+                "chancery-sign-in",
                 "chancery-audit-log",
                 "chancery-api",
                 "chancery-base",
@@ -267,6 +293,8 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-node",
             &[
+                "chancery-department",
+                "chancery-sign-in",
                 "chancery-audit",
                 "chancery-dev",
                 "chancery-housekeeping",
@@ -322,6 +350,8 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-tests",
             &[
+                "chancery-department",
+                "chancery-sign-in",
                 "chancery-template",
                 "chancery-plugin",
                 "chancery-kubernetes",

@@ -32,11 +32,11 @@ pub(super) fn department(root: &str, department: Department) -> Named {
     (department.name, value)
 }
 
-pub(super) fn estate(root: &str, estate: Estate) -> Named {
-    let value = json!({
-        "trust_domains": estate.trust_domains().collect::<Vec<_>>(),
-        "own_department": estate.department.clone().map(|own| department(root, own).1),
-    });
+/// With the values of the department that the whole cluster belongs to, if there is one.
+pub(super) fn estate(root: &str, mut estate: Estate) -> Named {
+    let own = estate.department.take();
+    let mut value = own.map_or(json!({}), |own| department(root, own).1);
+    value["trust_domains"] = json!(estate.trust_domains().collect::<Vec<_>>());
     ("estate".to_owned(), value)
 }
 

@@ -1,8 +1,10 @@
 //! The rules of departments for registration entries.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use chancery_identity::swarm::is_within;
+use prost::Message as _;
 
 use super::{Confinement, Member, Verdict, outside};
 use crate::apply::agent::token_of_agent;
@@ -11,9 +13,22 @@ use crate::directory::SERVER_PATH;
 use crate::model::{Agent, Department, Entry, Right};
 use crate::view::{Table, Txn};
 
-/// Entries below a SPIFFE ID that are searched for privileged ones. With more, the ID counts as
+/// Entries below SPIFFE IDs that one command searches for privileged ones. With more, an ID counts as
 /// privileged.
 const DESCENDANTS_MAX: usize = 20_000;
+/// Largest entry of a member: the quota of entries must also limit memory.
+const ENTRY_BYTES_MAX: usize = 16 << 10;
+
+/// What the items of one command share of the search for privileged IDs.
+#[derive(Default)]
+pub(super) struct Search {
+    /// By department.
+    privileged: BTreeMap<String, Rc<BTreeSet<String>>>,
+    /// Paths that lead to none of them.
+    harmless: BTreeSet<String>,
+    /// Entries read so far.
+    read: usize,
+}
 
 impl Confinement {
     /// Checks that the caller may change or delete an existing entry.
@@ -39,6 +54,9 @@ impl Confinement {
             let department = member.editing(&entry.spiffe_path)?;
             check_parent(txn, department, &entry.parent_path)?;
             check_values(department, entry)?;
+            if entry.encoded_len() > ENTRY_BYTES_MAX {
+                return Err(Breach::new(Rule::Size, &department.name, "", ENTRY_BYTES_MAX).into());
+            }
             member.check_rights(txn, department, entry)?;
         }
         match &self.own {
@@ -94,20 +112,22 @@ impl Member {
             return breach(Rule::Flag, if entry.admin { "admin" } else { "downstream" });
         }
         let privileged = self.privileged_in(txn, department)?;
-        if privileged.is_empty() {
+        let mut search = self.search.borrow_mut();
+        if privileged.is_empty() || search.harmless.contains(&entry.spiffe_path) {
             return Ok(());
         }
         let mut seen = BTreeSet::from([entry.spiffe_path.clone()]);
-        let (mut todo, mut left) = (vec![entry.spiffe_path.clone()], DESCENDANTS_MAX);
+        let mut todo = vec![entry.spiffe_path.clone()];
         while let Some(path) = todo.pop() {
-            let children = txn.entries_of_parent(&path, left)?;
-            left -= children.len();
-            if left == 0 || privileged.contains(&path) {
+            let children = txn.entries_of_parent(&path, DESCENDANTS_MAX - search.read)?;
+            search.read += children.len();
+            if search.read == DESCENDANTS_MAX || privileged.contains(&path) {
                 return breach(Rule::Privileged, &entry.spiffe_path);
             }
             let paths = children.into_iter().map(|child| child.spiffe_path);
             todo.extend(paths.filter(|path| seen.insert(path.clone())));
         }
+        search.harmless.extend(seen);
         Ok(())
     }
 
@@ -116,10 +136,17 @@ impl Member {
         &self,
         txn: &Txn<'_>,
         department: &Department,
-    ) -> Verdict<BTreeSet<String>> {
+    ) -> Verdict<Rc<BTreeSet<String>>> {
+        let known = &mut self.search.borrow_mut().privileged;
+        if let Some(paths) = known.get(&department.name) {
+            return Ok(Rc::clone(paths));
+        }
         let own = self.privileged.iter();
         let own = own.filter(|path| department.contains(path)).cloned();
-        Ok(own.chain(txn.guarded(department)?.into_values()).collect())
+        let paths: Rc<BTreeSet<_>> =
+            Rc::new(own.chain(txn.guarded(department)?.into_values()).collect());
+        known.insert(department.name.clone(), Rc::clone(&paths));
+        Ok(paths)
     }
 }
 

@@ -7,6 +7,7 @@
 mod entries;
 mod swarms;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use super::agent::token_of_agent;
@@ -74,6 +75,7 @@ struct Member {
     departments: Vec<Department>,
     /// Paths that have rights beyond the caller's, other than by an entry.
     privileged: Vec<String>,
+    search: RefCell<entries::Search>,
 }
 
 impl Confinement {
@@ -147,6 +149,7 @@ impl Member {
             rights,
             departments: txn.departments()?,
             privileged: principal.admin_paths.clone(),
+            search: RefCell::default(),
         };
         for swarm in txn.swarms()? {
             if member.having(Right::Edit, &swarm.prefix).is_none() {

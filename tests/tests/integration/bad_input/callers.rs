@@ -20,9 +20,17 @@ use tonic::{Code, Status};
 use super::site::{Site, call, reason, refusal};
 
 /// Methods that need no client certificate.
-const OPEN: [&str; 2] = [
+const OPEN: [&str; 3] = [
     "/spire.api.server.agent.v1.Agent/AttestAgent",
     "/spire.api.server.bundle.v1.Bundle/GetBundle",
+    "/chancery.access.v1.SignIns/GetDiscovery",
+];
+
+/// Methods that are about the caller's own sign-in.
+const OWN_SIGN_IN: [&str; 3] = [
+    "/chancery.access.v1.SignIns/CreateSignIn",
+    "/chancery.access.v1.SignIns/GetCaller",
+    "/chancery.access.v1.SignIns/SignOut",
 ];
 
 /// Methods that an agent calls for itself.
@@ -43,7 +51,9 @@ const AGENTS: [&str; 10] = [
 const MINTER: &str = "/chancery.swarm.v1.Minter/";
 
 /// Services on the agent port.
-const ON_THE_NETWORK: [&str; 17] = [
+const ON_THE_NETWORK: [&str; 19] = [
+    "/chancery.access.v1.",
+    "/chancery.department.v1.",
     "/chancery.audit.v1.Audit/",
     "/chancery.cluster.v1.Cluster/",
     "/chancery.federation.v1.Federation/",
@@ -73,9 +83,6 @@ const ON_THE_SOCKET: [&str; 7] = [
     "/spire.api.server.debug.v1.Debug/",
     "/spire.api.server.logger.v1.Logger/",
 ];
-
-/// A method that the agent port reports as unimplemented, because each call uses up a PIN attempt.
-const LOCAL_ONLY: &str = "/chancery.cluster.v1.Cluster/RetryLogin";
 
 /// Whether a method belongs to one of these services.
 fn is_of(method: &str, services: &[&str]) -> bool {
@@ -114,13 +121,16 @@ fn denied(method: &str, status: &Status, wanted: Option<Reason>) -> anyhow::Resu
 
 async fn every_method_denied(channel: &Channel, except: &[&str]) -> anyhow::Result<usize> {
     let mut count = 0;
-    for method in METHODS.iter().filter(|m| !except.contains(m)) {
+    for method in METHODS
+        .iter()
+        .filter(|m| !except.contains(m) && !OWN_SIGN_IN.contains(m))
+    {
         let status = refusal(method, call(channel, method).await)?;
         if method.starts_with(MINTER) {
             // An empty request has no proof and names no swarm.
             let codes = [Code::Unauthenticated, Code::InvalidArgument];
             ensure!(codes.contains(&status.code()), "{method}: {status:?}");
-        } else if is_of(method, &ON_THE_NETWORK) && *method != LOCAL_ONLY {
+        } else if is_of(method, &ON_THE_NETWORK) {
             denied(method, &status, None)?;
             count += 1;
         } else {

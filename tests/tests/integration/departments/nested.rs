@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 
 use anyhow::{Context as _, ensure};
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, Options, eventually};
+use chancery_tests::cluster::{Cluster, Options, eventually, text};
 use chancery_tests::host::{Host, Setup};
 use chancery_tests::workload::{client, request};
 use serde_json::Value;
@@ -225,6 +225,14 @@ async fn suspend_isolated_department_withdraws_its_bundle_from_every_workload() 
     eventually("the suspension", LIMIT, is_stopped).await?;
     root.ok("department resume shop")?;
     trusts(&at_lab, &[ROOT, SHOP]).await?;
+    let has_resumed =
+        || async { Ok(report_of(&root, "shop")?.filter(|report| report["suspended"] == false)) };
+    eventually("the report after the suspension", LIMIT, has_resumed).await?;
+    root.refused("department delete shop", "department suspend")?;
+    shop.signal(&shop.nodes()[0].id, libc::SIGKILL)?;
+    ensure!(
+        text(&root.run("department suspend shop")?).contains("has not confirmed the suspension")
+    );
     root.ok("department delete shop")?;
     trusts(&at_b, &[LAB]).await?;
 

@@ -24,7 +24,19 @@ fn login_in_chromium_gives_the_roles_of_the_groups() -> anyhow::Result<()> {
         root().join("node/cli/tests/provider/run"),
         Ports::reserve()?,
     );
+    let node = Command::new(root().join("scripts/node")).output()?;
+    ensure!(node.status.success(), "{}", text(&node));
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "the search path of child processes"
+    )]
+    let path = format!(
+        "{}:{}",
+        String::from_utf8(node.stdout)?.trim(),
+        std::env::var("PATH")?
+    );
     let mut command = Command::new(&run);
+    command.env("PATH", &path);
     command
         .args(["provider", &ports.first().to_string()])
         .stdout(Stdio::piped());
@@ -52,6 +64,7 @@ fn login_in_chromium_gives_the_roles_of_the_groups() -> anyhow::Result<()> {
             .arg("login")
             .args(flags)
             .env("BROWSER", browser)
+            .env("PATH", &path)
             .output()?;
         ensure!(output.status.success(), "{}", text(&output));
         Ok(laptop)
@@ -59,7 +72,7 @@ fn login_in_chromium_gives_the_roles_of_the_groups() -> anyhow::Result<()> {
     let (alice, bob) = (login("alice", &[])?, login("bob", &["-device"])?);
     alice.register("-parentID @/a -spiffeID @/a/web")?;
     ensure!(bob.ok("whoami")?.contains("group:corp:team-b"));
-    bob.refused("entry show", "needs the role")?;
+    bob.refused("entry show", "needs a role")?;
     ensure!(
         cluster
             .ok("audit search -spiffeID @/a/web")?

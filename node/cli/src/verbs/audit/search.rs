@@ -39,7 +39,7 @@ pub(crate) struct Search {
     /// ID of a registration entry
     #[arg(long, value_name = "ID", alias = "entryID")]
     entry: Option<String>,
-    /// Who made the call: a SPIFFE ID, uid:N on the admin socket, registrar, automatic or anonymous
+    /// Who made the call: a SPIFFE ID, user:PROVIDER:NAME, job:NAME, uid:N on the admin socket, registrar, automatic or anonymous
     #[arg(long, value_name = "ACTOR")]
     actor: Option<String>,
     /// Name of the event, such as state_changed or attestation_refused

@@ -85,6 +85,7 @@ pub(super) fn json(report: &ClusterReport) -> Value {
         "entries": report.entries,
         "agents": report.agents,
         "conditions": conditions.collect::<Vec<_>>(),
+        "suspended": report.suspended,
         "age_seconds": report.age_seconds,
     })
 }

@@ -94,6 +94,14 @@ impl Verb {
                 let department = session
                     .call(client.suspend_department(name(&verb.name)))
                     .await?;
+                let clusters = department.usage.iter().flat_map(|usage| &usage.clusters);
+                for cluster in clusters.filter(|cluster| !cluster.suspended) {
+                    session.err(&format!(
+                        "Warning: the department's cluster {} has not confirmed the suspension. It may issue \
+                         until it attaches again; see `chancery cluster children`.\n",
+                        printable(&cluster.cluster_id)
+                    ))?;
+                }
                 print_change(session, "Suspended", &department)
             }
             Self::Resume(verb) => {
