@@ -413,7 +413,11 @@ fn parse_numbers_and_durations_enforces_both_bounds() {
                     cases.push((quoted(less), false));
                 }
                 // These have a second, lower bound: another key.
-                let bound = ["issuance.stale_issuance_limit", "issuance.intermediate_ttl"];
+                let bound = [
+                    "issuance.stale_issuance_limit",
+                    "issuance.intermediate_ttl",
+                    "sign_in.default_ttl",
+                ];
                 cases.push((quoted(max), !bound.contains(&key.path)));
                 cases
             }

@@ -131,6 +131,16 @@ const LEVEL_12: Sample = Sample {
     ..LEVEL_10
 };
 
+/// Like [`LEVEL_12`], with feature level 13, two departments and a role binding.
+const LEVEL_13: Sample = Sample {
+    archive: "level-13.tar.gz",
+    peer: "127.0.0.1:19755",
+    cluster: "69ab5572-cc5e-4cfd-9a60-29c6a5635423",
+    applied: 30,
+    written: 1_798_332_913,
+    ..LEVEL_10
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -389,6 +399,28 @@ async fn audit_verify_level_12_data_and_backup_continue_the_log() -> anyhow::Res
     Ok(())
 }
 
+#[tokio::test]
+async fn server_run_level_13_data_and_backup_keep_departments_and_roles() -> anyhow::Result<()> {
+    serves_all(&LEVEL_13).await?;
+    restores_all(&LEVEL_13).await?;
+    for from_backup in [false, true] {
+        let opened = Opened::unpack(&LEVEL_13)?;
+        if from_backup {
+            opened.restore()?;
+        }
+        let (_server, _) = opened.serve().await?;
+        let listed = opened.cli(&["department", "list"])?;
+        let (lab, payments) = (&listed["departments"][0], &listed["departments"][1]);
+        ensure!(
+            lab["suspended"] == true && payments["limits"]["max_entries"] == 7,
+            "{listed}"
+        );
+        let roles = opened.cli(&["role", "list"])?;
+        ensure!(roles["bindings"][0]["role"] == "editor", "{roles}");
+    }
+    Ok(())
+}
+
 async fn restores_all(sample: &Sample) -> anyhow::Result<()> {
     let opened = Opened::unpack(sample)?;
     opened.restore()?;
@@ -506,6 +538,11 @@ async fn agent_run_level_12_state_keeps_identity() -> anyhow::Result<()> {
     agent_keeps_its_identity(&LEVEL_12).await
 }
 
+#[tokio::test]
+async fn agent_run_level_13_state_keeps_identity() -> anyhow::Result<()> {
+    agent_keeps_its_identity(&LEVEL_13).await
+}
+
 #[test]
 fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
     let mut archives = Vec::new();
@@ -520,6 +557,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_10.archive,
                 LEVEL_11.archive,
                 LEVEL_12.archive,
+                LEVEL_13.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,

@@ -384,6 +384,62 @@ groups:
           summary: "The cluster or a minter has reached its limit of revocations, and cannot revoke more tasks or agents."
           description: "Withdraw revocations that are not needed with `chancery swarm unrevoke`, or wait until some end. `chancery swarm revoke -all` always works."
           runbook_url: docs/swarms.md#limits-of-revocations
+      - alert: ChanceryDepartmentSuspended
+        expr: max by (job) (chancery_condition{name="department_suspended"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A department is suspended, so its workloads get no new SVIDs."
+          description: "When the cause is resolved, run `chancery department resume NAME` in the cluster that defines the department."
+          runbook_url: docs/departments.md#suspending-a-department
+      - alert: ChanceryDepartmentFull
+        expr: max by (job) (chancery_condition{name="department_full"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A department has reached its quota of entries or agents, so it cannot add more."
+          description: "Delete what the department no longer needs, or raise the quota with `chancery department update`."
+          runbook_url: docs/departments.md#limits
+      - alert: ChanceryDepartmentThrottled
+        expr: max by (job) (chancery_condition{name="department_throttled"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node refused SVIDs in the last 15 seconds because a department reached its quota of signatures."
+          description: "Find the cause of the load, or raise the quota with `chancery department update -maxSignatures`."
+          runbook_url: docs/departments.md#limits
+      - alert: ChanceryDepartmentUnhealthy
+        expr: max by (job) (chancery_condition{name="department_unhealthy"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster of a department reports a critical condition."
+          description: "Run `chancery cluster children` here, and `chancery cluster status` in that cluster."
+          runbook_url: docs/departments.md#health-of-departments
+      - alert: ChanceryDepartmentBundleRefused
+        expr: max by (job) (chancery_condition{name="department_bundle_refused"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The trust bundle of an isolated department was refused, so the estate keeps its earlier one."
+          description: "Correct what the cause names in the department's cluster."
+          runbook_url: docs/departments.md#isolated-departments
+      - alert: ChanceryEstateOutdated
+        expr: max by (job) (chancery_condition{name="estate_outdated"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "This cluster does not receive its department's limits and the estate's bundles from its parent, so it would miss a suspension."
+          description: "Check that the parent has a quorum and can be reached, and that the department still exists there."
+          runbook_url: docs/departments.md#if-the-parent-cannot-be-reached
+      - alert: ChancerySignInProviderFailing
+        expr: max by (job) (chancery_condition{name="sign_in_provider_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node cannot fetch the keys of an identity provider, so sign-ins may fail."
+          description: "Check the provider and its `issuer` and `ca_file` in the configuration. The admin socket works without it."
+          runbook_url: docs/sign-in.md
       - alert: ChanceryAuditFailing
         expr: max by (job) (chancery_condition{name="audit_failing"}) == 1
         for: 2m

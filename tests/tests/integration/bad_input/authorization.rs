@@ -5,6 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
+use chancery_api::chancery::access::v1 as access;
+use chancery_api::chancery::access::v1::sign_ins_client::SignInsClient;
+use chancery_api::chancery::department::v1 as department;
+use chancery_api::chancery::department::v1::estate_client::EstateClient;
 use chancery_api::chancery::nested::v1::AttachRequest;
 use chancery_api::chancery::nested::v1::nested_client::NestedClient;
 use chancery_api::chancery::swarm::v1 as swarm_api;
@@ -356,6 +360,32 @@ async fn authorized_caller_reaches_only_its_own_resources() -> anyhow::Result<()
     let answer = child.attach(itself).await?.into_inner().message().await?;
     ensure!(answer.context("no bundle")?.bundle.is_some());
     is("/chancery.nested.v1.Nested/Attach".into());
+    let mut child = EstateClient::new(node.caller(&server).await?);
+    let report = futures::stream::iter([department::AttachRequest::default()]);
+    let answer = child.attach(report).await?.into_inner().message().await?;
+    ensure!(answer.context("no estate")?.department.is_none());
+    is("/chancery.department.v1.Estate/Attach".into());
+
+    // A workload learns only about itself, and has no sign-in.
+    let mut sign_ins = SignInsClient::new(channel.clone());
+    let caller = sign_ins
+        .get_caller(access::GetCallerRequest {})
+        .await?
+        .into_inner();
+    assert_eq!((&caller.id, caller.is_admin), (&agent.svid.id, false));
+    let created = sign_ins
+        .create_sign_in(access::CreateSignInRequest::default())
+        .await;
+    let ended = sign_ins.sign_out(access::SignOutRequest {}).await;
+    for status in [created.err(), ended.err()] {
+        assert_eq!(
+            status.map(|status| status.code()),
+            Some(Code::FailedPrecondition)
+        );
+    }
+    for method in ["CreateSignIn", "GetCaller", "SignOut"] {
+        is(format!("/chancery.access.v1.SignIns/{method}"));
+    }
 
     // entry: only entries whose parent is the caller; others are reported as not found.
     let signed = agent

@@ -209,7 +209,8 @@ async fn editor_reaches_nothing_beyond_its_department() -> anyhow::Result<()> {
             && line.contains("\"a\"")
             && line.contains("entries")
     };
-    assert_eq!(cluster.nodes()[0].metric(used)?, 4.0);
+    let is_full = || async { Ok((cluster.nodes()[0].metric(used)? == 4.0).then_some(())) };
+    eventually("the metric of entries", LIMIT, is_full).await?;
     editor.ok(&format!("agent evict -spiffeID {}", agent.svid.id))?;
     editor.ok(&format!("entry delete -entryID {own}"))?;
     Ok(())
@@ -366,5 +367,50 @@ async fn program_with_an_svid_has_its_roles_and_an_admin_gains_nothing() -> anyh
         client.list_entries(page(String::new())).await.is_err(),
         "an open connection kept its role"
     );
+    Ok(())
+}
+
+#[tokio::test]
+async fn certificate_for_a_sign_in_never_has_a_spiffe_id() -> anyhow::Result<()> {
+    let cluster = start(1, &Issuer::start()?)?;
+    cluster.register("-parentID @/tools -spiffeID @/boss -admin")?;
+    let call = async |names: Vec<rcgen::SanType>, usages: Vec<rcgen::KeyUsagePurpose>| {
+        let (key, mut params) = (
+            rcgen::KeyPair::generate()?,
+            rcgen::CertificateParams::default(),
+        );
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, "chancery sign-in");
+        (params.subject_alt_names, params.key_usages) = (names, usages);
+        let identity = ClientIdentity {
+            chain: vec![params.self_signed(&key)?.der().to_vec()],
+            key: key.serialize_der(),
+        };
+        let channel = connect(
+            &cluster.nodes()[0].api,
+            &cluster.trust()?,
+            Some(&identity),
+            None,
+        )
+        .await?;
+        anyhow::Ok(
+            EntryClient::new(channel)
+                .list_entries(ListEntriesRequest::default())
+                .await?,
+        )
+    };
+    let error = call(Vec::new(), Vec::new())
+        .await
+        .err()
+        .context("a key without a sign-in was admitted")?;
+    ensure!(error.to_string().contains("chancery login"), "{error}");
+    let boss = rcgen::SanType::URI("spiffe://example.org/boss".try_into()?);
+    for usages in [Vec::new(), vec![rcgen::KeyUsagePurpose::DigitalSignature]] {
+        ensure!(
+            call(vec![boss.clone()], usages).await.is_err(),
+            "a self-signed certificate was taken for an SVID"
+        );
+    }
     Ok(())
 }
