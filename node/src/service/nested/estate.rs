@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::department::v1 as api;
 use chancery_api::chancery::department::v1::estate_server::Estate;
+use chancery_conditions::Scoped;
 use chancery_conditions::catalogue::departments::DEPARTMENT_BUNDLE_REFUSED;
 use chancery_department::estate::{self, BUNDLE_BYTES_MAX, Bundles};
 use chancery_department::health;
@@ -76,6 +77,7 @@ impl Estate for EstateService {
             sent: None,
             health: None,
             bundle: None,
+            refusal: None,
             read_from: Instant::now(),
             write_from: Instant::now(),
         };
@@ -101,6 +103,8 @@ struct EstateStream {
     health: Option<ChildHealth>,
     /// The last bundle of an isolated department.
     bundle: Option<FederatedBundle>,
+    /// The condition of a refused bundle. It ends with the stream.
+    refusal: Option<Scoped>,
     /// No request is read, and nothing is written, before these times.
     read_from: Instant,
     write_from: Instant,
@@ -176,7 +180,8 @@ impl EstateStream {
             .as_ref()
             .err()
             .map(|why| format!("the bundle of department {name} is refused: {why}"));
-        DEPARTMENT_BUNDLE_REFUSED.set(name, cause);
+        let scoped = || DEPARTMENT_BUNDLE_REFUSED.scoped(name);
+        self.refusal.get_or_insert_with(scoped).set(cause);
         self.bundle = bundle.ok();
     }
 

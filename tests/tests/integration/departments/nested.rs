@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 use std::os::unix::net::UnixStream;
 
 use anyhow::{Context as _, ensure};
+use chancery_api::chancery::department::v1::AttachRequest;
+use chancery_api::chancery::department::v1::estate_client::EstateClient;
 use chancery_tests::agent::Agent;
 use chancery_tests::cluster::{Cluster, Options, eventually, text};
 use chancery_tests::host::{Host, Setup};
 use chancery_tests::workload::{client, request};
+use futures::StreamExt as _;
 use serde_json::Value;
 
 use super::{LIMIT, Terminal as _};
@@ -257,4 +260,41 @@ async fn suspend_isolated_department_withdraws_its_bundle_from_every_workload() 
     }
     root.ok("department update lab -maxEntries 77")?;
     until(&lab, "department show lab", "77").await
+}
+
+#[tokio::test]
+async fn attach_with_a_foreign_bundle_is_a_condition_until_the_stream_ends() -> anyhow::Result<()> {
+    let root = root()?;
+    let (node, trust) = (&root.nodes()[0], root.trust()?);
+    root.ok("department create lab -isolated")?;
+    root.ok("department create shop -isolated")?;
+    let agent = Agent::attest(&node.api, &trust, &root.join_token("@/host")?, None).await?;
+    let entry =
+        root.register("-parentID @/host -spiffeID @/chancery/departments/lab -downstream")?;
+    let mut signed = agent
+        .sign(
+            agent.connect(&node.api).await?,
+            std::slice::from_ref(&entry),
+        )
+        .await?;
+    let svid = signed
+        .remove(0)
+        .ok()
+        .context("the SVID of the department's node")?;
+    let channel = Agent { svid, ..agent }.connect(&node.api).await?;
+
+    let mut bundle = chancery_tests::documents::bundle(&node.admin_socket).await?;
+    bundle.trust_domain = "shop.example.org".into();
+    let report = AttachRequest {
+        clusters: Vec::new(),
+        bundle: Some(bundle),
+    };
+    let reports = futures::stream::iter([report]).chain(futures::stream::pending());
+    let stream = EstateClient::new(channel).attach(reports).await?;
+    root.condition(node, "department_bundle_refused").await?;
+    ensure!(!root.ok("bundle list")?.contains("shop.example.org"));
+
+    drop(stream);
+    root.ok(&format!("entry delete -entryID {entry}"))?;
+    root.until_well(node).await
 }
