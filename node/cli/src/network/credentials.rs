@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use crate::contexts::{Context, ContextFiles};
 use crate::error::CliError;
 
-/// By this name a node tells a sign-in from an SVID.
+/// Nodes recognise the certificate of a sign-in by this name.
 const COMMON_NAME: &str = "chancery sign-in";
 
 const WORKLOAD_API_DEADLINE: Duration = Duration::from_secs(10);
