@@ -24,6 +24,18 @@ pub use packages::{chancery, envoy, google, grpc, spiffe, spire, workload};
 
 include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 
+/// The path of SPIRE's method that `path` replaces for Chancery's agent, or else `path` itself. Rate
+/// limit rules and metrics that name SPIRE's method cover both.
+#[must_use]
+pub fn spire_method(path: &str) -> &str {
+    match path {
+        "/chancery.signing.v1.Signing/BatchSignX509SVID" => {
+            "/spire.api.server.svid.v1.SVID/BatchNewX509SVID"
+        }
+        _ => path,
+    }
+}
+
 /// All files in `proto/` and the well-known ones that they import: an encoded
 /// `google.protobuf.FileDescriptorSet` in dependency order, without comments.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -8,6 +8,8 @@ use std::net::IpAddr;
 use anyhow::{Context as _, bail};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
+use chancery_api::chancery::signing::v1::signing_client::SigningClient;
+use chancery_api::chancery::signing::v1::{BatchSignX509svidRequest, EntryKey};
 use chancery_api::spire::api::server::agent::v1 as agent_api;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
@@ -35,6 +37,26 @@ pub fn key_and_csr() -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
         .and_then(|k| k.sign(&SystemRandom::new(), b"trial").ok())
         .context("the generated key does not sign")?;
     Ok((pkcs8, csr.der().to_vec()))
+}
+
+/// Requests X.509-SVIDs as `chancery-agent` does: for pairs of an entry ID and a public key.
+pub async fn sign_keys(
+    channel: Channel,
+    keys: &[(&String, &Vec<u8>)],
+) -> Result<Vec<Result<types::X509svid, types::Status>>, Status> {
+    let item = |&(id, key): &(&String, &Vec<u8>)| EntryKey {
+        entry_id: id.clone(),
+        public_key: key.clone(),
+    };
+    let keys = keys.iter().map(item).collect();
+    let mut client = SigningClient::new(channel);
+    let answer = client
+        .batch_sign_x509svid(BatchSignX509svidRequest { keys })
+        .await?;
+    let results = answer.into_inner().results.into_iter();
+    Ok(results
+        .map(|result| result.svid.ok_or(result.status.unwrap_or_default()))
+        .collect())
 }
 
 /// An X.509-SVID with its private key.

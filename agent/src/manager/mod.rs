@@ -15,6 +15,7 @@ mod plan;
 mod poll;
 mod registry;
 mod renew;
+mod signing;
 mod status;
 
 use std::path::PathBuf;

@@ -5,20 +5,19 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_api::spire::api::server::svid::v1 as api;
-use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_base::environment::{self, Stopwatch};
-use chancery_client::servers::{self, Backoff};
-use chancery_client::{credentials, wire};
+use chancery_client::servers::Backoff;
+use chancery_client::wire;
 use chancery_conditions::catalogue::agent::SVID_REFUSED;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::AgentError;
 use super::agent::{Agent, ClusterError, call_failed, record_call};
 use super::issuers::{IssuerTracker, Progress};
 use super::plan::{CachedSvid, Plan, plan, trim};
 use super::registry::Registry;
-use super::{AgentError, MESSAGE_BYTES_MAX};
+use super::signing::{Batch, Sender};
 use crate::entry::Entry;
 use crate::snapshot::{Demand, Identity, Snapshot};
 use crate::telemetry::ServerCall;
@@ -42,6 +41,7 @@ pub(super) type RegistryReceiver = watch::Receiver<Option<Arc<Registry>>>;
 
 pub(super) struct SvidRenewer {
     agent: Arc<Agent>,
+    sender: Arc<Sender>,
     registries: RegistryReceiver,
     demand: Demand,
     published: watch::Sender<Option<Arc<Snapshot>>>,
@@ -87,6 +87,7 @@ impl SvidRenewer {
         Self {
             identities: agent.servers().identities(),
             agent,
+            sender: Arc::default(),
             registries,
             demand,
             published,
@@ -242,23 +243,10 @@ impl SvidRenewer {
 
     /// Requests SVIDs for these entries, and publishes changes meanwhile.
     async fn sign(&mut self, entries: &[Arc<Entry>]) -> Result<(), ClusterError> {
-        let mut keys = Vec::with_capacity(entries.len());
-        let mut params = Vec::with_capacity(entries.len());
-        for entry in entries {
-            let requested = credentials::generate().map_err(AgentError::from)?;
-            keys.push(requested.key);
-            params.push(api::NewX509svidParams {
-                entry_id: entry.id.clone(),
-                csr: requested.csr,
-            });
-        }
-        let request = api::BatchNewX509svidRequest { params };
-        let agent = Arc::clone(&self.agent);
-        let call = agent.call(|channel| {
-            let request = servers::request(request.clone());
-            let mut client = SvidClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-            async move { client.batch_new_x509svid(request).await }
-        });
+        let ids = entries.iter().map(|entry| entry.id.as_str());
+        let batch = Batch::generate(ids).map_err(AgentError::from)?;
+        let (agent, sender) = (Arc::clone(&self.agent), Arc::clone(&self.sender));
+        let call = agent.call(|channel| sender.send(channel, &batch));
         tokio::pin!(call);
         let slow = tokio::time::sleep(SLOW_REQUEST);
         tokio::pin!(slow);
@@ -273,7 +261,7 @@ impl SvidRenewer {
             }
         };
         let answer = answer.map_err(call_failed("requesting SVIDs"))?;
-        let results = answer.into_inner().results;
+        let results = answer.results;
         if results.len() != entries.len() {
             let answered = format!(
                 "{} SVIDs were requested, {} returned",
@@ -283,7 +271,7 @@ impl SvidRenewer {
             return Err(ClusterError::Response(answered));
         }
         let now = environment::now();
-        for ((entry, key), result) in entries.iter().zip(keys).zip(results) {
+        for ((entry, key), result) in entries.iter().zip(batch.private_keys()).zip(results) {
             let id = entry.id.clone();
             let Some(svid) = result.svid else {
                 let status = result.status.unwrap_or_default();

@@ -59,6 +59,7 @@ impl Shared {
         // Rules match only IDs of this trust domain.
         let id = caller.id().filter(|id| id.is_member_of(&self.trust_domain));
         let path = id.map(SpiffeId::path);
+        let method = chancery_api::spire_method(method);
         let is_for = |rule: &RateRule| rule.methods.contains(&method) && rule.is_for(from, path);
         self.rules.iter().position(|(rule, _)| is_for(rule))
     }

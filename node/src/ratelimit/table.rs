@@ -117,6 +117,7 @@ pub(super) const TABLE: &[Row] = &[
     free("/chancery.migrate.v1.Migration/ImportAgentBan"),
     free("/chancery.nested.v1.Nested/Attach"),
     free("/chancery.oidc.v1.Oidc/GetDiscovery"),
+    limited("/chancery.signing.v1.Signing/BatchSignX509SVID", Group::Certificates, "rejecting request due to certificate signing rate limiting"),
     free("/chancery.swarm.v1.Minter/Mint"),
     free("/chancery.swarm.v1.Minter/Renew"),
     free("/chancery.swarm.v1.Minter/Revoke"),
@@ -238,6 +239,7 @@ mod tests {
         assert_eq!(
             limited,
             [
+                ("BatchSignX509SVID", Group::Certificates, 500),
                 ("AttestAgent", Group::Attest, 1),
                 ("PostStatus", Group::PostStatus, 10),
                 ("RenewAgent", Group::Certificates, 500),

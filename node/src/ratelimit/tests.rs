@@ -169,6 +169,20 @@ async fn take_applies_the_first_matching_rule_or_the_default_limit() {
 }
 
 #[tokio::test]
+async fn take_for_public_keys_shares_limits_and_rules_with_csrs() {
+    const KEYS: &str = "/chancery.signing.v1.Signing/BatchSignX509SVID";
+    let shared = limits(true, true);
+    shared.take(BATCH, &from(1), 500, soon()).await.unwrap();
+    assert!(shared.take(KEYS, &from(1), 500, soon()).await.is_err());
+    for name in ["BatchNewX509SVID", "signing"] {
+        let rule = format!("[[ratelimit.rules]]\nmethods = ['{name}']\nper_second = 2000");
+        let limits = configured(&rule);
+        limits.take(KEYS, &from(1), 2_000, soon()).await.unwrap();
+        assert!(limits.take(BATCH, &from(1), 2_000, soon()).await.is_err());
+    }
+}
+
+#[tokio::test]
 async fn take_applies_rules_with_ids_only_to_matching_callers() {
     let limits = configured(
         "[[ratelimit.rules]]\nmethods = ['NewJWTSVID']\nids = ['/spire/agent/k8s_psat/ci']\nunlimited = true",

@@ -53,6 +53,7 @@ use chancery_api::chancery::keys::v1::keys_server::KeysServer;
 use chancery_api::chancery::ledger::v1::ledger_server::LedgerServer;
 use chancery_api::chancery::migrate::v1::migration_server::MigrationServer;
 use chancery_api::chancery::nested::v1::nested_server::NestedServer;
+use chancery_api::chancery::signing::v1::signing_server::SigningServer;
 use chancery_api::chancery::swarm::v1::minter_server::MinterServer;
 use chancery_api::chancery::swarm::v1::revocations_server::RevocationsServer;
 use chancery_api::chancery::swarm::v1::swarms_server::SwarmsServer;
@@ -239,6 +240,7 @@ fn of_context(context: &Context) -> Services {
         .with(AgentServer::new(agent::AgentService::new(context.clone())))
         .with(EntryServer::new(entry::EntryService::new(context.clone())))
         .with(SvidServer::new(svid::SvidService::new(context.clone())))
+        .with(SigningServer::new(svid::SvidService::new(context.clone())))
         .with(BundleServer::new(bundle::BundleService::new(
             context.clone(),
         )))

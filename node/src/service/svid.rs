@@ -1,29 +1,27 @@
 //! `spire.api.server.svid.v1.SVID`: SVIDs for workloads.
 //!
 //! The node that receives a request signs from its local state, which must be younger than
-//! the staleness limit. The registration entry decides what is signed: of a CSR only the
-//! key is used, after the CSR's signature proved possession. Administrators need no entry
+//! the staleness limit. The registration entry decides what is signed: of a request only the
+//! key is used (`x509`). Administrators need no entry
 //! (`mint`). The CA certificate of a downstream server is recorded in the Raft log before
 //! it is returned (`downstream`).
 
 mod downstream;
 mod mint;
 mod wit;
+mod x509;
 
 use std::sync::Arc;
 
 use chancery_api::spire::api::server::svid::v1 as api;
-use chancery_api::spire::api::server::svid::v1::batch_new_x509svid_response::Result as Item;
 use chancery_api::spire::api::server::svid::v1::svid_server::Svid;
 use chancery_api::spire::api::types;
-use chancery_identity::csr::{Csr, CsrError};
 use chancery_identity::entry::EntryId;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::authority::{IssueFailed, SignedToken, X509Svid};
-use chancery_issuance::signing::{Holder, Sealed, Signing};
+use chancery_issuance::signing::Holder;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{AuthorityKind, Entry};
-use futures::StreamExt;
 use tonic::{Code, Request, Response, Status};
 
 use super::nested::cluster_of;
@@ -81,42 +79,8 @@ impl Svid for SvidService {
         &self,
         request: Request<api::BatchNewX509svidRequest>,
     ) -> Result<Response<api::BatchNewX509svidResponse>, Status> {
-        let (agent, actor) = (super::calling_agent(&request)?.clone(), actor(&request)?);
-        let allowance = super::allowance(&self.context, &request)?;
-        let deadline = super::deadline(&request)?;
-        let items = request.into_inner().params;
-        if items.is_empty() {
-            return Err(Status::invalid_argument("missing parameters"));
-        }
-        allowance.take(items.len()).await?;
-        let signing = self.context.signer.begin(&actor).await?;
-        let ids: Vec<&str> = items.iter().map(|item| item.entry_id.as_str()).collect();
-        let entries = self.authorized_entries(&agent, &ids).await;
-
-        let queue = self.context.signing_queue(AuthorityKind::X509);
-        let admission = admit(&self.context, queue, &entries, deadline)?;
-        let signed: Vec<_> = futures::stream::iter(items.into_iter().zip(entries))
-            .map(|(item, entry)| sign_item(&signing, &admission, item, entry))
-            .buffered(SIGNING_MAX)
-            .collect()
-            .await;
-        drop(admission);
-        let mut released = signing.finish(Holder::Workloads(&agent)).await?;
-        error_of_call(&signed).map_or(Ok(()), Err)?;
-
-        let trust_domain = self.context.issuer.trust_domain();
-        let respond = |item: Result<_, _>| match item.and_then(|svid| released.certificate(svid)) {
-            Ok(svid) => Item {
-                status: status::item_ok(),
-                svid: Some(x509_message(trust_domain, svid)),
-            },
-            Err(error) => Item {
-                status: status::item(&error),
-                svid: None,
-            },
-        };
-        let results = signed.into_iter().map(respond).collect();
-        Ok(Response::new(api::BatchNewX509svidResponse { results }))
+        let items = request.map(|batch| batch.params.into_iter().map(x509::Item::Csr).collect());
+        self.sign_x509(items).await
     }
 
     async fn new_jwtsvid(
@@ -239,24 +203,6 @@ fn admit<'a, 'e>(
     )
 }
 
-/// Signs the SVID of one item of a batch.
-async fn sign_item(
-    signing: &Signing<'_>,
-    admission: &Admission<'_>,
-    item: api::NewX509svidParams,
-    entry: Result<Arc<Entry>, Status>,
-) -> Result<Sealed<X509Svid>, Status> {
-    check_params(&item)?;
-    let entry = entry?;
-    let invalid = |e: CsrError| Status::invalid_argument(e.to_string());
-    let csr = Csr::parse(&item.csr).map_err(invalid)?;
-    // Between two items other calls may sign.
-    let _slot = admission.slot().await?;
-    csr.verify_signature().map_err(invalid)?;
-    let svid = signing.workload_x509(entry, csr.public_key()).await;
-    svid.map_err(|e| signing_error("X509-SVID", e))
-}
-
 /// What the local state says about an entry ID that an agent sent.
 enum Lookup {
     Authorized(Arc<Entry>),
@@ -296,17 +242,6 @@ fn merge_lookups(
         Lookup::Invalid => not_found(),
     };
     local.into_iter().enumerate().map(merge).collect()
-}
-
-/// Checks what needs no registry, in SPIRE's order.
-fn check_params(item: &api::NewX509svidParams) -> Result<(), Status> {
-    if item.entry_id.is_empty() {
-        return Err(Status::invalid_argument("missing entry ID"));
-    }
-    if item.csr.is_empty() {
-        return Err(Status::invalid_argument("missing CSR"));
-    }
-    Ok(())
 }
 
 /// The error for the whole call, if nothing was signed and another node may be able to:

@@ -170,7 +170,7 @@ static METHODS: LazyLock<BTreeMap<&'static str, Names>> = LazyLock::new(|| {
     let methods = chancery_api::METHODS.iter().copied();
     methods
         .filter_map(|path| {
-            let key = method_key(path)?;
+            let key = method_key(chancery_api::spire_method(path))?;
             let name = |what: &str, end: &str| format!("{PREFIX}{what}_{key}{end}");
             let names = Names {
                 rpc: name("rpc", ""),

@@ -101,20 +101,6 @@ fn merge_lookups_invalid_id_is_not_found_without_barrier() {
 }
 
 #[test]
-fn check_params_missing_value_returns_spires_error() {
-    let text = |entry_id: &str, csr: &[u8]| {
-        let item = api::NewX509svidParams {
-            entry_id: entry_id.into(),
-            csr: csr.to_vec(),
-        };
-        check_params(&item).map_err(|s| s.message().to_owned())
-    };
-    assert_eq!(text("", b""), Err("missing entry ID".into()));
-    assert_eq!(text("e", b""), Err("missing CSR".into()));
-    assert_eq!(text("e", b"c"), Ok(()));
-}
-
-#[test]
 fn error_of_call_nothing_signed_returns_temporary_error() {
     let unavailable = || Err(Status::unavailable("no key"));
     let code = |items: &[Result<(), Status>]| error_of_call(items).map(|s| s.code());

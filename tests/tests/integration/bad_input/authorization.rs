@@ -401,6 +401,12 @@ async fn authorized_caller_reaches_only_its_own_resources() -> anyhow::Result<()
         (5, "entry not found or not authorized")
     );
     is(format!("{SVID}/BatchNewX509SVID"));
+    let key = rcgen::PublicKeyData::subject_public_key_info(&rcgen::KeyPair::generate()?);
+    let keys = [(&own, &key), (&theirs, &key)];
+    let signed = chancery_tests::agent::sign_keys(channel.clone(), &keys).await?;
+    ensure!(signed[0].is_ok(), "its own entry was refused");
+    assert_eq!(signed[1].as_ref().err(), Some(refused));
+    is("/chancery.signing.v1.Signing/BatchSignX509SVID".into());
     agent.jwt(channel.clone(), &own, "x").await?;
     let refused = agent.jwt(channel.clone(), &theirs, "x").await;
     let refused = refused

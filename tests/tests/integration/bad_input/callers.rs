@@ -34,7 +34,8 @@ const OWN_SIGN_IN: [&str; 3] = [
 ];
 
 /// Methods that an agent calls for itself.
-const AGENTS: [&str; 10] = [
+const AGENTS: [&str; 11] = [
+    "/chancery.signing.v1.Signing/BatchSignX509SVID",
     "/chancery.swarm.v1.Revocations/Watch",
     "/chancery.watch.v1.Watch/Subscribe",
     "/spire.api.server.agent.v1.Agent/PostStatus",
@@ -51,7 +52,7 @@ const AGENTS: [&str; 10] = [
 const MINTER: &str = "/chancery.swarm.v1.Minter/";
 
 /// Services on the agent port.
-const ON_THE_NETWORK: [&str; 19] = [
+const ON_THE_NETWORK: [&str; 20] = [
     "/chancery.access.v1.",
     "/chancery.department.v1.",
     "/chancery.audit.v1.Audit/",
@@ -60,6 +61,7 @@ const ON_THE_NETWORK: [&str; 19] = [
     "/chancery.ledger.v1.Ledger/",
     "/chancery.migrate.v1.Migration/",
     "/chancery.nested.v1.Nested/",
+    "/chancery.signing.v1.Signing/",
     MINTER,
     "/chancery.swarm.v1.Revocations/",
     "/chancery.swarm.v1.Swarms/",

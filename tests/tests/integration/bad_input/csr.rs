@@ -1,11 +1,12 @@
-//! Malformed CSRs, and CSRs without proof of possession.
+//! Malformed CSRs and public keys, and CSRs without proof of possession.
 
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::server::agent::v1 as agent_api;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_api::spire::api::server::svid::v1::{BatchNewX509svidRequest, NewX509svidParams};
-use chancery_tests::agent::{attest_call, key_and_csr};
+use chancery_tests::agent::{attest_call, key_and_csr, sign_keys};
+use rcgen::PublicKeyData as _;
 use tonic::Code;
 
 use super::site::{Site, refusal};
@@ -141,4 +142,40 @@ async fn csr_with_invalid_signature_is_refused() -> anyhow::Result<()> {
     let signed: Vec<_> = results.iter().map(|r| r.svid.is_some()).collect();
     assert_eq!(signed, [false, false, true]);
     watch.unchanged_for_administrators().await
+}
+
+#[tokio::test]
+async fn sign_keys_invalid_key_is_refused_and_the_others_are_signed() -> anyhow::Result<()> {
+    let site = Site::shared().await?;
+    let agent = site.agent().await?;
+    let entry_id = site.entry_of(&agent, "/web").await?;
+    let channel = agent.connect(&site.node().api).await?;
+    let good = rcgen::KeyPair::generate()?.subject_public_key_info();
+    let mut off_curve = good.clone();
+    *off_curve.last_mut().context("an empty key")? ^= 1;
+    let cases = [
+        (off_curve, "public_key: invalid elliptic curve point"),
+        (Vec::new(), "missing public key"),
+        (
+            [&good[..], &[0]].concat(),
+            "public_key: malformed public key: trailing data",
+        ),
+        (
+            good[..40].to_vec(),
+            "public_key: malformed public key: input ends inside a value",
+        ),
+    ];
+    for (key, text) in cases {
+        let keys = [(&entry_id, &key), (&entry_id, &good)];
+        let results = sign_keys(channel.clone(), &keys).await?;
+        let [bad, signed] = results.as_slice() else {
+            anyhow::bail!("{} results", results.len())
+        };
+        let status = bad.as_ref().err().context(text)?;
+        assert_eq!((status.code, status.message.as_str()), (3, text));
+        let svid = signed.as_ref().ok().context("the valid key was refused")?;
+        let leaf = svid.cert_chain.first().context("an empty chain")?;
+        ensure!(leaf.windows(good.len()).any(|bytes| bytes == good));
+    }
+    Ok(())
 }

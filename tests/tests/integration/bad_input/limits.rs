@@ -153,6 +153,13 @@ async fn every_limited_method_counts_against_its_limit() -> anyhow::Result<()> {
     check_limit_counted(&node, &format!("{AGENT}/PostStatus"), posted)?;
     let signed = agent.sign(channel.clone(), &["x".to_owned()]).await;
     check_limit_counted(&node, &format!("{SVID}/BatchNewX509SVID"), signed)?;
+    let keys = [(&"x".to_owned(), &vec![0])];
+    let signed = chancery_tests::agent::sign_keys(channel.clone(), &keys).await;
+    check_limit_counted(
+        &node,
+        "/chancery.signing.v1.Signing/BatchSignX509SVID",
+        signed,
+    )?;
     let signed = agent.jwt(channel.clone(), "x", "y").await;
     check_limit_counted(&node, &format!("{SVID}/NewJWTSVID"), signed)?;
     let params = vec![svid_api::NewWitsvidParams::default()];

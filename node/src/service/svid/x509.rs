@@ -1,0 +1,156 @@
+//! X.509-SVIDs for an agent's workloads. SPIRE's API takes CSRs, and `chancery.signing.v1.Signing`
+//! takes public keys. Everything else is the same for both.
+
+use std::sync::Arc;
+
+use chancery_api::chancery::signing::v1::{BatchSignX509svidRequest, EntryKey, signing_server};
+use chancery_api::spire::api::server::svid::v1 as api;
+use chancery_api::spire::api::server::svid::v1::batch_new_x509svid_response::Result as Outcome;
+use chancery_identity::csr::{Csr, CsrError};
+use chancery_identity::key::PublicKey;
+use chancery_issuance::authority::X509Svid;
+use chancery_issuance::signing::{Holder, Sealed, Signing};
+use chancery_raft_store::model::{AuthorityKind, Entry};
+use futures::StreamExt;
+use tonic::{Request, Response, Status};
+
+use super::{SIGNING_MAX, SvidService, admit, error_of_call, signing_error, x509_message};
+use crate::pacing::Admission;
+use crate::service::{actor, allowance, calling_agent, deadline, status};
+
+/// The request for one SVID.
+pub(super) enum Item {
+    Csr(api::NewX509svidParams),
+    Key(EntryKey),
+}
+
+#[tonic::async_trait]
+impl signing_server::Signing for SvidService {
+    async fn batch_sign_x509svid(
+        &self,
+        request: Request<BatchSignX509svidRequest>,
+    ) -> Result<Response<api::BatchNewX509svidResponse>, Status> {
+        let items = request.map(|batch| batch.keys.into_iter().map(Item::Key).collect());
+        self.sign_x509(items).await
+    }
+}
+
+impl SvidService {
+    /// Signs a batch for the calling agent.
+    pub(super) async fn sign_x509(
+        &self,
+        request: Request<Vec<Item>>,
+    ) -> Result<Response<api::BatchNewX509svidResponse>, Status> {
+        let (agent, actor) = (calling_agent(&request)?.clone(), actor(&request)?);
+        let allowance = allowance(&self.context, &request)?;
+        let deadline = deadline(&request)?;
+        let items = request.into_inner();
+        if items.is_empty() {
+            return Err(Status::invalid_argument("missing parameters"));
+        }
+        allowance.take(items.len()).await?;
+        let signing = self.context.signer.begin(&actor).await?;
+        let ids: Vec<&str> = items.iter().map(Item::entry_id).collect();
+        let entries = self.authorized_entries(&agent, &ids).await;
+
+        let queue = self.context.signing_queue(AuthorityKind::X509);
+        let admission = admit(&self.context, queue, &entries, deadline)?;
+        let signed: Vec<_> = futures::stream::iter(items.into_iter().zip(entries))
+            .map(|(item, entry)| item.sign(&signing, &admission, entry))
+            .buffered(SIGNING_MAX)
+            .collect()
+            .await;
+        drop(admission);
+        let mut released = signing.finish(Holder::Workloads(&agent)).await?;
+        error_of_call(&signed).map_or(Ok(()), Err)?;
+
+        let trust_domain = self.context.issuer.trust_domain();
+        let respond = |item: Result<_, _>| match item.and_then(|svid| released.certificate(svid)) {
+            Ok(svid) => Outcome {
+                status: status::item_ok(),
+                svid: Some(x509_message(trust_domain, svid)),
+            },
+            Err(error) => Outcome {
+                status: status::item(&error),
+                svid: None,
+            },
+        };
+        let results = signed.into_iter().map(respond).collect();
+        Ok(Response::new(api::BatchNewX509svidResponse { results }))
+    }
+}
+
+impl Item {
+    fn entry_id(&self) -> &str {
+        match self {
+            Self::Csr(item) => &item.entry_id,
+            Self::Key(item) => &item.entry_id,
+        }
+    }
+
+    /// Checks what needs no registry, in SPIRE's order.
+    fn check(&self) -> Result<(), Status> {
+        let missing = match self {
+            _ if self.entry_id().is_empty() => "missing entry ID",
+            Self::Csr(item) if item.csr.is_empty() => "missing CSR",
+            Self::Key(item) if item.public_key.is_empty() => "missing public key",
+            _ => return Ok(()),
+        };
+        Err(Status::invalid_argument(missing))
+    }
+
+    async fn sign(
+        self,
+        signing: &Signing<'_>,
+        admission: &Admission<'_>,
+        entry: Result<Arc<Entry>, Status>,
+    ) -> Result<Sealed<X509Svid>, Status> {
+        self.check()?;
+        let entry = entry?;
+        // Each item takes its own slot, so other calls may sign between two of them.
+        let svid = match self {
+            Self::Csr(item) => {
+                let invalid = |e: CsrError| Status::invalid_argument(e.to_string());
+                let csr = Csr::parse(&item.csr).map_err(invalid)?;
+                let _slot = admission.slot().await?;
+                csr.verify_signature().map_err(invalid)?;
+                signing.workload_x509(entry, csr.public_key()).await
+            }
+            Self::Key(item) => {
+                let key = PublicKey::from_spki_der(&item.public_key)
+                    .map_err(|e| Status::invalid_argument(format!("public_key: {e}")))?;
+                let _slot = admission.slot().await?;
+                signing.workload_x509(entry, &key).await
+            }
+        };
+        svid.map_err(|e| signing_error("X509-SVID", e))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn check_missing_value_names_it() {
+        let text = |item: Item| item.check().map_err(|s| s.message().to_owned());
+        let csr = |entry_id: &str, csr: &[u8]| {
+            Item::Csr(api::NewX509svidParams {
+                entry_id: entry_id.into(),
+                csr: csr.to_vec(),
+            })
+        };
+        let key = |entry_id: &str, key: &[u8]| {
+            Item::Key(EntryKey {
+                entry_id: entry_id.into(),
+                public_key: key.to_vec(),
+            })
+        };
+        assert_eq!(text(csr("", b"")), Err("missing entry ID".into()));
+        assert_eq!(text(csr("e", b"")), Err("missing CSR".into()));
+        assert_eq!(text(csr("e", b"c")), Ok(()));
+        assert_eq!(text(key("", b"k")), Err("missing entry ID".into()));
+        assert_eq!(text(key("e", b"")), Err("missing public key".into()));
+        assert_eq!(text(key("e", b"k")), Ok(()));
+    }
+}
