@@ -1,7 +1,7 @@
 # Every target first installs missing tools and libraries (scripts/setup), which takes a
 # fraction of a second when nothing is missing.
 
-.PHONY: help setup setup-build setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test is-root test-integrations test-long faults reliability sim planted bench cluster-bench token-rate scaling lint fmt clean
+.PHONY: help setup setup-build setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test is-root test-integrations test-long faults reliability sim planted bench cluster-bench compare token-rate scaling lint fmt clean
 
 # One feature set for every development build: cargo then builds nothing twice.
 # `faults` is among them, and never part of `make build`.
@@ -103,6 +103,11 @@ bench: build ## benchmarks of every component and the machine's limits, into doc
 cluster-bench: setup ## benchmark three nodes of `make dist` and the machine's limits, into docs/capacity.md
 	@scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED) --bin chancery-figures
 	@$$(scripts/bin-dir dist)/chancery-figures cluster $(ARGS)
+
+compare: ## processor time beside stock SPIRE's, into docs/capacity.md (SPIRE_BIN_DIR=folder with its programs)
+	@[ -n "$(SPIRE_BIN_DIR)" ] || { echo "error: set SPIRE_BIN_DIR to the folder with spire-server and spire-agent" >&2; exit 1; }
+	@$(MAKE) --no-print-directory setup build
+	@$$(scripts/bin-dir)/chancery-figures spire --spire "$(abspath $(SPIRE_BIN_DIR))" $(ARGS)
 
 token-rate: setup ## signing rate of the nodes compared with that of their PKCS#11 token, at three token speeds
 	@scripts/progress $(CARGO) build --release --bins --lib -p chancery-node -p chancery-tests -p chancery-pkcs11-shim

@@ -4,6 +4,7 @@
 pub mod agent;
 pub mod bench;
 pub mod cluster;
+pub mod compare;
 pub mod conditions;
 pub mod documents;
 pub mod example;

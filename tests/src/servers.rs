@@ -297,3 +297,16 @@ impl Server {
         &self.dir
     }
 }
+
+/// Folder with the programs of the newest installed PostgreSQL.
+///
+/// # Errors
+/// None is installed.
+pub fn postgres_programs() -> anyhow::Result<PathBuf> {
+    let versions = std::fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten();
+    let folders = versions.flatten().map(|version| version.path().join("bin"));
+    let newest = folders.filter(|bin| bin.join("postgres").is_file()).max();
+    newest.context("no /usr/lib/postgresql/*/bin/postgres: `make setup` installs it")
+}

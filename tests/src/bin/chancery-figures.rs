@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use chancery_tests::cluster::root;
+use chancery_tests::compare;
 use chancery_tests::figures::{self, Settings, replace_section};
 use chancery_tests::ratios::{self, Part};
 use clap::{Parser, Subcommand};
@@ -33,6 +34,8 @@ enum Section {
         #[arg(long, default_value_t = 10)]
         seconds: u64,
     },
+    /// Processor time of the servers and cost of the agent, compared with stock SPIRE
+    Spire(compare::Plan),
 }
 
 #[tokio::main]
@@ -45,6 +48,25 @@ async fn main() -> anyhow::Result<()> {
         Section::Benches { records } => {
             let settings = Settings::now("make bench", "`make build`", &records);
             ("benches", figures::benches(&records, &settings)?)
+        }
+        Section::Spire(plan) => {
+            let tables = compare::tables(&plan).await?;
+            println!("{tables}");
+            if plan.only.is_some() {
+                return Ok(());
+            }
+            let (seconds, rounds) = (plan.seconds, plan.rounds);
+            let command = format!(
+                "make compare SPIRE_BIN_DIR=DIR ARGS='--seconds {seconds} --rounds {rounds}'"
+            );
+            let settings = Settings::now(&command, "`make build`", &std::env::temp_dir());
+            (
+                "spire",
+                format!(
+                    "{tables}
+{settings}"
+                ),
+            )
         }
         Section::Cluster { only, seconds } => {
             let table = ratios::table(&only, seconds).await?;

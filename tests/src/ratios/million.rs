@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 
 use super::{Loads, Ratio, bound, grouped, registry};
-use crate::cluster::{Node, each_page, eventually};
+use crate::cluster::{each_page, eventually};
 
 const ENTRIES: usize = 1_000_000;
 const LIMIT: Duration = Duration::from_secs(300);
@@ -30,7 +30,7 @@ pub(super) async fn rows(mut loads: Loads) -> anyhow::Result<Vec<Ratio>> {
     loads.cluster.signal(&last, 15)?;
     let stopped = loads.cluster.node(&last)?.clone();
     eventually("the end of a node", LIMIT, || async {
-        Ok(resident(&stopped).is_err().then_some(()))
+        Ok(resident(stopped.pid).is_err().then_some(()))
     })
     .await?;
     let began = Instant::now();
@@ -44,7 +44,7 @@ pub(super) async fn rows(mut loads: Loads) -> anyhow::Result<Vec<Ratio>> {
         "5 s",
     );
     // The other nodes have applied the entries, and one has listed them.
-    let memory = loads.cluster.nodes().iter().map(resident);
+    let memory = loads.cluster.nodes().iter().map(|node| resident(node.pid));
     let memory = memory.collect::<anyhow::Result<Vec<_>>>()?;
     let memory = memory.into_iter().fold(0.0, f64::max);
     let memory = bound(
@@ -57,9 +57,9 @@ pub(super) async fn rows(mut loads: Loads) -> anyhow::Result<Vec<Ratio>> {
     Ok(vec![list, start, memory])
 }
 
-/// Resident memory of a node's process, in megabytes.
-fn resident(node: &Node) -> anyhow::Result<f64> {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid))?;
+/// Resident memory of a process, in megabytes.
+pub(crate) fn resident(pid: u32) -> anyhow::Result<f64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kib = line.and_then(|line| line.split_whitespace().next());
     let kib: f64 = kib.context("the process has exited")?.parse()?;

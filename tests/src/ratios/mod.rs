@@ -18,6 +18,7 @@ use std::fmt;
 
 use clap::ValueEnum;
 use loads::Loads;
+pub(crate) use million::resident;
 
 /// A figure and its limit.
 #[derive(Debug, Clone)]
@@ -171,7 +172,7 @@ fn bound(what: &str, figure: String, value: f64, most: f64, target: &'static str
 }
 
 /// Formats a number with commas between thousands.
-fn grouped(number: f64) -> String {
+pub(crate) fn grouped(number: f64) -> String {
     let digits = format!("{number:.0}");
     let mut grouped = String::new();
     for (at, digit) in digits.chars().enumerate() {

@@ -21,16 +21,6 @@ const LIMIT: Duration = Duration::from_secs(60);
 const SERIAL: &str =
     "SELECT current_user, client_dn, client_serial FROM pg_stat_ssl WHERE pid = pg_backend_pid();";
 
-/// Folder of the newest installed server.
-fn programs() -> anyhow::Result<PathBuf> {
-    let versions = std::fs::read_dir("/usr/lib/postgresql")
-        .into_iter()
-        .flatten();
-    let folders = versions.flatten().map(|version| version.path().join("bin"));
-    let newest = folders.filter(|bin| bin.join("postgres").is_file()).max();
-    newest.context("no /usr/lib/postgresql/*/bin/postgres: `make setup` installs it")
-}
-
 /// A user of the page. If the test cannot switch users, all run as the current one and differ only
 /// by their SPIFFE IDs.
 #[derive(Clone, Copy)]
@@ -76,7 +66,7 @@ struct Setup {
 
 impl Setup {
     async fn new() -> anyhow::Result<Self> {
-        let programs = programs()?;
+        let programs = chancery_tests::servers::postgres_programs()?;
         let cluster = Cluster::start(&Options {
             nodes: 1,
             keys: "memory",
