@@ -1,7 +1,7 @@
 //! Index of entries by one of their names: id, SPIFFE path or parent path.
 //!
 //! A million entries have three names each, so names are not stored here but read from the entries.
-//! A name with a single entry takes three words.
+//! A name with a single entry takes two words.
 
 // The order of the map is never visible: it is only used for lookups, and debug output is sorted.
 // With many entries it finds a name several times faster than a tree, because names have long
@@ -23,42 +23,43 @@ use crate::model::Entry;
 /// An index of entries.
 pub(super) struct ByName {
     name: fn(&Entry) -> &str,
-    names: HashTable<IndexRecord>,
+    names: HashTable<SameName>,
     /// Randomly seeded, and several times faster than the standard library's.
     hasher: DefaultHashBuilder,
 }
 
-/// The entries with one name, and the name's hash, so that the table can grow without reading the
-/// entries.
-struct IndexRecord {
-    hash: u64,
-    named: SameName,
-}
-
-/// Entries that share a name; at least one.
+/// Entries that share a name; at least one. The name's hash lets the table grow without reading the
+/// entries. It is in each variant, where it shares a word with the tag.
 #[expect(
     clippy::box_collection,
     reason = "the map is wider than an entry, and rare"
 )]
 enum SameName {
-    One(Arc<Entry>),
+    One(u32, Arc<Entry>),
     /// By sequence.
-    More(Box<BTreeMap<u64, Arc<Entry>>>),
+    More(u32, Box<BTreeMap<u64, Arc<Entry>>>),
 }
 
+const _: () = assert!(size_of::<SameName>() <= 16);
+
 impl SameName {
+    fn hash(&self) -> u32 {
+        let (Self::One(hash, _) | Self::More(hash, _)) = self;
+        *hash
+    }
+
     fn first(&self) -> Option<&Arc<Entry>> {
         match self {
-            Self::One(entry) => Some(entry),
-            Self::More(entries) => entries.values().next(),
+            Self::One(_, entry) => Some(entry),
+            Self::More(_, entries) => entries.values().next(),
         }
     }
 
     fn from(&self, sequence: u64) -> InOrder<'_> {
         match self {
-            Self::One(entry) if entry.sequence >= sequence => InOrder::One(iter::once(entry)),
-            Self::One(_) => InOrder::None,
-            Self::More(entries) => InOrder::More(entries.range(sequence..)),
+            Self::One(_, entry) if entry.sequence >= sequence => InOrder::One(iter::once(entry)),
+            Self::One(..) => InOrder::None,
+            Self::More(_, entries) => InOrder::More(entries.range(sequence..)),
         }
     }
 }
@@ -85,7 +86,7 @@ impl<'a> Iterator for InOrder<'a> {
 impl fmt::Debug for ByName {
     /// In the order of the names: equal states have equal debug output.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = self.names.iter().map(|IndexRecord { named, .. }| {
+        let names = self.names.iter().map(|named| {
             let name = named.first().map(|entry| (self.name)(entry));
             (name, named.from(0).collect::<Vec<_>>())
         });
@@ -105,26 +106,26 @@ impl ByName {
 
     pub(super) fn insert(&mut self, entry: &Arc<Entry>) {
         let name = (self.name)(entry);
-        let hash = self.hasher.hash_one(name);
-        let place = self
+        let hash = self.hash(name);
+        let is_called = is_called(self.name, name, hash);
+        match self
             .names
-            .entry(hash, is_called(self.name, name, hash), |other| other.hash);
-        match place {
+            .entry(wide(hash), is_called, |other| wide(other.hash()))
+        {
             Slot::Vacant(place) => {
-                let named = SameName::One(Arc::clone(entry));
-                place.insert(IndexRecord { hash, named });
+                place.insert(SameName::One(hash, Arc::clone(entry)));
             }
-            Slot::Occupied(mut place) => match &mut place.get_mut().named {
-                SameName::More(entries) => {
+            Slot::Occupied(mut place) => match place.get_mut() {
+                SameName::More(_, entries) => {
                     entries.insert(entry.sequence, Arc::clone(entry));
                 }
-                one @ SameName::One(_) => {
+                one @ SameName::One(..) => {
                     let mut both: BTreeMap<_, _> = one
                         .from(0)
                         .map(|other| (other.sequence, Arc::clone(other)))
                         .collect();
                     both.insert(entry.sequence, Arc::clone(entry));
-                    *one = SameName::More(Box::new(both));
+                    *one = SameName::More(hash, Box::new(both));
                 }
             },
         }
@@ -132,16 +133,14 @@ impl ByName {
 
     pub(super) fn remove(&mut self, entry: &Entry) {
         let name = (self.name)(entry);
-        let hash = self.hasher.hash_one(name);
-        let found = self
-            .names
-            .find_entry(hash, is_called(self.name, name, hash));
-        let Ok(mut place) = found else {
+        let hash = self.hash(name);
+        let is_called = is_called(self.name, name, hash);
+        let Ok(mut place) = self.names.find_entry(wide(hash), is_called) else {
             return;
         };
-        let is_empty = match &mut place.get_mut().named {
-            SameName::One(other) => other.sequence == entry.sequence,
-            SameName::More(entries) => {
+        let is_empty = match place.get_mut() {
+            SameName::One(_, other) => other.sequence == entry.sequence,
+            SameName::More(_, entries) => {
                 entries.remove(&entry.sequence);
                 entries.is_empty()
             }
@@ -157,23 +156,29 @@ impl ByName {
         name: &str,
         sequence: u64,
     ) -> impl Iterator<Item = &Arc<Entry>> + use<'_> {
-        let hash = self.hasher.hash_one(name);
-        let found = self.names.find(hash, is_called(self.name, name, hash));
+        let hash = self.hash(name);
+        let found = self
+            .names
+            .find(wide(hash), is_called(self.name, name, hash));
         found
             .into_iter()
-            .flat_map(move |other| other.named.from(sequence))
+            .flat_map(move |named| named.from(sequence))
+    }
+
+    #[allow(clippy::cast_possible_truncation, reason = "any 32 bits will do")]
+    fn hash(&self, name: &str) -> u32 {
+        self.hasher.hash_one(name) as u32
     }
 }
 
-/// Returns a test for records of this name.
-fn is_called(name_of: fn(&Entry) -> &str, name: &str, hash: u64) -> impl Fn(&IndexRecord) -> bool {
-    move |other| {
-        other.hash == hash
-            && other
-                .named
-                .first()
-                .is_some_and(|entry| name_of(entry) == name)
-    }
+/// The hash for the table, which uses both the lowest and the highest bits.
+fn wide(hash: u32) -> u64 {
+    u64::from(hash) << 32 | u64::from(hash)
+}
+
+/// Returns a test for the entries of this name.
+fn is_called(name_of: fn(&Entry) -> &str, name: &str, hash: u32) -> impl Fn(&SameName) -> bool {
+    move |other| other.hash() == hash && other.first().is_some_and(|entry| name_of(entry) == name)
 }
 
 #[cfg(test)]
