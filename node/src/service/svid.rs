@@ -25,7 +25,7 @@ use chancery_raft_store::model::{AuthorityKind, Entry};
 use tonic::{Code, Request, Response, Status};
 
 use super::nested::cluster_of;
-use super::{Context, actor, permit, status, wire};
+use super::{Context, actor, permit, wire};
 use crate::authz::CallDeadline;
 use crate::pacing::{Admission, Class, Slots};
 
