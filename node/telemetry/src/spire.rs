@@ -41,7 +41,7 @@ pub(super) const DECLARED: &[(&str, &str, &str, &str)] = &[
         "spire_server_rpc_<service>_<method>",
         "counter",
         "`status`",
-        "Finished calls, as `chancery_rpc_total`: `spire_server_rpc_agent_v1_agent_attest_agent`, `spire_server_rpc_health_check`.",
+        "Finished calls, as `chancery_rpc_total`: `spire_server_rpc_agent_v1_agent_attest_agent`, `spire_server_rpc_health_check`. `BatchSignX509SVID` counts as `BatchNewX509SVID`.",
     ),
     (
         "spire_server_rpc_<service>_<method>_elapsed_time",
@@ -372,7 +372,12 @@ mod tests {
     #[test]
     fn method_names_are_unique_and_valid_for_prometheus() {
         let mut seen = BTreeSet::new();
-        for names in METHODS.values() {
+        for (&path, names) in METHODS.iter() {
+            let spire_path = chancery_api::spire_method(path);
+            if spire_path != path {
+                assert_eq!(names.rpc, METHODS[spire_path].rpc);
+                continue;
+            }
             for name in [
                 &names.rpc,
                 &names.rpc_elapsed,

@@ -125,7 +125,7 @@ impl X509Authority {
 }
 
 /// An approved request for a certificate. An entry or the API method determined the ID, DNS names
-/// and lifetime, and the requester has proved possession of the key.
+/// and lifetime, and the requester is authenticated.
 #[derive(Debug)]
 pub struct CertificateRequest<'a> {
     /// The kind of certificate, with the DNS names of a workload.
