@@ -19,6 +19,9 @@ use crate::authz::CallDeadline;
 
 /// Longest retry time for refused calls. Further refused calls get the same times again.
 const RETRY_MAX: Duration = Duration::from_secs(30);
+/// A run has the SVIDs that the node signs in this time, up to [`RUN_LENGTH_MAX`].
+const RUN_TIME: Duration = Duration::from_micros(500);
+const RUN_LENGTH_MAX: usize = 32;
 /// How long a refused call is a condition.
 const OVERLOADED_FOR: Duration = Duration::from_secs(15);
 
@@ -247,6 +250,26 @@ impl Admission<'_> {
         }
     }
 
+    /// How many of the call's SVIDs may be signed one after the other in one slot, if the key is in
+    /// memory. Waiting for a slot costs about half as much as such a signature.
+    pub fn run_length(&self) -> usize {
+        let each = self.slots.rate.time_of(1).as_nanos().max(1);
+        let fitting = usize::try_from(RUN_TIME.as_nanos() / each).unwrap_or(RUN_LENGTH_MAX);
+        fitting.clamp(1, RUN_LENGTH_MAX)
+    }
+
+    /// Waits for a slot for the next SVID of a run, unless `held` has the slot of the previous one.
+    ///
+    /// # Errors
+    /// As [`Self::slot`].
+    pub async fn slot_in<'s>(&'s self, held: &mut Option<Slot<'s>>) -> Result<(), Status> {
+        match held {
+            Some(slot) => slot.svids += 1,
+            None => *held = Some(self.slot().await?),
+        }
+        Ok(())
+    }
+
     fn wait(&self) -> Waiting<'_> {
         let (sender, granted) = oneshot::channel();
         let mut state = self.slots.state();
@@ -301,13 +324,15 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Permission to check and sign one SVID, until it is dropped.
+/// Permission to check and sign one SVID, or a run of them, until it is dropped.
 #[derive(Debug)]
 pub struct Slot<'a> {
     slots: &'a Slots,
     began: Instant,
     /// Slots in use at that time, including this one.
     under_way: u32,
+    /// SVIDs that it was used for.
+    svids: u32,
 }
 
 impl<'a> Slot<'a> {
@@ -316,13 +341,14 @@ impl<'a> Slot<'a> {
             slots,
             began: Instant::now(),
             under_way,
+            svids: 1,
         }
     }
 }
 
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
-        let time = self.began.elapsed();
+        let time = self.began.elapsed() / self.svids;
         self.slots.rate.measured(time, self.under_way);
         self.slots.release();
     }

@@ -58,13 +58,10 @@ pub(super) async fn table(plan: &Plan, cluster: &Cluster, spire: &Spire) -> anyh
     let latency = [ours.context("no call")?, theirs.context("no call")?];
 
     let idle = Duration::from_secs(10 * plan.seconds);
-    let before = [
-        usage::processor_time(pids[0])?,
-        usage::processor_time(pids[1])?,
-    ];
+    let before = [usage::Threads::of(pids[0])?, usage::Threads::of(pids[1])?];
     tokio::time::sleep(idle).await;
     let idle_cost = |at: usize| {
-        let used = usage::processor_time(pids[at])?.saturating_sub(before[at]);
+        let used = usage::Threads::of(pids[at])?.since(&before[at]);
         anyhow::Ok(60_000.0 * used.as_secs_f64() / idle.as_secs_f64())
     };
     let rows = [

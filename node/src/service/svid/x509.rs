@@ -55,10 +55,16 @@ impl SvidService {
 
         let queue = self.context.signing_queue(AuthorityKind::X509);
         let admission = admit(&self.context, queue, &entries, deadline)?;
-        let signed: Vec<_> = futures::stream::iter(items.into_iter().zip(entries))
-            .map(|(item, entry)| item.sign(&signing, &admission, entry))
+        // The sessions of a token sign in parallel.
+        let run_length = match self.context.issuer.signs_in_token(AuthorityKind::X509) {
+            true => 1,
+            false => admission.run_length(),
+        };
+        let signed = futures::stream::iter(items.into_iter().zip(entries))
+            .chunks(run_length)
+            .map(|run| sign_run(&signing, &admission, run))
             .buffered(SIGNING_MAX)
-            .collect()
+            .concat()
             .await;
         drop(admission);
         let mut released = signing.finish(Holder::Workloads(&agent)).await?;
@@ -80,6 +86,20 @@ impl SvidService {
     }
 }
 
+/// Signs items one after the other in one slot. Between two runs, other calls may sign.
+async fn sign_run(
+    signing: &Signing<'_>,
+    admission: &Admission<'_>,
+    run: Vec<(Item, Result<Arc<Entry>, Status>)>,
+) -> Vec<Result<Sealed<X509Svid>, Status>> {
+    let (mut signed, mut slot) = (Vec::with_capacity(run.len()), None);
+    for (item, entry) in run {
+        let svid = item.sign(signing, entry, admission.slot_in(&mut slot));
+        signed.push(svid.await);
+    }
+    signed
+}
+
 impl Item {
     fn entry_id(&self) -> &str {
         match self {
@@ -99,27 +119,27 @@ impl Item {
         Err(Status::invalid_argument(missing))
     }
 
+    /// An invalid item does not wait for `slot`.
     async fn sign(
         self,
         signing: &Signing<'_>,
-        admission: &Admission<'_>,
         entry: Result<Arc<Entry>, Status>,
+        slot: impl Future<Output = Result<(), Status>>,
     ) -> Result<Sealed<X509Svid>, Status> {
         self.check()?;
         let entry = entry?;
-        // Each item takes its own slot, so other calls may sign between two of them.
         let svid = match self {
             Self::Csr(item) => {
                 let invalid = |e: CsrError| Status::invalid_argument(e.to_string());
                 let csr = Csr::parse(&item.csr).map_err(invalid)?;
-                let _slot = admission.slot().await?;
+                slot.await?;
                 csr.verify_signature().map_err(invalid)?;
                 signing.workload_x509(entry, csr.public_key()).await
             }
             Self::Key(item) => {
                 let key = PublicKey::from_spki_der(&item.public_key)
                     .map_err(|e| Status::invalid_argument(format!("public_key: {e}")))?;
-                let _slot = admission.slot().await?;
+                slot.await?;
                 signing.workload_x509(entry, &key).await
             }
         };
