@@ -257,3 +257,23 @@ async fn slot_from_several_threads_serves_every_call() {
     }
     assert_eq!(slots.in_use.load(Ordering::Relaxed), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn run_length_follows_the_time_of_one_svid_of_a_run() {
+    let slots = Slots::new(1, 100);
+    let admit = || slots.admit(Class::Workload, 50, CallDeadline::in_time(LONG));
+    assert_eq!(admit().unwrap().run_length(), 1, "nothing is measured yet");
+    for (svids, length) in [(10, 4..=5), (100, 32..=32), (1, 1..=1)] {
+        for _ in 0..2_000 {
+            let admission = admit().unwrap();
+            let mut slot = None;
+            for _ in 0..svids {
+                admission.slot_in(&mut slot).await.unwrap();
+            }
+            assert_eq!(slots.in_use.load(Ordering::Relaxed), 1);
+            tokio::time::advance(Duration::from_millis(1)).await;
+            drop(slot);
+        }
+        assert!(length.contains(&admit().unwrap().run_length()), "{svids}");
+    }
+}
