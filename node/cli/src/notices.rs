@@ -1,13 +1,16 @@
 //! Messages from a response's trailers.
 //!
 //! Chancery's servers send trailers that SPIRE's clients ignore: whether the response came from old
-//! state, on which nodes a ban or an eviction is in force, and how many agents have new entries.
+//! state, on which nodes a ban or an eviction is in force, how many agents have new entries, and
+//! other warnings.
 
+use chancery_base::printable;
 use tonic::metadata::MetadataMap;
 
 use crate::text;
 
 pub(crate) const STALE: &str = "chancery-stale";
+const WARNING: &str = "chancery-warning";
 const HOLDS_EVERYWHERE: &str = "chancery-holds-everywhere";
 const HOLDS_BY: &str = "chancery-holds-by";
 const MISSING: &str = "chancery-missing";
@@ -39,7 +42,11 @@ pub(crate) fn of(metadata: &MetadataMap) -> Vec<String> {
         _ if watching == have => format!("{have} of {watching} authorized agents received the entries"),
         _ => format!("warning: only {have} of {watching} authorized agents have received the entries so far"),
     });
-    stale.into_iter().chain(holds).chain(agents).collect()
+    let warning = value(WARNING).map(|text| format!("warning: {}", printable(text)));
+    [stale, holds, agents, warning]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 fn holds(everywhere: bool, by: Option<&str>, missing: Option<&str>) -> String {

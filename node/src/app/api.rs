@@ -105,6 +105,7 @@ impl Api {
             context.clone(),
             parts.config.issuance.jwt_issuer.as_deref(),
             parts.config.web.jwks_uri.as_deref(),
+            parts.oidc_keys.clone(),
         );
         let kubernetes = KubernetesService::new(
             parts.cluster.state.clone(),

@@ -8,6 +8,7 @@ use chancery_issuance::upstream::Settings as Upstream;
 use chancery_plugin::Plugins;
 use chancery_web::bundle::BundleSource;
 use chancery_web::federation::{Federation, MemberLink};
+use chancery_web::key_set::KeySet;
 use chancery_web::swarms::SwarmIssuers;
 
 use super::Process;
@@ -32,6 +33,8 @@ pub(super) struct Parts {
     pub(super) plugins: Plugins,
     /// Bundles of other trust domains.
     pub(super) federation: Federation,
+    /// The keys of OIDC discovery.
+    pub(super) oidc_keys: KeySet,
     pub(super) agent_port: AgentPort,
     pub(super) health: Health,
     /// Agents that follow the registry here.
@@ -83,6 +86,11 @@ impl Parts {
                 members.clone(),
                 issuers,
                 is_downstream,
+            ),
+            oidc_keys: KeySet::new(
+                cluster.state.clone(),
+                Arc::clone(&own_bundle),
+                config.web.own_keys_only,
             ),
             federation: Federation::new(
                 cluster.state.clone(),

@@ -10,7 +10,7 @@ use chancery_web::acme::{AcmeStore, Keeper, Members};
 use chancery_web::bundle::{BundleSite, BundleSource};
 use chancery_web::files::FileCertificate;
 use chancery_web::listener::{Endpoint, serve, tls};
-use chancery_web::oidc::OidcSite;
+use chancery_web::oidc::{Discovery, OidcSite};
 use chancery_web::{Port, Site};
 use rustls::server::ResolvesServerCert;
 use tokio::task::JoinSet;
@@ -89,6 +89,11 @@ pub(super) fn serve_web(
     }
     tasks.spawn(parts.federation.clone().run());
     tasks.spawn(parts.federation.clone().report());
+    // Such an issuer has a key set even without a listener, because `oidc export` may publish it.
+    let jwt_issuer = config.issuance.jwt_issuer.as_deref();
+    if jwt_issuer.is_some_and(|url| Discovery::new(url, None).is_ok()) {
+        tasks.spawn(parts.oidc_keys.clone().report());
+    }
     let issuer = issuance.issuer.clone();
     let source: BundleSource = Arc::new(move || issuer.bundle());
     let mut spawn = |name, port, certificate: Option<&ServingCertificate>, site: Arc<dyn Site>| {
@@ -106,7 +111,7 @@ pub(super) fn serve_web(
         anyhow::Ok(())
     };
     if let (Some(port), Some(bundle)) = (ports.bundle, &config.web.bundle) {
-        let site = BundleSite::new(Arc::clone(&source), bundle.refresh_hint);
+        let site = BundleSite::new(source, bundle.refresh_hint);
         spawn("bundle", port, Some(&bundle.certificate), Arc::new(site))
             .context("[federation.bundle_endpoint]")?;
     }
@@ -115,8 +120,8 @@ pub(super) fn serve_web(
             OidcListener::Tcp(_, certificate) => Some(certificate),
             OidcListener::Unix(_) => None,
         };
-        let site =
-            OidcSite::new(oidc.discovery.clone(), source).with_swarms(parts.swarms.issuers.clone());
+        let site = OidcSite::new(oidc.discovery.clone(), parts.oidc_keys.clone())
+            .with_swarms(parts.swarms.issuers.clone());
         spawn("oidc", port, certificate, Arc::new(site)).context("[oidc]")?;
     }
     Ok(())

@@ -79,6 +79,8 @@ pub(super) const WEB: &[Key] = &[
         "Unix socket that serves OIDC discovery without TLS, for a proxy. Every local user may connect."),
     key("oidc.jwks_uri", Kind::Text { bytes_max: 2_048 }, Absent("`/keys` below the issuer"),
         "URL of the key set in the discovery document, if relying parties get it from elsewhere."),
+    key("oidc.own_keys_only", Kind::Bool, Absent("`false`"),
+        "Limits the [key set](oidc.md#size-of-the-key-set) to this cluster's own JWT keys, also for `oidc export`."),
     key("oidc.introspection", Kind::Bool, Absent("`false`"),
         "Serves `POST /introspect` for the tokens of [swarms](swarms.md#introspection)."),
     key("oidc.acme.directory_url", Kind::Text { bytes_max: 2_048 }, Absent("Let's Encrypt"),

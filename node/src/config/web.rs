@@ -70,6 +70,8 @@ pub struct Web {
     pub oidc: Option<Oidc>,
     /// URL of the key set, if it is not below the issuer.
     pub jwks_uri: Option<String>,
+    /// Whether the key set has only this cluster's keys.
+    pub own_keys_only: bool,
     /// Whether the OIDC endpoint answers token introspection.
     pub introspection: bool,
     /// Other trust domains.
@@ -118,6 +120,7 @@ pub(super) struct RawOidc {
     address: Option<SocketAddr>,
     listen_socket_path: Option<PathBuf>,
     jwks_uri: Option<String>,
+    own_keys_only: Option<bool>,
     introspection: Option<bool>,
     #[serde(default)]
     acme: RawAcme,
@@ -192,6 +195,7 @@ pub(super) fn check(
         federation: settings,
         bundle: bundle_endpoint(federation.bundle_endpoint, problems),
         jwks_uri: oidc.jwks_uri.clone(),
+        own_keys_only: oidc.own_keys_only.unwrap_or(false),
         introspection: oidc.introspection.unwrap_or(false),
         oidc: discovery(oidc, jwt_issuer, problems),
     }

@@ -2,27 +2,41 @@
 
 use chancery_api::chancery::oidc::v1 as api;
 use chancery_api::chancery::oidc::v1::oidc_server::Oidc;
+use chancery_web::key_set::KeySet;
 use chancery_web::oidc::Discovery;
 use tonic::{Request, Response, Status};
 
 use super::{Context, permit};
+
+/// Metadata with a warning, which the command line prints.
+const WARNING: &str = "chancery-warning";
 
 /// Serves the documents of the configured issuer.
 pub struct OidcService {
     context: Context,
     /// Or why there are none.
     discovery: Result<Discovery, String>,
+    keys: KeySet,
 }
 
 impl OidcService {
     /// `issuer` and `jwks_uri` as configured.
-    pub fn new(context: Context, issuer: Option<&str>, jwks_uri: Option<&str>) -> Self {
+    pub fn new(
+        context: Context,
+        issuer: Option<&str>,
+        jwks_uri: Option<&str>,
+        keys: KeySet,
+    ) -> Self {
         let discovery = match issuer {
             None => Err("issuance.jwt_issuer is not set; set it on every node to the URL at which relying parties find the documents".to_owned()),
             Some(issuer) => Discovery::new(issuer, jwks_uri)
                 .map_err(|error| format!("issuance.jwt_issuer or oidc.jwks_uri {error}")),
         };
-        Self { context, discovery }
+        Self {
+            context,
+            discovery,
+            keys,
+        }
     }
 }
 
@@ -38,10 +52,15 @@ impl Oidc for OidcService {
             .as_ref()
             .map_err(Status::failed_precondition)?;
         let freshness = self.context.state.linearizable().await;
-        Ok(freshness.mark(Response::new(api::GetDiscoveryResponse {
+        let keys = self.keys.current();
+        let mut response = Response::new(api::GetDiscoveryResponse {
             issuer: discovery.issuer().to_owned(),
             configuration: discovery.configuration(),
-            keys: self.context.issuer.bundle().to_oidc_jwks(),
-        })))
+            keys: keys.to_json(),
+        });
+        if let Some(warning) = keys.warning().and_then(|text| text.parse().ok()) {
+            response.metadata_mut().insert(WARNING, warning);
+        }
+        Ok(freshness.mark(response))
     }
 }

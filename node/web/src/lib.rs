@@ -9,6 +9,7 @@
 //! | [`listener`] | ports and Unix sockets, TLS, limits |
 //! | [`site`] | what an endpoint serves, and its HTTP answers |
 //! | [`bundle`], [`oidc`] | the two endpoints |
+//! | [`key_set`] | the keys that the OIDC endpoint serves |
 //! | [`swarms`], `introspection` | what the OIDC endpoint serves for swarms |
 //! | [`files`] | a certificate from files, which are read again when they change |
 //! | [`acme`] | one certificate for the cluster, from an ACME server |
@@ -19,6 +20,7 @@ pub mod bundle;
 pub mod federation;
 pub mod files;
 mod introspection;
+pub mod key_set;
 pub mod listener;
 pub mod oidc;
 mod pem;

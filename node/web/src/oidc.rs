@@ -1,13 +1,13 @@
 //! OIDC discovery (OpenID Connect Discovery 1.0 §4): the keys that verify JWT-SVIDs, for services
 //! that accept OIDC tokens but do not know SPIFFE.
 
-use chancery_identity::bundle::Bundle;
 use http::uri::Scheme;
 use http::{StatusCode, Uri};
 use serde::Serialize;
 
-use crate::bundle::{BundleDocument, BundleSource};
+use crate::bundle::BundleDocument;
 use crate::introspection;
+use crate::key_set::KeySet;
 use crate::site::{Document, Found, Site};
 use crate::swarms::SwarmIssuers;
 
@@ -114,13 +114,13 @@ pub struct OidcSite {
 }
 
 impl OidcSite {
-    /// Serves the JWT keys of the trust bundle.
-    pub fn new(discovery: Discovery, source: BundleSource) -> Self {
+    /// Serves the keys of `keys`.
+    pub fn new(discovery: Discovery, keys: KeySet) -> Self {
         Self {
             configuration: Document::new(discovery.configuration(), CONFIGURATION_MAX_AGE),
             discovery,
-            keys: BundleDocument::new(source, |bundle: &Bundle| {
-                Document::new(bundle.to_oidc_jwks(), KEYS_MAX_AGE)
+            keys: BundleDocument::new(keys.bundle(), move |_| {
+                Document::new(keys.current().to_json(), KEYS_MAX_AGE)
             }),
             swarms: None,
         }
@@ -175,12 +175,10 @@ impl Site for OidcSite {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use chancery_identity::id::TrustDomain;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::key_set::tests::key_set;
 
     #[test]
     fn new_accepts_only_https_urls() {
@@ -224,10 +222,8 @@ mod tests {
 
     #[test]
     fn find_serves_issuer_path_and_root() {
-        let bundle = Arc::new(Bundle::new(TrustDomain::parse("example.org").unwrap()));
-        let source: BundleSource = Arc::new(move || Arc::clone(&bundle));
         let discovery = Discovery::new("https://a.example/b", None).unwrap();
-        let site = OidcSite::new(discovery, source);
+        let site = OidcSite::new(discovery, key_set(&[], false));
         for path in [
             "/b/.well-known/openid-configuration",
             "/.well-known/openid-configuration",

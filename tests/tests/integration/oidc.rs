@@ -9,10 +9,15 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use chancery_api::spire::api::server::bundle::v1::AppendBundleRequest;
+use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
+use chancery_api::spire::api::types::JwtKey;
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::TrustDomain;
 use chancery_identity::jwt_svid::JwtAlgorithm;
 use chancery_tests::cluster::{Cluster, Node, Options, bin_dir, eventually, text};
+use chancery_tests::tls::connect_admin;
+use rcgen::PublicKeyData as _;
 use serde_json::Value;
 
 use crate::federation_endpoint::{get, trusting};
@@ -193,5 +198,69 @@ async fn oidc_discovery_verifies_tokens_across_a_change_of_key_type() -> anyhow:
     ensure!(inspect(&node, &new)?["key"]["algorithm"] == "ES256");
     // Tokens of the old key stay valid.
     ensure!(verify(&token, &configuration, &keys()?)? == old);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn oidc_key_set_of_80_keys_warns_until_it_has_own_keys_only() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "disk",
+        extra: &format!("\n[issuance]\njwt_issuer = \"{ISSUER}\"\n"),
+        ..Options::default()
+    })?;
+    let node = cluster.nodes()[0].clone();
+    let site = cluster.dir().join("site").display().to_string();
+    // The IDs of the keys, and the warnings.
+    let export = |cluster: &Cluster| {
+        let exported = cluster.cli(&node, &["oidc", "export", "-write", &site])?;
+        ensure!(exported.status.success(), "{}", text(&exported));
+        let set: Value = serde_json::from_slice(&std::fs::read(Path::new(&site).join("keys"))?)?;
+        let keys = set["keys"].as_array().context("keys")?.iter();
+        let ids: Vec<_> = keys.map(|key| key["kid"].clone()).collect();
+        Ok((ids, String::from_utf8(exported.stderr)?))
+    };
+    let has_condition = |cluster: &Cluster| {
+        let conditions = cluster.status(&node)?["conditions"].to_string();
+        anyhow::Ok(conditions.contains("oidc_key_set_large"))
+    };
+
+    let public_key = rcgen::KeyPair::generate()?.subject_public_key_info();
+    let other = |at: usize| JwtKey {
+        public_key: public_key.clone(),
+        key_id: format!("other-{at}"),
+        ..JwtKey::default()
+    };
+    let others = AppendBundleRequest {
+        jwt_authorities: (0..78).map(other).collect(),
+        ..AppendBundleRequest::default()
+    };
+    let mut client = BundleClient::new(connect_admin(&node.admin_socket).await?);
+    client.append_bundle(others).await?;
+    let (ids, warnings) = export(&cluster)?;
+    ensure!(ids.len() == 79 && warnings.is_empty(), "{ids:?} {warnings}");
+    let old = ids[0].clone();
+
+    let new = cluster.authority(&node, "jwt", "prepare", "")?;
+    cluster.authority(&node, "jwt", "activate", &new)?;
+    let own = [Value::from(new), old];
+    let (ids, warnings) = export(&cluster)?;
+    ensure!(ids.len() == 80 && ids[..2] == own, "{ids:?}");
+    ensure!(warnings.contains("has 80 keys, 2 of them"), "{warnings}");
+    eventually("the condition", LIMIT, || async {
+        Ok(has_condition(&cluster)?.then_some(()))
+    })
+    .await?;
+
+    let config = std::fs::read_to_string(&node.config)?;
+    std::fs::write(&node.config, config + "\n[oidc]\nown_keys_only = true\n")?;
+    cluster.restart(&node.id, &[])?;
+    let (ids, warnings) = export(&cluster)?;
+    ensure!(
+        ids == own && !warnings.contains("key set"),
+        "{ids:?} {warnings}"
+    );
+    ensure!(!has_condition(&cluster)?);
+    ensure!(inspect(&node, &mint(&cluster, &node)?)?["oidc"]["accepted"] == true);
     Ok(())
 }

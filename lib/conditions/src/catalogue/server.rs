@@ -51,6 +51,11 @@ kinds! {
         remedy: "Correct the cause before the current certificate expires.",
         runbook: "federation.md#publish-the-trust-bundle";
 
+    OIDC_KEY_SET_LARGE: "oidc_key_set_large", Warning,
+        meaning: "The key set of OIDC discovery has 80 keys or more. AWS and Microsoft Entra ID read at most 100.",
+        remedy: "Give each cluster its own issuer and set `oidc.own_keys_only`, or revoke old JWT authorities.",
+        runbook: "oidc.md#size-of-the-key-set";
+
     BUNDLE_NOT_PUBLISHED: "bundle_not_published", Warning,
         meaning: "The trust bundle cannot be written to a ConfigMap or sent to a plugin.",
         remedy: "Correct the cause before the next authority is activated.",

@@ -113,7 +113,7 @@ impl Inspect {
                 _,
             ) => refused(reason.clone()),
             (_, false) => refused("it is from another trust domain, which has its own issuer"),
-            _ => oidc(session, &claims).await?,
+            _ => oidc(session, &claims, kid).await?,
         };
         let report = Report {
             key: found.map(|key| described(key, &bundle.trust_domain)),
@@ -232,10 +232,11 @@ fn spiffe(token: &str, bundle: &Bundle, audience: &str, now: i64) -> Verdict {
     }
 }
 
-/// Whether the issuer is the one that relying parties can discover.
+/// Whether relying parties can discover the issuer, and find the key `kid` there.
 async fn oidc(
     session: &mut Session<'_, '_>,
     claims: &Map<String, Value>,
+    kid: Option<&str>,
 ) -> Result<Verdict, CliError> {
     let Some(issuer) = claims.get("iss").and_then(Value::as_str) else {
         return Ok(refused(
@@ -245,6 +246,9 @@ async fn oidc(
     let mut client = OidcClient::new(session.channel().await?);
     let call = client.get_discovery(request(GetDiscoveryRequest {}));
     Ok(match session.call(call).await {
+        Ok(found) if found.issuer == issuer && !has_key(&found.keys, kid) => refused(
+            "its key is not in the issuer's key set; with oidc.own_keys_only, each cluster needs its own issuer",
+        ),
         Ok(found) if found.issuer == issuer => Verdict {
             accepted: true,
             reason: String::new(),
@@ -256,6 +260,12 @@ async fn oidc(
         Err(CliError::Refused(status)) => refused(status.message()),
         Err(error) => return Err(error),
     })
+}
+
+fn has_key(key_set: &str, kid: Option<&str>) -> bool {
+    let key_set: Value = serde_json::from_str(key_set).unwrap_or_default();
+    let mut keys = key_set["keys"].as_array().into_iter().flatten();
+    keys.any(|key| key["kid"].as_str() == kid)
 }
 
 fn described(key: &JwtKey, trust_domain: &str) -> Key {
@@ -318,6 +328,13 @@ mod tests {
     fn token(header: &str, claims: &str) -> String {
         let part = |json: &str| URL_SAFE_NO_PAD.encode(json);
         format!("{}.{}.c2ln", part(header), part(claims))
+    }
+
+    #[test]
+    fn has_key_finds_only_listed_ids() {
+        let key_set = r#"{"keys": [{"kid": "a"}, {"kid": "b"}]}"#;
+        assert!(has_key(key_set, Some("b")));
+        assert!(!has_key(key_set, Some("c")) && !has_key("[", Some("b")));
     }
 
     #[test]
