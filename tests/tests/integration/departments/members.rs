@@ -196,6 +196,11 @@ async fn editor_reaches_nothing_beyond_its_department() -> anyhow::Result<()> {
             .ok("audit search -actor job:editor")?
             .contains("/a/web")
     );
+    let of_a = cluster.ok("audit search -department a -log admin -log issuance -output json")?;
+    for wanted in ["role_binding", "workload_x509_svid", "a.bots", agent.path()] {
+        ensure!(of_a.contains(wanted), "{wanted}: {of_a}");
+    }
+    ensure!(!of_a.contains("secret"), "{of_a}");
 
     editor.join_token("@/a/host2")?;
     editor.refused("token generate -spiffeID @/a/host3", "quota of 2 agents")?;

@@ -1,5 +1,8 @@
 //! `audit search`.
 
+use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
+use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
+use chancery_api::spire::api::types::BundleMask;
 use chancery_audit_log::LogName;
 use chancery_audit_log::read::{Cursor, Filter, Match, Start};
 use clap::Args;
@@ -10,10 +13,13 @@ use super::times::Moment;
 use super::{Place, pretty};
 use crate::error::CliError;
 use crate::input;
-use crate::session::Session;
+use crate::session::{Session, request};
+use crate::verbs::department;
 
 /// Fields with the SPIFFE ID that an event is about.
 const ID_FIELDS: [&str; 2] = ["id", "spiffe_id"];
+/// Fields with the name of a department, or with one of its SPIFFE IDs.
+const DEPARTMENT_FIELDS: [&str; 4] = ["department", "id", "spiffe_id", "prefix"];
 
 /// `audit search`.
 #[derive(Debug, Args)]
@@ -30,6 +36,9 @@ pub(crate) struct Search {
     /// The same for this SPIFFE ID and all below it
     #[arg(long = "spiffeIDPrefix", value_name = "ID")]
     prefix: Option<String>,
+    /// Changes of this department's objects, and credentials of its SPIFFE IDs; needs a server, also with -dir
+    #[arg(long, value_name = "NAME")]
+    department: Option<String>,
     /// Serial number of a certificate, decimal or hexadecimal
     #[arg(long, value_name = "NUMBER")]
     serial: Option<String>,
@@ -63,7 +72,12 @@ pub(crate) struct Search {
 
 impl Search {
     pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let filter = self.filter(session.now_unix_s())?;
+        let mut filter = self.filter(session.now_unix_s())?;
+        if let Some(name) = &self.department {
+            filter
+                .matches
+                .push(of_department(session, name.trim()).await?);
+        }
         let mut reading = self.place.open(session, Cursor::default()).await?;
         let logs = logs_or_default(&self.logs);
         reading.begin(session, logs, Start::Oldest, &filter).await?;
@@ -159,6 +173,28 @@ impl Search {
             matches,
         })
     }
+}
+
+/// Matches the events that name a department, or a SPIFFE ID below its prefix.
+async fn of_department(session: &mut Session<'_, '_>, name: &str) -> Result<Match, CliError> {
+    let department = department::get(session, name)
+        .await
+        .map_err(CliError::during(
+            "cannot read the department (for a deleted one, use -spiffeIDPrefix)",
+        ))?;
+    let mut trust_domain = department.trust_domain;
+    if trust_domain.is_empty() {
+        let output_mask = Some(BundleMask::default());
+        let mut client = BundleClient::new(session.channel().await?);
+        let call = client.get_bundle(request(GetBundleRequest { output_mask }));
+        trust_domain = session.call(call).await?.trust_domain;
+    }
+    let prefix = format!("spiffe://{trust_domain}{}", department.prefix);
+    Ok(Match {
+        fields: DEPARTMENT_FIELDS.map(str::to_owned).into(),
+        values: vec![department.name, prefix],
+        is_prefix: true,
+    })
 }
 
 /// What a serial number may be in decimal. OpenSSL and browsers show it in hexadecimal.

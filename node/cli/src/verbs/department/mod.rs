@@ -83,10 +83,7 @@ impl Verb {
             Self::Enrol(verb) => verb.run(session).await,
             Self::List(_) => list(session).await,
             Self::Show(verb) => {
-                let mut client = client(session).await?;
-                let department = session
-                    .call(client.get_department(name(&verb.name)))
-                    .await?;
+                let department = get(session, &verb.name).await?;
                 print(session, &department)
             }
             Self::Suspend(verb) => {
@@ -131,6 +128,15 @@ fn name(name: &str) -> tonic::Request<DepartmentName> {
     request(DepartmentName {
         name: name.to_owned(),
     })
+}
+
+/// Reads one department.
+pub(super) async fn get(
+    session: &mut Session<'_, '_>,
+    named: &str,
+) -> Result<Department, CliError> {
+    let mut client = client(session).await?;
+    session.call(client.get_department(name(named))).await
 }
 
 async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {

@@ -51,7 +51,7 @@ pub(crate) struct Update {
 /// The fields of a template that can be changed.
 #[derive(Debug, Args, Default, PartialEq)]
 struct Fields {
-    /// SPIFFE ID of a workload that may mint; may be repeated. The admin socket can always mint
+    /// SPIFFE ID of a workload that may mint; may be repeated. Administrators can always mint
     #[arg(long, value_name = "ID")]
     minter: Vec<String>,
     /// Allowed kinds of credentials, separated by commas; a new swarm has all that the server issues
