@@ -174,6 +174,9 @@ pub enum CliError {
     #[error("server is unhealthy: {0}")]
     Unhealthy(String),
 
+    /// The temporary file of a long list cannot be read.
+    #[error("cannot read the temporary file")]
+    Spool(#[source] io::Error),
     /// The runtime did not start.
     #[error("cannot start the runtime")]
     Runtime(#[source] io::Error),

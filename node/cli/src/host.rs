@@ -2,11 +2,14 @@
 //!
 //! Tests replace it, so every verb runs in the test's own process.
 
+use std::fs::File;
 use std::io::{self, IsTerminal as _, Read, Write};
+use std::os::fd::AsFd as _;
 
 use chancery_base::environment::{Clock as _, SystemClock};
 
 use crate::error::CliError;
+use crate::progress::Bar;
 
 /// The streams and variables around one command line.
 pub struct Host<'a> {
@@ -16,10 +19,14 @@ pub struct Host<'a> {
     pub(crate) stdout: &'a mut dyn Write,
     /// Whether standard output is a terminal.
     pub(crate) stdout_is_terminal: bool,
+    /// Whether standard output is a regular file.
+    pub(crate) stdout_is_file: bool,
     /// Errors, warnings and progress.
     pub(crate) stderr: &'a mut dyn Write,
     /// Whether standard error is a terminal.
     pub(crate) stderr_is_terminal: bool,
+    /// Width of the [`Bar`] that the terminal shows; 0 if it shows none.
+    pub(crate) bar_width: usize,
     /// The value of an environment variable, if it is set and valid UTF-8.
     pub variable: &'a dyn Fn(&str) -> Option<String>,
     /// The current time in Unix seconds.
@@ -48,8 +55,20 @@ impl Host<'_> {
     /// # Errors
     /// [`CliError::Output`].
     pub fn err(&mut self, text: &str) -> Result<(), CliError> {
+        self.bar().erase();
         let written = self.stderr.write_all(text.as_bytes());
         written.map_err(CliError::Output)
+    }
+
+    /// The progress bar.
+    pub(crate) fn bar(&mut self) -> Bar<'_> {
+        self.stdin_and_bar().1
+    }
+
+    /// Standard input, and the progress bar for the time in which it is read.
+    pub(crate) fn stdin_and_bar(&mut self) -> (&mut dyn Read, Bar<'_>) {
+        let bar = Bar::new(self.stderr, self.stderr_is_terminal, &mut self.bar_width);
+        (self.stdin, bar)
     }
 
     /// Calls `body` with the process's own streams and environment.
@@ -57,13 +76,17 @@ impl Host<'_> {
         commit: Option<&'static str>,
         body: impl FnOnce(&mut Host<'_>) -> T,
     ) -> T {
+        let stdout = io::stdout().as_fd().try_clone_to_owned();
+        let stdout = stdout.and_then(|descriptor| File::from(descriptor).metadata());
         // The streams are not locked, because a server that runs in `body` logs to them.
         let mut host = Host {
             stdin: &mut io::stdin(),
             stdout: &mut io::stdout(),
             stdout_is_terminal: io::stdout().is_terminal(),
+            stdout_is_file: stdout.is_ok_and(|metadata| metadata.is_file()),
             stderr: &mut io::stderr(),
             stderr_is_terminal: io::stderr().is_terminal(),
+            bar_width: 0,
             variable: &|name| std::env::var(name).ok(),
             now_unix_s: SystemClock.now_unix_ms().div_euclid(1_000),
             commit,

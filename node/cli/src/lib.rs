@@ -12,7 +12,8 @@
 //!    the `contexts` may describe.
 //! 3. A verb that needs the server's own code goes as a [`LocalVerb`] to the function that [`main`]
 //!    received.
-//! 4. [`output`], [`text`] and `paint` format the result.
+//! 4. [`output`], [`text`] and `paint` format the result. A list that grows with the cluster waits in
+//!    a `spool`, and `long_list` prints it.
 //!
 //! Invariants:
 //!
@@ -35,6 +36,7 @@ mod flags;
 mod host;
 mod input;
 mod local_verb;
+mod long_list;
 mod network;
 mod notices;
 pub mod output;
@@ -42,6 +44,7 @@ mod paint;
 mod part_file;
 mod progress;
 mod session;
+mod spool;
 mod target;
 pub mod text;
 mod verbs;
@@ -387,7 +390,7 @@ fn report(host: &mut Host<'_>, result: Result<(), CliError>) -> Exit {
             Exit::Failure
         }
         Err(error) => {
-            let _ = writeln!(host.stderr, "Error: {}", error.with_causes());
+            let _ = host.err(&format!("Error: {}\n", error.with_causes()));
             Exit::Failure
         }
     }

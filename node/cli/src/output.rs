@@ -5,7 +5,7 @@
 use std::io;
 
 use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
+use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::ser::{Formatter, Serializer};
@@ -17,23 +17,48 @@ use crate::error::CliError;
 /// # Errors
 /// [`CliError::Answer`] if `message` has another type.
 pub(crate) fn message_json(full_name: &str, message: &impl Message) -> Result<String, CliError> {
-    let unusable =
-        |error: &dyn std::fmt::Display| CliError::Answer(format!("{full_name}: {error}"));
-    let pool = DescriptorPool::decode(chancery_api::FILE_DESCRIPTOR_SET)
-        .map_err(|error| unusable(&error))?;
-    let descriptor = pool
-        .get_message_by_name(full_name)
-        .ok_or_else(|| unusable(&"no such message"))?;
-    let dynamic = DynamicMessage::decode(descriptor, message.encode_to_vec().as_slice())
-        .map_err(|error| unusable(&error))?;
-    let options = SerializeOptions::new()
-        .use_proto_field_name(true)
-        .skip_default_fields(false)
-        .stringify_64_bit_integers(true);
-    let value = dynamic
-        .serialize_with_options(serde_json::value::Serializer, &options)
-        .map_err(|error| unusable(&error))?;
-    Ok(line(value))
+    json_of(&descriptor(full_name)?, message)
+}
+
+/// The JSON of [`message_json`] in pieces, for a response with a long list.
+pub(crate) struct ListJson {
+    /// The text before the first item.
+    pub(crate) head: String,
+    /// The text after the last item.
+    pub(crate) tail: String,
+    item: MessageDescriptor,
+}
+
+impl ListJson {
+    /// For `response`, whose protobuf name is `full_name` and whose list `field` is still empty. `&()`
+    /// stands for a response without other values.
+    ///
+    /// # Errors
+    /// [`CliError::Answer`] if the response has no such list.
+    pub(crate) fn new(
+        full_name: &str,
+        response: &impl Message,
+        field: &str,
+    ) -> Result<Self, CliError> {
+        let descriptor = descriptor(full_name)?;
+        let mut head = json_of(&descriptor, response)?;
+        let start = format!("\"{field}\":[");
+        let kind = descriptor.get_field_by_name(field).map(|list| list.kind());
+        let (Some(at), Some(Kind::Message(item))) = (head.find(&start), kind) else {
+            return Err(unusable(full_name, format!("no list {field}")));
+        };
+        let tail = head.split_off(at + start.len());
+        Ok(Self { head, tail, item })
+    }
+
+    /// The text of the item at position `at`, from 0.
+    ///
+    /// # Errors
+    /// [`CliError::Answer`] if `item` has another type.
+    pub(crate) fn item(&self, at: usize, item: &impl Message) -> Result<String, CliError> {
+        let comma = if at == 0 { "" } else { "," };
+        Ok(format!("{comma}{}", json_of(&self.item, item)?.trim_end()))
+    }
 }
 
 /// One line of JSON for a report of Chancery's own, with nulls.
@@ -52,6 +77,30 @@ pub fn value_json(value: &impl Serialize) -> Result<String, CliError> {
 /// [`CliError::Answer`] if the value has no JSON form.
 pub(crate) fn struct_json(value: &impl Serialize) -> Result<String, CliError> {
     to_line(value).map_err(|error| CliError::Answer(error.to_string()))
+}
+
+fn descriptor(full_name: &str) -> Result<MessageDescriptor, CliError> {
+    let pool = DescriptorPool::decode(chancery_api::FILE_DESCRIPTOR_SET)
+        .map_err(|error| unusable(full_name, error))?;
+    pool.get_message_by_name(full_name)
+        .ok_or_else(|| unusable(full_name, "no such message"))
+}
+
+fn json_of(descriptor: &MessageDescriptor, message: &impl Message) -> Result<String, CliError> {
+    let dynamic = DynamicMessage::decode(descriptor.clone(), message.encode_to_vec().as_slice())
+        .map_err(|error| unusable(descriptor.full_name(), error))?;
+    let options = SerializeOptions::new()
+        .use_proto_field_name(true)
+        .skip_default_fields(false)
+        .stringify_64_bit_integers(true);
+    let value = dynamic
+        .serialize_with_options(serde_json::value::Serializer, &options)
+        .map_err(|error| unusable(descriptor.full_name(), error))?;
+    Ok(line(value))
+}
+
+fn unusable(full_name: &str, error: impl std::fmt::Display) -> CliError {
+    CliError::Answer(format!("{full_name}: {error}"))
 }
 
 fn line(mut value: Value) -> String {

@@ -92,6 +92,8 @@ mod tests {
             now_unix_s: 0,
             commit: None,
             stderr_is_terminal: false,
+            stdout_is_file: false,
+            bar_width: 0,
             is_spire_server: false,
         })
     }

@@ -1,6 +1,9 @@
 //! Progress on standard error: a bar in a terminal, otherwise a line from time to time.
+//!
+//! [`Progress`] is a part of a verb's report and stays on the screen. [`Bar`] only shows that a verb
+//! is working, and leaves nothing behind.
 
-use std::fmt::Write as _;
+use std::io::Write;
 
 use crate::error::CliError;
 use crate::session::Session;
@@ -8,6 +11,8 @@ use crate::session::Session;
 /// Items between two lines, without a terminal.
 const LINE_EVERY: u64 = 5_000;
 const BAR_WIDTH: u64 = 30;
+/// Up to this number of items, a verb ends too soon for a [`Bar`].
+const FEW_ITEMS: usize = 2_000;
 
 /// The progress of one kind of items.
 pub(crate) struct Progress {
@@ -69,21 +74,65 @@ impl Progress {
     }
 
     fn bar(&self) -> String {
-        let total = self.total.max(self.done).max(1);
-        let done = if self.total == 0 { total } else { self.done };
-        let filled = usize::try_from(done * BAR_WIDTH / total).unwrap_or(0);
-        let width = usize::try_from(BAR_WIDTH).unwrap_or(0);
-        let mut bar = String::new();
-        let _ = write!(
-            bar,
-            "{:<26} [{:.<width$}] {} of {}",
-            self.what,
-            "#".repeat(filled),
-            self.done,
-            self.total.max(self.done)
-        );
-        bar
+        bar(self.what, self.done, self.total)
     }
+}
+
+/// A progress bar for many items, if standard error is a terminal. Any other text on standard error
+/// erases it. Errors of the terminal are ignored, because they must not stop the work.
+pub(crate) struct Bar<'a> {
+    stderr: &'a mut dyn Write,
+    is_terminal: bool,
+    /// Of the line on the screen.
+    width: &'a mut usize,
+}
+
+impl<'a> Bar<'a> {
+    pub(crate) fn new(stderr: &'a mut dyn Write, is_terminal: bool, width: &'a mut usize) -> Self {
+        Self {
+            stderr,
+            is_terminal,
+            width,
+        }
+    }
+
+    /// Whether this number of items gets a bar.
+    pub(crate) fn is_shown_for(&self, count: usize) -> bool {
+        self.is_terminal && count > FEW_ITEMS
+    }
+
+    /// Shows that `done` of `total` items are done. `total` is 0 if it is unknown.
+    pub(crate) fn show(&mut self, what: &str, done: usize, total: usize) {
+        if !self.is_shown_for(done.max(total)) {
+            return;
+        }
+        let line = match total {
+            0 => format!("{what:<26} {done}"),
+            _ => bar(what, done as u64, total as u64),
+        };
+        *self.width = line.len().max(*self.width);
+        let line = format!("\r{line:<width$}", width = *self.width);
+        let _ = self.stderr.write_all(line.as_bytes());
+    }
+
+    /// Removes the bar from the screen.
+    pub(crate) fn erase(&mut self) {
+        if *self.width > 0 {
+            let blank = format!("\r{}\r", " ".repeat(std::mem::take(self.width)));
+            let _ = self.stderr.write_all(blank.as_bytes());
+        }
+    }
+}
+
+fn bar(what: &str, done: u64, expected: u64) -> String {
+    let total = expected.max(done);
+    let filled = match expected {
+        0 => BAR_WIDTH,
+        _ => done * BAR_WIDTH / total,
+    };
+    let filled = "#".repeat(usize::try_from(filled).unwrap_or(0));
+    let width = usize::try_from(BAR_WIDTH).unwrap_or(0);
+    format!("{what:<26} [{filled:.<width$}] {done} of {total}")
 }
 
 #[cfg(test)]
@@ -92,16 +141,7 @@ mod tests {
 
     #[test]
     fn bar_more_items_than_the_total_stays_full() {
-        let bar = |done, total| {
-            Progress {
-                what: "entries",
-                total,
-                done,
-                reported: 0,
-                terminal: true,
-            }
-            .bar()
-        };
+        let bar = |done, total| bar("entries", done, total);
         let head = format!("{:<26} ", "entries");
         assert_eq!(
             bar(50, 100),

@@ -312,6 +312,8 @@ pub(crate) fn run_in(
         now_unix_s: 1_552_410_266,
         commit: None,
         stderr_is_terminal: false,
+        stdout_is_file: false,
+        bar_width: 0,
         is_spire_server: false,
     };
     let args = std::iter::once(&program).chain(words).map(Into::into);

@@ -25,6 +25,7 @@ mod dev;
 mod disk_keys;
 mod disks;
 mod entries;
+mod entry_files;
 mod faults;
 mod federation;
 mod federation_endpoint;

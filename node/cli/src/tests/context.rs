@@ -25,6 +25,8 @@ fn socket_of(cluster: &Cluster, program: &str, flags: &[&str]) -> Option<String>
         stdout_is_terminal: false,
         stderr: &mut std::io::sink(),
         stderr_is_terminal: false,
+        stdout_is_file: false,
+        bar_width: 0,
         variable: &|name| (name == "XDG_CONFIG_HOME").then(|| folder.clone()),
         now_unix_s: 0,
         commit: None,

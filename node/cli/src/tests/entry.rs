@@ -13,13 +13,13 @@ use chancery_api::spire::api::types::entry::AdditionalAttributes;
 use super::{COUNT, id, refused, selector, status};
 use crate::testing::{Answer, FakeServer};
 
-const CREATE: &str = "/spire.api.server.entry.v1.Entry/BatchCreateEntry";
-const LIST: &str = "/spire.api.server.entry.v1.Entry/ListEntries";
+pub(super) const CREATE: &str = "/spire.api.server.entry.v1.Entry/BatchCreateEntry";
+pub(super) const LIST: &str = "/spire.api.server.entry.v1.Entry/ListEntries";
 const GET: &str = "/spire.api.server.entry.v1.Entry/GetEntry";
-const UPDATE: &str = "/spire.api.server.entry.v1.Entry/BatchUpdateEntry";
-const DELETE: &str = "/spire.api.server.entry.v1.Entry/BatchDeleteEntry";
+pub(super) const UPDATE: &str = "/spire.api.server.entry.v1.Entry/BatchUpdateEntry";
+pub(super) const DELETE: &str = "/spire.api.server.entry.v1.Entry/BatchDeleteEntry";
 
-fn entry(path: &str) -> Entry {
+pub(super) fn entry(path: &str) -> Entry {
     Entry {
         id: path.trim_start_matches('/').into(),
         spiffe_id: id(path),

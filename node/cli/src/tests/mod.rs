@@ -17,6 +17,7 @@ mod line;
 mod local_verb;
 mod logger;
 mod login;
+mod long_lists;
 mod migrate;
 mod mint;
 mod oidc;

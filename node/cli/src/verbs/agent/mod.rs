@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::agent::v1::{
-    BanAgentRequest, CountAgentsRequest, DeleteAgentRequest, GetAgentRequest, ListAgentsRequest,
-    ListAgentsResponse, count_agents_request, list_agents_request,
+    BanAgentRequest, CountAgentsRequest, CountAgentsResponse, DeleteAgentRequest, GetAgentRequest,
+    ListAgentsRequest, count_agents_request, list_agents_request,
 };
 use chancery_api::spire::api::types::{Agent, AgentMask, SelectorMatch, Spiffeid};
 use chancery_base::printable;
@@ -17,10 +17,12 @@ use time::format_description::parse_borrowed;
 use crate::channel::Channel;
 use crate::error::CliError;
 use crate::host::Host;
+use crate::output::ListJson;
 use crate::paint::{Paint, Tone};
 use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use crate::spool::{self, Spool};
 use crate::zone::Zone;
-use crate::{filter, text};
+use crate::{filter, long_list, text};
 
 /// Agents in one response. It stays below 4 MiB with any realistic number of selectors.
 const PAGE_SIZE: i32 = 1_000;
@@ -143,14 +145,16 @@ async fn client(session: &Session<'_, '_>) -> Result<AgentClient<Channel>, CliEr
     Ok(AgentClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX))
 }
 
-/// Lists all agents that match `filter`.
+/// Lists the agents that match `filter`, and keeps those that `is_wanted` accepts.
 async fn list_all(
     session: &mut Session<'_, '_>,
     client: &mut AgentClient<Channel>,
     filter: &list_agents_request::Filter,
     output_mask: Option<AgentMask>,
-) -> Result<Vec<Agent>, CliError> {
-    let mut agents = Vec::new();
+    is_wanted: impl Fn(&Agent) -> bool,
+) -> Result<Spool<Agent>, CliError> {
+    let mut agents = Spool::new(&spool::folder(session.host()));
+    let (mut received, mut total) = (0, None);
     let mut page_token = String::new();
     loop {
         let call = client.list_agents(request(ListAgentsRequest {
@@ -160,50 +164,70 @@ async fn list_all(
             page_token,
         }));
         let page = session.call(call).await?;
-        agents.extend(page.agents);
+        received += page.agents.len();
+        let mut wanted = page.agents.iter().filter(|agent| is_wanted(agent));
+        wanted.try_for_each(|agent| agents.push(agent))?;
         if page.next_page_token.is_empty() {
+            session.host().bar().erase();
+            agents.warn(session.host())?;
             return Ok(agents);
         }
+        if total.is_none() && session.host().bar().is_shown_for(received) {
+            // Only the bar needs the total, so an error does not matter.
+            let counted = count(session, client, filter.clone())
+                .await
+                .unwrap_or_default();
+            total = Some(usize::try_from(counted.count).unwrap_or(0));
+        }
+        session
+            .host()
+            .bar()
+            .show("agents received", received, total.unwrap_or(0));
         page_token = page.next_page_token;
     }
 }
 
+async fn count(
+    session: &mut Session<'_, '_>,
+    client: &mut AgentClient<Channel>,
+    filter: list_agents_request::Filter,
+) -> Result<CountAgentsResponse, CliError> {
+    let filter = Some(count_agents_request::Filter {
+        by_attestation_type: filter.by_attestation_type,
+        by_selector_match: filter.by_selector_match,
+        by_banned: filter.by_banned,
+        by_can_reattest: filter.by_can_reattest,
+        by_expires_before: filter.by_expires_before,
+    });
+    session
+        .call(client.count_agents(request(CountAgentsRequest { filter })))
+        .await
+}
+
 impl Matching {
     async fn list(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let filter = list_agents_request::Filter {
-            by_attestation_type: self.attestation_type.clone(),
-            by_selector_match: self.by_selectors()?,
-            by_banned: self.banned.parse().ok(),
-            by_can_reattest: self.can_reattest.parse().ok(),
-            by_expires_before: self.expires_before()?,
-        };
+        let filter = self.filter()?;
         let mut client = client(session).await?;
-        let agents = list_all(session, &mut client, &filter, None).await?;
-        let listed = ListAgentsResponse {
-            agents,
-            next_page_token: String::new(),
-        };
+        let agents = list_all(session, &mut client, &filter, None, |_| true).await?;
+        let count = agents.count();
+        if session.is_json() {
+            let name = "spire.api.server.agent.v1.ListAgentsResponse";
+            return long_list::json(
+                session,
+                &ListJson::new(name, &(), "agents")?,
+                count,
+                agents.iter(),
+            );
+        }
         let page = Page::of(session);
-        session.print(
-            "spire.api.server.agent.v1.ListAgentsResponse",
-            &listed,
-            || Ok(list_text(&listed.agents, &page)),
-        )
+        let texts = agents.iter().map(|agent| Ok(agent_text(&agent?, &page)));
+        long_list::text(session, &list_heading(count, page.paint), count, texts)
     }
 
     async fn count(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let filter = count_agents_request::Filter {
-            by_attestation_type: self.attestation_type.clone(),
-            by_selector_match: self.by_selectors()?,
-            by_banned: self.banned.parse().ok(),
-            by_can_reattest: self.can_reattest.parse().ok(),
-            by_expires_before: self.expires_before()?,
-        };
+        let filter = self.filter()?;
         let mut client = client(session).await?;
-        let call = client.count_agents(request(CountAgentsRequest {
-            filter: Some(filter),
-        }));
-        let counted = session.call(call).await?;
+        let counted = count(session, &mut client, filter).await?;
         session.print(
             "spire.api.server.agent.v1.CountAgentsResponse",
             &counted,
@@ -212,6 +236,16 @@ impl Matching {
                 Ok(text::count(number, "attested agent", "attested agents") + "\n")
             },
         )
+    }
+
+    fn filter(&self) -> Result<list_agents_request::Filter, CliError> {
+        Ok(list_agents_request::Filter {
+            by_attestation_type: self.attestation_type.clone(),
+            by_selector_match: self.by_selectors()?,
+            by_banned: self.banned.parse().ok(),
+            by_can_reattest: self.can_reattest.parse().ok(),
+            by_expires_before: self.expires_before()?,
+        })
     }
 
     fn by_selectors(&self) -> Result<Option<SelectorMatch>, CliError> {
@@ -311,15 +345,16 @@ impl Page {
     }
 }
 
-fn list_text(agents: &[Agent], page: &Page) -> String {
-    if agents.is_empty() {
+fn list_heading(count: usize, paint: Paint) -> String {
+    if count == 0 {
         return "No attested agents found\n".to_owned();
     }
-    let found = text::count(agents.len(), "attested agent", "attested agents");
-    let blocks: String = agents.iter().map(|agent| agent_text(agent, page)).collect();
+    let found = text::count(count, "attested agent", "attested agents");
     // SPIRE also has the number before `attested`.
-    let heading = page.paint.apply(Tone::Strong, &format!("Found {found}:"));
-    format!("{heading}\n\n{blocks}")
+    format!(
+        "{}\n\n",
+        paint.apply(Tone::Strong, &format!("Found {found}:"))
+    )
 }
 
 fn show_text(agent: &Agent, page: &Page) -> String {
@@ -422,12 +457,11 @@ mod tests {
     }
 
     #[test]
-    fn list_text_has_spire_s_heading() {
-        assert_eq!(list_text(&[], &PLAIN), "No attested agents found\n");
-        assert!(list_text(&[agent()], &PLAIN).starts_with("Found 1 attested agent:\n\nSPIFFE ID "));
-        let two = list_text(&[agent(), agent()], &PLAIN);
-        assert!(two.starts_with("Found 2 attested agents:\n\nSPIFFE ID "));
-        assert!(two.ends_with("Agent version     : 1.15.3\n\n"));
+    fn list_heading_is_spire_s() {
+        let heading = |count| list_heading(count, Paint::Plain);
+        assert_eq!(heading(0), "No attested agents found\n");
+        assert_eq!(heading(1), "Found 1 attested agent:\n\n");
+        assert_eq!(heading(2), "Found 2 attested agents:\n\n");
     }
 
     #[test]
@@ -455,9 +489,9 @@ mod tests {
                 ..PLAIN
             };
             assert_eq!(strip(&show_text(agent, &page)), show_text(agent, &PLAIN));
-            let list = list_text(std::slice::from_ref(agent), &page);
-            assert_eq!(strip(&list), list_text(std::slice::from_ref(agent), &PLAIN));
-            list
+            let list = |page: &Page| list_heading(1, page.paint) + &agent_text(agent, page);
+            assert_eq!(strip(&list(&page)), list(&PLAIN));
+            list(&page)
         };
         let ended = "\u{1b}[33m2019-03-12 17:04:26 +0000 UTC\u{1b}[0m\n";
         assert!(!painted(&agent(), 1_552_410_265).contains(ended));

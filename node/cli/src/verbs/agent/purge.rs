@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use chancery_api::spire::api::server::agent::v1::{DeleteAgentRequest, list_agents_request};
-use chancery_api::spire::api::types::AgentMask;
+use chancery_api::spire::api::types::{Agent, AgentMask};
 use clap::Args;
 use serde::Serialize;
 
@@ -61,19 +61,17 @@ impl Purge {
             ..AgentMask::default()
         };
         let mut client = client(session).await?;
+        let now_unix_s = session.now_unix_s();
+        let is_expired = |agent: &Agent| {
+            expired_longer_than(self.expired_for, agent.x509svid_expires_at, now_unix_s)
+        };
         // List all agents before the first is evicted, since an eviction would shift the pages.
-        let agents = list_all(session, &mut client, &filter, Some(mask))
+        let agents = list_all(session, &mut client, &filter, Some(mask), is_expired)
             .await
             .map_err(CliError::during("failed to list agents"))?;
-
-        let now_unix_s = session.now_unix_s();
-        let is_expired =
-            |expires_unix_s| expired_longer_than(self.expired_for, expires_unix_s, now_unix_s);
         let mut expired_agents = Vec::new();
-        for agent in agents {
-            if !is_expired(agent.x509svid_expires_at) {
-                continue;
-            }
+        for agent in agents.iter() {
+            let agent = agent?;
             let mut expired = Expired {
                 agent_id: text::id(agent.id.as_ref()),
                 deleted: false,

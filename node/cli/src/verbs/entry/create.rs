@@ -2,20 +2,18 @@
 
 use std::time::Duration;
 
-use chancery_api::spire::api::server::entry::v1::{
-    BatchCreateEntryRequest, BatchCreateEntryResponse,
-};
+use chancery_api::spire::api::server::entry::v1::BatchCreateEntryRequest;
 use chancery_api::spire::api::types::{Entry, Spiffeid, entry::AdditionalAttributes};
 use chancery_base::duration::parse_duration;
 use clap::Args;
 use tonic::metadata::AsciiMetadataValue;
 
 use super::fields::Fields;
-use super::{client, parts, pretty};
-use crate::batch::{Batch, failed};
+use super::{client, data, parts, pretty};
 use crate::error::CliError;
 use crate::filter;
 use crate::session::{Common, Session, request};
+use crate::spool::Spool;
 
 /// `entry create`.
 #[derive(Debug, Args)]
@@ -60,12 +58,12 @@ impl Create {
     }
 
     pub(super) async fn create(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let entries = match self.fields.of_file(session.host())? {
-            Some(entries) => entries,
-            None => vec![self.entry()?],
+        let entries = match self.fields.data.as_str() {
+            "" => Spool::of(&self.entry()?, session.host())?,
+            path => data::entries(path, session.host())?,
         };
         let mut client = client(session).await?;
-        let (results, stopped) = parts::send(entries, async |entries| {
+        let sent = parts::send(session, entries, async |session, entries| {
             let mut request = request(BatchCreateEntryRequest {
                 entries: entries.clone(),
                 output_mask: None,
@@ -75,32 +73,12 @@ impl Create {
                 metadata.insert("chancery-wait-agents", wait.clone());
             }
             let created = session.call(client.batch_create_entry(request)).await?;
-            // A failed entry is printed as it was requested, not as the server returned it.
-            let mut results = created.results;
-            for (result, requested) in results.iter_mut().zip(entries) {
-                if failed(result.status.as_ref()).is_some() {
-                    result.entry = Some(requested);
-                }
-            }
-            Ok(results)
-        })
-        .await?;
-        let created = BatchCreateEntryResponse { results };
-        let mut text = Batch::default();
-        session.print(
-            "spire.api.server.entry.v1.BatchCreateEntryResponse",
-            &created,
-            || {
-                let results = created.results.iter();
-                text = pretty::written(
-                    "create the following entry",
-                    results.map(|result| (result.status.as_ref(), result.entry.as_ref())),
-                );
-                Ok(std::mem::take(&mut text.out))
-            },
-        )?;
-        let finished = text.finish(session, "failed to create one or more entries");
-        stopped.map_or(finished, Err)
+            let results = created.results.into_iter().zip(entries);
+            Ok(results
+                .map(|(result, sent)| parts::written(result.status, result.entry, sent))
+                .collect())
+        });
+        sent.await?.print(session, &pretty::CREATED)
     }
 
     /// The entry of the flags. Errors and their order are SPIRE's.

@@ -7,15 +7,25 @@
 //! Entries may also have protobuf's format, as `entry show -output json` prints them: IDs as objects,
 //! 64-bit numbers as text, and the names `id` and `expires_at`.
 
+use std::io::Read;
+use std::path::Path;
+
 use chancery_api::spire::api::types::{Entry, Selector, entry::AdditionalAttributes};
 use chancery_identity::id::TrustDomain;
+use prost::Message;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use crate::error::CliError;
+use crate::host::Host;
 use crate::input::UnknownFields;
+use crate::progress::Bar;
+use crate::spool::{self, Spool};
 use crate::{filter, input};
+
+/// Entries between two updates of the progress bar.
+const PROGRESS_ENTRIES: usize = 1_000;
 
 /// Fields of an entry in SPIRE's struct.
 const FIELDS: [&str; 17] = [
@@ -46,18 +56,6 @@ const SIMILAR_FIELDS: [(&str, &str); 4] = [
     ("dns", "dns_names"),
     ("selector", "selectors"),
 ];
-
-#[derive(Deserialize, Default)]
-#[serde(default)]
-struct Entries {
-    entries: Vec<Value>,
-}
-
-#[derive(Deserialize, Default)]
-#[serde(default)]
-struct Ids {
-    ids: Vec<String>,
-}
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
@@ -126,51 +124,95 @@ fn number<'de, D: Deserializer<'de>>(from: D) -> Result<i64, D::Error> {
     }
 }
 
-/// Parses entries. `path` names the file in errors and warnings.
+/// Reads and checks all entries of the file at `path`, and prints warnings about it.
 ///
 /// # Errors
-/// [`CliError::Json`]; [`CliError::Item`] with the position of an invalid entry.
-pub(super) fn entries(
-    bytes: &[u8],
-    path: &str,
-    warnings: &mut Vec<String>,
-) -> Result<Vec<Entry>, CliError> {
-    warnings.extend(warnings_of(bytes, path));
-    let file: Entries = input::json(bytes, path)?;
-    let parsed = file.entries.into_iter().enumerate().map(|(at, value)| {
-        entry(value).map_err(|error| CliError::Item {
-            number: at + 1,
-            source: Box::new(error),
-        })
+/// [`CliError::File`], [`CliError::Json`]; [`CliError::Item`] with the position of an invalid entry.
+pub(super) fn entries(path: &str, host: &mut Host<'_>) -> Result<Spool<Entry>, CliError> {
+    let (folder, mut warnings) = (spool::folder(host), Vec::new());
+    let entries = input::stream(path, host, |reader, bar| {
+        parse_entries(reader, path, &folder, bar, &mut warnings)
     });
-    parsed.collect()
+    input::warn(&warnings, host)?;
+    let entries = entries?;
+    entries.warn(host)?;
+    Ok(entries)
 }
 
-/// What an administrator probably did not mean. A file that is no JSON object gets an error instead.
-fn warnings_of(bytes: &[u8], path: &str) -> Vec<String> {
-    let Ok(Value::Object(file)) = input::object(bytes) else {
-        return Vec::new();
-    };
-    let entries = file
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case("entries"));
-    let Some((_, Value::Array(entries))) = entries else {
-        return vec![format!(
-            "{path} has no entries; it must be an object {{\"entries\": [...]}}"
-        )];
-    };
-    let shown = SHOWN_FIELDS.map(|(name, _)| name);
-    let shown = [&FIELDS[..], &shown].concat();
-    let mut unknown = UnknownFields::default();
-    for (at, entry) in entries.iter().enumerate() {
-        let known = if is_shown(entry) {
+/// Reads all IDs of the file at `path`.
+///
+/// # Errors
+/// [`CliError::File`], [`CliError::Json`].
+pub(super) fn ids(path: &str, host: &mut Host<'_>) -> Result<Spool<String>, CliError> {
+    let folder = spool::folder(host);
+    let ids = input::stream(path, host, |reader, _| parse_ids(reader, path, &folder))?;
+    ids.warn(host)?;
+    Ok(ids)
+}
+
+/// Part of [`crate::read_as_every_input`].
+pub(crate) fn read_as_every_input(bytes: &[u8]) {
+    let (folder, mut sink, mut width) = (std::env::temp_dir(), std::io::sink(), 0);
+    let mut bar = Bar::new(&mut sink, false, &mut width);
+    let _ = parse_entries(&mut &*bytes, "-", &folder, &mut bar, &mut Vec::new());
+    let _ = parse_ids(&mut &*bytes, "-", &folder);
+}
+
+/// It reads on after an invalid entry: an error of syntax or a misspelt field may be the cause.
+fn parse_entries(
+    reader: &mut dyn Read,
+    path: &str,
+    folder: &Path,
+    bar: &mut Bar<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<Spool<Entry>, CliError> {
+    let shown = [&FIELDS[..], &SHOWN_FIELDS.map(|(name, _)| name)].concat();
+    let begin = || (Ok(Spool::new(folder)), UnknownFields::default(), 0_usize);
+    let list = input::list::read(reader, path, "entries", begin, |list, value: Value| {
+        let (entries, unknown, count) = list;
+        *count += 1;
+        let known = if is_shown(&value) {
             &shown[..]
         } else {
             &FIELDS[..]
         };
-        unknown.note(entry, at + 1, known);
+        unknown.note(&value, *count, known);
+        add(entries, || {
+            entry(input::go_names_everywhere(value)).map_err(|error| CliError::Item {
+                number: *count,
+                source: Box::new(error),
+            })
+        });
+        if count.is_multiple_of(PROGRESS_ENTRIES) {
+            bar.show("entries checked", *count, 0);
+        }
+    })?;
+    let Some((entries, unknown, _)) = list else {
+        warnings.push(format!(
+            "{path} has no entries; it must be an object {{\"entries\": [...]}}"
+        ));
+        return Ok(Spool::new(folder));
+    };
+    warnings.extend(unknown.warnings(similar));
+    entries
+}
+
+fn parse_ids(reader: &mut dyn Read, path: &str, folder: &Path) -> Result<Spool<String>, CliError> {
+    let begin = || Ok(Spool::new(folder));
+    let ids = input::list::read(reader, path, "ids", begin, |ids, id| add(ids, || Ok(id)))?;
+    ids.unwrap_or_else(begin)
+}
+
+/// Adds an item to a list that has had no error. The first error replaces the list.
+fn add<M: Message + Default>(
+    list: &mut Result<Spool<M>, CliError>,
+    item: impl FnOnce() -> Result<M, CliError>,
+) {
+    if let Ok(spool) = list
+        && let Err(error) = item().and_then(|item| spool.push(&item))
+    {
+        *list = Err(error);
     }
-    unknown.warnings(similar)
 }
 
 /// Whether an entry has the format of `entry show -output json`.
@@ -189,14 +231,6 @@ fn similar(name: &str) -> Option<&'static str> {
     let others = SHOWN_FIELDS.iter().chain(&SIMILAR_FIELDS);
     let mut others = others.filter(|(other, _)| plain(other) == plain(name));
     same.or_else(|| others.next().map(|(_, field)| *field))
-}
-
-/// Parses IDs. `path` names the file in errors.
-///
-/// # Errors
-/// [`CliError::Json`].
-pub(super) fn ids(bytes: &[u8], path: &str) -> Result<Vec<String>, CliError> {
-    input::json(bytes, path).map(|file: Ids| file.ids)
 }
 
 fn entry(mut value: Value) -> Result<Entry, CliError> {
@@ -259,7 +293,26 @@ mod tests {
     use super::*;
 
     fn entries(bytes: &[u8], path: &str) -> Result<Vec<Entry>, CliError> {
-        super::entries(bytes, path, &mut Vec::new())
+        with_warnings(bytes, path, &mut Vec::new())
+    }
+
+    fn with_warnings(
+        mut bytes: &[u8],
+        path: &str,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<Entry>, CliError> {
+        let (mut sink, mut width) = (std::io::sink(), 0);
+        let mut bar = Bar::new(&mut sink, false, &mut width);
+        let folder = std::env::temp_dir();
+        parse_entries(&mut bytes, path, &folder, &mut bar, warnings)?
+            .iter()
+            .collect()
+    }
+
+    fn ids(mut bytes: &[u8], path: &str) -> Result<Vec<String>, CliError> {
+        parse_ids(&mut bytes, path, &std::env::temp_dir())?
+            .iter()
+            .collect()
     }
 
     /// Parses `json` as standard input.
@@ -328,7 +381,7 @@ mod tests {
     fn entries_unknown_fields_cause_warnings() {
         let warnings = |json: &str| {
             let mut warnings = Vec::new();
-            let _ = super::entries(json.as_bytes(), "new.json", &mut warnings);
+            let _ = with_warnings(json.as_bytes(), "new.json", &mut warnings);
             warnings
         };
         let ids = r#""spiffe_id": "spiffe://a.org/x", "parent_id": "spiffe://a.org/y""#;
@@ -382,7 +435,7 @@ mod tests {
         let name = "spire.api.server.entry.v1.ListEntriesResponse";
         let json = crate::output::message_json(name, &response).unwrap();
         let mut warnings = Vec::new();
-        let read = super::entries(json.as_bytes(), "-", &mut warnings).unwrap();
+        let read = with_warnings(json.as_bytes(), "-", &mut warnings).unwrap();
         assert_eq!((read, warnings), (vec![shown], vec![]));
     }
 

@@ -3,11 +3,9 @@
 use chancery_api::spire::api::types::{Entry, Spiffeid, entry::AdditionalAttributes};
 use clap::Args;
 
-use super::data;
 use crate::error::CliError;
-use crate::host::Host;
+use crate::filter;
 use crate::verbs::department::ESTATE;
-use crate::{filter, input};
 
 /// The fields of an entry, or a file with entries.
 #[derive(Debug, Args)]
@@ -88,18 +86,6 @@ pub(super) struct Fields {
 }
 
 impl Fields {
-    /// The entries of the file, if `-data` names one.
-    pub(super) fn of_file(&self, host: &mut Host<'_>) -> Result<Option<Vec<Entry>>, CliError> {
-        if self.data.is_empty() {
-            return Ok(None);
-        }
-        let bytes = input::file_or_standard_input(&self.data, host)?;
-        let mut warnings = Vec::new();
-        let entries = data::entries(&bytes, &self.data, &mut warnings);
-        input::warn(&warnings, host)?;
-        entries.map(Some)
-    }
-
     /// The trust domains to federate with.
     pub(super) fn federates_with(&self) -> Vec<String> {
         let estate = self.federates_with_estate.then(|| ESTATE.to_owned());

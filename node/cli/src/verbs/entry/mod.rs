@@ -5,22 +5,26 @@ mod data;
 mod fields;
 mod parts;
 mod pretty;
+mod sorted;
 mod update;
 
 use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::server::entry::v1::{
-    BatchDeleteEntryRequest, CountEntriesRequest, GetEntryRequest, ListEntriesRequest,
-    ListEntriesResponse, count_entries_request, list_entries_request,
+    BatchDeleteEntryRequest, CountEntriesRequest, CountEntriesResponse, GetEntryRequest,
+    ListEntriesRequest, count_entries_request, list_entries_request,
 };
-use chancery_api::spire::api::types::{Entry, Selector, Spiffeid};
+use chancery_api::spire::api::types::Entry;
 use clap::{Args, Subcommand};
 
-use crate::batch::Batch;
+pub(crate) use self::data::read_as_every_input;
+use self::sorted::Sorter;
 use crate::channel::Channel;
 use crate::error::CliError;
 use crate::host::Host;
+use crate::output::ListJson;
 use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
-use crate::{filter, input, text};
+use crate::spool::{self, Spool};
+use crate::{filter, long_list, text};
 
 /// Entries in one response, as in SPIRE's command.
 const PAGE_SIZE: i32 = 500;
@@ -192,6 +196,14 @@ impl Matching {
         })
     }
 
+    async fn count(&self, session: &mut Session<'_, '_>) -> Result<CountEntriesResponse, CliError> {
+        let filter = Some(self.count_filter()?);
+        let mut client = client(session).await?;
+        session
+            .call(client.count_entries(request(CountEntriesRequest { filter })))
+            .await
+    }
+
     fn count_filter(&self) -> Result<count_entries_request::Filter, CliError> {
         let filter = self.list_filter()?;
         Ok(count_entries_request::Filter {
@@ -207,22 +219,27 @@ impl Matching {
 
 impl Show {
     async fn show(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let mut entries = if self.entry_id.is_empty() {
-            self.list(session).await?
+        let mut sorter = Sorter::new(&spool::folder(session.host()));
+        if self.entry_id.is_empty() {
+            self.list(session, &mut sorter).await?;
         } else {
-            vec![self.get(session).await?]
-        };
-        sort(&mut entries);
-        let shown = ListEntriesResponse {
-            entries,
-            next_page_token: String::new(),
-        };
+            sorter.push(self.get(session).await?)?;
+        }
+        let sorted = sorter.finish()?;
+        sorted.spool.warn(session.host())?;
+        let (count, entries) = (sorted.spool.count(), sorted.entries()?);
+        if session.is_json() {
+            let name = "spire.api.server.entry.v1.ListEntriesResponse";
+            return long_list::json(
+                session,
+                &ListJson::new(name, &(), "entries")?,
+                count,
+                entries,
+            );
+        }
         let paint = session.paint();
-        session.print(
-            "spire.api.server.entry.v1.ListEntriesResponse",
-            &shown,
-            || Ok(pretty::found(&shown.entries, paint)),
-        )
+        let texts = entries.map(|entry| Ok(pretty::entry_text(&entry?, paint)));
+        long_list::text(session, &pretty::found(count, paint), count, texts)
     }
 
     async fn get(&self, session: &mut Session<'_, '_>) -> Result<Entry, CliError> {
@@ -246,10 +263,14 @@ impl Show {
         })
     }
 
-    async fn list(&self, session: &mut Session<'_, '_>) -> Result<Vec<Entry>, CliError> {
+    async fn list(
+        &self,
+        session: &mut Session<'_, '_>,
+        sorter: &mut Sorter,
+    ) -> Result<(), CliError> {
         let filter = self.matching.list_filter()?;
         let mut client = client(session).await?;
-        let mut entries = Vec::new();
+        let (mut received, mut total) = (0, None);
         let mut page_token = String::new();
         loop {
             let call = client.list_entries(request(ListEntriesRequest {
@@ -262,10 +283,23 @@ impl Show {
                 doing: "error fetching entries".to_owned(),
                 source: Box::new(error),
             })?;
-            entries.extend(page.entries);
+            received += page.entries.len();
+            page.entries
+                .into_iter()
+                .try_for_each(|entry| sorter.push(entry))?;
             if page.next_page_token.is_empty() {
-                return Ok(entries);
+                session.host().bar().erase();
+                return Ok(());
             }
+            if total.is_none() && session.host().bar().is_shown_for(received) {
+                // Only the bar needs the total, so an error does not matter.
+                let counted = self.matching.count(session).await.unwrap_or_default();
+                total = Some(usize::try_from(counted.count).unwrap_or(0));
+            }
+            session
+                .host()
+                .bar()
+                .show("entries received", received, total.unwrap_or(0));
             page_token = page.next_page_token;
         }
     }
@@ -273,10 +307,7 @@ impl Show {
 
 impl Count {
     async fn count(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let filter = Some(self.matching.count_filter()?);
-        let mut client = client(session).await?;
-        let call = client.count_entries(request(CountEntriesRequest { filter }));
-        let counted = session.call(call).await?;
+        let counted = self.matching.count(session).await?;
         session.print(
             "spire.api.server.entry.v1.CountEntriesResponse",
             &counted,
@@ -291,97 +322,17 @@ impl Count {
 impl Delete {
     async fn delete(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let ids = if !self.file.is_empty() {
-            let bytes = input::file_or_standard_input(&self.file, session.host())?;
-            data::ids(&bytes, &self.file)?
+            data::ids(&self.file, session.host())?
         } else if self.entry_id.is_empty() {
             return Err(CliError::Flags("an entry ID is required"));
         } else {
-            vec![self.entry_id.clone()]
+            Spool::of(&self.entry_id, session.host())?
         };
         let mut client = client(session).await?;
-        let call = client.batch_delete_entry(request(BatchDeleteEntryRequest { ids }));
-        let deleted = session.call(call).await?;
-        let mut text = Batch::default();
-        session.print(
-            "spire.api.server.entry.v1.BatchDeleteEntryResponse",
-            &deleted,
-            || {
-                text = pretty::deleted(&deleted.results);
-                Ok(std::mem::take(&mut text.out))
-            },
-        )?;
-        text.finish(session, "failed to delete one or more entries")
-    }
-}
-
-/// Part of [`crate::read_as_every_input`].
-pub(crate) fn read_as_every_input(bytes: &[u8]) {
-    let _ = data::entries(bytes, "-", &mut Vec::new());
-    let _ = data::ids(bytes, "-");
-}
-
-/// Sorts entries by SPIFFE ID, parent ID, TTLs and selectors, and the selectors of each entry, as
-/// SPIRE's command does. So the output does not depend on the order of creation.
-fn sort(entries: &mut [Entry]) {
-    fn id(id: Option<&Spiffeid>) -> (&str, &str) {
-        id.map_or(("", ""), |id| (&id.trust_domain, &id.path))
-    }
-    fn facts(selector: &Selector) -> (&str, &str) {
-        (&selector.r#type, &selector.value)
-    }
-    for entry in &mut *entries {
-        entry.selectors.sort_by(|a, b| facts(a).cmp(&facts(b)));
-    }
-    entries.sort_by(|a, b| {
-        id(a.spiffe_id.as_ref())
-            .cmp(&id(b.spiffe_id.as_ref()))
-            .then_with(|| id(a.parent_id.as_ref()).cmp(&id(b.parent_id.as_ref())))
-            .then_with(|| a.x509_svid_ttl.cmp(&b.x509_svid_ttl))
-            .then_with(|| a.jwt_svid_ttl.cmp(&b.jwt_svid_ttl))
-            .then_with(|| a.selectors.len().cmp(&b.selectors.len()))
-            .then_with(|| {
-                a.selectors
-                    .iter()
-                    .map(facts)
-                    .cmp(b.selectors.iter().map(facts))
-            })
-    });
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sort_orders_by_id_ttl_and_selectors() {
-        let entry = |path: &str, ttl, values: &[&str]| Entry {
-            spiffe_id: Some(Spiffeid {
-                trust_domain: "example.org".into(),
-                path: path.into(),
-            }),
-            x509_svid_ttl: ttl,
-            selectors: values
-                .iter()
-                .map(|value| Selector {
-                    r#type: "unix".into(),
-                    value: (*value).into(),
-                })
-                .collect(),
-            ..Entry::default()
-        };
-        let mut entries = vec![
-            entry("/b", 0, &["b", "a"]),
-            entry("/b", 0, &["z"]),
-            entry("/a", 9, &["a"]),
-            entry("/a", 1, &["a"]),
-        ];
-        sort(&mut entries);
-        let sorted = [
-            entry("/a", 1, &["a"]),
-            entry("/a", 9, &["a"]),
-            entry("/b", 0, &["z"]),
-            entry("/b", 0, &["a", "b"]),
-        ];
-        assert_eq!(entries, sorted);
+        let sent = parts::send(session, ids, async |session, ids| {
+            let call = client.batch_delete_entry(request(BatchDeleteEntryRequest { ids }));
+            Ok(session.call(call).await?.results)
+        });
+        sent.await?.print(session, &pretty::DELETED)
     }
 }

@@ -2,83 +2,90 @@
 
 use std::fmt::Write as _;
 
-use chancery_api::spire::api::server::entry::v1::batch_delete_entry_response;
-use chancery_api::spire::api::types::{Entry, Status};
+use chancery_api::spire::api::server::entry::v1::batch_create_entry_response::Result as Written;
+use chancery_api::spire::api::server::entry::v1::batch_delete_entry_response::Result as Deleted;
+use chancery_api::spire::api::types::Entry;
 use chancery_base::printable;
 
+use super::parts::Wording;
 use crate::batch::{Batch, failed};
 use crate::paint::{Paint, Tone};
 use crate::text;
+use crate::verbs::department::ESTATE;
 
-/// The output of `entry show`.
-pub(super) fn found(entries: &[Entry], paint: Paint) -> String {
-    let blocks: String = entries
-        .iter()
-        .map(|entry| entry_text(entry, paint))
-        .collect();
-    let found = format!("Found {}", text::count(entries.len(), "entry", "entries"));
-    format!("{}\n{blocks}", paint.apply(Tone::Strong, &found))
+/// The output of `entry create`.
+pub(super) const CREATED: Wording<Written> = Wording {
+    response: "spire.api.server.entry.v1.BatchCreateEntryResponse",
+    result: |result| written("create the following entry", result),
+    summary: |_, _| String::new(),
+    failure: "failed to create one or more entries",
+};
+
+/// The output of `entry update`.
+pub(super) const UPDATED: Wording<Written> = Wording {
+    response: "spire.api.server.entry.v1.BatchUpdateEntryResponse",
+    result: |result| written("update the following entry", result),
+    summary: |_, _| String::new(),
+    failure: "failed to update one or more entries",
+};
+
+/// The output of `entry delete`.
+pub(super) const DELETED: Wording<Deleted> = Wording {
+    response: "spire.api.server.entry.v1.BatchDeleteEntryResponse",
+    result: deleted,
+    summary: deleted_summary,
+    failure: "failed to delete one or more entries",
+};
+
+/// The first line of `entry show`.
+pub(super) fn found(count: usize, paint: Paint) -> String {
+    let found = format!("Found {}", text::count(count, "entry", "entries"));
+    format!("{}\n", paint.apply(Tone::Strong, &found))
 }
 
-/// The output of `entry create` and `entry update`. `doing` is the action in the text of a failure.
-pub(super) fn written<'a>(
-    doing: &str,
-    results: impl Iterator<Item = (Option<&'a Status>, Option<&'a Entry>)>,
-) -> Batch {
+/// `doing` is the action in the text of a failure.
+fn written(doing: &str, result: &Written) -> Batch {
     let mut batch = Batch::default();
-    for (status, entry) in results {
-        let entry = entry.map(|entry| entry_text(entry, Paint::Plain));
-        let entry = entry.unwrap_or_default();
-        match failed(status) {
-            None => batch.out.push_str(&entry),
-            Some(status) => batch.fail(doing, &status, &entry),
+    let entry = result.entry.as_ref();
+    let entry = entry.map_or_else(String::new, |entry| entry_text(entry, Paint::Plain));
+    match failed(result.status.as_ref()) {
+        None => batch.out = entry,
+        Some(status) => batch.fail(doing, &status, &entry),
+    }
+    batch
+}
+
+fn deleted(result: &Deleted) -> Batch {
+    let mut batch = Batch::default();
+    match failed(result.status.as_ref()) {
+        None => batch.out = format!("Deleted entry with ID: {}\n", result.id),
+        Some(status) => {
+            batch.failed = true;
+            batch.err = format!(
+                "Failed to delete entry with ID {} (code: {}, msg: {:?})\n",
+                result.id,
+                text::code_name(status.code),
+                status.message
+            );
         }
     }
     batch
 }
 
-/// The output of `entry delete`. As with SPIRE, it has these empty lines and no newline at the end.
-pub(super) fn deleted(results: &[batch_delete_entry_response::Result]) -> Batch {
-    let mut batch = Batch::default();
-    let mut failures = 0_usize;
-    for result in results {
-        match failed(result.status.as_ref()) {
-            None => {
-                let _ = writeln!(batch.out, "Deleted entry with ID: {}", result.id);
-            }
-            Some(status) => {
-                failures += 1;
-                let _ = writeln!(
-                    batch.err,
-                    "Failed to delete entry with ID {} (code: {}, msg: {:?})",
-                    result.id,
-                    text::code_name(status.code),
-                    status.message
-                );
-            }
-        }
-    }
-    batch.failed = failures > 0;
-    let successes = results.len() - failures;
-    if successes > 0 {
-        batch.out.push_str("\n\n");
-    }
-    if batch.failed {
-        batch.out.push_str("\n\n");
-    }
-    let _ = match (successes, failures) {
-        (_, 0) => write!(batch.out, "Deleted {successes} entries successfully"),
-        (0, _) => write!(batch.out, "Failed to delete {failures} entries"),
-        _ => write!(
-            batch.out,
-            "Deleted {successes} entries successfully, but failed to delete {failures} entries"
+/// As with SPIRE, it has these empty lines and no newline at the end.
+fn deleted_summary(successes: usize, failures: usize) -> String {
+    match (successes, failures) {
+        (0, 0) => "Deleted 0 entries successfully".to_owned(),
+        (_, 0) => format!("\n\nDeleted {successes} entries successfully"),
+        (0, _) => format!("\n\nFailed to delete {failures} entries"),
+        _ => format!(
+            "\n\n\n\nDeleted {successes} entries successfully, but failed to delete {failures} entries"
         ),
-    };
-    batch
+    }
 }
 
 /// One entry, followed by an empty line. Rare fields are shown only if they are set.
-fn entry_text(entry: &Entry, paint: Paint) -> String {
+pub(super) fn entry_text(entry: &Entry, paint: Paint) -> String {
     let mut text = String::new();
     let mut line = |label: &str, value: &str| {
         let _ = writeln!(text, "{}{value}", paint.label(label, 24));
@@ -110,7 +117,10 @@ fn entry_text(entry: &Entry, paint: Paint) -> String {
         line("Selector", &text::selector(selector));
     }
     for trust_domain in &entry.federates_with {
-        line("FederatesWith", &printable(trust_domain));
+        match trust_domain.as_str() {
+            ESTATE => line("FederatesWith", "the whole estate"),
+            name => line("FederatesWith", &printable(name)),
+        }
     }
     for name in &entry.dns_names {
         line("DNS name", &printable(name));
@@ -139,7 +149,7 @@ fn entry_text(entry: &Entry, paint: Paint) -> String {
 #[cfg(test)]
 mod tests {
     use chancery_api::spire::api::types::entry::AdditionalAttributes;
-    use chancery_api::spire::api::types::{Selector, Spiffeid};
+    use chancery_api::spire::api::types::{Selector, Spiffeid, Status};
 
     use super::*;
     use crate::paint::strip;
@@ -184,15 +194,14 @@ Selector                : unix:uid:1000
 
     #[test]
     fn found_entry_has_spire_s_lines() {
-        let found = |entries: &[Entry]| found(entries, Paint::Plain);
         assert_eq!(entry_text(&plain(), Paint::Plain), PLAIN);
-        assert_eq!(found(&[plain()]), format!("Found 1 entry\n{PLAIN}"));
-        assert_eq!(found(&[]), "Found 0 entries\n");
+        assert_eq!(found(1, Paint::Plain), "Found 1 entry\n");
+        assert_eq!(found(0, Paint::Plain), "Found 0 entries\n");
     }
 
     #[test]
     fn found_colours_add_only_escape_sequences() {
-        let painted = found(&[plain()], Paint::Colours);
+        let painted = found(1, Paint::Colours) + &entry_text(&plain(), Paint::Colours);
         assert_eq!(strip(&painted), format!("Found 1 entry\n{PLAIN}"));
         let id = "\u{1b}[1mspiffe://example.org/web\u{1b}[0m\n";
         assert!(painted.contains(id), "{painted}");
@@ -205,7 +214,7 @@ Selector                : unix:uid:1000
             x509_svid_ttl: 60,
             jwt_svid_ttl: 30,
             wit_svid_ttl: 90,
-            federates_with: vec!["other.org".into()],
+            federates_with: vec!["other.org".into(), ESTATE.into()],
             admin: true,
             downstream: true,
             expires_at: 1_552_410_266,
@@ -231,6 +240,7 @@ WIT-SVID TTL            : 90
 Expiration time         : 2019-03-12 17:04:26 +0000 UTC
 Selector                : unix:uid:1000
 FederatesWith           : other.org
+FederatesWith           : the whole estate
 DNS name                : web
 DNS name                : www
 Admin                   : true
@@ -261,55 +271,31 @@ JwtSvidIncludeJti       : true
 
     #[test]
     fn written_failed_entry_goes_to_standard_error() {
-        let entry = plain();
-        let of = |statuses: [Option<Status>; 2]| {
-            let results = statuses
-                .iter()
-                .map(|status| (status.as_ref(), Some(&entry)));
-            written("create the following entry", results)
+        let of = |status| {
+            let entry = Some(plain());
+            (CREATED.result)(&Written { status, entry })
         };
-        let batch = of([status(6, "similar entry already exists"), status(0, "OK")]);
+        assert_eq!(of(status(0, "OK")).out, PLAIN);
         let expected = Batch {
-            out: PLAIN.into(),
+            out: String::new(),
             err: format!(
                 "Failed to create the following entry (code: AlreadyExists, msg: \"similar entry \
                  already exists\"):\n{PLAIN}"
             ),
             failed: true,
         };
-        assert_eq!(batch, expected);
-        assert!(
-            of([None, status(0, "OK")]).failed,
-            "a missing status is a failure"
-        );
+        assert_eq!(of(status(6, "similar entry already exists")), expected);
+        assert!(of(None).failed, "a missing status is a failure");
     }
 
     #[test]
-    fn deleted_counts_successes_and_failures() {
-        let result = |id: &str, code| batch_delete_entry_response::Result {
-            status: status(code, "entry not found"),
-            id: id.into(),
-        };
-        let all = deleted(&[result("a", 0), result("b", 0)]);
+    fn deleted_summary_counts_successes_and_failures() {
+        assert_eq!(deleted_summary(0, 0), "Deleted 0 entries successfully");
+        assert_eq!(deleted_summary(2, 0), "\n\nDeleted 2 entries successfully");
+        assert_eq!(deleted_summary(0, 1), "\n\nFailed to delete 1 entries");
         assert_eq!(
-            all.out,
-            "Deleted entry with ID: a\nDeleted entry with ID: b\n\n\nDeleted 2 entries successfully"
+            deleted_summary(1, 1),
+            "\n\n\n\nDeleted 1 entries successfully, but failed to delete 1 entries"
         );
-        assert_eq!((all.err.as_str(), all.failed), ("", false));
-
-        let some = deleted(&[result("a", 5), result("b", 0)]);
-        assert_eq!(
-            some.out,
-            "Deleted entry with ID: b\n\n\n\n\nDeleted 1 entries successfully, but failed to delete \
-             1 entries"
-        );
-        assert_eq!(
-            some.err,
-            "Failed to delete entry with ID a (code: NotFound, msg: \"entry not found\")\n"
-        );
-        assert!(some.failed);
-
-        let none = deleted(&[result("a", 5)]);
-        assert_eq!(none.out, "\n\nFailed to delete 1 entries");
     }
 }

@@ -1,17 +1,15 @@
 //! `entry update`.
 
-use chancery_api::spire::api::server::entry::v1::{
-    BatchUpdateEntryRequest, BatchUpdateEntryResponse, GetEntryRequest,
-};
+use chancery_api::spire::api::server::entry::v1::{BatchUpdateEntryRequest, GetEntryRequest};
 use chancery_api::spire::api::types::{Entry, entry::AdditionalAttributes};
 use clap::Args;
 
 use super::fields::Fields;
-use super::{client, parts, pretty};
-use crate::batch::{Batch, failed};
+use super::{client, data, parts, pretty};
 use crate::error::CliError;
 use crate::filter;
 use crate::session::{Common, Session, request};
+use crate::spool::Spool;
 
 /// `entry update`.
 #[derive(Debug, Args)]
@@ -51,48 +49,27 @@ impl Update {
     }
 
     pub(super) async fn update(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let entries = match self.fields.of_file(session.host())? {
-            Some(entries) => entries,
-            None => {
+        let entries = match self.fields.data.as_str() {
+            "" => {
                 let mut entry = self.entry()?;
                 entry.additional_attributes = self.attributes(session).await?;
-                vec![entry]
+                Spool::of(&entry, session.host())?
             }
+            path => data::entries(path, session.host())?,
         };
         let mut client = client(session).await?;
-        let (results, stopped) = parts::send(entries, async |entries| {
+        let sent = parts::send(session, entries, async |session, entries| {
             let call = client.batch_update_entry(request(BatchUpdateEntryRequest {
                 entries: entries.clone(),
                 input_mask: None,
                 output_mask: None,
             }));
-            let updated = session.call(call).await?;
-            // A failed entry is printed as it was requested, not as the server returned it.
-            let mut results = updated.results;
-            for (result, requested) in results.iter_mut().zip(entries) {
-                if failed(result.status.as_ref()).is_some() {
-                    result.entry = Some(requested);
-                }
-            }
-            Ok(results)
-        })
-        .await?;
-        let updated = BatchUpdateEntryResponse { results };
-        let mut text = Batch::default();
-        session.print(
-            "spire.api.server.entry.v1.BatchUpdateEntryResponse",
-            &updated,
-            || {
-                let results = updated.results.iter();
-                text = pretty::written(
-                    "update the following entry",
-                    results.map(|result| (result.status.as_ref(), result.entry.as_ref())),
-                );
-                Ok(std::mem::take(&mut text.out))
-            },
-        )?;
-        let finished = text.finish(session, "failed to update one or more entries");
-        stopped.map_or(finished, Err)
+            let results = session.call(call).await?.results.into_iter().zip(entries);
+            Ok(results
+                .map(|(result, sent)| parts::written(result.status, result.entry, sent))
+                .collect())
+        });
+        sent.await?.print(session, &pretty::UPDATED)
     }
 
     /// The entry of the flags. Errors and their order are SPIRE's.

@@ -1,6 +1,5 @@
 //! `swarm tree`.
 
-use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -14,10 +13,11 @@ use super::drawing::Drawing;
 use super::identities::{Identities, Member};
 use super::{Name, pretty};
 use crate::error::CliError;
+use crate::output::ListJson;
 use crate::paint::Paint;
 use crate::session::{Common, Session};
 use crate::verbs::audit::Reading;
-use crate::{input, output, text};
+use crate::{input, long_list, text};
 
 /// `swarm tree`.
 #[derive(Debug, Args)]
@@ -104,14 +104,12 @@ impl Tree {
                         .await?
                         .warnings(&filter, path)
                 }
-                _ => filter.add_log(&mut open(path)?, path, &mut identities)?,
+                _ => filter.add_log(&mut input::open(path)?, path, &mut identities)?,
             });
         }
 
         if session.is_json() {
-            let listed = response(&identities, incomplete_nodes);
-            let name = "chancery.swarm.v1.ListIdentitiesResponse";
-            session.out(&output::message_json(name, &listed)?)?;
+            print_json(session, &identities, incomplete_nodes)?;
         } else {
             let drawing = Drawing {
                 identities: &identities,
@@ -246,24 +244,25 @@ impl Seen {
     }
 }
 
-fn open(path: &str) -> Result<File, CliError> {
-    File::open(path).map_err(|source| CliError::File {
-        path: path.into(),
-        source,
-    })
-}
-
-/// All identities as one page of the API.
-fn response(identities: &Identities, incomplete_nodes: Vec<u64>) -> ListIdentitiesResponse {
-    let marked = |member: &Member| LiveIdentity {
-        revoked: identities.is_revoked(&member.identity.spiffe_id),
-        ..member.identity.clone()
-    };
-    ListIdentitiesResponse {
-        identities: identities.members().map(marked).collect(),
-        next_page_token: String::new(),
+/// Prints all identities as one page of the API.
+fn print_json(
+    session: &mut Session<'_, '_>,
+    identities: &Identities,
+    incomplete_nodes: Vec<u64>,
+) -> Result<(), CliError> {
+    let response = ListIdentitiesResponse {
         incomplete_nodes,
-    }
+        ..ListIdentitiesResponse::default()
+    };
+    let name = "chancery.swarm.v1.ListIdentitiesResponse";
+    let response = ListJson::new(name, &response, "identities")?;
+    let marked = identities.members().map(|member| {
+        Ok(LiveIdentity {
+            revoked: identities.is_revoked(&member.identity.spiffe_id),
+            ..member.identity.clone()
+        })
+    });
+    long_list::json(session, &response, identities.members().count(), marked)
 }
 
 /// Part of [`crate::read_as_every_input`].

@@ -1,31 +1,30 @@
 //! Reads the files that flags name, up to a size limit, and parses JSON by Go's rules for names.
 
+pub(crate) mod list;
+mod utf_8;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::path::Path;
 
 use chancery_identity::text::to_utf_8;
-use serde::Deserialize;
 use serde_json::Value;
 
 use crate::error::CliError;
 use crate::host::Host;
+use crate::progress::Bar;
 
-/// Largest file that is read, in bytes. No request could hold more.
+/// Largest file that is read into memory, in bytes. No request could hold more.
 const FILE_BYTES_MAX: u64 = 64 << 20;
+/// Most names of unknown fields that are reported.
+const UNKNOWN_FIELDS_MAX: usize = 100;
 
 /// Reads the file at `path`.
 ///
 /// # Errors
 /// [`CliError::File`], [`CliError::FileTooLarge`].
 pub(crate) fn file(path: &str) -> Result<Vec<u8>, CliError> {
-    File::open(path)
-        .map_err(|source| CliError::File {
-            path: path.into(),
-            source,
-        })
-        .and_then(|mut file| read_limited(&mut file, path))
+    read_limited(&mut open(path)?, path)
 }
 
 /// Reads standard input.
@@ -47,6 +46,35 @@ pub(crate) fn file_or_standard_input(path: &str, host: &mut Host<'_>) -> Result<
     file(path)
 }
 
+/// Calls `read` with the file at `path`, or standard input if it is `-`, and with the progress bar.
+///
+/// # Errors
+/// [`CliError::File`], and the errors of `read`.
+pub(crate) fn stream<T>(
+    path: &str,
+    host: &mut Host<'_>,
+    read: impl FnOnce(&mut dyn io::Read, &mut Bar<'_>) -> Result<T, CliError>,
+) -> Result<T, CliError> {
+    let (stdin, mut bar) = host.stdin_and_bar();
+    let result = match path {
+        "-" => read(stdin, &mut bar),
+        _ => read(&mut open(path)?, &mut bar),
+    };
+    bar.erase();
+    result
+}
+
+/// Opens the file at `path`.
+///
+/// # Errors
+/// [`CliError::File`].
+pub(crate) fn open(path: &str) -> Result<File, CliError> {
+    File::open(path).map_err(|source| CliError::File {
+        path: path.into(),
+        source,
+    })
+}
+
 fn read_limited(reader: &mut dyn io::Read, path: &str) -> Result<Vec<u8>, CliError> {
     let mut bytes = Vec::new();
     let mut limited = reader.take(FILE_BYTES_MAX + 1);
@@ -63,19 +91,6 @@ fn read_limited(reader: &mut dyn io::Read, path: &str) -> Result<Vec<u8>, CliErr
         });
     }
     Ok(bytes)
-}
-
-/// Parses JSON, with [`go_names`] at every depth.
-///
-/// # Errors
-/// [`CliError::Json`] with `path`.
-pub(crate) fn json<T: for<'de> Deserialize<'de>>(bytes: &[u8], path: &str) -> Result<T, CliError> {
-    object(bytes)
-        .and_then(|value| serde_json::from_value(go_names_everywhere(value)))
-        .map_err(|source| CliError::Json {
-            path: Path::new(path).to_owned(),
-            source,
-        })
 }
 
 /// Parses a JSON object. For a struct, serde would also accept an array of its fields.
@@ -103,7 +118,9 @@ impl UnknownFields {
             .iter()
             .filter(|(name, value)| !value.is_null() && !is_known(name))
         {
-            self.0.entry(name.clone()).or_insert((number, 0)).1 += 1;
+            if self.0.len() < UNKNOWN_FIELDS_MAX || self.0.contains_key(name) {
+                self.0.entry(name.clone()).or_insert((number, 0)).1 += 1;
+            }
         }
     }
 
@@ -139,7 +156,8 @@ pub(crate) fn go_names(value: Value) -> Value {
     renamed(value, &|value| value)
 }
 
-fn go_names_everywhere(value: Value) -> Value {
+/// [`go_names`] at every depth.
+pub(crate) fn go_names_everywhere(value: Value) -> Value {
     match value {
         Value::Array(items) => Value::Array(items.into_iter().map(go_names_everywhere).collect()),
         value => renamed(value, &go_names_everywhere),

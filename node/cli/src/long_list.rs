@@ -1,0 +1,54 @@
+//! Prints a list piece by piece, so that its text is never in memory as a whole.
+
+use prost::Message;
+
+use crate::error::CliError;
+use crate::output::ListJson;
+use crate::session::Session;
+
+/// Bytes that are collected for one write.
+const WRITE_BYTES: usize = 64 << 10;
+
+/// Prints the JSON of a response whose list has `count` items.
+///
+/// # Errors
+/// The first error of `items`; [`CliError::Output`].
+pub(crate) fn json<M: Message>(
+    session: &mut Session<'_, '_>,
+    response: &ListJson,
+    count: usize,
+    items: impl Iterator<Item = Result<M, CliError>>,
+) -> Result<(), CliError> {
+    let items = items
+        .enumerate()
+        .map(|(at, item)| response.item(at, &item?));
+    text(session, &response.head, count, items)?;
+    session.out(&response.tail)
+}
+
+/// Prints `head`, and the texts of `count` items.
+///
+/// # Errors
+/// The first error of `items`; [`CliError::Output`].
+pub(crate) fn text(
+    session: &mut Session<'_, '_>,
+    head: &str,
+    count: usize,
+    items: impl Iterator<Item = Result<String, CliError>>,
+) -> Result<(), CliError> {
+    let host = session.host();
+    let mut text = head.to_owned();
+    for (at, item) in items.enumerate() {
+        text.push_str(&item?);
+        if text.len() >= WRITE_BYTES {
+            host.out(&text)?;
+            text.clear();
+            // A terminal, or a program behind a pipe, would mix the list with the bar.
+            if host.stdout_is_file {
+                host.bar().show("printed", at + 1, count);
+            }
+        }
+    }
+    host.bar().erase();
+    host.out(&text)
+}
