@@ -2,6 +2,7 @@
 //!
 //! Promises: everything created on the servers is tracked in [`Cleanup`] at once.
 
+mod batch;
 pub mod cleanup;
 pub mod connection;
 pub mod dial;
@@ -27,6 +28,7 @@ use tonic::Status;
 use crate::fault::Fault;
 use crate::scenario::{Scenario, Sources};
 use crate::target::Target;
+pub use batch::Batch;
 pub use cleanup::Cleanup;
 pub use connection::AgentConnection;
 pub use failover::try_servers;

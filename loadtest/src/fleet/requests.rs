@@ -1,9 +1,10 @@
-//! Certificate requests, created in advance so that their cost is not measured.
+//! Certificate requests and public keys, created in advance so that their cost is not measured.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 
 use chancery_client::credentials::{self, KeyAndCsr};
+use rcgen::{KeyPair, PublicKeyData as _};
 use tonic::Status;
 
 use crate::scenario::KeyType;
@@ -12,17 +13,25 @@ use crate::scenario::KeyType;
 const EC: usize = 64;
 const RSA: usize = 4;
 
-/// Source of certificate requests.
+/// Source of certificate requests and public keys.
 pub enum CertificateRequests {
     /// Created in advance and used many times.
     Pooled {
-        /// PKCS#10 DER.
-        pool: Vec<Vec<u8>>,
-        /// Number of requests taken so far.
+        /// The same keys in both forms.
+        pool: Vec<PooledKey>,
+        /// Number of keys taken so far.
         taken: AtomicUsize,
     },
     /// Created on demand.
     Fresh(KeyType),
+}
+
+/// A key of the pool.
+pub struct PooledKey {
+    /// PKCS#10 DER.
+    csr: Vec<u8>,
+    /// PKIX DER.
+    public_key: Vec<u8>,
 }
 
 impl CertificateRequests {
@@ -39,9 +48,14 @@ impl CertificateRequests {
         } else {
             EC
         };
-        let pool = (0..count)
-            .map(|_| make(key_type))
-            .collect::<Result<_, _>>()?;
+        let pool = (0..count).map(|_| {
+            let key = generate(key_type)?;
+            Ok(PooledKey {
+                csr: request(&key)?,
+                public_key: key.subject_public_key_info(),
+            })
+        });
+        let pool = pool.collect::<Result<_, Status>>()?;
         let taken = AtomicUsize::new(0);
         Ok(Self::Pooled { pool, taken })
     }
@@ -52,10 +66,19 @@ impl CertificateRequests {
     /// As [`Self::new`].
     pub fn take(&self) -> Result<Vec<u8>, Status> {
         match self {
-            Self::Pooled { pool, taken } => {
-                Ok(pool[taken.fetch_add(1, Relaxed) % pool.len()].clone())
-            }
-            Self::Fresh(key_type) => make(*key_type),
+            Self::Pooled { pool, taken } => Ok(next(pool, taken).csr.clone()),
+            Self::Fresh(key_type) => request(&generate(*key_type)?),
+        }
+    }
+
+    /// The next public key, PKIX DER.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn take_public_key(&self) -> Result<Vec<u8>, Status> {
+        match self {
+            Self::Pooled { pool, taken } => Ok(next(pool, taken).public_key.clone()),
+            Self::Fresh(key_type) => Ok(generate(*key_type)?.subject_public_key_info()),
         }
     }
 }
@@ -101,12 +124,12 @@ pub(super) fn new_agent_key() -> Result<KeyAndCsr, Status> {
     credentials::generate().map_err(|e| no_key(&e))
 }
 
-fn make(key_type: KeyType) -> Result<Vec<u8>, Status> {
-    let csr = match key_type {
-        KeyType::EcP256 => credentials::generate().map(|requested| requested.csr),
-        KeyType::EcP384 | KeyType::Rsa2048 => request(algorithm(key_type)),
-    };
-    csr.map_err(|e| no_key(&e))
+fn next<'a>(pool: &'a [PooledKey], taken: &AtomicUsize) -> &'a PooledKey {
+    &pool[taken.fetch_add(1, Relaxed) % pool.len()]
+}
+
+fn generate(key_type: KeyType) -> Result<KeyPair, Status> {
+    KeyPair::generate_for(algorithm(key_type)).map_err(|e| no_key(&e))
 }
 
 pub(super) fn algorithm(key_type: KeyType) -> &'static rcgen::SignatureAlgorithm {
@@ -121,11 +144,11 @@ pub(super) fn no_key(error: &rcgen::Error) -> Status {
     Status::internal(format!("cannot generate a key: {error}"))
 }
 
-fn request(algorithm: &'static rcgen::SignatureAlgorithm) -> Result<Vec<u8>, rcgen::Error> {
-    let key = rcgen::KeyPair::generate_for(algorithm)?;
-    let mut params = rcgen::CertificateParams::new(Vec::new())?;
+fn request(key: &KeyPair) -> Result<Vec<u8>, Status> {
+    let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
-    Ok(params.serialize_request(&key)?.der().to_vec())
+    let request = params.serialize_request(key).map_err(|e| no_key(&e))?;
+    Ok(request.der().to_vec())
 }
 
 #[cfg(test)]

@@ -5,8 +5,7 @@ use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use tonic::Status;
 
 use super::Context;
-use crate::fault::Fault;
-use crate::fleet::AgentConnection;
+use crate::fleet::{AgentConnection, Batch};
 
 /// Largest number of SVIDs in one call.
 const BATCH: usize = 500;
@@ -48,28 +47,13 @@ async fn sign<'a>(
     connection: &AgentConnection,
     entries: impl Iterator<Item = &'a String>,
 ) -> (usize, Result<(), Status>) {
-    let params = entries.map(|entry| {
-        Ok(api::NewX509svidParams {
-            entry_id: entry.clone(),
-            csr: context.fleet.requests.take()?,
-        })
-    });
-    let params = match params.collect::<Result<Vec<_>, Status>>() {
-        Ok(params) => params,
+    let batch = match Batch::new(context.scenario.api, &context.fleet.requests, entries) {
+        Ok(batch) => batch,
         Err(status) => return (connection.node(), Err(status)),
     };
-    let ask = |channel| {
-        let request = context.request(api::BatchNewX509svidRequest {
-            params: params.clone(),
-        });
-        async move {
-            let results = SvidClient::new(channel).batch_new_x509svid(request).await?;
-            let results = results.into_inner().results;
-            let refused = results.iter().find(|result| result.svid.is_none());
-            refused.map_or(Ok(()), |result| Err(Fault::item(result.status.as_ref())))
-        }
-    };
-    connection.call(context.patience(), ask).await
+    let ask = |channel| batch.send(channel, context.scenario.timeout);
+    let (node, signed) = connection.call(context.patience(), ask).await;
+    (node, signed.map(drop))
 }
 
 /// Requests a JWT-SVID for the next workload of an agent.

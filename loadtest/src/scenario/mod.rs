@@ -108,6 +108,16 @@ pub enum Sources {
     One,
 }
 
+/// The method by which agents request X.509-SVIDs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Api {
+    /// `BatchNewX509SVID` with certificate requests, as SPIRE's agent.
+    Spire,
+    /// `BatchSignX509SVID` with public keys, as `chancery-agent`. Only Chancery has it.
+    Chancery,
+}
+
 /// Key type of the workloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyType {
@@ -153,6 +163,8 @@ pub struct Scenario {
     pub batch: usize,
     /// Key type of the workloads.
     pub key_type: KeyType,
+    /// The method by which agents request X.509-SVIDs.
+    pub api: Api,
     /// Whether keys and certificate requests are created in each operation, so that their cost is
     /// measured.
     pub client_cryptography: bool,
@@ -220,6 +232,7 @@ impl Default for Scenario {
             sources: Sources::Auto,
             batch: 1,
             key_type: KeyType::EcP256,
+            api: Api::Spire,
             client_cryptography: false,
             watch: false,
             poll: Duration::from_secs(5),

@@ -70,8 +70,9 @@ async fn load_every_scenario_reports_and_cleans_up() -> anyhow::Result<()> {
         .to_str()
         .context("a path that is not UTF-8")?;
     let failover = ["--exec", "100ms: kill -9 $FOLLOWER_PID"];
-    let scenarios: [(&str, &[&str]); 13] = [
+    let scenarios: [(&str, &[&str]); 14] = [
         ("sign", &["--set", "batch=2"]),
+        ("sign", &["--set", "batch=2", "--set", "api=chancery"]),
         ("jwt", &["--set", "connections=1"]),
         ("attest", &[]),
         ("sync", &[]),
