@@ -69,7 +69,10 @@ pub async fn environment(target: &Target) -> Vec<(String, String)> {
     let mut environment = Vec::new();
     let mut has_follower = false;
     for admin in &target.admins {
-        let Some(process) = Process::serving(&admin.socket).await else {
+        let Some(socket) = admin.channel.socket() else {
+            continue;
+        };
+        let Some(process) = Process::serving(socket).await else {
             continue;
         };
         let mut tell = |name: String| environment.push((name, process.pid.to_string()));

@@ -5,12 +5,14 @@ use chancery_api::spire::api::types;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
 use prost::Message as _;
 use rustls::{AlertDescription, CertificateError};
+use serde::{Deserialize, Serialize};
 use tonic::{Code, Status};
 
 const PERMISSION_DENIED_DETAILS: &str = "/spire.api.types.PermissionDeniedDetails";
 
 /// The kind of an error.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Kind {
     /// The server does not answer.
     Unreachable,
@@ -29,7 +31,7 @@ pub enum Kind {
 }
 
 /// An error.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
     /// The gRPC code, with SPIRE's reason if there is one.
     pub code: String,

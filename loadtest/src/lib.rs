@@ -7,11 +7,14 @@
 //! | [`target`], [`process`] | the servers, their trust bundle and resource usage |
 //! | [`fleet`] | the agents: attested identities, connections, registration entries |
 //! | [`pace`] | starts operations on schedule, however slow the servers are |
-//! | [`operation`] | the operations of an agent |
+//! | [`operation`] | the operations of agents and workloads |
+//! | [`subject`] | assigns the operations to clusters, or to an agent |
 //! | [`measure`] | records results by time, operation, node and agent |
 //! | [`run`], [`event`] | runs a measurement, and commands during it |
 //! | [`limit`] | the machine's signature limit, which scales the targets for swarms |
 //! | [`verdict`], [`report`] | problems by severity; table, web page and JSON |
+//! | [`objective`] | objectives for latency and errors |
+//! | [`merge`] | one report from the histograms of several instances |
 //! | [`compare`], [`capacity`] | compares reports; finds the highest rate that meets an objective |
 //!
 //! Promises: latency counts from the moment at which an operation was *due*. Everything that a
@@ -26,11 +29,14 @@ pub mod fault;
 pub mod fleet;
 pub mod limit;
 pub mod measure;
+pub mod merge;
+pub mod objective;
 pub mod operation;
 pub mod pace;
 pub mod process;
 pub mod report;
 pub mod run;
 pub mod scenario;
+pub mod subject;
 pub mod target;
 pub mod verdict;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::net::UnixStream;
 
+use crate::report::Used;
 use crate::target::Target;
 
 /// A process.
@@ -89,12 +90,17 @@ impl Meter {
     pub async fn servers(target: &Target) -> Vec<Self> {
         let mut meters = Vec::new();
         for admin in &target.admins {
-            if let Some(process) = Process::serving(&admin.socket).await {
-                let name = target.nodes[admin.node].name.clone();
-                meters.push(Self::new(name, Some(admin.socket.clone()), process));
+            if let Some(socket) = admin.channel.socket() {
+                meters.extend(Self::serving(&target.nodes[admin.node].name, socket).await);
             }
         }
         meters
+    }
+
+    /// Measures the process that listens on a Unix socket, if it is visible.
+    pub async fn serving(name: &str, socket: &Path) -> Option<Self> {
+        let process = Process::serving(socket).await?;
+        Some(Self::new(name.to_owned(), Some(socket.to_owned()), process))
     }
 
     fn new(name: String, socket: Option<PathBuf>, process: Process) -> Self {
@@ -109,9 +115,14 @@ impl Meter {
         }
     }
 
-    /// The process that is measured.
-    pub fn process(&self) -> &Process {
-        &self.process
+    /// The usage since the last reset.
+    pub fn used(&self) -> Used {
+        Used {
+            name: self.name.clone(),
+            program: self.process.name.clone(),
+            cpu_s: self.cpu.as_secs_f64(),
+            memory_max_bytes: self.memory_max,
+        }
     }
 
     /// Resets the meter.

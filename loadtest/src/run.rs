@@ -1,24 +1,23 @@
 //! Runs one measurement.
 
-use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_base::environment::Stopwatch;
+use chancery_base::environment::{self, Stopwatch};
 use futures::future::{join_all, try_join_all};
 use tokio::runtime::Handle;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use crate::event::{Event, ExecutedEvent, environment};
-use crate::fleet::{Fleet, connection};
+use crate::event::{Event, ExecutedEvent};
 use crate::measure::{Live, Measured, Recorder, Sample, Shape};
-use crate::operation::{Context, Operation};
-use crate::pace::{Arrival, Schedule, Work, drive, saturate};
+use crate::operation::timed_out;
+use crate::pace::{Arrival, Work, drive, saturate};
 use crate::process::Meter;
-use crate::scenario::{self, Scenario, Stream};
+use crate::report::Used;
+use crate::scenario::{self, Scenario};
+use crate::subject::{Subject, Task};
 
 /// Interval for reading processes and reporting progress.
 const TICK: Duration = Duration::from_millis(250);
@@ -35,12 +34,16 @@ pub struct Outcome {
     pub measured: Measured,
     /// The operation of each stream.
     pub operations: Vec<scenario::Operation>,
+    /// Name of each node.
+    pub nodes: Vec<String>,
+    /// Unix second of the start.
+    pub began_at: i64,
     /// From the first operation to the end of the last one.
     pub took: Duration,
     /// Usage of the servers on this machine.
-    pub servers: Vec<Meter>,
+    pub servers: Vec<Used>,
     /// Usage of this program.
-    pub own: Meter,
+    pub own: Used,
     /// The period over which usage was measured.
     pub metered: Duration,
     /// Total processor time of the servers at times since the start.
@@ -51,75 +54,48 @@ pub struct Outcome {
     pub verified: u64,
 }
 
-/// Measures a scenario.
+/// Measures a scenario. With `start_at` (Unix seconds), the warm-up begins at that time.
 ///
 /// # Errors
-/// The preparation of an operation failed.
+/// The preparation of an operation failed, or ended after `start_at`.
 pub async fn measure(
-    fleet: &Arc<Fleet>,
+    subject: &Subject,
     scenario: &Scenario,
     events: &[Event],
+    start_at: Option<i64>,
     on_progress: OnProgress<'_>,
 ) -> Result<Outcome, Status> {
-    let context = Arc::new(Context {
-        fleet: Arc::clone(fleet),
-        scenario: scenario.clone(),
-    });
     let timing = Timing::of(scenario);
-    let (mut plans, mut operations) = (Vec::new(), Vec::new());
-    for stream in scenario.streams() {
-        let (operation, schedule) = match stream {
-            Stream::Rate(operation, rate) => {
-                let (arrivals, warmup) = (scenario.arrivals, scenario.warmup);
-                let schedule = Schedule::steady(arrivals, rate, warmup, scenario.duration);
-                (operation, Some(schedule))
-            }
-            Stream::Wave(operation, over) => {
-                (operation, Some(Schedule::wave(fleet.agents.len(), over)))
-            }
-            Stream::ClosedLoop(operation) => (operation, None),
-        };
-        let count = schedule.as_ref().map_or(0, Schedule::len);
-        let task = Operation::prepare(operation, &context, count).await?;
-        plans.push((schedule, Arc::new(task)));
-        operations.push(operation);
-    }
-    let shape = Shape {
-        streams: plans.len(),
-        nodes: fleet.target.nodes.len(),
-        agents: fleet.agents.len(),
-        window: timing.window.clone(),
-        end_max: timing.end_max,
-        bin_min: timing.bin_min,
-    };
-    let threads = Handle::current().metrics().num_workers() + plans.len();
+    let tasks = subject.prepare(scenario).await?;
+    let tasks: Vec<_> = tasks.into_iter().map(Arc::new).collect();
+    let nodes = subject.nodes();
+    let shape = shape(scenario, nodes.len(), subject.agents());
+    let threads = Handle::current().metrics().num_workers() + shape.streams;
     let recorder = Arc::new(Recorder::new(shape, threads));
     let environment = match events {
         [] => Vec::new(),
-        _ => environment(&fleet.target).await,
+        _ => subject.environment().await,
     };
-    let mut meters = Meters::new(fleet, timing.window.clone()).await;
-    // A minter is not an agent, and does not renew its SVID.
-    let _renewals = fleet.swarm.is_none().then(|| {
-        let renewals = connection::renew_forever(fleet.connections.clone());
-        AbortOnDropHandle::new(tokio::spawn(renewals))
-    });
+    let mut meters = Meters::new(subject.meters().await, timing.window.clone());
+    let _renewals = subject.keep_renewing();
+    if let Some(start_at) = start_at {
+        wait_for_start(start_at).await?;
+    }
 
-    let clock = Arc::new(Stopwatch::start());
-    let streams = plans.iter().enumerate();
-    let streams = streams.map(async |(stream, (schedule, operation))| {
+    let (began_at, clock) = (environment::now(), Arc::new(Stopwatch::start()));
+    let streams = tasks.iter().map(async |task| {
         let work = Arc::new(Worker {
-            context: Arc::clone(&context),
-            operation: Arc::clone(operation),
-            stream,
+            task: Arc::clone(task),
+            timeout: scenario.timeout,
+            patience_max: scenario.patience_max(),
             clock: Arc::clone(&clock),
             recorder: Arc::clone(&recorder),
         });
         let clock = Arc::clone(&clock);
-        match schedule {
+        match &task.schedule {
             Some(schedule) => drive(schedule.clone(), clock, timing.in_flight, work).await,
             None => {
-                saturate(fleet.agents.len(), timing.window.end, clock, work).await;
+                saturate(task.agents, timing.window.end, clock, work).await;
                 Ok(())
             }
         }
@@ -157,17 +133,46 @@ pub async fn measure(
     driven.map_err(|e| Status::internal(format!("cannot start the pacing thread: {e}")))?;
     Ok(Outcome {
         measured: recorder.measured(),
-        operations,
+        operations: scenario.operations(),
+        nodes,
+        began_at,
         took,
-        servers: meters.servers,
-        own: meters.own,
+        servers: meters.servers.iter().map(Meter::used).collect(),
+        own: meters.own.used(),
         metered: meters
             .span
             .map_or(Duration::ZERO, |span| span.end - span.start),
         cpu: meters.cpu,
         events,
-        verified: plans.iter().map(|(_, task)| task.verified()).sum(),
+        verified: tasks.iter().map(|task| task.verified()).sum(),
     })
+}
+
+/// The dimensions of the records of a scenario with so many nodes and agents.
+pub(crate) fn shape(scenario: &Scenario, nodes: usize, agents: usize) -> Shape {
+    let timing = Timing::of(scenario);
+    Shape {
+        streams: scenario.streams().len(),
+        nodes,
+        agents,
+        window: timing.window,
+        end_max: timing.end_max,
+        bin_min: timing.bin_min,
+    }
+}
+
+/// Waits until the Unix second `start_at`. A late start is an error, because the load of the
+/// instances would not add up.
+async fn wait_for_start(start_at: i64) -> Result<(), Status> {
+    let left = start_at.saturating_mul(1_000_000) - environment::now_unix_us();
+    let span = Duration::from_micros(left.unsigned_abs());
+    if left < 0 {
+        return Err(Status::failed_precondition(format!(
+            "the agents were ready {span:.1?} after --start-at; choose a later time"
+        )));
+    }
+    sleep(span).await;
+    Ok(())
 }
 
 /// The times and limits of a scenario.
@@ -209,9 +214,9 @@ impl Timing {
 
 /// Performs and records the operations of a stream.
 struct Worker {
-    context: Arc<Context>,
-    operation: Arc<Operation>,
-    stream: usize,
+    task: Arc<Task>,
+    timeout: Duration,
+    patience_max: Duration,
     clock: Arc<Stopwatch>,
     recorder: Arc<Recorder>,
 }
@@ -219,17 +224,14 @@ struct Worker {
 impl Work for Worker {
     async fn begin(self: Arc<Self>, arrival: Arrival) {
         let began = self.clock.elapsed();
-        let (context, scenario) = (&self.context, &self.context.scenario);
-        let performed = self.operation.perform(context, arrival.number);
-        let performed = timeout(scenario.patience_max(), performed).await;
-        let answer = performed.unwrap_or_else(|_| {
-            let node = context.agent(arrival.number).connection.node();
-            (node, Err(timed_out(scenario.timeout))).into()
-        });
+        let (task, number) = (&self.task, arrival.number);
+        let performed = timeout(self.patience_max, task.perform(number)).await;
+        let answer =
+            performed.unwrap_or_else(|_| (task.node(number), Err(timed_out(self.timeout))).into());
         let sample = Sample {
-            stream: self.stream,
+            stream: task.stream,
             node: answer.node,
-            agent: arrival.number % self.context.fleet.agents.len(),
+            agent: task.agent(number),
             due: arrival.due,
             began,
             ended: self.clock.elapsed().saturating_sub(answer.idle),
@@ -239,17 +241,8 @@ impl Work for Worker {
     }
 
     fn missed(&self, arrival: Arrival) {
-        self.recorder.miss(self.stream, arrival.due);
+        self.recorder.miss(self.task.stream, arrival.due);
     }
-}
-
-/// The error for a server that does not answer. It has a source, unlike the errors that servers
-/// send, so it counts as unreachable.
-fn timed_out(waited: Duration) -> Status {
-    let why = format!("not done within {waited:?}");
-    let mut status = Status::deadline_exceeded(why.clone());
-    status.set_source(Arc::new(io::Error::new(io::ErrorKind::TimedOut, why)));
-    status
 }
 
 /// Resource usage during the measured period.
@@ -264,11 +257,11 @@ struct Meters {
 }
 
 impl Meters {
-    async fn new(fleet: &Fleet, window: Range<Duration>) -> Self {
+    fn new(servers: Vec<Meter>, window: Range<Duration>) -> Self {
         Self {
             window,
             span: None,
-            servers: Meter::servers(&fleet.target).await,
+            servers,
             own: Meter::own(),
             total: Duration::ZERO,
             cpu: Vec::new(),

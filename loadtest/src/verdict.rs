@@ -26,6 +26,8 @@ pub enum Problem {
     Missed,
     /// A command of `--exec` failed, so the servers were not disturbed as requested.
     Spared,
+    /// An objective was not met.
+    Unmet,
 }
 
 /// The problems and warnings of a measurement.
@@ -79,6 +81,7 @@ impl Problem {
             Self::Failing => 6,
             Self::Missed => 7,
             Self::Spared => 8,
+            Self::Unmet => 9,
         }
     }
 

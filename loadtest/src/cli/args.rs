@@ -2,16 +2,21 @@
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
+use chancery_base::environment;
 use chancery_cli::Shell;
 use clap::{Args, Parser, Subcommand};
 
+use super::servers::ServerArgs;
 use super::{Failure, USAGE};
-use crate::capacity::Objective;
 use crate::event::Event;
+use crate::merge::Instance;
+use crate::objective::Objective;
 use crate::scenario::Scenario;
-use crate::target::TargetConfig;
+
+/// Kubernetes sets it in the pods of an indexed Job.
+const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
 /// Measures any server that speaks SPIRE's server API.
 #[derive(Parser)]
@@ -34,8 +39,14 @@ pub(super) enum Command {
     /// Measures a scenario
     #[command(after_help = "Examples:\n  \
         chancery-load run --scenario sign --cluster /tmp/chancery/cluster.json\n  \
-        chancery-load run --scenario steady --set agents=500 --cluster /tmp/chancery/cluster.json --report /tmp/report")]
+        chancery-load run --scenario steady --set agents=500 --cluster /tmp/chancery/cluster.json --report /tmp/report\n  \
+        chancery-load run --scenario sign --context payments --context billing --slo p99=50ms\n  \
+        chancery-load run --scenario workload --workload-socket /run/chancery-agent/public/api.sock")]
     Run(RunArgs),
+    /// Creates one report from the results of all instances of a run
+    #[command(after_help = "Example:\n  \
+        chancery-load merge /tmp/report/instance-* --report /tmp/report")]
+    Merge(MergeArgs),
     /// Finds the highest rate that meets an objective
     #[command(after_help = "Example:\n  \
         chancery-load capacity --scenario sign --slo p99=50ms --cluster /tmp/chancery/cluster.json")]
@@ -73,26 +84,6 @@ pub(super) enum Command {
     },
 }
 
-/// The servers to measure.
-#[derive(Args)]
-pub(super) struct ServerArgs {
-    /// Cluster on this machine, as described by deploy/local/up
-    #[arg(long, value_name = "CLUSTER_JSON", conflicts_with_all = ["server", "bundle", "admin_socket", "server_version"], required_unless_present = "server")]
-    cluster: Option<PathBuf>,
-    /// Address of a server's agent port as host:port; repeat for each server
-    #[arg(long, value_name = "ADDR", requires = "admin_socket")]
-    server: Vec<String>,
-    /// PEM file with the trust bundle of the servers (default: read from the admin socket)
-    #[arg(long, value_name = "PEM")]
-    bundle: Option<PathBuf>,
-    /// Admin socket of a server; repeat in the order of --server
-    #[arg(long, value_name = "PATH")]
-    admin_socket: Vec<PathBuf>,
-    /// Version to show in reports for servers that do not report one, such as 'SPIRE 1.15.2'
-    #[arg(long, value_name = "TEXT", requires = "server")]
-    server_version: Option<String>,
-}
-
 /// The scenario to measure.
 #[derive(Args)]
 pub(super) struct ScenarioArgs {
@@ -119,6 +110,34 @@ pub(super) struct RunArgs {
     /// Shell command to run during the measurement, such as '10s: kill -9 $LEADER_PID'; repeatable
     #[arg(long = "exec", value_name = "[TIME:]COMMAND", value_parser = Event::parse)]
     pub(super) events: Vec<Event>,
+    /// Objective to meet, such as p99=50ms or errors=0.1%; otherwise the exit code is 9; repeatable
+    #[arg(long = "slo", value_name = "OBJECTIVE", value_parser = Objective::parse)]
+    pub(super) objectives: Vec<Objective>,
+    /// Folder for report.html and report.json; with --instances, for the folder instance-I
+    #[arg(long, value_name = "DIR")]
+    pub(super) report: Option<PathBuf>,
+    /// Time at which the warm-up begins, in UTC, such as 2030-01-31T14:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = unix_second)]
+    pub(super) start_at: Option<i64>,
+    /// Number of instances that run this scenario at the same time, each with its whole load
+    #[arg(long, value_name = "N", requires = "start_at")]
+    instances: Option<usize>,
+    /// Number of this instance, from 0 (default: JOB_COMPLETION_INDEX)
+    #[arg(long, value_name = "I", requires = "instances")]
+    instance: Option<usize>,
+    /// Also prints this instance's histograms, so that `merge` can read them from a log
+    #[arg(long, requires = "instances")]
+    pub(super) print_histograms: bool,
+}
+
+#[derive(Args)]
+pub(super) struct MergeArgs {
+    /// Report folder of an instance, or a file with the output of --print-histograms
+    #[arg(value_name = "PATH", required = true)]
+    pub(super) results: Vec<PathBuf>,
+    /// Objective to meet, such as p99=50ms or errors=0.1%; otherwise the exit code is 9; repeatable
+    #[arg(long = "slo", value_name = "OBJECTIVE", value_parser = Objective::parse)]
+    pub(super) objectives: Vec<Objective>,
     /// Folder for report.html and report.json
     #[arg(long, value_name = "DIR")]
     pub(super) report: Option<PathBuf>,
@@ -139,24 +158,6 @@ pub(super) struct CapacityArgs {
     /// Folder for the report of the highest rate that meets the objectives
     #[arg(long, value_name = "DIR")]
     pub(super) report: Option<PathBuf>,
-}
-
-impl ServerArgs {
-    pub(super) fn named(&self) -> Result<TargetConfig, Failure> {
-        if self.admin_socket.len() > self.server.len() {
-            let text =
-                "there are more --admin-socket than --server flags; name both in the same order";
-            return Err(Failure::new(USAGE, text));
-        }
-        match &self.cluster {
-            Some(file) => Ok(TargetConfig::from_file(file)?),
-            None => Ok(TargetConfig {
-                bundle: self.bundle.clone(),
-                version: self.server_version.clone(),
-                ..TargetConfig::from_flags(&self.server, &self.admin_socket)
-            }),
-        }
-    }
 }
 
 impl ScenarioArgs {
@@ -193,7 +194,37 @@ impl RunArgs {
             );
             return Err(Failure::new(USAGE, text));
         }
+        if let (Some(why), Some(_)) = (scenario.why_indivisible(), self.instances) {
+            let name = &self.scenario.name;
+            let text = format!("scenario {name} cannot use --instances, because {why}");
+            return Err(Failure::new(USAGE, text));
+        }
         Ok(scenario)
+    }
+
+    /// Checks the start time, and returns which instance this is, if the run has instances.
+    pub(super) fn instance(&self) -> Result<Option<Instance>, Failure> {
+        let now = environment::now();
+        if let Some(start_at) = self.start_at.filter(|start_at| *start_at <= now) {
+            let ago = now - start_at;
+            let text = format!("--start-at was {ago} s ago; choose a later time, in UTC");
+            return Err(Failure::new(USAGE, text));
+        }
+        let (Some(count), Some(start_at)) = (self.instances, self.start_at) else {
+            return Ok(None);
+        };
+        let from_job = || std::env::var(INDEX_VARIABLE).ok()?.parse().ok();
+        let index = self.instance.or_else(from_job).ok_or_else(|| {
+            let text = format!("--instances needs --instance, or a number in {INDEX_VARIABLE}");
+            Failure::new(USAGE, text)
+        })?;
+        let instance = Instance {
+            index,
+            count,
+            start_at,
+        };
+        instance.check().map_err(|why| Failure::new(USAGE, why))?;
+        Ok(Some(instance))
     }
 }
 
@@ -221,6 +252,18 @@ impl CapacityArgs {
     }
 }
 
+fn unix_second(text: &str) -> Result<i64, String> {
+    let time = humantime::parse_rfc3339(text).ok();
+    let second = time.and_then(|time| {
+        time.duration_since(UNIX_EPOCH)
+            .ok()?
+            .as_secs()
+            .try_into()
+            .ok()
+    });
+    second.ok_or_else(|| "write a time in UTC, such as 2030-01-31T14:00:00Z".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use chancery_cli::{Flags, reference};
@@ -230,17 +273,27 @@ mod tests {
 
     #[test]
     fn command_reference_matches_help() {
-        let environment = [(
-            "`NODE_1_PID`, `NODE_2_PID`, …, `LEADER_PID`, `FOLLOWER_PID`",
-            "Set for the commands of `--exec`: the process IDs of the servers on this machine, of the leader, and of \
+        let environment = [
+            (
+                "`NODE_1_PID`, `NODE_2_PID`, …, `LEADER_PID`, `FOLLOWER_PID`",
+                "Set for the commands of `--exec`: the process IDs of the servers on this machine, of the leader, and of \
              the first other node, as they were before the measurement.",
-        )];
+            ),
+            (
+                "`JOB_COMPLETION_INDEX`",
+                "The default of `--instance`. Kubernetes sets it in the pods of an indexed Job.",
+            ),
+            (
+                "`XDG_CONFIG_HOME`, `HOME`",
+                "Where `--context` finds the contexts of the `chancery` command line.",
+            ),
+        ];
         let page = reference(CommandLine::command(), Flags::TwoDashes, &environment);
         chancery_base::golden::check_file("docs/reference/chancery-load.md", &page);
     }
 
     #[test]
-    fn server_version_is_accepted_only_with_server() {
+    fn server_version_with_a_local_cluster_is_refused() {
         let parse = |servers: &[&str]| {
             let words = ["chancery-load", "run", "--scenario", "sign"];
             let version = ["--server-version", "SPIRE 1.15.2"];
@@ -250,8 +303,7 @@ mod tests {
         let Ok(Command::Run(args)) = line.map(|line| line.command) else {
             panic!("it is right");
         };
-        let named = args.servers.named().expect("it is right");
-        assert_eq!(named.version.as_deref(), Some("SPIRE 1.15.2"));
+        assert_eq!(args.servers.server_version.as_deref(), Some("SPIRE 1.15.2"));
         // The nodes of a cluster report their version.
         assert!(parse(&["--cluster", "cluster.json"]).is_err());
     }

@@ -2,10 +2,12 @@
 
 mod args;
 mod progress;
+mod servers;
 mod session;
 mod swarm;
 
 use std::io::{self, Write as _};
+use std::path::Path;
 use std::process::ExitCode;
 
 use chancery_base::process::raise_open_files;
@@ -14,11 +16,13 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 
 use crate::capacity::Search;
 use crate::compare::compare;
+use crate::merge::{Histograms, MergeError, merge};
+use crate::objective::Objective;
 use crate::report::{Report, ReportError, table};
 use crate::scenario::{BUILT_IN, Operation, Scenario, ScenarioError};
 use crate::target::TargetError;
 use crate::verdict::Problem;
-use args::{CapacityArgs, Command, CommandLine, RunArgs};
+use args::{CapacityArgs, Command, CommandLine, MergeArgs, RunArgs};
 use progress::Progress;
 use session::Session;
 
@@ -55,6 +59,12 @@ impl From<ReportError> for Failure {
     }
 }
 
+impl From<MergeError> for Failure {
+    fn from(error: MergeError) -> Self {
+        Self::new(FAILURE, error)
+    }
+}
+
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         Self::new(FAILURE, error)
@@ -64,8 +74,13 @@ impl From<io::Error> for Failure {
 impl From<TargetError> for Failure {
     fn from(error: TargetError) -> Self {
         let code = match &error {
-            TargetError::File { .. } | TargetError::Nobody | TargetError::Bundle { .. } => USAGE,
-            TargetError::NoAdmin(_) => Problem::Unreachable.exit_code(),
+            TargetError::File { .. }
+            | TargetError::Nobody
+            | TargetError::Bundle { .. }
+            | TargetError::Context(_) => USAGE,
+            TargetError::NoAdmin(_) | TargetError::NoRemoteAdmin(_) => {
+                Problem::Unreachable.exit_code()
+            }
             TargetError::Unreachable { problem, .. } => problem.exit_code(),
         };
         Self::new(code, error)
@@ -100,6 +115,7 @@ pub fn main(commit: Option<&str>) -> ExitCode {
 async fn run(command: Command) -> Result<ExitCode, Failure> {
     match command {
         Command::Run(args) => measure(&args).await,
+        Command::Merge(args) => merge_instances(&args),
         Command::Capacity(args) => capacity(&args).await,
         Command::Compare { first, second } => {
             let reports = [Report::read(&first)?, Report::read(&second)?];
@@ -137,23 +153,60 @@ async fn run(command: Command) -> Result<ExitCode, Failure> {
 }
 
 async fn measure(args: &RunArgs) -> Result<ExitCode, Failure> {
-    let scenario = args.scenario()?;
-    args.report.as_deref().map_or(Ok(()), Report::prepare)?;
-    let progress = Progress::new();
-    let rate_given_for = args.rate.map(|_| scenario.operation);
-    let session = Session::open(&args.servers, &args.scenario.name, rate_given_for).await?;
-    let measured = session.with_fleet(&scenario, &progress, async |fleet| {
-        let events = &args.events;
-        match scenario.operation {
-            Operation::Swarm => swarm::measure(&session, fleet, &scenario, events, &progress).await,
-            _ => session.measure(fleet, &scenario, events, &progress).await,
-        }
+    let (scenario, instance) = (args.scenario()?, args.instance()?);
+    // Instances may share a volume.
+    let folder = args.report.as_ref().map(|folder| match instance {
+        Some(instance) => folder.join(format!("instance-{}", instance.index)),
+        None => folder.clone(),
     });
-    let (mut report, left) = measured.await?;
+    folder.as_deref().map_or(Ok(()), Report::prepare)?;
+    let progress = Progress::new();
+    let session = Session {
+        found: args.servers.find(&scenario).await?,
+        name: args.scenario.name.clone(),
+        rate_given_for: args.rate.map(|_| scenario.operation),
+        instance,
+    };
+    let measured = session.with_subject(&scenario, &progress, async |subject| {
+        let (events, at) = (&args.events, args.start_at);
+        if scenario.operation != Operation::Swarm {
+            return session
+                .measure(subject, &scenario, events, at, &progress)
+                .await;
+        }
+        let report = swarm::measure(&session, subject, &scenario, events, at, &progress).await?;
+        Ok((report, None))
+    });
+    let ((mut report, histograms), left) = measured.await?;
     report.verdict.warnings.extend(left);
     drop(progress);
+    let code = conclude(report, &args.objectives, folder.as_deref())?;
+    if let Some(histograms) = histograms {
+        if args.print_histograms {
+            print(&histograms.line()?)?;
+        }
+        folder.map_or(Ok(()), |folder| histograms.write(&folder))?;
+    }
+    Ok(code)
+}
+
+fn merge_instances(args: &MergeArgs) -> Result<ExitCode, Failure> {
+    let mut parts = Vec::new();
+    for path in &args.results {
+        parts.extend(Histograms::read(path)?);
+    }
+    conclude(merge(parts)?, &args.objectives, args.report.as_deref())
+}
+
+/// Checks the objectives, prints the report, and writes it into `folder`.
+fn conclude(
+    mut report: Report,
+    objectives: &[Objective],
+    folder: Option<&Path>,
+) -> Result<ExitCode, Failure> {
+    Objective::judge(objectives, &mut report);
     print(&format!("{}\n{}", report.headline(), table(&report)))?;
-    if let Some(folder) = &args.report {
+    if let Some(folder) = folder {
         let page = report.write(folder)?;
         print(&format!("\nreport: {}\n", page.display()))?;
     }
@@ -164,17 +217,23 @@ async fn capacity(args: &CapacityArgs) -> Result<ExitCode, Failure> {
     let (scenario, start) = args.scenario()?;
     args.report.as_deref().map_or(Ok(()), Report::prepare)?;
     let progress = Progress::new();
-    let session =
-        Session::open(&args.servers, &args.scenario.name, Some(scenario.operation)).await?;
+    let session = Session {
+        found: args.servers.find(&scenario).await?,
+        name: args.scenario.name.clone(),
+        rate_given_for: Some(scenario.operation),
+        instance: None,
+    };
     let mut steps = String::new();
-    let found = session.with_fleet(&scenario, &progress, async |fleet| {
+    let found = session.with_subject(&scenario, &progress, async |subject| {
         let (mut search, mut best) = (Search::default(), None);
         while let Some(rate) = search.next(start) {
             let scenario = Scenario {
                 rate,
                 ..scenario.clone()
             };
-            let report = session.measure(fleet, &scenario, &[], &progress).await?;
+            let (report, _) = session
+                .measure(subject, &scenario, &[], None, &progress)
+                .await?;
             let mut slos = args.objectives.iter();
             let is_kept =
                 report.verdict.problems.is_empty() && slos.all(|slo| slo.is_kept(&report.served));

@@ -36,6 +36,12 @@ impl Progress {
         self.bar.set_message(format!("{done} of {of} {what}"));
     }
 
+    /// Shows a text at the start of the bar.
+    pub(super) fn say(&self, text: &'static str) {
+        self.bar.set_position(0);
+        self.bar.set_message(text);
+    }
+
     /// Shows the progress of a measurement of this length.
     pub(super) fn follow(&self, length: Duration) -> impl FnMut(Duration, Live) + Send {
         let bar = self.bar.clone();

@@ -1,66 +1,72 @@
-//! Creates a fleet for one or more measurements, and always removes it.
+//! Creates the fleets for one or more measurements, and always removes them.
 
 use std::sync::Arc;
 
-use chancery_base::environment;
+use futures::future::{join_all, try_join_all};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::args::ServerArgs;
 use super::progress::Progress;
+use super::servers::Found;
 use super::{FAILURE, Failure};
 use crate::event::Event;
 use crate::fault::Fault;
 use crate::fleet::{Cleanup, Fleet};
-use crate::report::{Report, Source};
+use crate::merge::{Histograms, Instance};
+use crate::report::{Machine, Report, Source};
 use crate::run::measure;
 use crate::scenario::{Operation, Scenario};
-use crate::target::Target;
+use crate::subject::Subject;
 use crate::verdict::Problem;
 
 pub(super) struct Session {
-    target: Arc<Target>,
+    pub(super) found: Found,
     /// Name of the scenario.
-    name: String,
+    pub(super) name: String,
     /// The operation whose rate was requested on the command line.
-    rate_given_for: Option<Operation>,
+    pub(super) rate_given_for: Option<Operation>,
+    /// Which instance this is, if the run has instances.
+    pub(super) instance: Option<Instance>,
 }
 
 impl Session {
-    pub(super) async fn open(
-        servers: &ServerArgs,
-        name: &str,
-        rate_given_for: Option<Operation>,
-    ) -> Result<Self, Failure> {
-        Ok(Self {
-            target: Target::find(&servers.named()?).await?,
-            name: name.to_owned(),
-            rate_given_for,
-        })
-    }
-
-    /// Runs `work` with a new fleet, and then removes the fleet from the servers. Also returns what
-    /// could not be removed.
-    pub(super) async fn with_fleet<T>(
+    /// Runs `work` with a new fleet in each cluster, and then removes the fleets from the servers.
+    /// Also returns what could not be removed.
+    pub(super) async fn with_subject<T>(
         &self,
         scenario: &Scenario,
         progress: &Progress,
-        work: impl AsyncFnOnce(&Arc<Fleet>) -> Result<T, Failure>,
-    ) -> Result<(T, Option<String>), Failure> {
-        let cleanup = Arc::new(Cleanup::default());
+        work: impl AsyncFnOnce(&Subject) -> Result<T, Failure>,
+    ) -> Result<(T, Vec<String>), Failure> {
+        let targets = match &self.found {
+            Found::Clusters(targets) => &targets[..],
+            Found::Agent { .. } => &[],
+        };
+        let cleanups: Vec<Arc<Cleanup>> = targets.iter().map(|_| Arc::default()).collect();
+        let clusters = || targets.iter().zip(&cleanups);
         let done = async {
+            if let Found::Agent { socket, version } = &self.found {
+                let (socket, version) = (socket.clone(), version.clone());
+                return work(&Subject::Agent { socket, version }).await;
+            }
             let tell = |what, done, of| progress.step(what, done, of);
-            let fleet = Fleet::set_up(&self.target, scenario, &cleanup, &tell).await;
-            let fleet = fleet.map_err(|error| failure(&error.fault, &error))?;
-            work(&Arc::new(fleet)).await
+            let fleets = clusters().map(async |(target, cleanup)| {
+                let fleet = Fleet::set_up(target, scenario, cleanup, &tell).await;
+                fleet.map(Arc::new).map_err(|error| match targets.len() {
+                    1 => failure(&error.fault, &error),
+                    _ => failure(&error.fault, &format!("{}: {error}", target.nodes[0].name)),
+                })
+            });
+            work(&Subject::Fleets(try_join_all(fleets).await?)).await
         };
         let done = tokio::select! {
             done = done => done,
             () = stopped() => Err(Failure::new(FAILURE, "stopped")),
         };
         progress.step("measurements removed from the servers", 0, 1);
-        let left = cleanup.remove_all(&self.target).await.err();
+        let removed = clusters().map(|(target, cleanup)| cleanup.remove_all(target));
+        let left = join_all(removed).await.into_iter().filter_map(Result::err);
         match done {
-            Ok(done) => Ok((done, left)),
+            Ok(done) => Ok((done, left.collect())),
             Err(mut failure) => {
                 failure.text.extend(left.map(|left| format!("; {left}")));
                 Err(failure)
@@ -68,20 +74,25 @@ impl Session {
         }
     }
 
-    /// Runs a measurement and creates its report.
+    /// Runs a measurement from `start_at` (Unix seconds) or at once, and creates its report. An
+    /// instance also returns its histograms.
     pub(super) async fn measure(
         &self,
-        fleet: &Arc<Fleet>,
+        subject: &Subject,
         scenario: &Scenario,
         events: &[Event],
+        start_at: Option<i64>,
         progress: &Progress,
-    ) -> Result<Report, Failure> {
-        let began_at = environment::now();
+    ) -> Result<(Report, Option<Histograms>), Failure> {
         let length = match scenario.is_wave() {
             true => scenario.timeout,
             false => scenario.warmup + scenario.duration,
         };
-        let outcome = measure(fleet, scenario, events, &mut progress.follow(length)).await;
+        let on_progress = &mut progress.follow(length);
+        if start_at.is_some() {
+            progress.say("waiting for the start time");
+        }
+        let outcome = measure(subject, scenario, events, start_at, on_progress).await;
         let outcome = outcome.map_err(|status| {
             let fault = Fault::of(&status);
             failure(
@@ -92,14 +103,18 @@ impl Session {
                 ),
             )
         })?;
-        Ok(Report::new(&Source {
+        let source = Source {
             name: &self.name,
             scenario,
             is_rate_given: self.rate_given_for == Some(scenario.operation),
-            target: &self.target,
+            servers: subject.servers(),
+            machine: Machine::own(),
             outcome: &outcome,
-            began_at,
-        }))
+        };
+        let histograms = self
+            .instance
+            .map(|instance| Histograms::new(instance, &source));
+        Ok((Report::new(&source), histograms))
     }
 }
 

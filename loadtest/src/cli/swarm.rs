@@ -1,7 +1,5 @@
 //! Runs the phases of the scenario `swarm`, one after the other.
 
-use std::sync::Arc;
-
 use chancery_api::chancery::swarm::v1::Kind;
 
 use super::progress::Progress;
@@ -12,16 +10,22 @@ use crate::fleet::Fleet;
 use crate::limit::SignatureLimit;
 use crate::report::{Report, phase_name};
 use crate::scenario::{Operation, Scenario};
+use crate::subject::Subject;
 use crate::target::uses_pkcs11;
 
-/// Measures the signature limit and all phases. Commands run during the phase `swarm`.
+/// Measures the signature limit and all phases. The first one begins at `start_at`, if that is
+/// given. Commands run during the phase `swarm`.
 pub(super) async fn measure(
     session: &Session,
-    fleet: &Arc<Fleet>,
+    subject: &Subject,
     scenario: &Scenario,
     events: &[Event],
+    mut start_at: Option<i64>,
     progress: &Progress,
 ) -> Result<Report, Failure> {
+    let [fleet] = subject.fleets() else {
+        return Err(Failure::new(FAILURE, "a swarm needs exactly one cluster"));
+    };
     let pkcs11 = uses_pkcs11(&fleet.target).await;
     progress.step("measurements of the signature limit", 0, 1);
     let limit = SignatureLimit::measure(scenario.limit_duration).await;
@@ -40,7 +44,8 @@ pub(super) async fn measure(
             Operation::Swarm => events,
             _ => &[],
         };
-        reports.push(session.measure(fleet, &phase, events, progress).await?);
+        let measured = session.measure(subject, &phase, events, start_at.take(), progress);
+        reports.push(measured.await?.0);
     }
     progress.name("");
     let report = Report::of_swarm(limit, pkcs11, &reports);

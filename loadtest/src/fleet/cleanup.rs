@@ -77,7 +77,7 @@ impl Cleanup {
         self.under_way.close();
         let settled = tokio::time::timeout(PATIENCE, self.under_way.wait()).await;
         let mut why = None;
-        // If a server is unavailable, the next admin socket is used.
+        // If a server is unavailable, the next one is used.
         for round in 0..target.admins.len() {
             why = self.remove_once(target, round).await;
             if why.is_none() {

@@ -90,6 +90,11 @@ impl AgentConnection {
         }
     }
 
+    /// Its current SVID.
+    pub fn svid(&self) -> Svid {
+        self.identity().svid.clone()
+    }
+
     /// Index of the current node.
     pub fn node(&self) -> usize {
         self.current.load().node

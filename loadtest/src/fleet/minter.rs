@@ -159,7 +159,7 @@ async fn create(
     }
 }
 
-/// Requests the minter's X.509-SVID on an admin socket. The servers keep no record of it.
+/// Requests the minter's X.509-SVID as an administrator. The servers keep no record of it.
 async fn minter_svid(target: &Target, scenario: &Scenario, id: &str) -> Result<Svid, Status> {
     let request = || {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;

@@ -116,7 +116,7 @@ impl Names {
 }
 
 impl Fleet {
-    /// Creates entries through the next admin socket, or, with `patience`, also through the
+    /// Creates entries at the next server, or, with `patience`, also at the
     /// following ones. Returns the index of the node and the ids of the entries in the same order.
     /// If the entries exist already, the server returns their ids.
     ///
@@ -143,7 +143,7 @@ impl Fleet {
     }
 }
 
-/// Creates a join token through the next admin socket.
+/// Creates a join token at the next server.
 ///
 /// # Errors
 /// The call failed.

@@ -16,6 +16,7 @@ use hdrhistogram::Histogram;
 use tonic::Status;
 
 use crate::fault::Fault;
+pub(crate) use shard::coarse;
 pub use shard::{Bin, Failure, Shard};
 
 /// Largest number of points in the curves.
@@ -53,6 +54,22 @@ pub struct Shape {
     pub end_max: Duration,
     /// Shortest interval of the curves.
     pub bin_min: Duration,
+}
+
+impl Shape {
+    /// Interval of the curves.
+    pub(crate) fn bin(&self) -> Duration {
+        // Round intervals are easier to read on an axis.
+        let lengths = [
+            250, 500, 1_000, 2_000, 5_000, 10_000, 30_000, 60_000, 300_000,
+        ];
+        let lengths = lengths.map(Duration::from_millis);
+        let least = self.bin_min.max(self.end_max / BINS_MAX);
+        lengths
+            .into_iter()
+            .find(|length| *length >= least)
+            .unwrap_or(least)
+    }
 }
 
 /// Records results.
@@ -125,19 +142,9 @@ pub struct Measured {
 impl Recorder {
     /// A recorder for `threads` threads.
     pub fn new(shape: Shape, threads: usize) -> Self {
-        // Round intervals are easier to read on an axis.
-        let lengths = [
-            250, 500, 1_000, 2_000, 5_000, 10_000, 30_000, 60_000, 300_000,
-        ];
-        let lengths = lengths.map(Duration::from_millis);
-        let least = shape.bin_min.max(shape.end_max / BINS_MAX);
-        let bin = lengths
-            .into_iter()
-            .find(|length| *length >= least)
-            .unwrap_or(least);
         let shards = (0..threads.max(1)).map(|_| Mutex::new(Shard::new(&shape)));
         Self {
-            bin,
+            bin: shape.bin(),
             shards: shards.collect(),
             agents: (0..shape.agents).map(|_| AgentTally::default()).collect(),
             done: AtomicU64::new(0),
@@ -184,7 +191,7 @@ impl Recorder {
 
     /// Results at `now`.
     pub fn live(&self, now: Duration) -> Live {
-        let mut recent = shard::coarse();
+        let mut recent = coarse();
         let current = shard::index(now, self.bin);
         for shard in &self.shards {
             let shard = lock(shard);
@@ -271,7 +278,7 @@ fn merge<T: hdrhistogram::Counter>(to: &mut Histogram<T>, from: &Histogram<T>) {
     );
 }
 
-fn micros(of: Duration) -> u64 {
+pub(crate) fn micros(of: Duration) -> u64 {
     u64::try_from(of.as_micros()).unwrap_or(u64::MAX)
 }
 

@@ -54,7 +54,7 @@ pub struct Bin {
 }
 
 impl Shard {
-    pub(super) fn new(shape: &Shape) -> Self {
+    pub(crate) fn new(shape: &Shape) -> Self {
         Self {
             latency: vec![vec![fine(); shape.nodes]; shape.streams],
             failed: vec![vec![0; shape.nodes]; shape.streams],
@@ -113,7 +113,7 @@ impl Shard {
         }
     }
 
-    fn fail(&mut self, stream: usize, fault: Fault, count: u64) {
+    pub(crate) fn fail(&mut self, stream: usize, fault: Fault, count: u64) {
         let is_known = self.failures.contains_key(&(stream, fault.code.clone()));
         let code = match is_known || self.failures.len() < FAILURES_MAX {
             true => fault.code,
@@ -184,7 +184,7 @@ fn fine() -> Histogram<u64> {
 }
 
 /// Two significant digits, because there is one for each interval.
-pub(super) fn coarse() -> Histogram<u32> {
+pub(crate) fn coarse() -> Histogram<u32> {
     histogram(2)
 }
 

@@ -1,4 +1,4 @@
-//! The operations of agents.
+//! The operations of agents and workloads.
 //!
 //! Promises: everything that an operation needs is prepared before the measurement.
 
@@ -8,7 +8,9 @@ mod rotate;
 mod sign;
 mod swarm;
 mod verify;
+mod workload;
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +25,7 @@ use crate::fleet::{Agent, Fleet};
 use crate::scenario::{self, Scenario};
 use rotate::Rotation;
 use swarm::Mint;
+pub use workload::Fetch;
 
 /// Agents that start to follow the registry at the same time.
 const STARTS_MAX: usize = 16;
@@ -55,7 +58,7 @@ impl From<(usize, Result<(), Status>)> for OperationResult {
     }
 }
 
-/// An operation with its prepared data.
+/// An operation of agents, with its prepared data.
 pub enum Operation {
     /// [`scenario::Operation::Sign`]
     Sign,
@@ -111,6 +114,11 @@ impl Operation {
             scenario::Operation::MintWit => Self::Mint(Mint::prepare(context, Kind::Wit).await?),
             scenario::Operation::MintWag => Self::Mint(Mint::prepare(context, Kind::Wag).await?),
             scenario::Operation::Revoke => Self::Revoke(swarm::revocable(context, count).await?),
+            scenario::Operation::Workload
+            | scenario::Operation::FetchX509
+            | scenario::Operation::FetchJwt => {
+                return Err(Status::invalid_argument("servers have no Workload API"));
+            }
         })
     }
 
@@ -173,6 +181,15 @@ impl Context {
     fn request<T>(&self, message: T) -> Request<T> {
         wire::request(message, self.scenario.timeout)
     }
+}
+
+/// The error for a server that does not answer. It has a source, unlike the errors that servers
+/// send, so it counts as unreachable.
+pub(crate) fn timed_out(waited: Duration) -> Status {
+    let why = format!("not done within {waited:?}");
+    let mut status = Status::deadline_exceeded(why.clone());
+    status.set_source(Arc::new(io::Error::new(io::ErrorKind::TimedOut, why)));
+    status
 }
 
 /// Starts a follower for each agent.

@@ -7,12 +7,12 @@ use chancery_api::spire::api::server::localauthority::v1 as api;
 use chancery_api::spire::api::server::localauthority::v1::local_authority_client::LocalAuthorityClient;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::{Context, sign};
 use crate::fleet::AgentKeys;
 use crate::fleet::follow::Follower;
+use crate::target::AdminChannel;
 
 /// Time for the servers to create a key and test it on all nodes.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,8 +21,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Authorities that have a successor and will be tainted.
 pub struct Rotation {
-    /// By id, with an admin socket of a server that uses it.
-    old: BTreeMap<String, Channel>,
+    /// By id, with the channel to a server that uses it.
+    old: BTreeMap<String, AdminChannel>,
     /// Authorities that were already tainted.
     known: BTreeSet<Vec<u8>>,
     tainted: OnceCell<()>,
@@ -120,7 +120,7 @@ impl Rotation {
 
 /// Activates an authority. Chancery's nodes refuse until each of them has tested the new key.
 async fn activate(
-    mut authorities: LocalAuthorityClient<Channel>,
+    mut authorities: LocalAuthorityClient<AdminChannel>,
     authority_id: String,
 ) -> Result<(), Status> {
     let deadline = Instant::now() + ACTIVATION_TIMEOUT;

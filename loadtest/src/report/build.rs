@@ -6,12 +6,10 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 use super::curve::{curve, unsteady};
-use super::{Agents, FORMAT, Failed, Latency, Machine, Point, Report, Row, Served, Servers, Used};
+use super::{Agents, FORMAT, Failed, Latency, Machine, Point, Report, Row, Served, Servers};
 use crate::measure::{AgentShare, Shard};
-use crate::process::Meter;
 use crate::run::Outcome;
 use crate::scenario::Scenario;
-use crate::target::Target;
 use crate::verdict::{Facts, Rate, Verdict};
 
 /// Percentiles in the latency chart.
@@ -33,21 +31,18 @@ pub struct Source<'a> {
     /// Whether the rate was requested on the command line.
     pub is_rate_given: bool,
     /// The servers.
-    pub target: &'a Target,
+    pub servers: Servers,
+    /// The machine of the load generator.
+    pub machine: Machine,
     /// The results of the measurement.
     pub outcome: &'a Outcome,
-    /// Unix second of its start.
-    pub began_at: i64,
 }
 
 impl Report {
     /// Creates the report.
     pub fn new(source: &Source<'_>) -> Self {
         let Source {
-            scenario,
-            target,
-            outcome,
-            ..
+            scenario, outcome, ..
         } = source;
         let measured = &outcome.measured;
         let all = &measured.all;
@@ -58,14 +53,14 @@ impl Report {
         let row = |name: &str, streams: Range<usize>, nodes: Range<usize>| {
             row(name, all, length, &streams, &nodes)
         };
-        let (streams, nodes) = (0..outcome.operations.len(), 0..target.nodes.len());
+        let (streams, nodes) = (0..outcome.operations.len(), 0..outcome.nodes.len());
         let total = row("all", streams.clone(), nodes.clone());
         let operations = outcome.operations.iter().enumerate();
         let operations =
             operations.map(|(at, operation)| row(operation.name(), at..at + 1, nodes.clone()));
-        let by_node = target.nodes.iter().enumerate();
+        let by_node = outcome.nodes.iter().enumerate();
         let by_node: Vec<_> = by_node
-            .map(|(at, node)| row(&node.name, streams.clone(), at..at + 1))
+            .map(|(at, node)| row(node, streams.clone(), at..at + 1))
             .collect();
         let rate = total.rate;
         let due = all.due as f64 / length.as_secs_f64();
@@ -96,22 +91,19 @@ impl Report {
         let mut verdict = Verdict::of(&facts);
         verdict.warnings.extend(warnings(source, &total, &curve));
         let latency = merged(all.latency.iter().flatten());
-        let used = outcome.servers.iter().chain([&outcome.own]).map(used);
-        let cpu: Duration = outcome.servers.iter().map(|meter| meter.cpu).sum();
+        let used = outcome.servers.iter().chain([&outcome.own]).cloned();
+        let cpu_s: f64 = outcome.servers.iter().map(|server| server.cpu_s).sum();
         let metered = outcome.metered.as_secs_f64();
         let cpu_ms = (!outcome.servers.is_empty() && rate > 0.0 && metered > 0.0)
-            .then(|| cpu.as_secs_f64() * 1000.0 / metered / rate);
+            .then(|| cpu_s * 1000.0 / metered / rate);
         Self {
             format: FORMAT,
             version: env!("CARGO_PKG_VERSION").into(),
-            began_at: source.began_at,
+            began_at: outcome.began_at,
             name: source.name.into(),
             scenario: (*scenario).clone(),
-            servers: Servers {
-                version: target.version.clone(),
-                absent: target.absent.clone(),
-            },
-            machine: Machine::own(),
+            servers: source.servers.clone(),
+            machine: source.machine.clone(),
             offered: (!scenario.is_wave()).then_some(due),
             measured_s: length.as_secs_f64(),
             operations: operations.collect(),
@@ -129,6 +121,7 @@ impl Report {
             events: outcome.events.clone(),
             verified: outcome.verified,
             swarm: None,
+            tables: Vec::new(),
             verdict,
         }
     }
@@ -142,7 +135,7 @@ fn under_way(rate: f64, p50_ms: f64) -> f64 {
 /// Warnings about the meaning of the figures.
 fn warnings(source: &Source<'_>, total: &Row, curve: &[Point]) -> Vec<String> {
     let outcome = source.outcome;
-    let mut warnings = source.target.absent.clone();
+    let mut warnings = source.servers.absent.clone();
     let late = crate::measure::quantile(&outcome.measured.all.late, 0.99);
     if late > LATE && millis(late) > total.latency.p99 / 4.0 {
         warnings.push(format!(
@@ -272,15 +265,6 @@ fn errors(outcome: &Outcome) -> Vec<Failed> {
         .collect();
     errors.sort_by_key(|error| std::cmp::Reverse(error.count));
     errors
-}
-
-fn used(meter: &Meter) -> Used {
-    Used {
-        name: meter.name.clone(),
-        program: meter.process().name.clone(),
-        cpu_s: meter.cpu.as_secs_f64(),
-        memory_max_bytes: meter.memory_max,
-    }
 }
 
 pub(super) fn millis(of: Duration) -> f64 {

@@ -16,6 +16,7 @@ mod served;
 mod swarm;
 mod table;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -95,6 +96,18 @@ pub struct Report {
     /// All phases of the scenario `swarm`. The other figures are those of its phase "mint latency".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub swarm: Option<SwarmReport>,
+    /// Further results, shown before the others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tables: Vec<Table>,
+}
+
+/// Results as text.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Table {
+    /// What it shows.
+    pub title: String,
+    /// The names of the columns, and then the results.
+    pub rows: Vec<Vec<String>>,
 }
 
 /// The servers.
@@ -104,6 +117,25 @@ pub struct Servers {
     pub version: Option<String>,
     /// Servers that did not answer, with the reason.
     pub absent: Vec<String>,
+}
+
+impl Servers {
+    /// Describes several groups of servers as one.
+    pub fn together(groups: impl Iterator<Item = Self>) -> Self {
+        let (mut versions, mut absent) = (BTreeSet::new(), Vec::new());
+        for group in groups {
+            versions.extend(group.version);
+            for why in group.absent {
+                if !absent.contains(&why) {
+                    absent.push(why);
+                }
+            }
+        }
+        Self {
+            version: versions.into_iter().reduce(|all, next| all + "; " + &next),
+            absent,
+        }
+    }
 }
 
 /// Figures of a group of operations.

@@ -16,6 +16,10 @@ pub fn table(report: &Report) -> String {
     for warning in &report.verdict.warnings {
         line(&mut text, format_args!("warning: {warning}"));
     }
+    for table in &report.tables {
+        let rows = aligned(&table.rows);
+        text.push_str(&format!("\n{}\n{rows}", table.title));
+    }
     if let Some(swarm) = &report.swarm {
         text.push_str(&phases(swarm));
     }
@@ -213,16 +217,25 @@ pub fn duration(ms: f64) -> String {
 }
 
 /// Aligns columns: the first to the left, the others to the right.
-pub(crate) fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
-    let widths: [usize; N] = std::array::from_fn(|column| {
-        let widths = rows.iter().map(|row| row[column].chars().count());
-        widths.max().unwrap_or_default()
+pub(crate) fn aligned(rows: &[impl AsRef<[String]>]) -> String {
+    let columns = rows.iter().map(|row| row.as_ref().len()).max();
+    let widths = (0..columns.unwrap_or_default()).map(|column| {
+        let cells = rows.iter().filter_map(|row| row.as_ref().get(column));
+        cells
+            .map(|cell| cell.chars().count())
+            .max()
+            .unwrap_or_default()
     });
+    let widths: Vec<_> = widths.collect();
     let mut text = String::new();
     for row in rows {
-        let mut out = format!("{:<1$}", row[0], widths[0]);
-        for (cell, width) in row.iter().zip(widths).skip(1) {
-            let _ = write!(out, "  {cell:>width$}");
+        let mut out = String::new();
+        for (column, (cell, width)) in row.as_ref().iter().zip(&widths).enumerate() {
+            let padding = " ".repeat(width - cell.chars().count());
+            let _ = match column {
+                0 => write!(out, "{cell}{padding}"),
+                _ => write!(out, "  {padding}{cell}"),
+            };
         }
         line(&mut text, format_args!("{}", out.trim_end()));
     }

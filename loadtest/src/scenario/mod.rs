@@ -13,7 +13,7 @@ pub use load::ScenarioError;
 pub use validate::Stream;
 
 /// Names and texts of the built-in scenarios.
-pub const BUILT_IN: [(&str, &str); 12] = [
+pub const BUILT_IN: [(&str, &str); 13] = [
     ("sign", include_str!("../../scenarios/sign.toml")),
     ("jwt", include_str!("../../scenarios/jwt.toml")),
     ("attest", include_str!("../../scenarios/attest.toml")),
@@ -26,9 +26,10 @@ pub const BUILT_IN: [(&str, &str); 12] = [
     ("churn", include_str!("../../scenarios/churn.toml")),
     ("failover", include_str!("../../scenarios/failover.toml")),
     ("swarm", include_str!("../../scenarios/swarm.toml")),
+    ("workload", include_str!("../../scenarios/workload.toml")),
 ];
 
-/// The operation of the agents; `steady` is a mix of others.
+/// The operation of the agents; `steady` and `workload` are mixes of others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Operation {
@@ -62,6 +63,12 @@ pub enum Operation {
     MintWag,
     /// Revokes an identity of a swarm.
     Revoke,
+    /// `fetch-x509` and `fetch-jwt`, each at half of the rate.
+    Workload,
+    /// Connects to an agent's Workload API and waits for the first response of `FetchX509SVID`.
+    FetchX509,
+    /// Connects to an agent's Workload API and calls `FetchJWTSVID`.
+    FetchJwt,
 }
 
 impl Operation {
@@ -83,6 +90,9 @@ impl Operation {
             Self::MintWit => "mint-wit",
             Self::MintWag => "mint-wag",
             Self::Revoke => "revoke",
+            Self::Workload => "workload",
+            Self::FetchX509 => "fetch-x509",
+            Self::FetchJwt => "fetch-jwt",
         }
     }
 }
@@ -215,6 +225,9 @@ pub struct Scenario {
     pub revoke_duration: Duration,
     /// Revocations a second in that phase.
     pub revoke_rate: f64,
+    /// Number of audiences that `fetch-jwt` requests in turn; 0 for a new one in each call, so that
+    /// the agent cannot answer from its cache.
+    pub audiences: usize,
 }
 
 impl Default for Scenario {
@@ -251,6 +264,7 @@ impl Default for Scenario {
             bulk_batch: 100,
             revoke_duration: Duration::from_secs(10),
             revoke_rate: 30.0,
+            audiences: 1,
         }
     }
 }

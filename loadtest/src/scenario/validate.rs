@@ -24,9 +24,20 @@ pub enum Stream {
     ClosedLoop(Operation),
 }
 
+impl Stream {
+    /// Its operation.
+    pub fn operation(self) -> Operation {
+        match self {
+            Self::Rate(operation, _) | Self::Wave(operation, _) | Self::ClosedLoop(operation) => {
+                operation
+            }
+        }
+    }
+}
+
 impl Scenario {
     /// All problems of the settings.
-    pub(super) fn problems(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         let mut hold = |right: bool, rule: &str| {
             if !right {
@@ -146,6 +157,23 @@ impl Scenario {
         matches!(self.operation, Operation::Return | Operation::Rekey)
     }
 
+    /// Whether it measures an agent's Workload API, instead of servers.
+    pub fn calls_workload_api(&self) -> bool {
+        matches!(
+            self.operation,
+            Operation::Workload | Operation::FetchX509 | Operation::FetchJwt
+        )
+    }
+
+    /// Why it cannot run against several clusters or in several instances, if it cannot.
+    pub fn why_indivisible(&self) -> Option<&'static str> {
+        match self.operation {
+            Operation::Rekey => Some("it rotates the authorities of one cluster"),
+            Operation::Swarm => Some("its targets are for one cluster on this machine"),
+            _ => None,
+        }
+    }
+
     /// Longest duration of an operation, the lifetime of its entry included.
     pub fn patience_max(&self) -> Duration {
         match self.operation {
@@ -180,9 +208,17 @@ impl Scenario {
             Operation::Return => vec![Stream::Wave(Operation::Return, self.within)],
             Operation::Rekey => vec![Stream::Wave(Operation::Rekey, Duration::ZERO)],
             Operation::Steady => self.steady(),
+            Operation::Workload => [Operation::FetchX509, Operation::FetchJwt]
+                .map(|operation| Stream::Rate(operation, self.rate / 2.0))
+                .into(),
             operation if self.is_closed_loop() => vec![Stream::ClosedLoop(operation)],
             operation => vec![Stream::Rate(operation, self.rate)],
         }
+    }
+
+    /// The operation of each stream.
+    pub fn operations(&self) -> Vec<Operation> {
+        self.streams().into_iter().map(Stream::operation).collect()
     }
 
     /// Renewals of all SVIDs and JWTs, and polling. A given rate keeps their proportions.

@@ -1,8 +1,9 @@
-//! The servers to measure: addresses, trust bundle and admin sockets.
+//! The servers to measure: addresses, trust bundle and channels for administration.
 //!
 //! Promises: every server in a [`Target`] answered when it was created. It does not matter whether
 //! it is Chancery or SPIRE.
 
+mod admin;
 mod config;
 mod status;
 
@@ -11,16 +12,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_api::spire::api::types::Bundle;
 use chancery_client::attest::get_bundle;
 use chancery_client::tls::{Trust, TrustError, is_stranger};
 use chancery_identity::id::TrustDomain;
 use futures::future::join_all;
 use tonic::Status;
-use tonic::transport::Channel;
 
 use crate::fault::{Fault, Kind, innermost};
 use crate::fleet::dial;
 use crate::verdict::Problem;
+pub use admin::AdminChannel;
 pub use config::{ServerConfig, TargetConfig};
 use status::version;
 pub use status::{leader, uses_pkcs11};
@@ -37,26 +39,23 @@ pub struct Node {
     pub address: SocketAddr,
 }
 
-/// An admin socket.
-#[derive(Debug, Clone)]
-pub struct AdminSocket {
-    /// Index of its server.
+/// A server that takes administrative calls.
+#[derive(Clone)]
+pub struct Admin {
+    /// Index of the server.
     pub node: usize,
-    /// Its path.
-    pub socket: PathBuf,
-    /// Connects on first use, and again after an error.
-    pub channel: Channel,
+    /// The channel for these calls.
+    pub channel: AdminChannel,
 }
 
-/// The servers.
-#[derive(Debug)]
+/// The servers of one cluster.
 pub struct Target {
     /// Their trust domain and its roots.
     pub trust: Trust,
     /// At least one.
     pub nodes: Vec<Node>,
     /// At least one.
-    pub admins: Vec<AdminSocket>,
+    pub admins: Vec<Admin>,
     /// Servers that do not answer, with the reason.
     pub absent: Vec<String>,
     /// `Chancery 1.2.3`, or the version from the command line.
@@ -76,12 +75,18 @@ pub enum TargetError {
     },
     /// No server is named.
     #[error(
-        "no server is named: give --cluster CLUSTER_JSON, or --server ADDR with --admin-socket PATH"
+        "no server is named: give --cluster CLUSTER_JSON, --context NAME, or --server ADDR with --admin-socket PATH or --workload-socket ADDR"
     )]
     Nobody,
     /// No admin socket answers. Without one there are no agents.
     #[error("no admin socket answers ({0}); start the server or check --admin-socket")]
     NoAdmin(String),
+    /// A context cannot be used.
+    #[error("{0}")]
+    Context(String),
+    /// No server can be administered over the network.
+    #[error("cannot administer the servers: {0}")]
+    NoRemoteAdmin(String),
     /// No server answers.
     #[error("{why}")]
     Unreachable {
@@ -104,22 +109,21 @@ impl Target {
     /// Connects to the servers.
     ///
     /// # Errors
-    /// No admin socket or no agent port answers.
+    /// No server can be administered, or no agent port answers.
     pub async fn find(named: &TargetConfig) -> Result<Arc<Self>, TargetError> {
         if named.servers.is_empty() {
             return Err(TargetError::Nobody);
         }
-        let (first, admins) = admins(named).await?;
-        let trust = trust(named, &first).await?;
+        let (first, bundle) = first_admin(named).await?;
+        let trust = trust(named, bundle)?;
         let found = join_all(named.servers.iter().map(|server| reach(server, &trust))).await;
         let (mut nodes, mut absent, mut reachable_admins) = (Vec::new(), Vec::new(), Vec::new());
-        for (at, found) in found.into_iter().enumerate() {
+        for (server, found) in named.servers.iter().zip(found) {
             match found {
                 Ok(node) => {
-                    let own = admins.iter().filter(|admin| admin.node == at);
-                    reachable_admins.extend(own.cloned().map(|admin| AdminSocket {
+                    reachable_admins.extend(server.admin.clone().map(|channel| Admin {
                         node: nodes.len(),
-                        ..admin
+                        channel,
                     }));
                     nodes.push(node);
                 }
@@ -148,8 +152,8 @@ impl Target {
         &self.trust.trust_domain
     }
 
-    /// The admin sockets in turn, by number.
-    pub fn admin(&self, number: usize) -> &AdminSocket {
+    /// The servers that take administrative calls, in turn, by number.
+    pub fn admin(&self, number: usize) -> &Admin {
         &self.admins[number % self.admins.len()]
     }
 
@@ -160,27 +164,21 @@ impl Target {
     }
 }
 
-/// The configured admin sockets, and the first one that answers.
-async fn admins(named: &TargetConfig) -> Result<(Channel, Vec<AdminSocket>), TargetError> {
-    let mut admins = Vec::new();
-    for (node, server) in named.servers.iter().enumerate() {
-        if let Some(socket) = &server.admin {
-            admins.push(AdminSocket {
-                node,
-                socket: socket.clone(),
-                channel: dial::admin(socket.clone()),
-            });
-        }
-    }
+/// The first channel for administration that answers, and the trust bundle that it returns.
+async fn first_admin(named: &TargetConfig) -> Result<(AdminChannel, Bundle), TargetError> {
     let mut why = Vec::new();
-    for admin in &admins {
-        match within(get_bundle(admin.channel.clone())).await {
-            Ok(_) => return Ok((admin.channel.clone(), admins)),
-            Err(status) => why.push(format!(
-                "{}: {}",
-                admin.socket.display(),
-                innermost(&status)
-            )),
+    for channel in named
+        .servers
+        .iter()
+        .filter_map(|server| server.admin.as_ref())
+    {
+        match (within(channel.bundle()).await, channel.socket()) {
+            (Ok(bundle), _) => return Ok((channel.clone(), bundle)),
+            (Err(status), Some(socket)) => {
+                why.push(format!("{}: {}", socket.display(), innermost(&status)));
+            }
+            // It has tried the other nodes too.
+            (Err(status), None) => return Err(TargetError::NoRemoteAdmin(innermost(&status))),
         }
     }
     if why.is_empty() {
@@ -189,10 +187,8 @@ async fn admins(named: &TargetConfig) -> Result<(Channel, Vec<AdminSocket>), Tar
     Err(TargetError::NoAdmin(why.join(", ")))
 }
 
-/// The configured trust bundle, or the one that the server returns.
-async fn trust(named: &TargetConfig, admin: &Channel) -> Result<Trust, TargetError> {
-    let server_bundle = within(get_bundle(admin.clone())).await;
-    let server_bundle = server_bundle.map_err(|status| TargetError::NoAdmin(innermost(&status)))?;
+/// The configured trust bundle, or the one that the server returned.
+fn trust(named: &TargetConfig, server_bundle: Bundle) -> Result<Trust, TargetError> {
     let wrong = |path: String| move |cause| TargetError::Bundle { path, cause };
     let Some(path) = &named.bundle else {
         let trust_domain = TrustDomain::parse(&server_bundle.trust_domain);

@@ -2,12 +2,11 @@
 
 use chancery_api::chancery::cluster::v1::StatusRequest;
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
-use tonic::transport::Channel;
 
-use super::{Node, Target, within};
+use super::{AdminChannel, Node, Target, within};
 
 /// Versions of the members, if the server returns them.
-pub(super) async fn version(admin: Channel) -> Option<String> {
+pub(super) async fn version(admin: AdminChannel) -> Option<String> {
     let status = within(ClusterClient::new(admin).status(StatusRequest {})).await;
     let mut versions: Vec<_> = status
         .ok()?

@@ -41,6 +41,7 @@ pub mod output;
 mod paint;
 mod part_file;
 mod progress;
+mod remote_cluster;
 mod session;
 mod target;
 pub mod text;
@@ -64,6 +65,7 @@ pub use local_verb::{
     BackupFile, BackupRestore, ClusterInit, ClusterRecover, ClusterRejoin, HsmBench, HsmCheck,
     HsmInit, KEY_TYPES, LocalVerb, MigrateConfig, ReceivedBackup, RunLocal, ServerFlags,
 };
+pub use remote_cluster::RemoteCluster;
 pub use session::Format;
 pub use verbs::dev::{Dev, DevKeys};
 use verbs::{

@@ -13,6 +13,8 @@ pub mod agent;
 pub mod authorities;
 pub mod hsm;
 pub mod identity;
+#[cfg(feature = "load")]
+pub mod load;
 #[cfg(feature = "node")]
 pub mod node;
 #[cfg(feature = "store")]

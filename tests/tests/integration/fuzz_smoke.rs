@@ -24,6 +24,9 @@ mod hsm;
 #[path = "../../fuzz/src/identity.rs"]
 mod identity;
 #[allow(unreachable_pub)]
+#[path = "../../fuzz/src/load.rs"]
+mod load;
+#[allow(unreachable_pub)]
 #[path = "../../fuzz/src/node.rs"]
 mod node;
 #[allow(unreachable_pub)]
@@ -41,6 +44,7 @@ fn targets() -> impl Iterator<Item = &'static Target> {
         authorities::TARGETS,
         hsm::TARGETS,
         identity::TARGETS,
+        load::TARGETS,
         raft_store::TARGETS,
         node::TARGETS,
     ]

@@ -1,6 +1,8 @@
 //! Runs `chancery-load` against a cluster of real processes: every scenario, and its error
 //! messages.
 
+mod distributed;
+
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, SystemTime};
 

@@ -345,6 +345,8 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-identity",
                 "chancery-client",
                 "chancery-cli",
+                // Contexts and sign-ins.
+                "chancery-server-cli",
             ],
         ),
         (
@@ -378,7 +380,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-issuance",
                 "chancery-transport",
                 "chancery-web",
-                // Describes the machine next to measured figures.
+                // Simulated agents and reports.
                 "chancery-load",
                 // Sits in front of the token, so that a test can make it fail.
                 "chancery-pkcs11-shim",

@@ -1,0 +1,155 @@
+use tonic::Status;
+
+use super::*;
+use crate::measure::{Recorder, Sample};
+use crate::process::Meter;
+use crate::report::Machine;
+use crate::scenario::Scenario;
+
+/// An operation: its node, its stream, its latency in microseconds, and whether it failed.
+type Call = (usize, usize, u64, bool);
+
+/// Calls that the seed decides.
+fn calls(seed: u64, count: usize) -> Vec<Call> {
+    let mut state = seed;
+    let mut below = move |bound: u64| {
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        (state >> 33) % bound
+    };
+    let call = |_| {
+        let latency_us = 1 + below(1000) * below(1000);
+        (
+            below(2) as usize,
+            below(2) as usize,
+            latency_us,
+            below(50) == 0,
+        )
+    };
+    (0..count).map(call).collect()
+}
+
+/// The report and the histograms of an instance with these calls.
+fn measure(index: usize, count: usize, calls: &[Call]) -> (Report, Histograms) {
+    let scenario = Scenario::load("workload", &["warmup=0s".into(), "duration=3s".into()]);
+    let scenario = scenario.expect("is built in");
+    let recorder = Recorder::new(shape(&scenario, 2, 1), 1);
+    for &(node, stream, latency_us, has_failed) in calls {
+        let due = Duration::from_millis(latency_us % 2000);
+        let sample = Sample {
+            stream,
+            node,
+            agent: 0,
+            due,
+            began: due,
+            ended: due + Duration::from_micros(latency_us),
+        };
+        let failure = has_failed.then(|| Status::internal("no"));
+        recorder.record(sample, failure.as_ref().map_or(Ok(()), Err));
+    }
+    let outcome = Outcome {
+        measured: recorder.measured(),
+        operations: scenario.operations(),
+        nodes: vec!["a".into(), "b".into()],
+        began_at: 7,
+        took: scenario.duration,
+        servers: Vec::new(),
+        own: Meter::own().used(),
+        metered: scenario.duration,
+        cpu: Vec::new(),
+        events: Vec::new(),
+        verified: 0,
+    };
+    let source = Source {
+        name: "workload",
+        scenario: &scenario,
+        is_rate_given: false,
+        servers: Servers::together(std::iter::empty()),
+        machine: Machine::own(),
+        outcome: &outcome,
+    };
+    let instance = Instance {
+        index,
+        count,
+        start_at: 7,
+    };
+    (Report::new(&source), Histograms::new(instance, &source))
+}
+
+fn part(index: usize, count: usize) -> Histograms {
+    measure(index, count, &calls(1, 5)).1
+}
+
+#[test]
+fn merge_of_any_split_equals_one_measurement_of_all_operations() {
+    for seed in 0..4 {
+        let calls = calls(seed, 600);
+        let chunks: Vec<_> = calls.chunks(150 + 100 * seed as usize).collect();
+        let lines = chunks.iter().enumerate().rev().map(|(index, calls)| {
+            let (_, mut part) = measure(index, chunks.len(), calls);
+            if index == 1 {
+                part.nodes.reverse();
+            }
+            format!("other output\n{}", part.line().expect("is JSON"))
+        });
+        let log: String = lines.collect();
+        let merged = merge(Histograms::parse(log.as_bytes()).expect("is valid"));
+        let (merged, (whole, _)) = (merged.expect("is complete"), measure(0, 1, &calls));
+        let figures = |of: Report| {
+            let rows = (of.all, of.operations, of.nodes);
+            (
+                rows,
+                of.served,
+                of.percentiles,
+                of.curve,
+                of.errors,
+                of.offered,
+            )
+        };
+        assert_eq!(merged.agents.count, chunks.len());
+        assert_eq!(figures(merged), figures(whole), "seed {seed}");
+    }
+}
+
+#[test]
+fn merge_of_incomplete_or_mixed_runs_names_the_instance() {
+    let error = |parts| merge(parts).expect_err("is not one run").to_string();
+    assert!(error(vec![part(1, 3)]).contains("have no results: 0, 2"));
+    assert!(error(vec![part(0, 2), part(0, 2)]).contains("instance 0 is given twice"));
+    assert!(error(vec![part(0, 2), part(1, 3)]).contains("different numbers of instances"));
+    let mut later = part(1, 2);
+    later.instance.start_at += 1;
+    assert!(error(vec![part(0, 2), later]).contains("0 and 1 have different start times"));
+    let mut faster = part(1, 2);
+    faster.scenario.rate *= 2.0;
+    assert!(error(vec![part(0, 2), faster]).contains("different scenarios"));
+}
+
+#[test]
+fn parse_of_files_from_windows_gives_the_same_result() {
+    let line = part(0, 1).line().expect("is JSON");
+    let expected = Histograms::parse(line.as_bytes()).expect("is valid");
+    let marked = format!("\u{feff}{}", line.replace('\n', "\r\n"));
+    let utf_16: Vec<_> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for file in [marked.as_bytes(), &utf_16] {
+        assert_eq!(Histograms::parse(file).as_ref(), Ok(&expected));
+    }
+}
+
+#[test]
+fn parse_of_damaged_histograms_names_the_problem() {
+    let error = |damage: fn(&mut Histograms)| {
+        let mut part = part(0, 1);
+        damage(&mut part);
+        let line = part.line().expect("is JSON");
+        Histograms::parse(line.as_bytes()).expect_err("is damaged")
+    };
+    assert!(error(|part| part.nodes.clear()).contains("do not fit"));
+    assert!(error(|part| part.nodes[0].1.clear()).contains("do not fit"));
+    assert!(error(|part| part.due = u64::MAX).contains("too large"));
+    assert!(error(|part| part.instance.index = 1).contains("no instance 1"));
+    assert!(error(|part| part.scenario.batch = 0).contains("`batch`"));
+    let none = Histograms::parse(b"sign: 100 operations a second\n");
+    assert!(none.expect_err("has none").contains("--print-histograms"));
+}
