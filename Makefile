@@ -1,7 +1,7 @@
 # Every target first installs missing tools and libraries (scripts/setup), which takes a
 # fraction of a second when nothing is missing.
 
-.PHONY: help setup setup-build setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test is-root test-integrations test-long faults reliability sim planted bench cluster-bench compare token-rate scaling lint fmt clean
+.PHONY: help setup setup-build setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test is-root test-integrations test-long faults reliability sim planted bench cluster-bench compare token-rate scaling estate lint fmt clean
 
 # One feature set for every development build: cargo then builds nothing twice.
 # `faults` is among them, and never part of `make build`.
@@ -116,6 +116,9 @@ token-rate: setup ## signing rate of the nodes compared with that of their PKCS#
 scaling: setup ## signing rate of 1, 2 and 4 downstream clusters of one root
 	@scripts/progress $(CARGO) build --release --bins -p chancery-node -p chancery-agent -p chancery-tests
 	@$$(scripts/bin-dir)/chancery-scaling $(ARGS)
+
+estate: build setup-demo ## ten million workloads in ten departments, and a rotation of their root; 16 GiB of memory (ARGS="--help": sizes)
+	@$$(scripts/bin-dir)/chancery-estate $(ARGS)
 
 lint: setup-lint ## rustfmt, dependencies (licences, advisories), shell, Python and Go files, clippy, rustdoc
 	@$(CARGO) fmt --all --check

@@ -62,16 +62,27 @@ impl Node {
 /// # Errors
 /// The node does not answer.
 pub fn metric(address: &str, chosen: impl Fn(&str) -> bool) -> anyhow::Result<f64> {
+    let chosen = series(address)?
+        .into_iter()
+        .filter(|(series, _)| chosen(series));
+    Ok(chosen.map(|(_, value)| value).sum())
+}
+
+/// Name with labels, and value, of each series at the `host:port` of `/metrics`.
+///
+/// # Errors
+/// The node does not answer.
+pub fn series(address: &str) -> anyhow::Result<Vec<(String, f64)>> {
     use std::io::{Read as _, Write as _};
     let mut stream = std::net::TcpStream::connect(address)?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: node\r\n\r\n")?;
     let mut page = String::new();
     stream.read_to_string(&mut page)?;
-    let series = page.lines().filter_map(|line| line.rsplit_once(' '));
-    let values = series.filter(|(series, _)| chosen(series));
-    Ok(values
-        .filter_map(|(_, value)| value.parse::<f64>().ok())
-        .sum())
+    let series = page.lines().filter_map(|line| {
+        let (series, value) = line.rsplit_once(' ')?;
+        Some((series.to_owned(), value.parse().ok()?))
+    });
+    Ok(series.collect())
 }
 
 /// `cluster.json`.

@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod compare;
 pub mod conditions;
 pub mod documents;
+pub mod estate;
 pub mod example;
 pub mod faults;
 pub mod figures;

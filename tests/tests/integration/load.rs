@@ -2,6 +2,7 @@
 //! messages.
 
 mod distributed;
+mod estate;
 
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, SystemTime};
