@@ -2,6 +2,7 @@
 //!
 //! Promises: everything created on the servers is tracked in [`Cleanup`] at once.
 
+mod batch;
 pub mod cleanup;
 pub mod connection;
 pub mod dial;
@@ -27,6 +28,7 @@ use tonic::Status;
 use crate::fault::Fault;
 use crate::scenario::{Scenario, Sources};
 use crate::target::Target;
+pub use batch::Batch;
 pub use cleanup::Cleanup;
 pub use connection::AgentConnection;
 pub use failover::try_servers;
@@ -114,7 +116,7 @@ impl Names {
 }
 
 impl Fleet {
-    /// Creates entries through the next admin socket, or, with `patience`, also through the
+    /// Creates entries at the next server, or, with `patience`, also at the
     /// following ones. Returns the index of the node and the ids of the entries in the same order.
     /// If the entries exist already, the server returns their ids.
     ///
@@ -141,7 +143,7 @@ impl Fleet {
     }
 }
 
-/// Creates a join token through the next admin socket.
+/// Creates a join token at the next server.
 ///
 /// # Errors
 /// The call failed.
