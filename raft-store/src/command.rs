@@ -56,7 +56,7 @@ pub use self::membership::{
     AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken, FEATURE_LEVEL, Found,
     RaiseFeatureLevel, RemoveMember, SWARMS_LEVEL, SetClock, VoterClock,
 };
-pub use self::nested::{NoteChild, PruneChildren, RetireChild, SyncUpstream};
+pub use self::nested::{KeyChanges, NoteChild, PruneChildren, RetireChild, SyncUpstream};
 pub use self::outcome::{EntryResult, Outcome, Refusal};
 pub use self::swarm::{
     ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SWARM_GUARDS_LEVEL,
@@ -448,6 +448,12 @@ impl Command {
     /// older member would stop at it.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::SyncUpstream(command) if command.key_changes.is_some() => {
+                KeyChanges::FEATURE_LEVEL
+            }
+            Self::NoteChild(command) if !command.retired_x509_key_ids.is_empty() => {
+                NoteChild::RETIRED_CAS_LEVEL
+            }
             Self::CreateDepartment(_)
             | Self::UpdateDepartment(_)
             | Self::SuspendDepartment(_)

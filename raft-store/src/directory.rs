@@ -14,6 +14,7 @@ mod holders;
 mod ledger;
 mod loading;
 mod swarms;
+mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

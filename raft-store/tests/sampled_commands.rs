@@ -363,7 +363,7 @@ pub(crate) fn below_upstream() -> [Command; 1] {
             ..bundle_authority()
         }],
         sequence: 7,
-        keep_missing: false,
+        ..SyncUpstream::default()
     })]
 }
 
@@ -390,6 +390,8 @@ pub(crate) fn looking_down() -> Vec<Command> {
             reports_jwt_keys: true,
             jwt_key_ids: vec!["k1".into(), "k2".into()],
             x509_key_ids: vec!["d4e5f6".into()],
+            // The sample is older than the field.
+            retired_x509_key_ids: Vec::new(),
         }),
         Command::PruneChildren(PruneChildren {
             unlisted: vec![child().path],

@@ -2,7 +2,8 @@
 
 use chancery_raft_store::command::{
     AdmitMember, AgentPath, AnnounceMember, AuthorityName, EntryResult, FederatedBundleResult,
-    Found, ProveAuthority, RelationshipResult, RemoveMember, VoterClock,
+    Found, KeyChanges, NoteChild, ProveAuthority, RelationshipResult, RemoveMember, SyncUpstream,
+    VoterClock,
 };
 use chancery_raft_store::model::{
     Agent, AuditCheckpoint, Authority, AuthorityKind, AuthorityScope, AuthorityStatus,
@@ -449,6 +450,24 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
             message(Child {
                 audit_checkpoints: vec![checkpoint()],
                 ..child()
+            }),
+        ),
+        (
+            "record-child-with-retired-cas",
+            message(NoteChild {
+                child: Some(child()),
+                retired_x509_key_ids: vec!["a1b2c3".into()],
+                ..NoteChild::default()
+            }),
+        ),
+        (
+            "record-upstream-key-changes",
+            message(SyncUpstream {
+                key_changes: Some(KeyChanges {
+                    bundle_sequence: 9,
+                    missing: vec![bundle_authority()],
+                }),
+                ..SyncUpstream::default()
             }),
         ),
         (

@@ -6,6 +6,7 @@ use std::time::Duration;
 use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{SubscribeRequest, Update};
 use chancery_base::environment;
+use chancery_client::bundle_change::ReceivedBundles;
 use chancery_client::servers::{Address, Backoff, is_from_server};
 use chancery_conditions::catalogue::agent::ENTRY_INVALID;
 use tokio::sync::{mpsc, watch};
@@ -36,6 +37,8 @@ pub(super) struct RegistryFollower {
     resume: SubscribeRequest,
     /// [`Agent::cluster_generation`] of `resume`.
     cluster_generation: u64,
+    /// The bundles as nodes sent them. Changes of bundles refer to these.
+    received: ReceivedBundles,
 }
 
 /// An open stream and its first message.
@@ -57,6 +60,7 @@ impl RegistryFollower {
             registry,
             progress,
             resume: SubscribeRequest::default(),
+            received: ReceivedBundles::default(),
         }
     }
 
@@ -138,7 +142,7 @@ impl RegistryFollower {
                 },
                 changed = self.progress.changed() => {
                     let Progress { feed_index, issuers } = self.progress.borrow_and_update().clone();
-                    let report = SubscribeRequest { feed_index, holds: Vec::new(), held: issuers };
+                    let report = SubscribeRequest { feed_index, held: issuers, ..SubscribeRequest::default() };
                     // The node has closed the stream.
                     if changed.is_err() || requests.send(report).await.is_err() {
                         return Ok(());
@@ -151,7 +155,10 @@ impl RegistryFollower {
     }
 
     async fn open(&self) -> Result<(Stream, Address), Status> {
-        let begin = self.resume.clone();
+        let begin = SubscribeRequest {
+            accepts_bundle_changes: true,
+            ..self.resume.clone()
+        };
         let opened = self.agent.servers().open(|channel| {
             let begin = begin.clone();
             async move {
@@ -184,7 +191,9 @@ impl RegistryFollower {
         if !nodes.is_empty() {
             self.agent.set_members(nodes);
         }
-        let taken = builder.apply(part);
+        let changes = std::mem::take(&mut part.bundle_changes);
+        let received = self.received.receive(&mut part.bundles, changes);
+        let taken = received.and_then(|()| builder.apply(part));
         if let Err(why) = taken {
             // The next stream starts from the beginning.
             self.resume.holds.clear();
@@ -192,12 +201,16 @@ impl RegistryFollower {
         }
         if !more {
             let registry = builder.finish(feed_index, &self.agent.config().trust_domain);
-            self.publish(registry.map_err(ClusterError::Response)?)?;
+            let registry = registry.map_err(ClusterError::Response)?;
+            let own = registry.bundle.trust_domain.as_str();
+            self.received
+                .retain(|name| name == own || registry.federated.contains_key(name));
+            self.publish(registry)?;
             self.agent.last_sync.record(true);
             self.resume = SubscribeRequest {
                 feed_index,
                 holds,
-                held: None,
+                ..SubscribeRequest::default()
             };
         }
         Ok(())

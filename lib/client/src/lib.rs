@@ -7,6 +7,7 @@
 //! | [`proxy`] | connections through HTTP proxies |
 //! | [`attest`] | node attestation |
 //! | [`credentials`] | keys, CSRs and X.509-SVIDs |
+//! | [`bundle_change`] | differences between trust bundles on streams |
 //! | [`wit`] | keys of WIT-SVIDs, and proof tokens |
 //! | [`state`] | stores an agent's SVID and trust bundle on disk |
 //! | [`wire`] | request deadlines, and conversion of API messages |
@@ -15,6 +16,7 @@
 //! The crate reads no configuration. The caller decides what to do, and when.
 
 pub mod attest;
+pub mod bundle_change;
 pub mod credentials;
 pub mod proxy;
 pub mod servers;

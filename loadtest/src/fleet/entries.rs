@@ -178,7 +178,7 @@ impl Watch {
                 let _ = self.requests.try_send(SubscribeRequest {
                     feed_index,
                     holds,
-                    held: None,
+                    ..SubscribeRequest::default()
                 });
                 return Ok(parts);
             }

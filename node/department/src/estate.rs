@@ -84,6 +84,7 @@ pub fn response(
     api::AttachResponse {
         department: department.as_ref().map(record::message),
         bundles: trust_domains.iter().filter_map(bundle).collect(),
+        bundle_changes: Vec::new(),
         trust_domains,
     }
 }

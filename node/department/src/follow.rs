@@ -10,6 +10,7 @@ use chancery_api::chancery::cluster::v1::StatusResponse;
 use chancery_api::chancery::department::v1::estate_client::EstateClient;
 use chancery_api::chancery::department::v1::{AttachRequest, AttachResponse};
 use chancery_base::environment;
+use chancery_client::bundle_change::ReceivedBundles;
 use chancery_client::servers::{Backoff, is_from_server};
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::{Members, SelfStatus};
@@ -106,10 +107,11 @@ impl Follower {
     async fn follow(&self, own: &watch::Sender<StatusResponse>) {
         let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
         let mut current_at = None;
+        let mut received = ReceivedBundles::default();
         let began = Instant::now();
         loop {
             let before = current_at;
-            let Err(status) = self.attach(own, &mut current_at).await;
+            let Err(status) = self.attach(own, &mut received, &mut current_at).await;
             if current_at != before {
                 backoff.reset();
             }
@@ -141,14 +143,19 @@ impl Follower {
     async fn attach(
         &self,
         own: &watch::Sender<StatusResponse>,
+        received: &mut ReceivedBundles,
         current_at: &mut Option<Instant>,
     ) -> Result<std::convert::Infallible, Status> {
         let servers = self.parent.servers().await;
         let servers = servers.map_err(|error| Status::unavailable(error.to_string()))?;
         let (mut sent, mut sent_at) = (self.report(own), Instant::now());
-        let opened = servers.open(|channel| open(channel, sent.clone())).await;
+        let request = AttachRequest {
+            held_bundles: Some(received.held()),
+            ..sent.clone()
+        };
+        let opened = servers.open(|channel| open(channel, request.clone())).await;
         let ((requests, mut responses, first), address) = opened?;
-        self.record(first).await?;
+        self.record(received, first).await?;
         ESTATE_OUTDATED.clear("");
         let mut checks = tokio::time::interval(INTERVAL);
         loop {
@@ -158,7 +165,7 @@ impl Follower {
                     let response = response.inspect_err(|status| if !is_from_server(status) {
                         servers.avoid(&address);
                     })?;
-                    self.record(response.ok_or_else(ended)?).await?;
+                    self.record(received, response.ok_or_else(ended)?).await?;
                     // The parent waits for the report of a suspension.
                     checks.reset_immediately();
                 }
@@ -178,10 +185,19 @@ impl Follower {
         AttachRequest {
             clusters: health::own(&self.state.local(), status, self.parent.name(), now),
             bundle,
+            held_bundles: None,
         }
     }
 
-    async fn record(&self, response: AttachResponse) -> Result<(), Status> {
+    async fn record(
+        &self,
+        received: &mut ReceivedBundles,
+        mut response: AttachResponse,
+    ) -> Result<(), Status> {
+        let changes = std::mem::take(&mut response.bundle_changes);
+        let whole = received.receive(&mut response.bundles, changes);
+        whole.map_err(Status::unavailable)?;
+        received.retain(|name| response.bundles.iter().any(|b| b.trust_domain == name));
         let wanted = estate::parse(&self.trust_domain, &self.bundles, response);
         let wanted = wanted.map_err(Status::failed_precondition)?;
         let mut last: Option<SyncEstate> = None;

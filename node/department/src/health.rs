@@ -77,7 +77,7 @@ pub fn record(path: &str, reports: Vec<ClusterReport>) -> Option<ChildHealth> {
         received_at: 0,
         reports: AttachRequest {
             clusters,
-            bundle: None,
+            ..AttachRequest::default()
         }
         .encode_to_vec(),
     })

@@ -6,11 +6,13 @@
 
 pub(super) mod convert;
 mod federated;
+pub(super) mod own;
 
 use chancery_api::spire::api::server::bundle::v1 as api;
 use chancery_api::spire::api::server::bundle::v1::bundle_server::Bundle;
 use chancery_api::spire::api::types;
 use chancery_identity::id::TrustDomain;
+use chancery_issuance::upstream::OMIT_KEYS_METADATA;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{Actor, AppendBundle, Command};
 use chancery_raft_store::model::{AuthorityKind, BundleAuthority, FederatedBundle};
@@ -71,7 +73,8 @@ impl BundleService {
     }
 
     /// Adds a downstream server's key to the bundle, and to that of the upstream cluster or server, so
-    /// that the whole trust domain trusts it before it is used. Returns the bundle.
+    /// that the whole trust domain trusts it before it is used. Returns the bundle, or an empty one if
+    /// the caller asks for that.
     async fn publish<T>(
         &self,
         kind: AuthorityKind,
@@ -105,6 +108,9 @@ impl BundleService {
                     trust_domain_error::error_because(Code::Unavailable, own, &text, why)
                 })?;
             }
+        }
+        if request.metadata().contains_key(OMIT_KEYS_METADATA) {
+            return Ok(types::Bundle::default());
         }
         Ok(convert::whole_message(&self.context.issuer.bundle(), None))
     }

@@ -1,6 +1,8 @@
 //! `chancery.ledger.v1.Ledger`: who still has SVIDs of an authority and would lose them by its
 //! revocation.
 
+mod names;
+
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -10,6 +12,7 @@ use chancery_cluster::state_handle::Freshness;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
 use tonic::{Request, Response, Status};
 
+use self::names::HolderNames;
 use super::{Context, permit};
 
 /// Holders of one authority that one response names.
@@ -62,6 +65,7 @@ impl Ledger for LedgerService {
                 id => a.id == id,
             })
             .collect();
+        let holder_names = HolderNames::new(&directory);
         let authorities = selected.iter().map(|authority| {
             let found = survey.holders(&directory, authority, now);
             let after = (Bound::Excluded(&*request.after), Bound::Unbounded);
@@ -71,6 +75,10 @@ impl Ledger for LedgerService {
                 holders: found.count(),
                 unnamed: found.unnamed,
                 until: found.until,
+                display_names: named
+                    .clone()
+                    .map(|(path, _)| holder_names.of(path))
+                    .collect(),
                 names: named
                     .map(|(path, _)| format!("spiffe://{trust_domain}{path}"))
                     .collect(),

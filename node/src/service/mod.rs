@@ -33,6 +33,7 @@ mod nested;
 pub mod oidc;
 pub mod page;
 mod propagation;
+mod rebalance;
 mod status;
 mod svid;
 mod swarm;
@@ -86,8 +87,10 @@ use tonic::{Request, Status};
 
 use self::agent::AgentVersions;
 pub use self::backup::LastBackup;
+use self::bundle::own::OwnBundleCache;
 use self::nested::ChildClusters;
 pub use self::nested::estate::bundles as estate_bundles;
+use self::rebalance::Rebalance;
 use self::watch::Watches;
 use crate::authz::{CallDeadline, Permit};
 use crate::pacing::{Lane, Pacing, Slots};
@@ -113,6 +116,8 @@ pub struct Context {
     swarms: Swarms,
     meter: Meter,
     child_clusters: ChildClusters,
+    own_bundle: OwnBundleCache,
+    rebalance: Rebalance,
     upstream_tasks: Option<UpstreamTasks>,
     federation: Option<Federation>,
 }
@@ -136,6 +141,8 @@ impl Context {
         let audit = audit_reader.audit().clone();
         let agent_versions = AgentVersions::start(state.clone());
         let child_clusters = ChildClusters::start(state.clone());
+        let own_bundle = OwnBundleCache::new(issuer.clone());
+        let rebalance = Rebalance::start(&state, members.clone());
         Self {
             signer: SvidSigner::new(state.clone(), issuer.clone(), ledger.clone(), audit.clone()),
             audit,
@@ -153,6 +160,8 @@ impl Context {
             swarms,
             meter,
             child_clusters,
+            own_bundle,
+            rebalance,
             upstream_tasks: None,
             federation: None,
         }

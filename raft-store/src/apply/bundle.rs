@@ -14,12 +14,11 @@ use crate::view::Txn;
 /// Appends all or none. Authorities that the bundle already has stay as they are, tainted or not.
 pub(super) fn append(txn: &mut Txn<'_>, command: &AppendBundle) -> Ruling {
     let level = txn.feature_level()?;
-    let has_upstream = txn.cluster()?.is_some_and(|c| c.upstream.is_some());
-    let bounds = match BundleBounds::at(level) {
-        bounds if has_upstream => bounds.below_upstream(),
-        bounds => bounds,
-    };
     let mut stored = txn.bundle_authorities()?;
+    let bounds = match txn.cluster()? {
+        Some(cluster) => BundleBounds::of(cluster, stored.iter()),
+        None => BundleBounds::at(level),
+    };
     // The upstream's bundle has limits of its own.
     stored.retain(|known| !known.upstream);
     let mut changed = false;

@@ -25,9 +25,10 @@ pub(super) fn note(txn: &mut Txn<'_>, command: &NoteChild) -> Ruling {
         return Ok(Err(Refusal::Malformed));
     };
     let (ids, needed) = (&command.jwt_key_ids, &command.x509_key_ids);
+    let retired = &command.retired_x509_key_ids;
     let is_id = |id: &String| !id.is_empty() && id.len() <= BundleAuthority::ID_BYTES_MAX;
     let are_ids = |ids: &[String]| ids.len() <= Child::KEYS_MAX && ids.iter().all(is_id);
-    if !are_ids(ids) || !are_ids(needed) {
+    if !are_ids(ids) || !are_ids(needed) || !are_ids(retired) {
         return Ok(Err(Refusal::Malformed));
     }
     if !is_downstream(txn, reported)? {
@@ -51,7 +52,7 @@ pub(super) fn note(txn: &mut Txn<'_>, command: &NoteChild) -> Ruling {
     }
     if !needed.is_empty() {
         for mut ca in txn.downstream_cas(CAS_MAX)? {
-            if ca.needs_release_change(reported, needed, now) {
+            if ca.needs_release_change(reported, needed, retired, now) {
                 ca.released = !ca.released;
                 txn.put_downstream_ca(&ca);
             }

@@ -27,6 +27,11 @@ pub(super) fn sync(txn: &mut Txn<'_>, command: &SyncUpstream) -> Ruling {
     if reported.iter().any(is_wrong) || !reported.iter().any(is_root) {
         return Ok(Err(Refusal::Malformed));
     }
+    if let Some(changes) = &command.key_changes
+        && txn.cluster()?.map(|c| c.bundle_sequence) != Some(changes.bundle_sequence)
+    {
+        return Ok(Err(Refusal::Conflict));
+    }
     let before = txn.cluster()?.and_then(|c| c.upstream);
     let before = before.unwrap_or_default();
     let is_older = command.sequence < before.sequence
@@ -37,7 +42,7 @@ pub(super) fn sync(txn: &mut Txn<'_>, command: &SyncUpstream) -> Ruling {
         changed |= take_over(txn, authority)?;
     }
     if !is_older && !command.keep_missing {
-        changed |= drop_others(txn, reported)?;
+        changed |= drop_others(txn, command)?;
     }
     changed |= taint_by_root(txn)?;
     let mut stored = txn.bundle_authorities()?;
@@ -115,8 +120,13 @@ fn take_over(txn: &mut Txn<'_>, reported: &BundleAuthority) -> Result<bool, Stor
 
 /// Removes authorities that the upstream no longer has. A root under which this cluster still signs
 /// is tainted, and removed once the cluster no longer uses it.
-fn drop_others(txn: &mut Txn<'_>, reported: &[BundleAuthority]) -> Result<bool, StoreError> {
-    let kept: BTreeSet<_> = reported.iter().map(|a| (a.kind, &a.id, &a.der)).collect();
+fn drop_others(txn: &mut Txn<'_>, command: &SyncUpstream) -> Result<bool, StoreError> {
+    let reported = identities(&command.authorities);
+    let missing = command.key_changes.as_ref().map(|c| identities(&c.missing));
+    let is_kept = |kind: AuthorityKind, id: &str, der: &[u8]| match &missing {
+        Some(missing) if kind.signs_tokens() => !missing.contains(&(kind, id, der)),
+        _ => reported.contains(&(kind, id, der)),
+    };
     let in_use: BTreeSet<_> = txn
         .authorities(AuthorityKind::X509.into())?
         .into_iter()
@@ -129,7 +139,7 @@ fn drop_others(txn: &mut Txn<'_>, reported: &[BundleAuthority]) -> Result<bool, 
         // A published key that is tainted here and missing upstream was revoked there.
         let is_revoked = known.is_published_key() && known.tainted;
         let is_theirs = known.upstream || is_revoked;
-        if !is_theirs || kept.contains(&(known.kind, &known.id, &known.der)) {
+        if !is_theirs || is_kept(known.kind(), &known.id, &known.der) {
             continue;
         }
         if known.kind == i32::from(AuthorityKind::X509) && in_use.contains(&known.id) {
@@ -147,7 +157,7 @@ fn drop_others(txn: &mut Txn<'_>, reported: &[BundleAuthority]) -> Result<bool, 
     // there.
     let [jwt, wit] = AuthorityKind::BUNDLE_KEYS.map(|kind| txn.authorities(kind.into()));
     for mut own in jwt?.into_iter().chain(wit?) {
-        let gone = !kept.contains(&(own.kind, &own.id, &own.public_key));
+        let gone = !is_kept(own.kind(), &own.id, &own.public_key);
         if gone && own.upstream_tainted && own.status() == AuthorityStatus::Old {
             own.set_status(AuthorityStatus::Revoked);
             txn.put_authority(&own);
@@ -155,6 +165,10 @@ fn drop_others(txn: &mut Txn<'_>, reported: &[BundleAuthority]) -> Result<bool, 
         }
     }
     Ok(changed)
+}
+
+fn identities(authorities: &[BundleAuthority]) -> BTreeSet<(AuthorityKind, &str, &[u8])> {
+    authorities.iter().map(BundleAuthority::identity).collect()
 }
 
 /// Marks authorities whose upstream root is tainted or missing as tainted upstream.

@@ -24,7 +24,9 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 ///   bound proofs, and prefixes of swarms that do not overlap entries.
 /// * 12: checkpoints of audit logs.
 /// * 13: departments, role bindings, sign-ins and the estate.
-pub const FEATURE_LEVEL: u32 = 13;
+/// * 14: changes of the upstream's keys instead of its whole bundle; the limits of a root cluster
+///   below an upstream CA without keys; CA certificates that downstream clusters have retired.
+pub const FEATURE_LEVEL: u32 = 14;
 
 /// Feature level of swarms, WIT-SVIDs and WAGs.
 pub const SWARMS_LEVEL: u32 = 10;

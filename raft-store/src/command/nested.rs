@@ -7,7 +7,8 @@ use crate::model::{BundleAuthority, Child};
 /// See [`super::Command::SyncUpstream`].
 #[derive(Clone, PartialEq, Message)]
 pub struct SyncUpstream {
-    /// Every authority of the upstream's bundle, with [`BundleAuthority::upstream`] set.
+    /// Every authority of the upstream's bundle, with [`BundleAuthority::upstream`] set. With
+    /// `key_changes`, the keys that are already recorded are left out.
     #[prost(message, repeated, tag = "1")]
     pub authorities: Vec<BundleAuthority>,
     /// The upstream's sequence number of the bundle.
@@ -17,6 +18,9 @@ pub struct SyncUpstream {
     /// them: the upstream is a CA in a file or a token, which does not report earlier ones.
     #[prost(bool, tag = "3")]
     pub keep_missing: bool,
+    /// Set if the command lists only the JWT and WIT keys that change.
+    #[prost(message, optional, tag = "4")]
+    pub key_changes: Option<KeyChanges>,
 }
 
 impl SyncUpstream {
@@ -24,6 +28,24 @@ impl SyncUpstream {
     pub const FEATURE_LEVEL: u32 = 5;
     /// Feature level from which on every member knows `keep_missing`.
     pub const KEEPS_OTHERS_LEVEL: u32 = 7;
+}
+
+/// What a [`SyncUpstream`] needs instead of the keys that it leaves out; see
+/// [`crate::Directory::upstream_changes`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct KeyChanges {
+    /// Sequence number of this cluster's trust bundle that the upstream's was compared with. If the
+    /// bundle has changed since, the command is refused as a conflict.
+    #[prost(uint64, tag = "1")]
+    pub bundle_sequence: u64,
+    /// Kind, id and DER of the keys that the upstream's bundle no longer has.
+    #[prost(message, repeated, tag = "2")]
+    pub missing: Vec<BundleAuthority>,
+}
+
+impl KeyChanges {
+    /// Feature level from which on every member knows it.
+    pub const FEATURE_LEVEL: u32 = 14;
 }
 
 /// See [`super::Command::NoteChild`]. The outcome lists the keys that left the bundle.
@@ -43,6 +65,15 @@ pub struct NoteChild {
     /// nothing is to change.
     #[prost(string, repeated, tag = "4")]
     pub x509_key_ids: Vec<String>,
+    /// Subject key ids of CA certificates that the child will never use again: they are released
+    /// even if they are new.
+    #[prost(string, repeated, tag = "5")]
+    pub retired_x509_key_ids: Vec<String>,
+}
+
+impl NoteChild {
+    /// Feature level from which on every member knows `retired_x509_key_ids`.
+    pub const RETIRED_CAS_LEVEL: u32 = 14;
 }
 
 /// See [`super::Command::PruneChildren`].

@@ -227,18 +227,25 @@ pub struct DownstreamCa {
 }
 
 impl DownstreamCa {
-    /// Seconds during which a new certificate is not released: the cluster's report may be older
-    /// than the certificate.
+    /// Seconds during which a new certificate is released only if its cluster names it as retired:
+    /// a report that does not name it may be older than the certificate.
     const JUST_NOW: i64 = 60;
     /// Valid certificates of one SPIFFE ID at most: two for each of its servers, and those of many
     /// restarts.
     pub const OF_ONE_ID_MAX: usize = 1024;
 
     /// Whether `released` differs from what its cluster reports, which needs the CAs with the ids
-    /// `needed`.
-    pub fn needs_release_change(&self, child: &Child, needed: &[String], now: i64) -> bool {
+    /// `needed` and has `retired` others.
+    pub fn needs_release_change(
+        &self,
+        child: &Child,
+        needed: &[String],
+        retired: &[String],
+        now: i64,
+    ) -> bool {
         (&self.caller_path, &self.cluster_id) == (&child.path, &child.cluster_id)
-            && self.issued_at.saturating_add(Self::JUST_NOW) <= now
+            && (self.issued_at.saturating_add(Self::JUST_NOW) <= now
+                || retired.contains(&self.subject_key_id))
             && self.released == needed.contains(&self.subject_key_id)
     }
 }

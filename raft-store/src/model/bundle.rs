@@ -138,6 +138,11 @@ impl BundleAuthority {
         self.der.len() + self.id.len()
     }
 
+    /// Kind, id and DER: what it has in common with the same authority in another cluster's bundle.
+    pub fn identity(&self) -> (AuthorityKind, &str, &[u8]) {
+        (self.kind(), &self.id, &self.der)
+    }
+
     /// Whether it is a JWT or WIT key that a downstream server published.
     pub fn is_published_key(&self) -> bool {
         self.kind().signs_tokens() && !self.publisher.is_empty()

@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::AuditCheckpoint;
+use super::{AuditCheckpoint, BundleAuthority, Cluster};
 use crate::command::SyncUpstream;
 
 /// The last bundle that was taken over from the upstream.
@@ -89,18 +89,34 @@ pub struct BundleBounds {
 }
 
 impl BundleBounds {
-    /// The same for a cluster that has an upstream. There, all authorities count as published by
-    /// this cluster, whose own keys must find room too.
-    #[must_use]
-    pub const fn below_upstream(self) -> Self {
-        Self {
-            published_by_one: 64,
-            published: 192,
-            ..self
+    /// Feature level from which on an upstream without JWT or WIT keys does not lower the limits.
+    pub const TOPMOST_LEVEL: u32 = 14;
+
+    /// The limits of a cluster whose trust bundle has these `authorities` besides its own.
+    ///
+    /// They are lower if the upstream distributes keys. There, all keys count as published by this
+    /// cluster, whose own keys must find room too. A company's CA has no keys, so the cluster below
+    /// it is the topmost one.
+    pub fn of<'a>(
+        cluster: &Cluster,
+        mut authorities: impl Iterator<Item = &'a BundleAuthority>,
+    ) -> Self {
+        let bounds = Self::at(cluster.feature_level);
+        let is_upstream_key =
+            |known: &BundleAuthority| known.upstream && known.kind().signs_tokens();
+        let publishes_upstream = cluster.upstream.is_some()
+            && (cluster.feature_level < Self::TOPMOST_LEVEL || authorities.any(is_upstream_key));
+        match publishes_upstream {
+            true => Self {
+                published_by_one: 64,
+                published: 192,
+                ..bounds
+            },
+            false => bounds,
         }
     }
 
-    /// The limits at a feature level. Every member must apply the same ones.
+    /// The limits of a topmost cluster at a feature level. Every member must apply the same ones.
     pub const fn at(feature_level: u32) -> Self {
         if feature_level < SyncUpstream::FEATURE_LEVEL {
             return Self {

@@ -69,7 +69,7 @@ fn note(child: Child, keys: &[&str]) -> Command {
         child: Some(child),
         reports_jwt_keys: true,
         jwt_key_ids: keys.iter().map(|id| (*id).into()).collect(),
-        x509_key_ids: Vec::new(),
+        ..NoteChild::default()
     })
 }
 
@@ -210,6 +210,25 @@ fn note_child_releases_unneeded_cas() {
     assert_eq!(released(&world), [true]);
     world.ok(needs(own, &["0b"]));
     assert_eq!(released(&world), [false], "it spoke too early");
+}
+
+#[test]
+fn note_child_releases_new_ca_only_if_its_cluster_retired_it() {
+    let mut world = world();
+    world.ok(ca("/nested", NOW + 7200));
+    let mut is_released = |cluster_id, needed: &str, retired: &str| {
+        world.ok(Command::NoteChild(NoteChild {
+            child: Some(child("/nested", cluster_id)),
+            x509_key_ids: vec![needed.into()],
+            retired_x509_key_ids: vec![retired.into()],
+            ..NoteChild::default()
+        }));
+        world.ask(|t| t.downstream_cas(9))[0].released
+    };
+    assert!(!is_released(CLUSTER, "0c", "0a"), "another certificate");
+    assert!(!is_released("other", "0c", "0b"), "another cluster");
+    assert!(!is_released(CLUSTER, "0b", "0b"), "it is needed too");
+    assert!(is_released(CLUSTER, "0c", "0b"));
 }
 
 #[test]

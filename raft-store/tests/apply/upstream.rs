@@ -1,6 +1,8 @@
 //! A cluster with an upstream: it takes over the upstream's bundle, and authorities with a tainted
 //! root are marked for replacement.
 
+mod changes;
+
 use chancery_raft_store::command::{
     AppendBundle, AuthorityName, BeginKey, FEATURE_LEVEL, RecordAuthority, SyncUpstream,
 };
@@ -42,7 +44,7 @@ fn sync(sequence: u64, authorities: &[BundleAuthority]) -> Command {
     Command::SyncUpstream(SyncUpstream {
         authorities: authorities.to_vec(),
         sequence,
-        keep_missing: false,
+        ..SyncUpstream::default()
     })
 }
 
@@ -146,6 +148,7 @@ fn sync_upstream_keeping_others_retains_the_old_root() {
             authorities: vec![root],
             sequence: 1,
             keep_missing: true,
+            key_changes: None,
         })
     };
     world.ok(of_ca(root("r1")));
@@ -302,4 +305,33 @@ fn taint_and_revoke_upstream_root_removes_it() {
     assert_eq!(bundle(&world), ["r1!", "r2"]);
     world.ok(revoke());
     assert_eq!(bundle(&world), ["r2"]);
+}
+
+#[test]
+fn append_bundle_below_upstream_without_keys_holds_300_departments() {
+    // Two 2048-bit RSA keys for each of three nodes.
+    let published = |number: usize| BundleAuthority {
+        upstream: false,
+        der: vec![1; 294],
+        publisher: format!("/d/{}", number / 6),
+        ..key(&format!("{number:032}"))
+    };
+    let publish = |level, upstream: &[BundleAuthority], count| {
+        let mut world = World::new();
+        world.change_cluster(|cluster| cluster.feature_level = level);
+        world.ok(sync(1, upstream));
+        let authorities = (0..count).map(published).collect();
+        let outcome = world.run(Command::AppendBundle(AppendBundle { authorities }));
+        outcome.accepted().map(drop)
+    };
+    let (company, parent) = ([root("r")], [root("r"), key("k")]);
+    let level = BundleBounds::TOPMOST_LEVEL;
+    assert_eq!(publish(level, &company, 1_800), Ok(()));
+    for (level, upstream) in [(level - 1, &company[..]), (level, &parent[..])] {
+        assert_eq!(publish(level, upstream, 192), Ok(()));
+        assert_eq!(
+            publish(level, upstream, 193),
+            Err(Refusal::PublishedTooMuch)
+        );
+    }
 }

@@ -497,6 +497,7 @@ fn upstream_command() -> impl Strategy<Value = Command> {
             authorities,
             sequence,
             keep_missing,
+            key_changes: None,
         })
     })
 }
@@ -511,12 +512,12 @@ fn child_command() -> impl Strategy<Value = Command> {
         ..Child::default()
     });
     let ids = || prop::collection::vec("k[0-3]", 0..3);
-    let needed = prop::collection::vec("0[ab]", 0..2);
-    let told = (any::<bool>(), ids(), needed);
+    let cas = || prop::collection::vec("0[ab]", 0..2);
+    let told = (any::<bool>(), ids(), cas(), cas());
     prop_oneof![
-        3 => (child, told).prop_map(|(child, (reports_jwt_keys, jwt_key_ids, x509_key_ids))| {
+        3 => (child, told).prop_map(|(child, (reports_jwt_keys, jwt_key_ids, x509_key_ids, retired_x509_key_ids))| {
             let child = Some(child);
-            Command::NoteChild(NoteChild { child, reports_jwt_keys, jwt_key_ids, x509_key_ids })
+            Command::NoteChild(NoteChild { child, reports_jwt_keys, jwt_key_ids, x509_key_ids, retired_x509_key_ids })
         }),
         1 => prop::collection::vec(path(), 0..3)
             .prop_map(|unlisted| Command::PruneChildren(PruneChildren { unlisted })),

@@ -10,8 +10,10 @@ use chancery_agent::workload::attest::status::Ids;
 use chancery_agent::workload::http2_authority::Frames;
 use chancery_agent::workload::proof_tokens::check_audience;
 use chancery_agent::workload::validate::validate;
+use chancery_api::chancery::watch::v1::Update;
 use chancery_api::envoy::service::discovery::v3::DiscoveryRequest;
 use chancery_api::workload::ValidateJwtsvidRequest;
+use chancery_client::bundle_change::BundleVersion;
 use chancery_identity::bundle::{Bundle, JwtAuthority};
 use chancery_identity::id::TrustDomain;
 use prost::Message as _;
@@ -20,6 +22,7 @@ use prost::Message as _;
 pub const TARGETS: &[super::Target] = &[
     ("agent_config", agent_config),
     ("agent_state", agent_state),
+    ("bundle_change", bundle_change),
     ("x509pop_challenge", x509pop_challenge),
     ("docker_workload", docker_workload),
     ("plugin_output", plugin_output),
@@ -37,6 +40,25 @@ pub fn agent_config(data: &[u8]) {
     if let Err(problems) = parsers::config(text) {
         assert!(problems.starts_with("agent.toml: "));
         assert_eq!(parsers::config(text), Err(problems));
+    }
+}
+
+/// A change from a server is refused or gives the bundle with its digest. The change between any two
+/// bundles gives the second one.
+pub fn bundle_change(data: &[u8]) {
+    let Ok(update) = Update::decode(data) else {
+        return;
+    };
+    let mut versions = update.bundles.into_iter().map(BundleVersion::new);
+    let Some(old) = versions.next() else { return };
+    for change in update.bundle_changes {
+        let digest = change.digest.clone();
+        let changed = old.clone().with_change(change);
+        assert!(changed.is_none_or(|changed| changed.digest() == digest));
+    }
+    for new in versions {
+        let changed = old.clone().with_change(new.change_since(&old));
+        assert_eq!(changed.expect("the change fits").message(), new.message());
     }
 }
 

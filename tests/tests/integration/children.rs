@@ -1,6 +1,8 @@
 //! Downstream clusters: they receive the bundle, administrators can list them, and a retired one
 //! leaves no keys behind.
 
+mod many_keys;
+mod rebalance;
 mod stolen;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

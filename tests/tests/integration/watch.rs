@@ -57,7 +57,7 @@ fn position(update: &Update) -> SubscribeRequest {
     SubscribeRequest {
         feed_index: update.feed_index,
         holds: update.holds.clone(),
-        held: None,
+        ..SubscribeRequest::default()
     }
 }
 

@@ -12,7 +12,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_conditions::catalogue::authorities::UPSTREAM_BUNDLE_INCOMPLETE;
 use chancery_identity::bundle::{Bundle, JwtAuthority};
-use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
+use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Child};
 use chancery_raft_store::{ChangeKind, Directory};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::Instant;
@@ -260,12 +260,14 @@ fn keys_in_use_of(directory: &Directory, done_with: Option<&BTreeSet<String>>) -
         let needed = own.filter(|a| !done_with.contains(&a.id));
         needed.map(|a| a.id.clone()).collect()
     });
+    let retired = done_with.into_iter().flatten().take(Child::KEYS_MAX);
     let roots = directory.federation().authorities_of(AuthorityKind::X509);
     let roots = roots.iter().filter(|root| root.upstream);
     KeysInUse {
         root_ids: roots.map(|root| root.id.clone()).collect(),
         jwt_key_ids: ids.into_iter().collect(),
         x509_key_ids: cas.unwrap_or_default(),
+        retired_x509_key_ids: retired.cloned().collect(),
     }
 }
 

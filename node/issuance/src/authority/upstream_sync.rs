@@ -19,6 +19,7 @@ pub(super) fn sync_command(
         authorities: records(bundle, level),
         sequence: bundle.sequence,
         keep_missing: upstream.is_ca() && level >= SyncUpstream::KEEPS_OTHERS_LEVEL,
+        key_changes: None,
     };
     if !command.keep_missing {
         return Some(command);

@@ -15,7 +15,7 @@ use chancery_identity::bundle::{Bundle, JwtAuthority};
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
 use chancery_identity::x509_svid::{Profile, Purpose, VerifyError, read_validity, verify_chain};
-use chancery_raft_store::command::{Command, SyncUpstream};
+use chancery_raft_store::command::{Command, KeyChanges, SyncUpstream};
 use chancery_raft_store::model::AuthorityKind;
 use chancery_raft_store::{Directory, Refusal};
 use rustls_pki_types::CertificateDer;
@@ -37,6 +37,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// After this many failures the upstream counts as unavailable from this node.
 const AWAY_AFTER: u32 = 4;
+/// How often the changes of the upstream's bundle are proposed before the whole bundle is.
+const CHANGES_TRIED_MAX: usize = 3;
 
 /// The upstream CA and this node's tasks for it. Cheap to clone.
 #[derive(Clone)]
@@ -282,11 +284,30 @@ impl UpstreamTasks {
             return Ok(());
         };
         let before = upstream_roots(&state.local());
-        let outcome = state.propose(Command::SyncUpstream(command)).await?;
-        outcome.accepted().map_err(UpstreamTaskError::Refused)?;
+        propose_sync(state, command).await?;
         log_distrusted(&before, &upstream_roots(&state.local()));
         Ok(())
     }
+}
+
+/// Proposes only the keys that change, if every member supports that. Such a command is refused if
+/// this cluster's bundle changes at the same time.
+async fn propose_sync(state: &StateHandle, whole: SyncUpstream) -> Result<(), UpstreamTaskError> {
+    let propose = |command| async move {
+        let outcome = state.propose(Command::SyncUpstream(command)).await?;
+        let accepted = outcome.accepted();
+        accepted.map(drop).map_err(UpstreamTaskError::Refused)
+    };
+    if state.local().cluster().feature_level >= KeyChanges::FEATURE_LEVEL {
+        for _ in 0..CHANGES_TRIED_MAX {
+            let changes = state.local().upstream_changes(&whole);
+            match propose(changes).await {
+                Err(UpstreamTaskError::Refused(Refusal::Conflict)) => {}
+                proposed => return proposed,
+            }
+        }
+    }
+    propose(whole).await
 }
 
 /// The roots of the upstream CA in the trust bundle, and whether they are tainted.

@@ -31,6 +31,9 @@ pub const CALL_LIMIT: Duration = Duration::from_secs(10);
 /// Metadata key with the id of the calling cluster in calls of SPIRE's methods. SPIRE servers
 /// ignore it.
 pub const CLUSTER_METADATA: &str = "chancery-cluster";
+/// Metadata key with which a caller that publishes a key asks for a response without the keys of
+/// the trust bundle. SPIRE servers ignore it.
+pub const OMIT_KEYS_METADATA: &str = "chancery-omit-keys";
 
 /// Configuration of the upstream CA.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,6 +135,8 @@ pub struct KeysInUse {
     /// Subject key ids of CAs that sign, will sign, or have signed SVIDs that may be in use. Empty
     /// if this is not known yet.
     pub x509_key_ids: Vec<String>,
+    /// Subject key ids of CAs that will never sign again, and whose SVIDs have no holders.
+    pub retired_x509_key_ids: Vec<String>,
     /// Subject key ids of the upstream's roots that this cluster has recorded.
     pub root_ids: Vec<String>,
 }

@@ -66,9 +66,9 @@ pub(in crate::service) enum BundleError {
     /// A JWT authority is invalid.
     #[error("unable to parse JWT authority: {0}")]
     Jwt(AuthoritiesError),
-    /// The bundle is larger than [`BUNDLE_BYTES_MAX`].
-    #[error("larger than {BUNDLE_BYTES_MAX} bytes")]
-    TooLarge,
+    /// The bundle has more than this many bytes.
+    #[error("larger than {0} bytes")]
+    TooLarge(usize),
 }
 
 impl From<AuthorityError> for AuthoritiesError {
@@ -85,6 +85,14 @@ impl From<AuthorityError> for AuthoritiesError {
 /// Validates the bundle of another trust domain.
 pub(in crate::service) fn federated(
     message: &types::Bundle,
+) -> Result<FederatedBundle, BundleError> {
+    federated_within(message, BUNDLE_BYTES_MAX)
+}
+
+/// The same with another limit of its size.
+pub(in crate::service) fn federated_within(
+    message: &types::Bundle,
+    bytes_max: usize,
 ) -> Result<FederatedBundle, BundleError> {
     let trust_domain =
         TrustDomain::parse_name_or_id(&message.trust_domain).map_err(BundleError::TrustDomain)?;
@@ -110,8 +118,8 @@ pub(in crate::service) fn federated(
         refresh_hint: message.refresh_hint,
         sequence_number: message.sequence_number,
     };
-    if bundle.encoded_len() > BUNDLE_BYTES_MAX {
-        return Err(BundleError::TooLarge);
+    if bundle.encoded_len() > bytes_max {
+        return Err(BundleError::TooLarge(bytes_max));
     }
     Ok(bundle)
 }

@@ -262,7 +262,10 @@ fn federated_too_large_bundle_is_error() {
     // The maximum number of keys and roots, each of maximum size.
     bundle.jwt_authorities = vec![bundle.jwt_authorities[0].clone(); KEYS_MAX];
     bundle.x509_authorities[0].asn1 = certificate().repeat(KEYS_MAX);
-    assert_eq!(federated(&bundle), Err(BundleError::TooLarge));
+    assert_eq!(
+        federated(&bundle),
+        Err(BundleError::TooLarge(BUNDLE_BYTES_MAX))
+    );
     let mut bundle = given();
     bundle.jwt_authorities[0].key_id = "x".repeat(256);
     assert_eq!(

@@ -26,6 +26,7 @@ pub(super) struct ChildReport {
     child: Child,
     jwt_key_ids: Vec<String>,
     x509_key_ids: Vec<String>,
+    retired_x509_key_ids: Vec<String>,
     root_ids: Vec<String>,
 }
 
@@ -48,6 +49,7 @@ impl ChildReport {
         for (what, ids) in [
             ("JWT keys", &request.jwt_key_ids),
             ("CAs", &request.x509_key_ids),
+            ("retired CAs", &request.retired_x509_key_ids),
             ("roots", &request.root_ids),
         ] {
             let (count, max) = (ids.len(), Child::KEYS_MAX);
@@ -74,6 +76,7 @@ impl ChildReport {
             },
             jwt_key_ids: request.jwt_key_ids,
             x509_key_ids: request.x509_key_ids,
+            retired_x509_key_ids: request.retired_x509_key_ids,
             root_ids: request.root_ids,
         })
     }
@@ -129,9 +132,18 @@ impl ChildReport {
 
     /// Whether the report changes which of the CA certificates are still in use.
     fn changes_cas(&self, directory: &Directory, now: i64) -> bool {
-        let needed = &self.x509_key_ids;
+        let (needed, retired) = (&self.x509_key_ids, self.retired_cas(directory));
         let mut cas = directory.downstream_cas();
-        !needed.is_empty() && cas.any(|ca| ca.needs_release_change(&self.child, needed, now))
+        !needed.is_empty()
+            && cas.any(|ca| ca.needs_release_change(&self.child, needed, retired, now))
+    }
+
+    /// The CAs that the cluster has retired, once every member can record them.
+    fn retired_cas(&self, directory: &Directory) -> &[String] {
+        match directory.cluster().feature_level >= NoteChild::RETIRED_CAS_LEVEL {
+            true => &self.retired_x509_key_ids,
+            false => &[],
+        }
     }
 
     /// The command that records the report.
@@ -143,6 +155,11 @@ impl ChildReport {
             reports_jwt_keys: drops_keys,
             jwt_key_ids: if drops_keys {
                 self.jwt_key_ids.clone()
+            } else {
+                Vec::new()
+            },
+            retired_x509_key_ids: if cas {
+                self.retired_cas(directory).to_vec()
             } else {
                 Vec::new()
             },
@@ -216,13 +233,11 @@ mod tests {
 
     fn request() -> AttachRequest {
         AttachRequest {
-            audit_checkpoints: Vec::new(),
             cluster_id: CLUSTER.into(),
             name: "payments".into(),
             version: "1".into(),
             jwt_key_ids: vec!["k".into()],
-            x509_key_ids: Vec::new(),
-            root_ids: Vec::new(),
+            ..AttachRequest::default()
         }
     }
 
@@ -247,6 +262,7 @@ mod tests {
         assert!(refused(&|r| r.jwt_key_ids = vec!["k".into(); 4097]).contains("4097"));
         assert!(refused(&|r| r.jwt_key_ids = vec!["k".repeat(256)]).contains("255"));
         assert!(refused(&|r| r.x509_key_ids = vec![String::new()]).contains("CAs"));
+        assert!(refused(&|r| r.retired_x509_key_ids = vec![String::new()]).contains("retired"));
         assert!(refused(&|r| r.root_ids = vec![String::new()]).contains("roots"));
         let report = ChildReport::new("/nested", request()).unwrap();
         let other = AttachRequest {

@@ -91,16 +91,21 @@ fn cause(child: &Child, directory: &Directory) -> String {
 /// Publishers, and all of them together, that have nine tenths of the keys that they may have.
 fn near_key_limit(directory: &Directory, now: i64) -> Vec<(String, String)> {
     let cluster = directory.cluster();
-    let bounds = match BundleBounds::at(cluster.feature_level) {
-        bounds if cluster.upstream.is_some() => bounds.below_upstream(),
-        bounds => bounds,
-    };
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    let keys = directory.federation().authorities();
-    for key in keys.filter(|key| key.is_published_key() && !key.is_spent(now)) {
+    let keys = || directory.federation().authorities().map(|key| &**key);
+    let bounds = BundleBounds::of(cluster, keys());
+    let (mut counts, mut bytes) = (BTreeMap::<&str, usize>::new(), 0);
+    for key in keys().filter(|key| key.is_published_key() && !key.is_spent(now)) {
         *counts.entry(&key.publisher).or_default() += 1;
+        bytes += key.bytes();
     }
-    let total = ("", counts.values().sum::<usize>(), bounds.published);
+    // Large RSA keys reach the limit of bytes first.
+    let count: usize = counts.values().sum();
+    let fitting = (bounds.published_bytes * count).checked_div(bytes);
+    let total = (
+        "",
+        count,
+        bounds.published.min(fitting.unwrap_or(usize::MAX)),
+    );
     let each = counts
         .iter()
         .map(|(path, n)| (*path, *n, bounds.published_by_one));
@@ -187,5 +192,25 @@ mod tests {
             subject == "/a" && cause.contains("15 of at most 16"),
             "{cause}"
         );
+    }
+
+    #[test]
+    fn near_key_limit_large_keys_reports_how_many_fit() {
+        let mut directory = Directory::default();
+        // Feature level 0 allows 512 KiB.
+        for sequence in 0..9_u64 {
+            let key = BundleAuthority {
+                kind: AuthorityKind::Jwt.into(),
+                der: vec![0; 52_428],
+                publisher: "/a".into(),
+                expires_at: 1_000,
+                ..BundleAuthority::default()
+            };
+            assert_eq!(near_key_limit(&directory, 0), []);
+            let row = sequence.to_be_bytes();
+            put(&mut directory, Table::BundleAuthorities, &row, &key);
+        }
+        let near = near_key_limit(&directory, 0);
+        assert!(near[0].1.contains("9 of at most 10"), "{near:?}");
     }
 }

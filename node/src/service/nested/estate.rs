@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::department::v1 as api;
 use chancery_api::chancery::department::v1::estate_server::Estate;
+use chancery_client::bundle_change::SentBundles;
 use chancery_conditions::Scoped;
 use chancery_conditions::catalogue::departments::DEPARTMENT_BUNDLE_REFUSED;
 use chancery_department::estate::{self, BUNDLE_BYTES_MAX, Bundles};
@@ -25,20 +26,26 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::child_clusters::ChildStream;
-use super::{FIRST_REQUEST_TIMEOUT, STALE_LIMIT_MIN};
+use super::{FIRST_REQUEST_TIMEOUT, STALE_LIMIT_MIN, rebalanced};
 use crate::service::bundle::convert;
 use crate::service::gate::CallAuthorization;
+use crate::service::rebalance::RebalanceTimer;
 use crate::service::{Context, actor, permit};
 
 /// How often a stream is checked, and how often it may read a report or repeat a write.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Changes within this time are sent together.
 const BATCH_WINDOW: Duration = Duration::from_millis(20);
+/// Largest bundle in the estate. That of a topmost cluster has up to 1 MiB of keys, and their encoding.
+const ESTATE_BUNDLE_BYTES_MAX: usize = 2 << 20;
 
 /// Converts the bundles of the estate.
 pub fn bundles(issuer: Issuer) -> Bundles {
     Bundles {
-        parse: |message| convert::federated(message).map_err(|error| error.to_string()),
+        parse: |message| {
+            convert::federated_within(message, ESTATE_BUNDLE_BYTES_MAX)
+                .map_err(|error| error.to_string())
+        },
         message: |bundle| convert::federated_message(bundle, None),
         own: Arc::new(move || convert::own_message(&issuer.bundle(), None)),
     }
@@ -64,12 +71,15 @@ impl Estate for EstateService {
         let mut requests = request.into_inner();
         let first = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, requests.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no first request"))??;
+        let mut first = first.unwrap_or_default();
         context.state.ensure_latest().await?;
         let mut stream = EstateStream {
             changes: context.child_clusters.estate_changes(),
             counted: context.child_clusters.open_estate(&path)?,
             bundles: bundles(context.issuer.clone()),
             leaving: leaving.unwrap_or_default(),
+            rebalance: context.rebalance.timer(),
+            sent_bundles: first.held_bundles.take().map(SentBundles::new),
             context,
             authorization,
             actor,
@@ -81,7 +91,7 @@ impl Estate for EstateService {
             read_from: Instant::now(),
             write_from: Instant::now(),
         };
-        stream.take(first.unwrap_or_default());
+        stream.take(first);
         let responses = futures::stream::try_unfold(stream, |mut stream| async {
             Ok(stream.next().await?.map(|response| (response, stream)))
         });
@@ -97,8 +107,12 @@ struct EstateStream {
     authorization: CallAuthorization,
     actor: Actor,
     leaving: Leaving,
+    rebalance: RebalanceTimer,
     requests: Streaming<api::AttachRequest>,
+    /// The last response, with whole bundles.
     sent: Option<api::AttachResponse>,
+    /// `None` if the cluster does not understand changes of bundles.
+    sent_bundles: Option<SentBundles>,
     /// The last report, until it is recorded.
     health: Option<ChildHealth>,
     /// The last bundle of an isolated department.
@@ -116,7 +130,11 @@ impl EstateStream {
         loop {
             let response = self.response().await?;
             if self.sent.as_ref() != Some(&response) {
-                return Ok(Some(self.sent.insert(response).clone()));
+                let mut response = self.sent.insert(response).clone();
+                if let Some(sent) = &mut self.sent_bundles {
+                    response.bundle_changes = sent.send(&mut response.bundles);
+                }
+                return Ok(Some(response));
             }
             self.record().await;
             let (requests, read_from) = (&mut self.requests, self.read_from);
@@ -126,6 +144,7 @@ impl EstateStream {
             };
             tokio::select! {
                 () = self.leaving.told() => return Err(Status::unavailable("this node closes the connection; attach again")),
+                () = self.rebalance.expired() => return Err(rebalanced()),
                 changed = self.changes.changed() => {
                     changed.map_err(|_| Status::unavailable("this node is shutting down"))?;
                     tokio::time::sleep(BATCH_WINDOW).await;
@@ -150,8 +169,10 @@ impl EstateStream {
                 "this node has no quorum; attach to another node",
             ));
         }
-        let (bundles, path, own) = (&self.bundles, self.counted.path(), (self.bundles.own)());
-        let read = |directory: &Directory| estate::response(directory, bundles, own.as_ref(), path);
+        let own = self.context.own_bundle.current();
+        let own = own.as_ref().map(|own| own.version.message());
+        let (bundles, path) = (&self.bundles, self.counted.path());
+        let read = |directory: &Directory| estate::response(directory, bundles, own, path);
         let response = self.authorization.read(read).await;
         response.map_err(|_| {
             Status::unavailable("the caller's authorization has changed; attach again")

@@ -1,11 +1,11 @@
 //! `chancery.nested.v1.Nested`: a downstream cluster stays attached to this one. It reports its
-//! identity and its JWT keys, and receives the trust bundle whenever that changes.
+//! identity and its JWT keys, and receives the trust bundle and then its changes.
 //!
 //! Reports are recorded in the background and only if they differ from the recorded state, or after
 //! five minutes. Bundles come from this node's local state, so a change of leader or a lost quorum
 //! does not interrupt a stream. A stream ends when that state is too old, when the connection
-//! closes, or when the caller's entry or certificate no longer authorizes it. It never ends with a
-//! denial: the gate returns that when the cluster attaches again.
+//! closes, after another node has returned, or when the caller's entry or certificate no longer
+//! authorizes it. It never ends with a denial: the gate returns that when the cluster attaches again.
 
 mod child_clusters;
 mod child_report;
@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use chancery_api::chancery::nested::v1 as api;
 use chancery_api::chancery::nested::v1::nested_server::Nested;
+use chancery_api::chancery::watch::v1::HeldBundles;
 use chancery_base::environment::Stopwatch;
 use chancery_conditions::catalogue::authorities::DOWNSTREAM_NOT_RECORDED;
-use chancery_identity::bundle::Bundle;
 use chancery_raft_store::command::{Actor, Command, Outcome, SyncUpstream};
 use chancery_raft_store::{Directory, Refusal};
 use chancery_transport::Leaving;
@@ -36,8 +36,9 @@ use self::child_clusters::ChildStream;
 use self::child_report::ChildReport;
 pub(super) use self::child_report::cluster_of;
 use super::Context;
-use super::bundle::convert;
+use super::bundle::own::OwnBundle;
 use super::gate::CallAuthorization;
+use super::rebalance::RebalanceTimer;
 
 /// Time for the cluster to send its first report.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,9 +86,10 @@ impl Nested for NestedService {
         let first = first.map_err(|_| {
             Status::deadline_exceeded(format!("no request within {FIRST_REQUEST_TIMEOUT:?}"))
         })??;
-        let first = first.ok_or_else(|| {
+        let mut first = first.ok_or_else(|| {
             Status::invalid_argument("the stream was closed before the first request")
         })?;
+        let held_bundles = first.held_bundles.take();
         let report = ChildReport::new(&path, first)?;
         let began = Stopwatch::start();
         self.context.state.ensure_fresh().await?;
@@ -106,8 +108,10 @@ impl Nested for NestedService {
             authorization,
             actor,
             leaving: leaving.unwrap_or_default(),
+            rebalance: self.context.rebalance.timer(),
             requests,
             report,
+            held_bundles,
             sent: None,
             began,
             is_confirmed,
@@ -133,10 +137,13 @@ struct Attachment {
     authorization: CallAuthorization,
     actor: Actor,
     leaving: Leaving,
+    rebalance: RebalanceTimer,
     requests: Streaming<api::AttachRequest>,
     report: ChildReport,
+    /// The bundle that the cluster had when it attached; `None` if it does not understand changes.
+    held_bundles: Option<HeldBundles>,
     /// The last bundle that the cluster received.
-    sent: Option<Arc<Bundle>>,
+    sent: Option<Arc<OwnBundle>>,
     began: Stopwatch,
     /// A quorum has confirmed this node's state since the stream began.
     is_confirmed: bool,
@@ -168,6 +175,7 @@ impl Attachment {
                 () = self.leaving.told() => {
                     return Err(Status::unavailable("this node closes the connection; attach again"));
                 }
+                () = self.rebalance.expired() => return Err(rebalanced()),
                 changed = self.changes.changed() => {
                     changed.map_err(|_| Status::unavailable("this node is shutting down; attach to another node"))?;
                     tokio::time::sleep(BATCH_WINDOW).await;
@@ -211,17 +219,21 @@ impl Attachment {
     /// The bundle, if it has changed or was confirmed since it was last sent.
     fn bundle(&mut self) -> Option<api::AttachResponse> {
         let age = self.context.state.age();
-        if !self.is_confirmed && age.is_some_and(|age| age < self.began.elapsed()) {
-            (self.is_confirmed, self.sent) = (true, None);
-        }
-        let bundle = self.context.issuer.bundle();
-        if self.sent.as_ref() == Some(&bundle) {
+        let is_newly_confirmed =
+            !self.is_confirmed && age.is_some_and(|age| age < self.began.elapsed());
+        self.is_confirmed |= is_newly_confirmed;
+        let own = self.context.own_bundle.current()?;
+        let sent = self.sent.replace(Arc::clone(&own));
+        if !is_newly_confirmed && sent.as_ref().is_some_and(|sent| sent.is_same(&own)) {
             return None;
         }
-        let message = convert::own_message(&bundle, None)?;
-        self.sent = Some(bundle);
+        let before = self.held_bundles.as_ref().and_then(|held| {
+            let is_held = held.digests.iter().any(|d| d == own.version.digest());
+            sent.as_ref().or(is_held.then_some(&own))
+        });
         Some(api::AttachResponse {
-            bundle: Some(message),
+            bundle: before.is_none().then(|| own.version.message().clone()),
+            bundle_change: before.map(|before| own.change_since(before)),
             confirmed: Some(self.is_confirmed),
         })
     }
@@ -273,6 +285,10 @@ impl Attachment {
         }
         self.record_from = Instant::now() + RECORD_RETRY;
     }
+}
+
+fn rebalanced() -> Status {
+    Status::unavailable("another node has become available; attach again")
 }
 
 /// Reads the next request, not before `from`.

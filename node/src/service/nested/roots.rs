@@ -1,6 +1,6 @@
 //! Which roots of the trust bundle a downstream cluster has.
 //!
-//! A cluster receives the whole bundle each time. So if it has a root, it has every earlier one,
+//! A cluster always has a whole version of the bundle. So if it has a root, it has every earlier one,
 //! and its record needs only the insertion sequence of its newest root.
 
 use chancery_issuance::issue::BACKDATE_SECONDS;

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use chancery_api::chancery::watch::v1 as api;
 use chancery_api::spire::api::types;
-use chancery_identity::bundle::{Bundle, X509Authority};
+use chancery_client::bundle_change::BundleVersion;
+use chancery_identity::bundle::X509Authority;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Entry, FederatedBundle};
 use prost::Message;
 
 use crate::service::bundle::convert as bundles;
+use crate::service::bundle::own::OwnBundle;
 use crate::service::entry::convert as entries;
 use crate::service::page::{self, PAGE_BYTES_MAX};
 
@@ -37,6 +39,28 @@ const MASK: types::EntryMask = types::EntryMask {
     additional_attributes: true,
 };
 
+/// How an agent receives bundles.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BundleForm {
+    /// The whole bundle after each change.
+    Whole,
+    /// The whole bundle once, and then its changes.
+    Changes,
+    /// Not at all.
+    None,
+}
+
+impl BundleForm {
+    /// The form that the first request of a stream asks for.
+    pub(super) fn of(first: &api::SubscribeRequest) -> Self {
+        match (first.without_bundles, first.accepts_bundle_changes) {
+            (true, _) => Self::None,
+            (false, true) => Self::Changes,
+            (false, false) => Self::Whole,
+        }
+    }
+}
+
 /// What an agent should have. Shares the registry's records.
 pub(super) struct AgentState {
     /// Index of the last applied log entry.
@@ -50,7 +74,7 @@ pub(super) struct AgentState {
     /// Seconds over which all agents replace the SVIDs of a tainted authority.
     renewal_seconds: i64,
     /// Bundle of the cluster's own trust domain; `None` before it has a root.
-    own: Option<Arc<Bundle>>,
+    own: Option<Arc<OwnBundle>>,
 }
 
 impl AgentState {
@@ -77,8 +101,13 @@ impl AgentState {
         }
     }
 
-    pub(super) fn with_bundle(mut self, bundle: Arc<Bundle>) -> Self {
-        self.own = bundles::has_root(&bundle).then_some(bundle);
+    pub(super) fn with_bundle(mut self, bundle: Option<Arc<OwnBundle>>) -> Self {
+        self.own = bundle;
+        self
+    }
+
+    pub(super) fn without_bundles(mut self) -> Self {
+        (self.own, self.federated) = (None, Vec::new());
         self
     }
 
@@ -110,8 +139,8 @@ impl AgentState {
         for bundle in &self.federated {
             field(&bundle.encode_to_vec());
         }
-        if let Some(own) = self.own_message() {
-            field(&own.encode_to_vec());
+        if let Some(own) = &self.own {
+            field(own.version.digest());
         }
         field(b"nodes");
         for node in &self.nodes {
@@ -120,14 +149,40 @@ impl AgentState {
         context.finish().as_ref().to_vec()
     }
 
-    fn own_message(&self) -> Option<types::Bundle> {
-        bundles::own_message(self.own.as_deref()?, None)
+    /// The part of an update that brings the agent's bundles from `before` to this state.
+    fn bundles_since(&self, before: Option<&Self>, form: BundleForm, now: i64) -> api::Update {
+        let old = before.map_or(&[][..], |before| &before.federated);
+        let (changed, removed_bundles) = diff(old, &self.federated, |b| &b.trust_domain);
+        let mut update = api::Update {
+            removed_bundles,
+            ..api::Update::default()
+        };
+        let version = |bundle| BundleVersion::new(bundles::federated_message(bundle, None));
+        for new in changed {
+            match old.iter().find(|old| old.trust_domain == new.trust_domain) {
+                Some(old) if form == BundleForm::Changes => {
+                    let change = version(new).change_since(&version(old));
+                    update.bundle_changes.push(change);
+                }
+                _ => update.bundles.push(bundles::federated_message(new, None)),
+            }
+        }
+        let Some(own) = &self.own else { return update };
+        match before.and_then(|before| before.own.as_ref()) {
+            Some(old) if old.is_same(own) => return update,
+            Some(old) if form == BundleForm::Changes => {
+                update.bundle_changes.push(own.change_since(old));
+            }
+            _ => update.bundles.push(own.version.message().clone()),
+        }
+        update.renewals = self.renewals(now);
+        update
     }
 
     /// When agents should replace the SVIDs of tainted authorities, starting at `now` (Unix
     /// seconds).
     fn renewals(&self, now: i64) -> Vec<api::RenewalWindow> {
-        let roots = self.own.iter().flat_map(|own| &own.x509_authorities);
+        let roots = self.own.iter().flat_map(|own| &own.bundle.x509_authorities);
         let tainted = roots.filter(|root| root.is_tainted());
         let window = |root: &X509Authority| api::RenewalWindow {
             authority_id: root.authority_id(),
@@ -144,24 +199,16 @@ impl AgentState {
         &self,
         trust_domain: &TrustDomain,
         before: Option<&Self>,
+        form: BundleForm,
         now: i64,
     ) -> Vec<api::Update> {
         let nothing: &[Arc<Entry>] = &[];
         let old = before.map_or(nothing, |before| &before.entries);
         let (changed, removed) = diff(old, &self.entries, |entry| &entry.id);
-        let old = before.map_or(&[][..], |before| &before.federated);
-        let (federated, removed_bundles) = diff(old, &self.federated, |b| &b.trust_domain);
         let mut tail = api::Update {
             removed_entries: removed,
-            removed_bundles,
-            ..api::Update::default()
+            ..self.bundles_since(before, form, now)
         };
-        let new = federated.into_iter();
-        tail.bundles = new.map(|b| bundles::federated_message(b, None)).collect();
-        if before.is_none_or(|before| before.own != self.own) {
-            tail.bundles.extend(self.own_message());
-            tail.renewals = self.renewals(now);
-        }
         if before.is_none_or(|before| before.nodes != self.nodes) {
             tail.nodes.clone_from(&self.nodes);
         }
@@ -232,6 +279,9 @@ fn diff<'a, T: PartialEq>(
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use chancery_identity::bundle::Bundle;
+    use chancery_raft_store::model::BundleJwtKey;
+
     use super::*;
 
     fn entry(id: &str, revision_number: i64) -> Arc<Entry> {
@@ -256,7 +306,38 @@ mod tests {
     }
 
     fn updates(new: &AgentState, old: Option<&AgentState>) -> Vec<api::Update> {
-        new.updates_since(&TrustDomain::parse("example.org").unwrap(), old, 1_000)
+        new.updates_since(
+            &TrustDomain::parse("example.org").unwrap(),
+            old,
+            BundleForm::Changes,
+            1_000,
+        )
+    }
+
+    #[test]
+    fn bundles_since_changed_federated_bundle_is_whole_only_for_older_agents() {
+        let with_keys = |ids: &[&str]| {
+            let key = |id: &&str| BundleJwtKey {
+                key_id: (*id).into(),
+                ..BundleJwtKey::default()
+            };
+            let bundle = FederatedBundle {
+                trust_domain: "other.org".into(),
+                jwt_authorities: ids.iter().map(key).collect(),
+                ..FederatedBundle::default()
+            };
+            AgentState {
+                federated: vec![Arc::new(bundle)],
+                ..state(Vec::new())
+            }
+        };
+        let (old, new) = (with_keys(&["a", "b"]), with_keys(&["a", "b", "c"]));
+        let update = new.bundles_since(Some(&old), BundleForm::Changes, 0);
+        let added = update.bundle_changes[0].added.as_ref().unwrap();
+        assert_eq!((added.jwt_authorities.len(), update.bundles.len()), (1, 0));
+        let update = new.bundles_since(Some(&old), BundleForm::Whole, 0);
+        assert_eq!(update.bundles[0].jwt_authorities.len(), 3);
+        assert!(update.bundle_changes.is_empty());
     }
 
     #[test]
@@ -318,14 +399,15 @@ mod tests {
             let mut bundle = Bundle::new(TrustDomain::parse("example.org").unwrap());
             let root = X509Authority::new(der.clone(), tainted).unwrap();
             bundle.x509_authorities.push(root);
-            state(Vec::new()).with_bundle(Arc::new(bundle))
+            state(Vec::new()).with_bundle(OwnBundle::new(Arc::new(bundle)).map(Arc::new))
         };
         let (good, tainted) = (with(false), with(true));
         assert!(updates(&good, None)[0].renewals.is_empty());
         let [update] = &updates(&tainted, Some(&good))[..] else {
             panic!("one message")
         };
-        assert!(update.bundles[0].x509_authorities[0].tainted);
+        let added = update.bundle_changes[0].added.as_ref().unwrap();
+        assert!(added.x509_authorities[0].tainted);
         let window = &update.renewals[0];
         assert_eq!((window.not_before, window.not_after), (1_000, 1_007));
         assert!(updates(&tainted, Some(&tainted)).is_empty());

@@ -8,9 +8,9 @@
 //! An agent that is still ahead then has seen writes that the cluster has lost, and receives
 //! everything.
 //!
-//! A stream ends with its connection, which nodes close from time to time; the agent opens the next
-//! one at any node. A stream never ends with a denial: the gate returns that when the agent opens
-//! the next stream.
+//! A stream ends with its connection, which nodes close from time to time, and after another node
+//! has returned; the agent opens the next one at any node. A stream never ends with a denial: the
+//! gate returns that when the agent opens the next stream.
 
 mod agent_state;
 mod wait_agents;
@@ -27,13 +27,14 @@ use chancery_transport::Leaving;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use self::agent_state::AgentState;
+use self::agent_state::{AgentState, BundleForm};
 pub(crate) use self::wait_agents::AgentsKnown;
 pub(super) use self::wait_agents::{requested_wait, wait_for_agents};
 pub use self::watchers::Watches;
 use self::watchers::{OpenStream, Watcher};
 use super::Context;
 use super::gate::CallAuthorization;
+use super::rebalance::RebalanceTimer;
 
 /// Time for the agent to send its first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,6 +102,8 @@ impl Watch for WatchService {
             agent_path,
             authorization,
             leaving,
+            rebalance: self.context.rebalance.timer(),
+            bundle_form: BundleForm::of(&first),
             requests,
             first: Some(first),
             agent_state: None,
@@ -122,6 +125,8 @@ struct Subscription {
     agent_path: String,
     authorization: CallAuthorization,
     leaving: Leaving,
+    rebalance: RebalanceTimer,
+    bundle_form: BundleForm,
     requests: Streaming<api::SubscribeRequest>,
     /// The first request, until it is answered.
     first: Option<api::SubscribeRequest>,
@@ -136,7 +141,7 @@ impl Subscription {
         &self.stream.watcher
     }
 
-    /// The next update; `None` if the agent has disconnected or the connection closes.
+    /// The next update; `None` if the agent has disconnected, or is to open another stream.
     async fn next(&mut self) -> Result<Option<api::Update>, Status> {
         loop {
             if let Some(part) = self.parts.pop_front() {
@@ -151,6 +156,7 @@ impl Subscription {
                     return Err(Status::unavailable("this node closes the stream; open one at another node"));
                 }
                 () = self.leaving.told() => return Ok(None),
+                () = self.rebalance.expired() => return Ok(None),
                 () = self.stream.watcher.changed.notified() => self.refresh().await?,
                 request = self.requests.message() => match request {
                     Ok(Some(request)) => {
@@ -174,7 +180,10 @@ impl Subscription {
         let now = read.await.map_err(|_| {
             Status::unavailable("the agent's authorization has changed; open a new stream")
         })?;
-        let now = now.with_bundle(self.context.issuer.bundle());
+        let now = match self.bundle_form {
+            BundleForm::None => now.without_bundles(),
+            _ => now.with_bundle(self.context.own_bundle.current()),
+        };
         let now = now.with_renewal_window(self.context.renewal_window());
         let trust_domain = self.context.issuer.trust_domain();
         let clock = self.context.state.consensus().clock();
@@ -190,7 +199,12 @@ impl Subscription {
                 [update].into()
             }
             _ => now
-                .updates_since(trust_domain, self.agent_state.as_ref(), clock)
+                .updates_since(
+                    trust_domain,
+                    self.agent_state.as_ref(),
+                    self.bundle_form,
+                    clock,
+                )
                 .into(),
         };
         self.watcher()

@@ -1,5 +1,7 @@
 //! Departments with clusters of their own.
 
+mod revocation;
+
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixStream;
 
@@ -286,8 +288,8 @@ async fn attach_with_a_foreign_bundle_is_a_condition_until_the_stream_ends() -> 
     let mut bundle = chancery_tests::documents::bundle(&node.admin_socket).await?;
     bundle.trust_domain = "shop.example.org".into();
     let report = AttachRequest {
-        clusters: Vec::new(),
         bundle: Some(bundle),
+        ..AttachRequest::default()
     };
     let reports = futures::stream::iter([report]).chain(futures::stream::pending());
     let stream = EstateClient::new(channel).attach(reports).await?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
 use chancery_api::spire::api::server::bundle::v1::{
-    PublishJwtAuthorityRequest, PublishWitAuthorityRequest,
+    GetBundleRequest, PublishJwtAuthorityRequest, PublishWitAuthorityRequest,
 };
 use chancery_api::spire::api::server::svid::v1::NewDownstreamX509caRequest;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
@@ -13,10 +13,12 @@ use chancery_client::attest::{get_bundle, own_bundle};
 use chancery_client::servers::is_from_server;
 use chancery_client::tls::is_stranger;
 use chancery_identity::bundle::JwtAuthority;
-use tonic::{Code, Status};
+use tonic::metadata::MetadataValue;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
 
 use super::Parent;
-use crate::upstream::{CALL_LIMIT, Minted, UpstreamError};
+use crate::upstream::{CALL_LIMIT, Minted, OMIT_KEYS_METADATA, UpstreamError};
 
 /// Time limit for publishing a key, as in SPIRE.
 const PUBLISH_LIMIT: Duration = Duration::from_secs(5);
@@ -25,7 +27,7 @@ const PUBLISH_LIMIT: Duration = Duration::from_secs(5);
 pub(super) async fn reach(parent: &Parent) -> Result<(), UpstreamError> {
     within(CALL_LIMIT, async {
         let servers = parent.identity.servers().await?;
-        let bundle = servers.call(get_bundle).await;
+        let bundle = servers.call(get_roots).await;
         bundle.map(drop).map_err(|status| refused(parent, &status))
     })
     .await
@@ -78,7 +80,7 @@ pub(super) async fn publish_jwt_key(
             }),
         };
         let published = servers.call(|channel| {
-            let request = parent.request(asked.clone());
+            let request = omit_keys(parent.request(asked.clone()));
             async move {
                 let mut client = BundleClient::new(channel);
                 client.publish_jwt_authority(request).await
@@ -109,7 +111,7 @@ pub(super) async fn publish_wit_key(
             }),
         };
         let published = servers.call(|channel| {
-            let request = parent.request(asked.clone());
+            let request = omit_keys(parent.request(asked.clone()));
             async move {
                 match BundleClient::new(channel)
                     .publish_wit_authority(request)
@@ -123,6 +125,25 @@ pub(super) async fn publish_wit_key(
         published.await.map_err(|status| refused(parent, &status))
     })
     .await
+}
+
+/// Requests the trust bundle without its JWT and WIT keys, of which there may be thousands.
+pub(super) async fn get_roots(channel: Channel) -> Result<types::Bundle, Status> {
+    let request = GetBundleRequest {
+        output_mask: Some(types::BundleMask {
+            x509_authorities: true,
+            ..types::BundleMask::default()
+        }),
+    };
+    let bundle = BundleClient::new(channel).get_bundle(request).await?;
+    Ok(bundle.into_inner())
+}
+
+/// The keys of the bundle arrive on the stream, so the response does not need them.
+fn omit_keys<T>(mut request: Request<T>) -> Request<T> {
+    let yes = MetadataValue::from_static("true");
+    request.metadata_mut().insert(OMIT_KEYS_METADATA, yes);
+    request
 }
 
 async fn within<T>(

@@ -8,6 +8,7 @@ use chancery_api::chancery::nested::v1::{AttachRequest, AttachResponse};
 use chancery_api::spire::api::types;
 use chancery_base::environment;
 use chancery_client::attest::{get_bundle, own_bundle};
+use chancery_client::bundle_change::ReceivedBundles;
 use chancery_client::servers::{Address, Backoff, Servers, is_from_server};
 use chancery_identity::bundle::Bundle;
 use tokio::sync::{mpsc, watch};
@@ -54,6 +55,7 @@ pub(super) async fn follow(
             sequence: (parent.local_cluster)().upstream_sequence,
             ..News::default()
         },
+        received: ReceivedBundles::default(),
         heard_at: Instant::now(),
         reported_checkpoints: Vec::new(),
     };
@@ -65,6 +67,8 @@ struct Follower<'a> {
     keys_in_use: watch::Receiver<KeysInUse>,
     bundles: mpsc::Sender<Bundle>,
     news: News,
+    /// The bundle as a stream sent it. Changes refer to it, also those of the next stream.
+    received: ReceivedBundles,
     heard_at: Instant,
     reported_checkpoints: Vec<Checkpoint>,
 }
@@ -152,7 +156,11 @@ impl Follower<'_> {
             tokio::time::interval_at(Instant::now() + CHECKPOINTS_INTERVAL, CHECKPOINTS_INTERVAL);
         loop {
             if let Some(answer) = answer.take() {
-                let bundle = answer.bundle.unwrap_or_default();
+                let mut bundles = Vec::from_iter(answer.bundle);
+                let changes = Vec::from_iter(answer.bundle_change);
+                let received = self.received.receive(&mut bundles, changes);
+                received.map_err(Status::unavailable)?;
+                let bundle = bundles.pop().unwrap_or_default();
                 if let Err(end) = self.hand_on(&bundle, answer.confirmed).await {
                     return Ok(end);
                 }
@@ -195,12 +203,19 @@ impl Follower<'_> {
             version: self.parent.version.clone(),
             jwt_key_ids: keys_in_use.jwt_key_ids,
             x509_key_ids: keys_in_use.x509_key_ids,
+            retired_x509_key_ids: keys_in_use.retired_x509_key_ids,
             root_ids: keys_in_use.root_ids,
+            held_bundles: None,
         }
     }
 
     async fn attach(&mut self, servers: &Servers) -> Result<(Attached, Address), Status> {
-        let report = self.report();
+        let trust_domain = self.parent.trust_domain.as_str();
+        self.received.retain(|name| name == trust_domain);
+        let report = AttachRequest {
+            held_bundles: Some(self.received.held()),
+            ..self.report()
+        };
         servers.open(|channel| open(channel, report.clone())).await
     }
 

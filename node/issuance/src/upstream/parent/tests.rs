@@ -190,7 +190,7 @@ fn vouching(key_id: &str) -> KeysInUse {
     KeysInUse {
         jwt_key_ids: vec![key_id.to_owned()],
         x509_key_ids: vec!["ca".to_owned()],
-        root_ids: Vec::new(),
+        ..KeysInUse::default()
     }
 }
 

@@ -6,15 +6,17 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use chancery_api::chancery::watch::v1::HeldAuthorities;
 use chancery_api::spire::api::server::agent::v1 as api;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::types;
 use chancery_base::environment;
 use chancery_client::attest::x509pop::{Files, Holder};
-use chancery_client::attest::{self, AttestError, get_bundle, own_bundle};
+use chancery_client::attest::{self, AttestError, own_bundle};
 use chancery_client::credentials::{self, Svid};
 use chancery_client::servers::{self, Backoff, Servers};
 use chancery_client::state::{Kept, Keys, State, Store};
@@ -24,12 +26,14 @@ use chancery_conditions::catalogue::authorities::PARENT_IDENTITY_NOT_STORED;
 use chancery_identity::bundle::X509Authority;
 use chancery_identity::x509_svid::{Purpose, VerifyError, read_validity, verify_chain};
 use rustls_pki_types::CertificateDer;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
-use super::super::call::trouble;
+use super::super::call::{get_roots, trouble};
 use super::super::{Enrolment, ReadLocalCluster};
+use super::held::{self, Held};
 use super::{Keeper, entry, tls};
 use crate::upstream::{Proof, UpstreamError};
 
@@ -51,7 +55,7 @@ pub(super) struct Direct {
     store: Store,
     local_cluster: ReadLocalCluster,
     /// The upstream servers, called as an agent.
-    servers: Servers,
+    servers: Arc<Servers>,
     agent: Option<State>,
     /// The stored state is older than `agent`.
     is_unsaved: bool,
@@ -67,6 +71,9 @@ pub(super) struct Direct {
     tainted: BTreeSet<String>,
     /// SVID of the downstream entry.
     svid: Option<Svid>,
+    /// Key identifiers of the issuers of the entry's last SVID, which is used until there is another.
+    svid_issuers: Vec<String>,
+    held: watch::Sender<Held>,
     /// The servers refused something: they may not know this agent any more.
     is_doubted: bool,
     doubted_at: Option<Instant>,
@@ -89,7 +96,7 @@ impl Direct {
         let store = Store::open(dir, Keys::Disk).map_err(unusable)?;
         let nobody_yet = Some(keeper.trust(Vec::new()));
         Ok(Self {
-            servers: keeper.servers.as_nobody(nobody_yet).map_err(tls)?,
+            servers: Arc::new(keeper.servers.as_nobody(nobody_yet).map_err(tls)?),
             keeper,
             trust_bundle,
             proof,
@@ -102,6 +109,8 @@ impl Direct {
             roots: None,
             tainted: BTreeSet::new(),
             svid: None,
+            svid_issuers: Vec::new(),
+            held: watch::Sender::new(None),
             is_doubted: false,
             doubted_at: None,
             bundle_sequence: 0,
@@ -109,14 +118,22 @@ impl Direct {
         })
     }
 
-    /// Attests and renews what is due. Never returns.
-    pub(super) async fn keep(mut self) {
+    /// Keeps the SVIDs current, and reports their authorities. Never returns.
+    pub(super) async fn keep(self) {
+        let reports = held::report(Arc::clone(&self.servers), self.held.subscribe());
+        tokio::join!(self.keep_svids(), reports);
+    }
+
+    /// Attests and renews what is due.
+    async fn keep_svids(mut self) {
         let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
         if let Err(trouble) = self.load_agent() {
             self.keeper.failed(trouble);
         }
         loop {
-            let pause = match self.check().await {
+            let checked = self.check().await;
+            self.publish_held();
+            let pause = match checked {
                 Ok(()) => {
                     self.keeper.succeeded();
                     backoff.reset();
@@ -137,6 +154,21 @@ impl Direct {
                 }
             }
         }
+    }
+
+    fn publish_held(&self) {
+        let held = self.agent.as_ref().map(|agent| {
+            let issuers = agent.svid.issuers().chain(self.svid_issuers.clone());
+            let key_ids = BTreeSet::from_iter(issuers).into_iter().collect();
+            HeldAuthorities { key_ids }
+        });
+        self.held
+            .send_if_modified(|last| std::mem::replace(last, held.clone()) != held);
+    }
+
+    /// Call it before an SVID is requested. A report in the meantime would not have its authority.
+    fn pause_reports(&self) {
+        self.held.send_replace(None);
     }
 
     /// Continues as the agent of an earlier run.
@@ -219,7 +251,7 @@ impl Direct {
         roots: Vec<Vec<u8>>,
     ) -> Result<Result<types::Bundle, Status>, UpstreamError> {
         let servers = self.servers.as_nobody(Some(self.keeper.trust(roots)));
-        Ok(servers.map_err(tls)?.call(get_bundle).await)
+        Ok(servers.map_err(tls)?.call(get_roots).await)
     }
 
     fn doubt_agent(&mut self) {
@@ -267,6 +299,7 @@ impl Direct {
     }
 
     async fn renew(&self, agent: &State) -> Result<State, Status> {
+        self.pause_reports();
         let requested = credentials::generate().map_err(|e| Status::internal(e.to_string()))?;
         let request = api::RenewAgentRequest {
             params: Some(api::AgentX509svidParams {
@@ -304,6 +337,7 @@ impl Direct {
     }
 
     async fn attest_once(&mut self) -> Result<(), UpstreamError> {
+        self.pause_reports();
         let roots = match &self.roots {
             Some(roots) => roots.clone(),
             None => self.configured_roots()?,
@@ -408,9 +442,9 @@ impl Direct {
         PARENT_IDENTITY_NOT_STORED.set("", cause);
     }
 
-    /// Requests the upstream's trust bundle and trusts it from now on.
+    /// Requests the upstream's roots and trusts them from now on.
     async fn fetch_bundle(&mut self) -> Result<(), UpstreamError> {
-        let bundle = self.servers.call(get_bundle).await;
+        let bundle = self.servers.call(get_roots).await;
         self.adopt_bundle(&bundle.map_err(|status| trouble(&status))?)
     }
 
@@ -444,10 +478,12 @@ impl Direct {
         let Some(agent) = &self.agent else {
             return Ok(());
         };
+        self.pause_reports();
         let svid = entry::sign(&self.servers, &agent.svid.id).await?;
         let roots = agent.roots.clone();
         self.keeper
             .authenticate(&svid.id, svid.expires_at, &identity(&svid), roots)?;
+        self.svid_issuers = svid.issuers().collect();
         self.svid = Some(svid);
         Ok(())
     }

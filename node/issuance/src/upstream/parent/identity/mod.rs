@@ -6,6 +6,7 @@
 mod agent;
 mod direct;
 mod entry;
+mod held;
 
 use std::fmt;
 use std::path::PathBuf;

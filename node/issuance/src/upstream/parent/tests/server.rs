@@ -347,7 +347,7 @@ fn attach(
             let message = frame(
                 &AttachResponse {
                     bundle,
-                    confirmed: None,
+                    ..AttachResponse::default()
                 }
                 .encode_to_vec(),
             );

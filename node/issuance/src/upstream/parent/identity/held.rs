@@ -1,0 +1,109 @@
+//! Reports to the parent which authorities signed this node's SVIDs, as `chancery-agent` does.
+//!
+//! Without these reports the parent counts the node as a holder until the SVIDs expire, and cannot
+//! revoke their root before that. A lost report has the same effect, so failures are only retried.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chancery_api::chancery::watch::v1::watch_client::WatchClient;
+use chancery_api::chancery::watch::v1::{HeldAuthorities, SubscribeRequest, Update};
+use chancery_base::environment;
+use chancery_client::servers::{Backoff, Servers};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Status, Streaming};
+
+/// Range of the first pause after a stream has ended, and longest pause.
+const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+/// A stream that lasted this long resets the pauses.
+const STABLE_STREAM: Duration = Duration::from_secs(5);
+/// Pause if the parent is SPIRE, or does not accept this node's agent SVID.
+const REFUSED_PAUSE: Duration = Duration::from_secs(600);
+
+/// What to report. `None` while the node has no agent SVID, or requests an SVID whose authority it
+/// does not know yet.
+pub(super) type Held = Option<HeldAuthorities>;
+
+/// An open stream, with its first update.
+type Opened = (mpsc::Sender<SubscribeRequest>, Streaming<Update>, Update);
+
+/// Reports each change of `held`, until its sender is dropped. `servers` must authenticate as the
+/// node's agent.
+pub(super) async fn report(servers: Arc<Servers>, mut held: watch::Receiver<Held>) {
+    let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
+    let mut identities = servers.identities();
+    while held.wait_for(Option::is_some).await.is_ok() {
+        identities.mark_unchanged();
+        let began = Instant::now();
+        let report_and_pause = async {
+            let ended = report_on_stream(&servers, &mut held).await;
+            let why = ended.message();
+            tracing::debug!(why, "the stream of reports to the parent has ended");
+            if began.elapsed() > STABLE_STREAM {
+                backoff.reset();
+            }
+            let pause = match ended.code() {
+                Code::Unimplemented | Code::PermissionDenied => REFUSED_PAUSE,
+                _ => backoff.next(environment::fraction()),
+            };
+            tokio::time::sleep(pause).await;
+        };
+        tokio::select! {
+            () = report_and_pause => {}
+            // Streams of the old SVID are refused soon.
+            _ = identities.changed() => {}
+        }
+    }
+}
+
+/// Keeps one stream, and returns why it ended.
+async fn report_on_stream(servers: &Servers, held: &mut watch::Receiver<Held>) -> Status {
+    let ((requests, mut updates, first), _) = match servers.open(open).await {
+        Ok(opened) => opened,
+        Err(status) => return status,
+    };
+    let mut feed_index = first.feed_index;
+    loop {
+        let request = SubscribeRequest {
+            feed_index,
+            held: held.borrow_and_update().clone(),
+            ..SubscribeRequest::default()
+        };
+        if requests.send(request).await.is_err() {
+            return ended();
+        }
+        tokio::select! {
+            // Updates are acknowledged, because `entry create -wait` waits for that.
+            update = updates.message() => match update {
+                Ok(Some(update)) => feed_index = update.feed_index,
+                Ok(None) => return ended(),
+                Err(status) => return status,
+            },
+            changed = held.changed() => if changed.is_err() {
+                return ended();
+            },
+        }
+    }
+}
+
+async fn open(channel: Channel) -> Result<Opened, Status> {
+    let (requests, outgoing) = mpsc::channel(1);
+    let first = SubscribeRequest {
+        without_bundles: true,
+        ..SubscribeRequest::default()
+    };
+    requests.send(first).await.map_err(|_| ended())?;
+    let mut client = WatchClient::new(channel);
+    let updates = client.subscribe(ReceiverStream::new(outgoing)).await?;
+    let mut updates = updates.into_inner();
+    let first = updates.message().await?.ok_or_else(ended)?;
+    Ok((requests, updates, first))
+}
+
+fn ended() -> Status {
+    Status::unavailable("the parent ended the stream")
+}
