@@ -141,6 +141,16 @@ const LEVEL_13: Sample = Sample {
     ..LEVEL_10
 };
 
+/// Like [`LEVEL_13`], with feature level 14.
+const LEVEL_14: Sample = Sample {
+    archive: "level-14.tar.gz",
+    peer: "127.0.0.1:19757",
+    cluster: "28c0259f-80c9-40fb-b359-447489d49e52",
+    applied: 30,
+    written: 1_798_352_317,
+    ..LEVEL_10
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -421,6 +431,12 @@ async fn server_run_level_13_data_and_backup_keep_departments_and_roles() -> any
     Ok(())
 }
 
+#[tokio::test]
+async fn server_run_level_14_data_and_backup_serve_all_entries() -> anyhow::Result<()> {
+    serves_all(&LEVEL_14).await?;
+    restores_all(&LEVEL_14).await
+}
+
 async fn restores_all(sample: &Sample) -> anyhow::Result<()> {
     let opened = Opened::unpack(sample)?;
     opened.restore()?;
@@ -543,6 +559,11 @@ async fn agent_run_level_13_state_keeps_identity() -> anyhow::Result<()> {
     agent_keeps_its_identity(&LEVEL_13).await
 }
 
+#[tokio::test]
+async fn agent_run_level_14_state_keeps_identity() -> anyhow::Result<()> {
+    agent_keeps_its_identity(&LEVEL_14).await
+}
+
 #[test]
 fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
     let mut archives = Vec::new();
@@ -558,6 +579,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_11.archive,
                 LEVEL_12.archive,
                 LEVEL_13.archive,
+                LEVEL_14.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,
