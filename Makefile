@@ -1,7 +1,7 @@
 # Every target first installs missing tools and libraries (scripts/setup), which takes a
 # fraction of a second when nothing is missing.
 
-.PHONY: help setup setup-build setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test is-root test-integrations test-long faults reliability sim planted bench cluster-bench compare token-rate scaling estate lint fmt clean
+.PHONY: help setup setup-build setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test is-root test-integrations test-long faults regions reliability sim planted bench cluster-bench compare estate token-rate scaling lint fmt clean
 
 # One feature set for every development build: cargo then builds nothing twice.
 # `faults` is among them, and never part of `make build`.
@@ -13,6 +13,7 @@ TESTED := $(DEV) --bins --tests
 RELEASE := -p chancery-node -p chancery-agent -p chancery-load -p chancery-tests
 # `make faults` and `make reliability` run servers as users do, without debug assertions, which could hide a fault.
 FAULTS := --profile faults -p chancery-node -p chancery-tests --features chancery-node/faults --bin chancery --bin chancery-faults
+REGION_SCENARIOS := near,agents,failover,links,leader
 # The installed programs.
 PROGRAMS := chancery chancery-agent chancery-load
 INSTALLED := $(addprefix --bin ,$(PROGRAMS))
@@ -86,6 +87,10 @@ reliability: setup ## a fixed number of rounds of every fault; resumes after an 
 faults: setup ## faults on real processes for a quarter of an hour; needs root (ARGS="--list": which)
 	@scripts/progress $(CARGO) build $(FAULTS)
 	@$$(scripts/bin-dir faults)/chancery-faults $(ARGS)
+
+regions: setup ## clusters with delay between regions, for ten minutes; needs root (ONLY=near,agents,failover,links,leader)
+	@scripts/progress $(CARGO) build $(FAULTS) -p chancery-agent --bin chancery-agent
+	@$$(scripts/bin-dir faults)/chancery-faults --regions $(or $(ONLY),$(REGION_SCENARIOS))
 
 sim: setup-build ## simulated clusters: SEED=n runs one again, SEEDS=n that many
 	@CHANCERY_SIM_SEED=$(SEED) CHANCERY_SIM_SEEDS=$(SEEDS) \

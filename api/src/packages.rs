@@ -77,6 +77,11 @@ pub mod chancery {
             tonic::include_proto!("chancery.peer.v1");
         }
     }
+    pub mod region {
+        pub mod v1 {
+            tonic::include_proto!("chancery.region.v1");
+        }
+    }
     pub mod signing {
         pub mod v1 {
             tonic::include_proto!("chancery.signing.v1");

@@ -40,6 +40,8 @@ pub(crate) struct Config {
     pub(crate) trust_domain: TrustDomain,
     /// `host:port` of nodes. A name may have several addresses.
     pub(crate) servers: Vec<String>,
+    /// The agent prefers nodes of this region.
+    pub(crate) region: Option<String>,
     /// How the first connection verifies the server.
     pub(crate) bootstrap: Bootstrap,
     /// Folder for the SVID, key and bundle, with mode 0700.

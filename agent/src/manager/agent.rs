@@ -164,6 +164,7 @@ impl Agent {
             config,
         };
         agent.become_known(&agent.state())?;
+        agent.servers.prefer_near(agent.config.region.clone());
         Ok(agent)
     }
 

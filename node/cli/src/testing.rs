@@ -345,6 +345,7 @@ pub fn cluster_status() -> StatusResponse {
         boot: 2,
         shortfall: String::new(),
         key_backend: "pkcs11".into(),
+        region: String::new(),
     };
     let authority = |kind: &str, id: &str, status: &str, backend: &str, node: &str| Authority {
         kind: kind.into(),
@@ -389,6 +390,7 @@ pub fn cluster_status() -> StatusResponse {
         issuance_mode: "direct".into(),
         authority_scope: "shared".into(),
         scope_left: Vec::new(),
+        leader_region: String::new(),
         upstream: None,
         outage_parts: [("freshness", 599), ("authority", 3_600)]
             .map(|(part, seconds)| OutagePart {

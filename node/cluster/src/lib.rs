@@ -25,6 +25,7 @@ pub mod peers;
 mod pieces;
 pub mod progress;
 pub mod propose;
+pub mod regions;
 mod report;
 mod rollback;
 mod round_trips;
@@ -70,6 +71,7 @@ use crate::disk::Disk;
 use departed::Contacts;
 use group_commit::GroupCommit;
 use peers::{PeerError, PeerTransport};
+use regions::Regions;
 use rollback::RollbackGuard;
 use time::VoterTime;
 use timers::Timers;
@@ -110,6 +112,7 @@ struct Inner {
     /// Each voter's clock minus this node's boot time, in milliseconds, from its last status.
     voters_clocks: Mutex<BTreeMap<u64, i64>>,
     contacts: Contacts,
+    regions: Regions,
 }
 
 /// Settings of a node's consensus.
@@ -130,6 +133,8 @@ pub struct Start {
     pub heartbeat: Duration,
     /// Shortest and longest election timeout.
     pub election: (Duration, Duration),
+    /// Region of this node, and preferred region of the leader.
+    pub regions: Regions,
     /// Log entries between snapshots.
     pub snapshot_after: u64,
     /// Log entries kept behind a snapshot, so that slightly late members need no snapshot.
@@ -298,6 +303,7 @@ impl Consensus {
             timers,
             voters_clocks: Mutex::default(),
             contacts,
+            regions: start.regions,
         };
         let consensus = Self {
             inner: Arc::new(inner),
@@ -568,12 +574,14 @@ impl Consensus {
         let target = {
             let metrics = self.inner.raft.metrics();
             let metrics = metrics.borrow_watched();
+            // In an idle cluster, the log of a voter that is down is as long as the others.
+            let last_answer = |id: &u64| metrics.heartbeat.as_ref()?.get(id).copied().flatten();
             metrics
                 .replication
                 .iter()
                 .flatten()
                 .filter(|(id, _)| **id != self.inner.me && heirs.contains(id))
-                .max_by_key(|(_, matched)| matched.map(|id| id.index))
+                .max_by_key(|(id, matched)| (matched.map(|last| last.index), last_answer(id)))
                 .map(|(id, _)| *id)
         };
         if let Some(target) = target {

@@ -332,6 +332,18 @@ impl Consensus {
         }
     }
 
+    /// The members whose log is close to that of this node, if it leads.
+    pub(super) fn caught_up(&self) -> BTreeSet<u64> {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let last = metrics.last_log_index.unwrap_or(0);
+        let members = metrics.replication.iter().flatten();
+        members
+            .filter(|(_, matched)| matched.is_some_and(|id| id.index + CAUGHT_UP >= last))
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
     fn plan_input(&self, members: &Members) -> PlanInput {
         let (wanted, founding) = {
             let registry = self.registry().read();
@@ -350,17 +362,10 @@ impl Consensus {
             )
         };
         let reachable = members.seen_within(super::status::SEEN_WITHIN);
+        let caught_up = self.caught_up();
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
-        let last = metrics.last_log_index.unwrap_or(0);
-        let caught_up = metrics
-            .replication
-            .iter()
-            .flatten()
-            .filter(|(_, matched)| matched.is_some_and(|id| id.index + CAUGHT_UP >= last))
-            .map(|(id, _)| *id)
-            .collect();
         PlanInput {
             me: self.me(),
             members: wanted,

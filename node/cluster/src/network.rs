@@ -219,6 +219,12 @@ impl RaftNetworkV2<Types> for Link {
         req: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        // openraft calls every voter, but the message does not name the successor: each receiver
+        // would start an election. The others need no notice, because a lease does not hold against
+        // the successor's request for votes.
+        if *req.to_node_id() != self.to {
+            return Ok(Ok(()));
+        }
         let message = convert::transfer_request(self.network.target(self.to), &req);
         let answer = self
             .network

@@ -18,6 +18,7 @@ use chancery_base::errors::chain;
 use chancery_transport::{ConnectError, PeerTls};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
+use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use super::catch_up::StateChunks;
@@ -30,6 +31,9 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// Log entries or proposals of more bytes than this use the connection for bulk data.
 const SMALL_BYTES_MAX: usize = 64 << 10;
+
+/// Interval and time limit of the calls that keep the connection for Raft open.
+const KEEP_OPEN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Metadata key of a refusal: the caller was removed from the cluster.
 pub(super) const REMOVED: &str = "chancery-removed";
@@ -211,6 +215,8 @@ pub struct GrpcPeers {
     tls: PeerTls,
     pins: PeerKeys,
     channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
+    /// When the next call that keeps the connection for Raft open is due.
+    keep_open_at: Mutex<BTreeMap<u64, Instant>>,
 }
 
 impl GrpcPeers {
@@ -220,6 +226,7 @@ impl GrpcPeers {
             tls,
             pins,
             channels: Mutex::new(BTreeMap::new()),
+            keep_open_at: Mutex::default(),
         }
     }
 
@@ -276,6 +283,33 @@ impl GrpcPeers {
             }
             other => other,
         })
+    }
+
+    /// Repeats a status request on the connection for Raft now and then. Followers use that
+    /// connection to each other only after the leader has failed, and opening it then would delay
+    /// the election by two round trips.
+    fn keep_raft_open(&self, node: u64, request: wire::NodeStatusRequest) {
+        let now = Instant::now();
+        let mut due = self
+            .keep_open_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        due.retain(|_, at| *at > now);
+        if due.contains_key(&node) {
+            return;
+        }
+        due.insert(node, now + KEEP_OPEN_INTERVAL);
+        drop(due);
+        if let Ok(mut client) = self.control_for(node, Purpose::Raft) {
+            let request = wire::NodeStatusRequest {
+                with_conditions: false,
+                ..request
+            };
+            // The status request itself reports failures.
+            tokio::spawn(async move {
+                let _ = tokio::time::timeout(KEEP_OPEN_INTERVAL, client.node_status(request)).await;
+            });
+        }
     }
 
     fn control(&self, node: u64) -> Result<ControlClient<Channel>, PeerError> {
@@ -434,8 +468,12 @@ impl PeerTransport for GrpcPeers {
         m: wire::NodeStatusRequest,
         timeout: Duration,
     ) -> Result<wire::NodeStatusResponse, PeerError> {
-        self.call(to, timeout, self.control(to)?.node_status(m))
-            .await
+        // A member that is down gets no second connection.
+        let answer = self
+            .call(to, timeout, self.control(to)?.node_status(m.clone()))
+            .await?;
+        self.keep_raft_open(to, m);
+        Ok(answer)
     }
 
     async fn hand_over(

@@ -141,6 +141,7 @@ impl Members {
                 boot: member.boot,
                 shortfall: status.map_or_else(String::new, |s| s.shortfall.clone()),
                 key_backend: status.map_or_else(String::new, |s| s.key_backend.clone()),
+                region: self.region_of(id),
             });
         }
         let authorities = AuthorityKind::ALL
@@ -196,6 +197,12 @@ impl Members {
             scope_left: Vec::new(),
             upstream: None,
             conditions: Vec::new(),
+            leader_region: consensus
+                .inner
+                .regions
+                .of_leader
+                .clone()
+                .unwrap_or_default(),
         }
     }
 }

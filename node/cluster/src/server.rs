@@ -446,11 +446,15 @@ impl Control for PeerServer {
             .note_address(from, boot, &request.get_ref().peer_address);
         let with_conditions = request.get_ref().with_conditions;
         let conditions = with_conditions.then(|| self.status.conditions()).flatten();
+        let regions = &self.consensus.inner.regions;
         Ok(Response::new(wire::NodeStatusResponse {
             has_conditions: conditions.is_some(),
             conditions: conditions.unwrap_or_default(),
             addresses: self.pins.addresses(),
             contacts: self.consensus.contacts(),
+            region: regions.own.clone().unwrap_or_default(),
+            leader_region: regions.of_leader.clone().unwrap_or_default(),
+            disk_stalled: self.consensus.disk().is_stalled(),
             ..self.status.node_status()
         }))
     }

@@ -290,6 +290,16 @@ impl Members {
             .cloned()
     }
 
+    /// The region that a member reported last; empty if it has none or has not answered yet.
+    pub(super) fn region_of(&self, id: u64) -> String {
+        if id == self.consensus.me() {
+            return self.consensus.inner.regions.own.clone().unwrap_or_default();
+        }
+        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.get(&id)
+            .map_or_else(String::new, |s| s.status.region.clone())
+    }
+
     /// Members that answered within `limit`, and this node.
     pub fn seen_within(&self, limit: Duration) -> Vec<u64> {
         let now = self.consensus.clock().boottime();

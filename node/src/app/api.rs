@@ -7,6 +7,7 @@ use chancery_api::chancery::access::v1::sign_ins_server::SignInsServer;
 use chancery_api::chancery::cluster::v1::cluster_server::ClusterServer;
 use chancery_api::chancery::kubernetes::v1::kubernetes_server::KubernetesServer;
 use chancery_api::chancery::oidc::v1::oidc_server::OidcServer;
+use chancery_api::chancery::region::v1::region_server::RegionServer;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
 use chancery_issuance::authority::{ManualRotation, UpstreamTasks};
 use chancery_sign_in::Verifier;
@@ -30,6 +31,7 @@ use crate::service::access::{RolesService, SignInsService};
 use crate::service::cluster::ClusterService;
 use crate::service::kubernetes::KubernetesService;
 use crate::service::oidc::OidcService;
+use crate::service::region::RegionService;
 use crate::service::{self, gate::LocalGate};
 
 /// Services of the agent port and the admin socket, with the authorization in front of both.
@@ -111,11 +113,13 @@ impl Api {
             parts.cluster.state.clone(),
             parts.config.kubernetes.registrars.clone(),
         );
+        let region = RegionService::new(parts.config.region.clone());
         service::all(context, process)
             .with(ClusterServer::new(cluster))
             .with(HealthServer::new(health))
             .with(KubernetesServer::new(kubernetes))
             .with(OidcServer::new(oidc))
+            .with(RegionServer::new(region))
     }
 
     /// The port accepts connections once the server has an SVID.

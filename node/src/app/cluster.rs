@@ -8,6 +8,7 @@ use chancery_cluster::disk;
 use chancery_cluster::left_behind::{LeftBehind, left_behind};
 use chancery_cluster::peer_keys::PeerKeys;
 use chancery_cluster::peers::GrpcPeers;
+use chancery_cluster::regions::Regions;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_cluster::{Barriers, Consensus, ConsensusError, Proposer, Start};
@@ -65,6 +66,10 @@ impl Cluster {
             clock: Arc::clone(&host.clock),
             heartbeat: config.raft.heartbeat(),
             election: config.raft.election(),
+            regions: Regions {
+                own: config.region.clone(),
+                of_leader: config.cluster.leader_region.clone(),
+            },
             snapshot_after: u64::from(config.raft.snapshot_after_entries),
             keep_after_snapshot: u64::from(config.raft.entries_kept_after_snapshot),
         };
@@ -107,12 +112,15 @@ impl Cluster {
             .context("consensus panicked while starting")??)
     }
 
-    /// Changes the membership while this node leads, and looks for members that moved. The returned
-    /// task ends if the cluster was restored or recovered without this node. Needs the peer port.
+    /// Changes the membership while this node leads, keeps the leader in its region, and looks for
+    /// members that moved. The returned task ends if the cluster was restored or recovered without
+    /// this node. Needs the peer port.
     pub(super) fn follow_membership(&self, host: &Host, node: &Node) -> JoinHandle<LeftBehind> {
         let consensus = self.consensus.clone();
         host.consensus_runtime
             .spawn(consensus.drive_membership(self.members.clone()));
+        host.consensus_runtime
+            .spawn(self.members.clone().keep_leader_in_region());
         host.consensus_runtime
             .spawn(self.finder.clone().search(node.plan.peers.clone()));
         host.consensus_runtime.spawn(left_behind(

@@ -4,7 +4,7 @@
 use chancery_api::METHODS;
 
 /// Path prefixes of the implemented services.
-const SERVICES: [&str; 20] = [
+const SERVICES: [&str; 21] = [
     "/chancery.access.v1.",
     "/chancery.audit.v1.Audit/",
     "/chancery.backup.v1.",
@@ -17,6 +17,7 @@ const SERVICES: [&str; 20] = [
     "/chancery.nested.v1.",
     "/chancery.kubernetes.v1.",
     "/chancery.oidc.v1.",
+    "/chancery.region.v1.",
     "/chancery.signing.v1.",
     "/chancery.swarm.v1.Minter/",
     "/chancery.swarm.v1.Revocations/",

@@ -159,6 +159,7 @@ pub(super) const TABLE: &[Row] = &[
     row("/chancery.migrate.v1.Migration/ImportAgentBan", ADMIN_OR_LOCAL, All(Administer), Named, Changes),
     row("/chancery.nested.v1.Nested/Attach", DOWNSTREAM, Nothing, Caller, Reports),
     row("/chancery.oidc.v1.Oidc/GetDiscovery", LOCAL, All(View), Shared, Reads),
+    row("/chancery.region.v1.Region/GetRegion", ANYONE, Nothing, Shared, Reads),
     row("/chancery.signing.v1.Signing/BatchSignX509SVID", AGENT, Nothing, OwnEntries, Issues),
     row("/chancery.swarm.v1.Minter/Mint", ANYONE, Nothing, Proved, Issues),
     row("/chancery.swarm.v1.Minter/Renew", ANYONE, Nothing, Proved, Issues),

@@ -25,6 +25,8 @@ pub struct Config {
     pub trust_domain: TrustDomain,
     /// Directory of this node's state.
     pub data_dir: PathBuf,
+    /// Region of this node.
+    pub region: Option<String>,
     /// Lowest severity that is logged at the start.
     pub log_level: LogLevel,
     /// Format of the log.
@@ -135,6 +137,8 @@ pub struct Cluster {
     pub join_token_file: Option<PathBuf>,
     /// Whether this node is promoted to voter automatically.
     pub auto_promote: bool,
+    /// Preferred region of the leader.
+    pub leader_region: Option<String>,
 }
 
 /// Space on the disk of the data directory.
@@ -245,9 +249,9 @@ pub struct CaSubject {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RaftProfile {
-    /// Round trips of a few milliseconds at most.
+    /// Round trips of up to 300 ms, within and between regions.
     Lan,
-    /// Round trips of up to about a hundred milliseconds.
+    /// Longer round trips, and links that stall for seconds.
     Wan,
 }
 

@@ -49,6 +49,8 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     let trust_domain = trust_domain.and_then(|name| file.check("trust_domain", TrustDomain::parse(&name)));
     let data_dir = file.required("data_dir", path(),
         "Directory of this node's state. Created with mode 0700, with its parents. Only one process can use it at a time.");
+    let region = file.optional("region", text(63), "none",
+        "Name of the [region](regions.md) that this node is in. Agents with the same `region` prefer it.");
     let log_level = file.or("log_level", one_of(&["panic", "fatal", "error", "warn", "info", "debug", "trace"]), "\"info\"",
         "Lowest severity that is logged. Nothing is logged as `panic` or `fatal`, so these two silence the log.");
     let log_format = file.or("log_format", one_of(&["text", "json"]), "\"text\"",
@@ -85,7 +87,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     let cluster = cluster(file);
     let raft = Raft {
         profile: file.or("raft.profile", one_of(&["lan", "wan"]), "\"lan\"",
-            "Raft timers. `lan`: the leader sends a heartbeat every 250 ms, and the others elect a new leader 750 to 900 ms after the last one. `wan`: ten times as long. Must be the same on every node."),
+            "Raft timers. `lan`: the leader sends a heartbeat every 250 ms, and the others elect a new leader 750 to 900 ms after the last one. `wan`: ten times as long. `lan` also suits [voters in several regions](regions.md#latency-and-bandwidth). Must be the same on every node."),
         snapshot_after_entries: file.or("raft.snapshot_after_entries", integer(100, 10_000_000), "20000",
             "Number of log entries after which the next snapshot is taken."),
         entries_kept_after_snapshot: file.or("raft.entries_kept_after_snapshot", integer(0, 10_000_000), "5000",
@@ -143,6 +145,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     Some(Config {
         trust_domain: trust_domain?,
         data_dir: data_dir?,
+        region,
         log_level,
         log_format,
         log_file,
@@ -222,6 +225,8 @@ fn cluster(file: &mut ConfigFile) -> Cluster {
             "File with a token from `chancery cluster token`. Read only while this node belongs to no cluster."),
         auto_promote: file.or("cluster.auto_promote", boolean(), "true",
             "Promotes this node to a voter after it has joined and caught up, as soon as that gives an odd number of voters. `false`: it stays a learner until `chancery cluster promote`."),
+        leader_region: file.optional("cluster.leader_region", text(63), "none: any voter may lead",
+            "[Keeps the leader](regions.md#keep-the-leader-in-a-region) among the voters with this `region`, while one of them is healthy. Must be the same on every voter."),
     };
     let peers = &cluster.peers;
     for (at, peer) in peers.iter().enumerate() {

@@ -117,6 +117,7 @@ pub(super) const TABLE: &[Row] = &[
     free("/chancery.migrate.v1.Migration/ImportAgentBan"),
     free("/chancery.nested.v1.Nested/Attach"),
     free("/chancery.oidc.v1.Oidc/GetDiscovery"),
+    free("/chancery.region.v1.Region/GetRegion"),
     limited("/chancery.signing.v1.Signing/BatchSignX509SVID", Group::Certificates, "rejecting request due to certificate signing rate limiting"),
     free("/chancery.swarm.v1.Minter/Mint"),
     free("/chancery.swarm.v1.Minter/Renew"),

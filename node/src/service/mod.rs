@@ -34,6 +34,7 @@ pub mod oidc;
 pub mod page;
 mod propagation;
 mod rebalance;
+pub mod region;
 mod status;
 mod svid;
 mod swarm;

@@ -10,6 +10,7 @@ use chancery_cluster::absence::AbsentNode;
 use chancery_cluster::catch_up::{CatchUpError, OutdatedNode, catch_up};
 use chancery_cluster::disk::{Disk as RoomOnDisk, Margin};
 use chancery_cluster::peer_keys::PeerKeys;
+use chancery_cluster::regions::Regions;
 use chancery_cluster::server::PeerServer;
 use chancery_cluster::status::{Members, SelfStatus};
 use chancery_cluster::{Barriers, Consensus, Proposer, Start, Storage};
@@ -331,6 +332,7 @@ pub async fn start(boot: Boot, network: Network, observer: Observer) -> Result<S
         disk,
         heartbeat: Duration::from_millis(250),
         election: (Duration::from_millis(300), Duration::from_millis(450)),
+        regions: Regions::default(),
         snapshot_after: SNAPSHOT_AFTER,
         keep_after_snapshot: KEEP_AFTER_SNAPSHOT,
     };

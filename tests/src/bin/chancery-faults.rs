@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use chancery_tests::faults::regions::{self, Scenario};
 use chancery_tests::faults::{self, Extent, Plan, catalogue, lab, measures};
 use clap::Parser;
 
@@ -29,6 +30,9 @@ struct Args {
     /// Run only these faults, including ones outside the default set.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
+    /// Instead of faults, run these scenarios with regions that are far apart.
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["counts", "duration", "only"])]
+    regions: Vec<Scenario>,
     /// List the faults and exit.
     #[arg(long)]
     list: bool,
@@ -93,6 +97,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let result = match lab::inside() {
+        Some(dir) if !args.regions.is_empty() => run_regions(&args, &dir),
         Some(dir) => run(&args, &dir),
         None => Err(lab::enter()),
     };
@@ -160,6 +165,32 @@ fn run(args: &Args, dir: &Path) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::FAILURE);
     }
     say("faults: ok");
+    Ok(ExitCode::SUCCESS)
+}
+
+fn run_regions(args: &Args, dir: &Path) -> anyhow::Result<ExitCode> {
+    lab::Network::prepare()?;
+    let scenarios = async {
+        for scenario in &args.regions {
+            let said = |text: &str| say(&format!("{scenario:?}: {text}"));
+            regions::run(*scenario, dir, &said).await?;
+        }
+        Ok(())
+    };
+    let result = tokio::runtime::Runtime::new()?.block_on(async {
+        tokio::select! {
+            result = scenarios => result,
+            stopped = interrupted() => stopped.and(Err(anyhow::anyhow!("interrupted"))),
+        }
+    });
+    if args.keep || result.is_err() {
+        lab::keep(dir)?;
+        say(&format!("logs: {}", dir.display()));
+    } else {
+        std::fs::remove_dir_all(dir).with_context(|| format!("cannot remove {}", dir.display()))?;
+    }
+    result?;
+    say("regions: ok");
     Ok(ExitCode::SUCCESS)
 }
 

@@ -228,7 +228,8 @@ impl Drop for Cluster {
     }
 }
 
-fn hex(bytes: usize) -> anyhow::Result<String> {
+/// Random bytes in hex.
+pub(super) fn hex(bytes: usize) -> anyhow::Result<String> {
     use std::io::Read as _;
     let mut random = vec![0; bytes];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut random)?;

@@ -25,6 +25,7 @@ pub mod power;
 pub mod processes;
 pub mod random;
 pub mod record;
+pub mod regions;
 pub mod report;
 pub mod round;
 pub mod shaper;

@@ -23,7 +23,7 @@ use super::random::Random;
 /// Maximum number of queued packets of one node; more are dropped.
 const UNDER_WAY_MAX: usize = 2_000;
 /// Maximum packet size of a TUN device with the default MTU.
-const PACKET_BYTES_MAX: usize = 2_048;
+pub(super) const PACKET_BYTES_MAX: usize = 2_048;
 /// A round with fewer packets on a link does not count.
 const PACKETS_MIN: u64 = 50;
 
@@ -72,20 +72,32 @@ impl Shaped {
             devices: Arc::default(),
         }
     }
+}
 
-    /// Creates a device for a node in its namespace, without a route to it.
-    fn make(node: usize) -> anyhow::Result<AsyncDevice> {
-        let (name, space) = (device(node), Network::name(node));
-        let made = DeviceBuilder::new().name(&name).enable(false).build_async();
-        let made = made.context("cannot make a TUN device: is /dev/net/tun there?")?;
-        run("ip", &["link", "set", &name, "netns", &space])?;
-        run("ip", &["-n", &space, "link", "set", &name, "up"])?;
-        Ok(made)
-    }
+/// Creates a device for a node in its namespace, without a route to it.
+pub(super) fn make_device(node: usize) -> anyhow::Result<AsyncDevice> {
+    let (name, space) = (device(node), Network::name(node));
+    let made = DeviceBuilder::new().name(&name).enable(false).build_async();
+    let made = made.context("cannot make a TUN device: is /dev/net/tun there?")?;
+    run("ip", &["link", "set", &name, "netns", &space])?;
+    run("ip", &["-n", &space, "link", "set", &name, "up"])?;
+    Ok(made)
+}
+
+/// Sends the packets of `node` for `peer` to its device.
+pub(super) fn route(node: usize, peer: usize) -> anyhow::Result<()> {
+    let (to, source) = (Network::address(peer), Network::address(node));
+    let (to, source) = (format!("{to}/32"), source.to_string());
+    let route = ["route", "add", &to, "dev", &device(node), "src", &source];
+    run(
+        "ip",
+        &[&["-n", &Network::name(node)], route.as_slice()].concat(),
+    )
+    .map(drop)
 }
 
 /// Destination of an IPv4 packet.
-fn destination(packet: &[u8]) -> Option<Ipv4Addr> {
+pub(super) fn destination(packet: &[u8]) -> Option<Ipv4Addr> {
     let version = packet.first()? >> 4;
     let bytes: [u8; 4] = packet.get(16..20)?.try_into().ok()?;
     (version == 4).then(|| Ipv4Addr::from(bytes))
@@ -179,7 +191,7 @@ impl Injection for Shaped {
 
     async fn begin(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let nodes = cluster.nodes.len();
-        let made: anyhow::Result<Vec<_>> = (0..nodes).map(Self::make).collect();
+        let made: anyhow::Result<Vec<_>> = (0..nodes).map(make_device).collect();
         self.devices = Arc::new(made?);
         self.counts = Arc::new((0..nodes).map(|_| Counts::default()).collect());
         for node in 0..nodes {
@@ -191,13 +203,7 @@ impl Injection for Shaped {
         }
         for node in 0..nodes {
             for peer in (0..nodes).filter(|peer| *peer != node) {
-                let (to, source) = (Network::address(peer), Network::address(node));
-                let (to, source) = (format!("{to}/32"), source.to_string());
-                let route = ["route", "add", &to, "dev", &device(node), "src", &source];
-                run(
-                    "ip",
-                    &[&["-n", &Network::name(node)], route.as_slice()].concat(),
-                )?;
+                route(node, peer)?;
             }
         }
         Ok(())

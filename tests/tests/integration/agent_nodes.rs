@@ -1,7 +1,7 @@
 //! How Chancery's agent discovers nodes, attests to them and selects among them, with real
 //! processes.
 
-mod fleet;
+pub(crate) mod fleet;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ const CONTINUE: i32 = 18;
 const STOP: i32 = 19;
 
 /// Creates an entry for the processes of this user, with `agent` as parent.
-async fn serve_me(cluster: &Cluster, agent: &str) -> anyhow::Result<()> {
+pub(crate) async fn serve_me(cluster: &Cluster, agent: &str) -> anyhow::Result<()> {
     let mut entry = cluster.entry(agent, "/me");
     entry.selectors = vec![types::Selector {
         r#type: "unix".into(),
@@ -198,7 +198,7 @@ async fn agent_join_by_dns_name_with_mostly_dead_addresses_succeeds() -> anyhow:
 }
 
 /// JWT-SVID requests that a node has received.
-fn jwt_svid_calls(node: &Node) -> anyhow::Result<usize> {
+pub(crate) fn jwt_svid_calls(node: &Node) -> anyhow::Result<usize> {
     let calls =
         |series: &str| series.starts_with("chancery_rpc_total") && series.contains("/NewJWTSVID");
     Ok(node.metric(calls)? as usize)

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{bin_dir, text};
+use chancery_tests::cluster::{bin_dir, long, text};
 use chancery_tests::faults::history::{self, History, Model, Outcome};
 use chancery_tests::go;
 
@@ -158,5 +158,19 @@ fn faults_killed_harness_ends_its_nodes_and_next_run_removes_its_folder() -> any
         "{next:?}"
     );
     ensure!(!folder.exists(), "{} is still there", folder.display());
+    Ok(())
+}
+
+/// `make regions` prints the same figures for the build that users run.
+#[test]
+fn regions_with_delay_keep_calls_near_and_survive_losses() -> anyhow::Result<()> {
+    let scenarios = match long() {
+        true => "near,agents,failover,links,leader",
+        false => "near",
+    };
+    let mut program = Command::new(bin_dir()?.join("chancery-faults"));
+    let output = program.args(["--regions", scenarios]).output()?;
+    println!("{}", text(&output));
+    ensure!(output.status.success(), "{}", text(&output));
     Ok(())
 }

@@ -55,6 +55,7 @@ mod planted;
 mod platform;
 mod plugin_host;
 mod postgres;
+mod regions;
 mod runbooks;
 mod samples;
 mod service_manager;

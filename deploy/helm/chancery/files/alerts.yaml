@@ -96,6 +96,22 @@ groups:
           summary: "A change of members is recorded, but not complete."
           description: "Wait until the member has caught up, and make sure that the voters answer."
           runbook_url: docs/runbooks/change-members.md#errors
+      - alert: ChanceryLeaderOutsideRegion
+        expr: max by (job) (chancery_condition{name="leader_outside_region"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader is not in `cluster.leader_region`, and cannot hand over to a voter there."
+          description: "Repair the voters of that region, or correct `region` and `cluster.leader_region`."
+          runbook_url: docs/regions.md#keep-the-leader-in-a-region
+      - alert: ChanceryLeaderRegionDiffers
+        expr: max by (job) (chancery_condition{name="leader_region_differs"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Members have different values of `cluster.leader_region`, so the leader may stay in another region."
+          description: "Set the same value on every voter, and restart them one after the other."
+          runbook_url: docs/regions.md#keep-the-leader-in-a-region
       - alert: ChanceryClockWrong
         expr: max by (job) (chancery_condition{name="clock_wrong"}) == 1
         for: 5m

@@ -1,18 +1,21 @@
 //! Selects the node for each call, from the results of earlier calls. Clock and random numbers are
 //! parameters.
 //!
-//! Of two random nodes, the less busy one receives the call, if the difference is clear. A node
-//! that failed is excluded for a time that grows with each failure. Then a single call probes
-//! whether it works again.
+//! Of two random [preferred](preference) nodes, the less busy one receives the call, if the
+//! difference is clear. A node that failed is excluded for a time that grows with each failure.
+//! Then a single call probes whether it works again.
+
+mod preference;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+pub(super) use self::preference::{Location, NEAR, Preference};
 use super::Address;
 
-/// Shorter latencies count as equal, so that the network distance of healthy nodes does not matter.
+/// Shorter latencies count as equal, so that healthy nodes share the calls evenly.
 const LATENCY_FLOOR: Duration = Duration::from_millis(50);
 /// The weight of a measured latency halves after this time, so that a slow node is tried again.
 const LATENCY_HALF_LIFE: Duration = Duration::from_secs(5);
@@ -53,6 +56,9 @@ struct Node {
     exclusion: Option<(Exclusion, Instant)>,
     /// Whether a probe is in progress.
     has_probe: bool,
+    location: Option<Location>,
+    /// Set until the first attempt to locate the node has ended.
+    unlocated_since: Option<Instant>,
 }
 
 impl Node {
@@ -65,6 +71,8 @@ impl Node {
             failures: 0,
             exclusion: None,
             has_probe: false,
+            location: None,
+            unlocated_since: Some(now),
         }
     }
 
@@ -116,6 +124,7 @@ pub(super) enum Outcome {
 pub(super) struct Balancer {
     nodes: BTreeMap<Address, Node>,
     hedge_budget: f64,
+    preference: Preference,
 }
 
 impl Balancer {
@@ -123,6 +132,7 @@ impl Balancer {
         Self {
             nodes: BTreeMap::new(),
             hedge_budget: HEDGE_BUDGET_MAX,
+            preference: Preference::None,
         }
     }
 
@@ -163,7 +173,7 @@ impl Balancer {
             let able: Vec<_> = left()
                 .filter(|(_, node)| node.is_fallback == is_fallback && node.is_available(now))
                 .collect();
-            match able.as_slice() {
+            match self.preferred(able, now).as_slice() {
                 [] => {}
                 [(address, _)] => return Some((*address).clone()),
                 several => {

@@ -21,7 +21,9 @@ pub(crate) const CALL: Duration = Duration::from_secs(20);
 pub(super) const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// The same for a node that failed before.
 const PROBE_HEDGE_DELAY: Duration = Duration::from_millis(250);
-/// The same for a slow call. Three nodes can still receive it within [`CALL`].
+/// Round trips that a node gets in addition: for TCP, for TLS and for the call.
+const ROUND_TRIPS: u32 = 3;
+/// The hedge delay of a slow call. Three nodes can still receive it within [`CALL`].
 pub(super) const SLOW_HEDGE_DELAY: Duration = Duration::from_secs(6);
 /// How often a call may try all nodes.
 pub(super) const ROUNDS: usize = 3;
@@ -100,6 +102,7 @@ impl<'a> Call<'a> {
             shared.look_up().await;
         }
         let deadline = Instant::now() + CALL;
+        shared.wait_for_locations().await;
         let mut backoff = Backoff::new(ROUND_PAUSE, ROUND_PAUSE * 4);
         let mut rounds = 1;
         let mut in_flight = FuturesUnordered::new();
@@ -112,10 +115,11 @@ impl<'a> Call<'a> {
                         let channel = lock(&self.servers.connections).to(&address);
                         let call = NodeCall::new(shared, address.clone());
                         self.asked.push(address.clone());
+                        let travel = lock(&shared.nodes).distance(&address) * ROUND_TRIPS;
                         hedge_delay = match call.ticket.is_probe {
                             _ if self.is_slow => SLOW_HEDGE_DELAY,
-                            true => PROBE_HEDGE_DELAY,
-                            false => HEDGE_DELAY,
+                            true => PROBE_HEDGE_DELAY + travel,
+                            false => HEDGE_DELAY + travel,
                         };
                         self.unanswered
                             .push((address, Instant::now() + hedge_delay));

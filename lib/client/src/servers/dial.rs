@@ -50,6 +50,13 @@ impl Connections {
         channel.or_insert_with(dial).clone()
     }
 
+    /// The connection to a node if there is one. Otherwise a new one, which closes when it is
+    /// dropped.
+    pub(super) fn open_or_temporary(&self, address: &Address) -> Channel {
+        let open = self.channels.get(address).cloned();
+        open.unwrap_or_else(|| dial(address, &self.config, &self.proxy))
+    }
+
     /// The next call opens a new connection.
     pub(super) fn remove(&mut self, address: &Address) {
         self.channels.remove(address);

@@ -4,20 +4,22 @@
 //! that hangs delays a call by seconds only. After a renewal of the client's SVID, all connections
 //! are opened again. Calls may be sent twice, so they must be idempotent.
 //!
-//! `balancer` selects the node, `call` sends a call, `names` resolves addresses, and `dial`
-//! connects, through a proxy if there is one.
+//! `balancer` selects the node, `call` sends a call, `names` resolves addresses, `locate` finds
+//! the region and the distance of each node, and `dial` connects, through a proxy if there is one.
 
 mod address;
 mod backoff;
 mod balancer;
 mod call;
 mod dial;
+mod locate;
 mod names;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chancery_base::environment;
+use chancery_conditions::catalogue::agent::REGION_UNAVAILABLE;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -31,7 +33,7 @@ pub use call::{is_from_server, request};
 
 use crate::proxy::Proxy;
 use crate::tls::{Credential, Trust, client_config, config_with_key};
-use balancer::{Balancer, CallTicket, Outcome};
+use balancer::{Balancer, CallTicket, Location, Outcome, Preference};
 use call::{Call, RefusalPolicy};
 use dial::Connections;
 use names::Names;
@@ -47,11 +49,13 @@ const IDENTITY_CHANGE_WAIT: Duration = Duration::from_secs(2);
 /// The nodes of a cluster.
 pub struct Servers {
     shared: Arc<Shared>,
-    connections: Mutex<Connections>,
+    connections: Arc<Mutex<Connections>>,
     /// Increased with each new client identity.
     identities: watch::Sender<u64>,
     /// Stops when the last `Servers` that shares it is dropped.
     lookups: Arc<JoinSet<()>>,
+    /// Locates the nodes after [`Servers::prefer_near`].
+    locating: Mutex<JoinSet<()>>,
 }
 
 /// The state that all clients of the same nodes share.
@@ -60,6 +64,9 @@ struct Shared {
     names: Mutex<Names>,
     nodes: Mutex<Balancer>,
     failed: Notify,
+    nodes_updated: Notify,
+    /// Changes after each attempt to locate a node.
+    locations: watch::Sender<()>,
 }
 
 impl Servers {
@@ -79,6 +86,8 @@ impl Servers {
             proxy,
             nodes: Mutex::new(Balancer::new()),
             failed: Notify::new(),
+            nodes_updated: Notify::new(),
+            locations: watch::Sender::new(()),
         });
         shared.update_nodes();
         let connections = shared.connections(client_config(trust, None)?);
@@ -86,9 +95,10 @@ impl Servers {
         lookups.spawn(Arc::clone(&shared).look_up_forever());
         Ok(Self {
             shared,
-            connections: Mutex::new(connections),
+            connections: Arc::new(Mutex::new(connections)),
             identities: watch::Sender::new(0),
             lookups: Arc::new(lookups),
+            locating: Mutex::default(),
         })
     }
 
@@ -97,11 +107,13 @@ impl Servers {
     /// # Errors
     /// As [`Self::new`].
     pub fn as_nobody(&self, trust: Option<Trust>) -> Result<Self, rustls::Error> {
+        let connections = self.shared.connections(client_config(trust, None)?);
         Ok(Self {
             shared: Arc::clone(&self.shared),
-            connections: Mutex::new(self.shared.connections(client_config(trust, None)?)),
+            connections: Arc::new(Mutex::new(connections)),
             identities: watch::Sender::new(0),
             lookups: Arc::clone(&self.lookups),
+            locating: Mutex::default(),
         })
     }
 
@@ -144,6 +156,19 @@ impl Servers {
             let nodes = lock(&self.shared.nodes);
             lock(&self.connections).keep(|address| nodes.has(address));
         }
+    }
+
+    /// From now on, calls and new streams prefer the healthy nodes of `region`, and otherwise nodes
+    /// that are clearly nearer than the others. For that, each node receives a small call now and
+    /// about every 15 minutes, so set the trusted roots first. Needs a tokio runtime.
+    pub fn prefer_near(&self, region: Option<String>) {
+        let region = region.filter(|region| !region.is_empty());
+        let preference = region.map_or(Preference::Nearest, Preference::Region);
+        lock(&self.shared.nodes).set_preference(preference, Instant::now());
+        let (shared, connections) = (Arc::clone(&self.shared), Arc::clone(&self.connections));
+        let mut task = JoinSet::new();
+        task.spawn(locate::all_nodes(shared, connections));
+        *lock(&self.locating) = task;
     }
 
     /// Calls nodes until one answers with something other than a temporary error. `ask` may run
@@ -243,9 +268,30 @@ impl Shared {
 
     fn end(&self, ticket: &CallTicket, outcome: Outcome) {
         let fraction = environment::fraction();
-        lock(&self.nodes).end(ticket, outcome, Instant::now(), fraction);
+        let mut nodes = lock(&self.nodes);
+        nodes.end(ticket, outcome, Instant::now(), fraction);
+        report_region(&nodes);
         if outcome == Outcome::Failed {
             self.failed.notify_one();
+        }
+    }
+
+    fn located(&self, address: &Address, location: Option<Location>) {
+        let mut nodes = lock(&self.nodes);
+        nodes.located(address, location);
+        report_region(&nodes);
+        self.locations.send_replace(());
+    }
+
+    /// Waits briefly if there are new nodes whose location is not known yet.
+    async fn wait_for_locations(&self) {
+        let mut locations = self.locations.subscribe();
+        loop {
+            let Some(until) = lock(&self.nodes).wait_for_locations(Instant::now()) else {
+                return;
+            };
+            // After a timeout, the next round returns.
+            let _ = tokio::time::timeout_at(until, locations.changed()).await;
         }
     }
 
@@ -253,6 +299,7 @@ impl Shared {
     fn update_nodes(&self) {
         let (members, configured) = lock(&self.names).addresses();
         lock(&self.nodes).set(&members, &configured, Instant::now());
+        self.nodes_updated.notify_one();
     }
 
     async fn look_up(&self) {
@@ -271,6 +318,12 @@ impl Shared {
             // A failure ends the pause early.
             let _ = tokio::time::timeout(LOOKUP_INTERVAL, self.failed.notified()).await;
         }
+    }
+}
+
+fn report_region(nodes: &Balancer) {
+    if nodes.region().is_some() {
+        REGION_UNAVAILABLE.set("", nodes.region_problem());
     }
 }
 

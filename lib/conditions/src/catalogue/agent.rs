@@ -11,6 +11,11 @@ kinds! {
         remedy: "Check the network to the servers, and run `chancery cluster status` on one of them.",
         runbook: "agent.md#outages";
 
+    REGION_UNAVAILABLE: "region_unavailable", Warning,
+        meaning: "No node of the agent's `region` is available, so the agent calls other nodes.",
+        remedy: "Run `chancery cluster status` on a server. Start the nodes of this region, or correct `region`.",
+        runbook: "regions.md#how-agents-select-nodes";
+
     SVID_REFUSED: "svid_refused", Warning,
         meaning: "A server refuses to sign the SVID of an entry.",
         remedy: "Correct the entry, or the cause on the server.",

@@ -52,6 +52,16 @@ kinds! {
         remedy: "Wait until the member has caught up, and make sure that the voters answer.",
         runbook: "runbooks/change-members.md#errors";
 
+    LEADER_OUTSIDE_REGION: "leader_outside_region", Warning,
+        meaning: "The leader is not in `cluster.leader_region`, and cannot hand over to a voter there.",
+        remedy: "Repair the voters of that region, or correct `region` and `cluster.leader_region`.",
+        runbook: "regions.md#keep-the-leader-in-a-region";
+
+    LEADER_REGION_DIFFERS: "leader_region_differs", Warning,
+        meaning: "Members have different values of `cluster.leader_region`, so the leader may stay in another region.",
+        remedy: "Set the same value on every voter, and restart them one after the other.",
+        runbook: "regions.md#keep-the-leader-in-a-region";
+
     CLOCK_WRONG: "clock_wrong", Warning,
         meaning: "A node's clock differs from the clocks of the majority by more than a second.",
         remedy: "Correct its time source. A node gives up leadership at a difference of 5 s, and stops signing at 10 s.",

@@ -20,10 +20,11 @@ use tonic::{Code, Status};
 use super::site::{Site, call, reason, refusal};
 
 /// Methods that need no client certificate.
-const OPEN: [&str; 3] = [
+const OPEN: [&str; 4] = [
     "/spire.api.server.agent.v1.Agent/AttestAgent",
     "/spire.api.server.bundle.v1.Bundle/GetBundle",
     "/chancery.access.v1.SignIns/GetDiscovery",
+    "/chancery.region.v1.Region/GetRegion",
 ];
 
 /// Methods that are about the caller's own sign-in.
@@ -52,7 +53,7 @@ const AGENTS: [&str; 11] = [
 const MINTER: &str = "/chancery.swarm.v1.Minter/";
 
 /// Services on the agent port.
-const ON_THE_NETWORK: [&str; 20] = [
+const ON_THE_NETWORK: [&str; 21] = [
     "/chancery.access.v1.",
     "/chancery.department.v1.",
     "/chancery.audit.v1.Audit/",
@@ -61,6 +62,7 @@ const ON_THE_NETWORK: [&str; 20] = [
     "/chancery.ledger.v1.Ledger/",
     "/chancery.migrate.v1.Migration/",
     "/chancery.nested.v1.Nested/",
+    "/chancery.region.v1.Region/",
     "/chancery.signing.v1.Signing/",
     MINTER,
     "/chancery.swarm.v1.Revocations/",

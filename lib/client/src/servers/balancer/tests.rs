@@ -170,3 +170,123 @@ fn may_hedge_is_limited_unless_the_node_failed_before() {
     fail(&mut nodes, &address(1), now);
     assert!((0..10).all(|_| nodes.may_hedge(&silent)));
 }
+
+/// Members from 1 on, each with its region and its round trip in milliseconds.
+fn located(region: Option<&str>, members: &[(&str, u32)]) -> (Balancer, Instant) {
+    let now = Instant::now();
+    let mut nodes = Balancer::new();
+    let preference = region.map_or(Preference::Nearest, |r| Preference::Region(r.into()));
+    nodes.set_preference(preference, now);
+    let numbers: Vec<u8> = (1..).take(members.len()).collect();
+    nodes.set(&addresses(&numbers), &addresses(&[]), now);
+    for (n, (region, ms)) in (1..).zip(members) {
+        let location = Location {
+            region: (*region).into(),
+            distance: MS * *ms,
+        };
+        nodes.located(&address(n), Some(location));
+    }
+    (nodes, now)
+}
+
+/// Checks that calls at `now` go to exactly these members, in equal shares.
+#[track_caller]
+fn assert_shared_by(nodes: &Balancer, now: Instant, members: &[u8]) {
+    let (mut dice, mut went) = (dice(), BTreeMap::<_, usize>::new());
+    for _ in 0..1_000 * members.len() {
+        let address = nodes.pick(now, &[], &mut dice).expect("a node");
+        *went.entry(address).or_default() += 1;
+    }
+    assert!(went.keys().eq(&addresses(members)), "{went:?}");
+    assert!(went.values().all(|n| (900..1_100).contains(n)), "{went:?}");
+}
+
+#[test]
+fn pick_with_a_region_spreads_over_its_nodes_whatever_their_distance() {
+    let (nodes, now) = located(Some("eu"), &[("us", 1), ("eu", 2), ("eu", 30), ("", 1)]);
+    assert_shared_by(&nodes, now, &[2, 3]);
+    assert_eq!(nodes.region_problem(), None);
+}
+
+#[test]
+fn pick_without_a_region_spreads_over_the_clearly_nearer_nodes() {
+    for (distances, near) in [
+        ([150, 150, 1, 150], &[3][..]),
+        ([1, 9, 3, 20], &[1, 2, 3]),
+        ([80, 100, 120, 250], &[1, 2, 3]),
+        ([150, 151, 149, 160], &[1, 2, 3, 4]),
+    ] {
+        let (nodes, now) = located(None, &distances.map(|ms| ("eu", ms)));
+        assert_shared_by(&nodes, now, near);
+    }
+}
+
+#[test]
+fn pick_with_a_region_that_no_node_reports_uses_the_nearest_and_names_the_problem() {
+    let (nodes, now) = located(Some("eu"), &[("", 150), ("", 1), ("us", 2)]);
+    assert_shared_by(&nodes, now, &[2, 3]);
+    let problem = nodes.region_problem().expect("a problem");
+    assert_eq!(problem, "no node that answers is in region \"eu\"");
+}
+
+#[test]
+fn pick_leaves_a_failed_or_busy_region_for_the_next_nearest_and_returns() {
+    for outcome in [Outcome::Failed, Outcome::Busy(EXCLUSION_FIRST)] {
+        let members = [("eu", 1), ("eu", 1), ("us", 80), ("ap", 250)];
+        let (mut nodes, now) = located(Some("eu"), &members);
+        for (lost, left) in [(1, 2), (2, 3)] {
+            assert_eq!(nodes.region_problem(), None);
+            let ticket = nodes.begin(address(lost), now);
+            nodes.end(&ticket, outcome, now, 1.0);
+            nodes.located(&address(lost), None);
+            assert_shared_by(&nodes, now, &[left]);
+        }
+        assert!(nodes.region_problem().is_some());
+        let mut later = now + EXCLUSION_FIRST;
+        calls(&mut nodes, &mut later, 20, |_| MS);
+        assert_shared_by(&nodes, later, &[1, 2]);
+        assert_eq!(nodes.region_problem(), None);
+    }
+}
+
+#[test]
+fn pick_leaves_a_slow_region_until_it_recovers() {
+    let (mut nodes, mut now) = located(Some("eu"), &[("eu", 1), ("us", 100)]);
+    let took = |node: &Address| MS * if *node == address(1) { 900 } else { 100 };
+    let went = calls(&mut nodes, &mut now, 1_000, took);
+    assert!((1..100).contains(&went[&address(1)]), "{went:?}");
+    now += LATENCY_HALF_LIFE * 2;
+    assert_shared_by(&nodes, now, &[1]);
+}
+
+#[test]
+fn pick_keeps_a_burst_of_calls_near() {
+    let (mut nodes, now) = located(None, &[("", 1), ("", 30)]);
+    let _burst: Vec<_> = (0..50).map(|_| nodes.begin(address(1), now)).collect();
+    assert_shared_by(&nodes, now, &[1]);
+}
+
+#[test]
+fn wait_for_locations_ends_when_all_nodes_were_asked_or_after_a_limit() {
+    let (mut nodes, now) = three();
+    assert_eq!(nodes.wait_for_locations(now), None, "no preference");
+    let now = now + Duration::from_secs(60);
+    nodes.set_preference(Preference::Nearest, now);
+    let until = nodes.wait_for_locations(now).expect("waits");
+    assert_eq!(nodes.wait_for_locations(until), None);
+    for node in nodes.to_locate() {
+        assert_eq!(nodes.wait_for_locations(now), Some(until));
+        nodes.located(&node, None);
+    }
+    assert_eq!(nodes.wait_for_locations(now), None);
+    assert_shared_by(&nodes, now, &[1, 2, 3]);
+}
+
+#[test]
+fn to_locate_omits_fallbacks_and_a_single_node_without_a_region() {
+    let (mut nodes, now) = located(None, &[("", 1)]);
+    nodes.set(&addresses(&[1]), &addresses(&[9]), now);
+    assert!(nodes.to_locate().is_empty());
+    nodes.set_preference(Preference::Region("eu".into()), now);
+    assert_eq!(nodes.to_locate(), addresses(&[1]));
+}

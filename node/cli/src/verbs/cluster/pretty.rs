@@ -47,6 +47,12 @@ fn summary(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {
             }
         },
     );
+    if !status.leader_region.is_empty() {
+        line(
+            "Leader region",
+            format!("{} is preferred", status.leader_region),
+        );
+    }
     let ready = if status.ready {
         paint.apply(Tone::Good, "can issue")
     } else {
@@ -150,6 +156,7 @@ fn members(status: &StatusResponse, paint: Paint) -> String {
             member.peer.clone(),
         ]
     }));
+    add_regions(&mut rows, status);
     painted(&rows, paint, |row, column| {
         let member = &status.members[row];
         match column {
@@ -183,10 +190,25 @@ pub(super) fn roles(status: &StatusResponse, paint: Paint) -> String {
             member.peer.clone(),
         ]
     }));
+    add_regions(&mut rows, status);
     painted(&rows, paint, |row, column| match column {
         1 if status.members[row].role == "leader" => Some(Tone::Strong),
         _ => None,
     })
+}
+
+/// Appends a column to a table of the members, if any of them has a region.
+fn add_regions(rows: &mut [Vec<String>], status: &StatusResponse) {
+    if status.members.iter().all(|member| member.region.is_empty()) {
+        return;
+    }
+    let regions = status.members.iter().map(|member| match &*member.region {
+        "" => "-",
+        region => region,
+    });
+    for (row, cell) in rows.iter_mut().zip(["REGION"].into_iter().chain(regions)) {
+        row.push(cell.to_owned());
+    }
 }
 
 fn to_be(member: &Member) -> String {
@@ -270,6 +292,23 @@ mod tests {
 
     fn status(status: &StatusResponse, now_unix_s: i64) -> String {
         super::status(status, now_unix_s, Paint::Plain)
+    }
+
+    #[test]
+    fn status_with_regions_shows_them_in_a_last_column() {
+        let mut sample = cluster_status();
+        sample.leader_region = "eu".into();
+        sample.members[0].region = "eu".into();
+        let page = status(&sample, 0);
+        assert!(
+            page.contains("\nLeader region : eu is preferred\n"),
+            "{page}"
+        );
+        for page in [page, roles(&sample, Paint::Plain)] {
+            let table = page.lines().skip_while(|line| !line.starts_with("NODE"));
+            let last = table.take(3).filter_map(|line| line.split(' ').next_back());
+            assert_eq!(last.collect::<Vec<_>>(), ["REGION", "eu", "-"], "{page}");
+        }
     }
 
     /// One hour before the sample's authorities expire.

@@ -16,6 +16,7 @@ pub(super) struct Report<'a> {
     trust_domain: &'a str,
     node_id: &'a str,
     leader: Option<&'a str>,
+    leader_region: Option<&'a str>,
     term: u64,
     freshness_ms: Option<u64>,
     stale_issuance_limit_ms: u64,
@@ -80,6 +81,7 @@ pub(super) struct MemberReport<'a> {
     boot: u64,
     shortfall: Option<&'a str>,
     key_backend: Option<&'a str>,
+    region: Option<&'a str>,
 }
 
 #[derive(Debug, Serialize)]
@@ -99,6 +101,7 @@ impl<'a> From<&'a StatusResponse> for Report<'a> {
             trust_domain: &status.trust_domain,
             node_id: &status.node_id,
             leader: status.leader.as_deref().and_then(present),
+            leader_region: present(&status.leader_region),
             term: status.term,
             freshness_ms: status.freshness_ms,
             stale_issuance_limit_ms: status.stale_issuance_limit_ms,
@@ -176,6 +179,7 @@ impl<'a> From<&'a Member> for MemberReport<'a> {
             boot: member.boot,
             shortfall: present(&member.shortfall),
             key_backend: present(&member.key_backend),
+            region: present(&member.region),
         }
     }
 }
@@ -217,10 +221,10 @@ mod tests {
              \"expires_at\":1552410266,\"kind\":\"x509\",\"node_id\":null,\"status\":\"active\"}],\
              \"authority_scope\":\"shared\",\
              \"clock_offset_ms\":-3,\"cluster_clock_ms\":1552406666000,\
-             \"cluster_id\":\"c-1\",\"conditions\":[],\"feature_level\":1,\"freshness_ms\":12,\"issuance_mode\":\"direct\",\"leader\":\"1\",\
+             \"cluster_id\":\"c-1\",\"conditions\":[],\"feature_level\":1,\"freshness_ms\":12,\"issuance_mode\":\"direct\",\"leader\":\"1\",\"leader_region\":null,\
              \"members\":[{\"api\":\"one:8081\",\"applied_index\":1042,\"auto_promote\":false,\"boot\":2,\"clock_skew_ms\":0,\
              \"id\":\"1\",\"key_backend\":\"pkcs11\",\"not_ready\":null,\"peer\":\"one:8082\",\"reachable\":true,\
-             \"replaces\":null,\"role\":\"leader\",\"shortfall\":null,\"state_digest\":\"abcdef0123456789\",\"version\":\"0.1.0\",\
+             \"region\":null,\"replaces\":null,\"role\":\"leader\",\"shortfall\":null,\"state_digest\":\"abcdef0123456789\",\"version\":\"0.1.0\",\
              \"wanted\":\"voter\"}],\
              \"node_id\":\"2\",\"outage_budget_seconds\":599,\"outage_parts\":[{\"part\":\"freshness\",\"seconds\":599},\
              {\"part\":\"authority\",\"seconds\":3600}],\"ready\":true,\

@@ -1,0 +1,34 @@
+//! `chancery.region.v1.Region`: the region of this node.
+
+use chancery_api::chancery::region::v1::region_server::Region;
+use chancery_api::chancery::region::v1::{GetRegionRequest, GetRegionResponse};
+use tonic::{Request, Response, Status};
+
+use super::permit;
+
+/// Clients measure their distance by these calls, so it never waits for state or for other nodes.
+pub struct RegionService {
+    region: String,
+}
+
+impl RegionService {
+    /// `region` as configured.
+    pub fn new(region: Option<String>) -> Self {
+        Self {
+            region: region.unwrap_or_default(),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Region for RegionService {
+    async fn get_region(
+        &self,
+        request: Request<GetRegionRequest>,
+    ) -> Result<Response<GetRegionResponse>, Status> {
+        permit(&request)?;
+        Ok(Response::new(GetRegionResponse {
+            region: self.region.clone(),
+        }))
+    }
+}
