@@ -101,3 +101,72 @@ impl Sender {
             .unwrap_or_else(PoisonError::into_inner)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::Arc;
+
+    use chancery_identity::csr::Csr;
+    use tonic::body::Body;
+    use tonic::transport::server::TcpIncoming;
+    use tonic::transport::{Endpoint, Server};
+
+    use super::*;
+
+    /// A server that answers calls with public keys by `code`, and the methods that it has received.
+    fn server(code: Code) -> (Channel, Arc<Mutex<Vec<String>>>) {
+        let calls = Arc::new(Mutex::new(Vec::new()));
+        let received = Arc::clone(&calls);
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let method = request.uri().path().rsplit('/').next().unwrap();
+            received.lock().unwrap().push(method.to_owned());
+            let status = match method {
+                "BatchSignX509SVID" => Status::new(code, "keys"),
+                _ => Status::not_found("CSRs"),
+            };
+            async { Ok::<_, Infallible>(status.into_http::<Body>()) }
+        });
+        let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = format!("http://{}", incoming.local_addr().unwrap());
+        tokio::spawn(Server::builder().serve_with_incoming(service, incoming));
+        (Endpoint::new(address).unwrap().connect_lazy(), calls)
+    }
+
+    #[tokio::test]
+    async fn send_to_a_server_without_the_method_uses_csrs_for_a_period() {
+        const KEYS: &str = "BatchSignX509SVID";
+        const CSRS: &str = "BatchNewX509SVID";
+        let batch = Batch::generate(["a"].into_iter()).unwrap();
+        let (channel, calls) = server(Code::Unimplemented);
+        let sender = Sender::default();
+        let send = async || sender.send(channel.clone(), &batch).await.unwrap_err();
+        assert_eq!(send().await.message(), "CSRs");
+        send().await;
+        *sender.csrs_until() = Some(Instant::now());
+        send().await;
+        assert_eq!(*calls.lock().unwrap(), [KEYS, CSRS, CSRS, KEYS, CSRS]);
+    }
+
+    #[tokio::test]
+    async fn send_after_another_error_sends_no_csrs() {
+        let batch = Batch::generate(["a"].into_iter()).unwrap();
+        let (channel, calls) = server(Code::PermissionDenied);
+        let error = Sender::default().send(channel, &batch).await.unwrap_err();
+        assert_eq!(error.message(), "keys");
+        assert_eq!(calls.lock().unwrap().len(), 1);
+    }
+
+    #[test]
+    fn both_requests_have_the_same_keys() {
+        let batch = Batch::generate(["a", "b"].into_iter()).unwrap();
+        let (keys, csrs) = (batch.with_public_keys().keys, batch.with_csrs().unwrap());
+        assert_eq!((keys.len(), csrs.params.len()), (2, 2));
+        for (key, item) in keys.iter().zip(csrs.params) {
+            let csr = Csr::parse(&item.csr).unwrap();
+            csr.verify_signature().unwrap();
+            assert_eq!(csr.public_key().spki_der(), key.public_key);
+            assert_eq!(item.entry_id, key.entry_id);
+        }
+    }
+}
