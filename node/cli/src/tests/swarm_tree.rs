@@ -80,7 +80,7 @@ fn swarm_tree_draws_all_pages_with_unlisted_ancestors() {
     let expected = "\
 Swarm research: 5 identities (1 revoked)
 
-administrator  minter, 1 identity (1 revoked)
+admin socket  minter, 1 identity (1 revoked)
 └── /two  task, 1 identity (1 revoked)  REVOKED
     └── f  ends in 1 min, node 1  REVOKED
 

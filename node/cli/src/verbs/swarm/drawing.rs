@@ -56,7 +56,7 @@ impl Drawing<'_> {
         let mut page = format!("Swarm {}: {}\n", printable(name), counts(&root));
         for (minter, branch) in &root.children {
             let minter = match *minter {
-                LOCAL_MINTER => "administrator".into(),
+                LOCAL_MINTER => "admin socket".into(),
                 id => printable(id),
             };
             let minter = self.paint.apply(Tone::Strong, &minter);

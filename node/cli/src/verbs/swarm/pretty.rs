@@ -58,7 +58,7 @@ pub(super) fn swarm(swarm: &Swarm, paint: Paint) -> Result<String, CliError> {
         line("Issuer", &swarm.issuer);
     }
     if template.minters.is_empty() {
-        line("Minter", "(only administrators)");
+        line("Minter", "(only the admin socket)");
     }
     for minter in &template.minters {
         line("Minter", minter);
