@@ -568,6 +568,14 @@ groups:
           summary: "The certificate of the bundle endpoint or of OIDC discovery cannot be renewed or loaded."
           description: "Correct the cause before the current certificate expires."
           runbook_url: docs/federation.md#publish-the-trust-bundle
+      - alert: ChanceryOidcKeySetLarge
+        expr: max by (job) (chancery_condition{name="oidc_key_set_large"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The key set of OIDC discovery has 80 keys or more. AWS and Microsoft Entra ID read at most 100."
+          description: "Give each cluster its own issuer and set `oidc.own_keys_only`, or revoke old JWT authorities."
+          runbook_url: docs/oidc.md#size-of-the-key-set
       - alert: ChanceryBundleNotPublished
         expr: max by (job) (chancery_condition{name="bundle_not_published"}) == 1
         for: 5m
