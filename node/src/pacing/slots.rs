@@ -194,7 +194,6 @@ impl Slots {
                 break;
             };
             state.lanes[class as usize].serve(ticket);
-            chancery_telemetry::signing_waits(class.as_str(), false);
             let in_use = self.in_use.fetch_add(1, Ordering::AcqRel) & !WAITING;
             // The receiver exists: a cancelled waiter leaves the queue first.
             let _ = waiter.send(in_use + 1);
@@ -227,6 +226,10 @@ impl Admission<'_> {
     /// # Errors
     /// `DeadlineExceeded` at the call's deadline.
     pub async fn slot(&self) -> Result<Slot<'_>, Status> {
+        self.slot_for(1).await
+    }
+
+    async fn slot_for(&self, svids: usize) -> Result<Slot<'_>, Status> {
         let slots = self.slots;
         if let Some(under_way) = slots.try_acquire() {
             let slot = Slot::new(slots, under_way);
@@ -238,7 +241,7 @@ impl Admission<'_> {
             }
             return Ok(slot);
         }
-        let mut waiting = self.wait();
+        let mut waiting = self.wait(svids);
         match tokio::time::timeout_at(self.deadline.instant(), &mut waiting.granted).await {
             Ok(Ok(under_way)) => {
                 waiting.is_done = true;
@@ -251,38 +254,43 @@ impl Admission<'_> {
     }
 
     /// How many of the call's SVIDs may be signed one after the other in one slot, if the key is in
-    /// memory. Waiting for a slot costs about half as much as such a signature.
+    /// memory. Then the runtime switches between calls less often.
     pub fn run_length(&self) -> usize {
         let each = self.slots.rate.time_of(1).as_nanos().max(1);
         let fitting = usize::try_from(RUN_TIME.as_nanos() / each).unwrap_or(RUN_LENGTH_MAX);
         fitting.clamp(1, RUN_LENGTH_MAX)
     }
 
-    /// Waits for a slot for the next SVID of a run, unless `held` has the slot of the previous one.
+    /// Waits for a slot for the next SVID of a run of `svids`, unless `held` has the slot already.
     ///
     /// # Errors
     /// As [`Self::slot`].
-    pub async fn slot_in<'s>(&'s self, held: &mut Option<Slot<'s>>) -> Result<(), Status> {
+    pub async fn slot_in<'s>(
+        &'s self,
+        held: &mut Option<Slot<'s>>,
+        svids: usize,
+    ) -> Result<(), Status> {
         match held {
             Some(slot) => slot.svids += 1,
-            None => *held = Some(self.slot().await?),
+            None => *held = Some(self.slot_for(svids).await?),
         }
         Ok(())
     }
 
-    fn wait(&self) -> Waiting<'_> {
+    fn wait(&self, svids: usize) -> Waiting<'_> {
         let (sender, granted) = oneshot::channel();
         let mut state = self.slots.state();
         let ticket = *self
             .ticket
             .get_or_init(|| state.lanes[self.class as usize].ticket(&self.lane, self.svids));
         let position = state.queue.push(self.class, ticket, (ticket, sender));
-        chancery_telemetry::signing_waits(self.class.as_str(), true);
+        chancery_telemetry::signing_waits(self.class.as_str(), svids, true);
         self.slots.in_use.fetch_or(WAITING, Ordering::AcqRel);
         // A slot may have been released before `WAITING` was set.
         self.slots.grant(&mut state);
         Waiting {
             call: self,
+            svids,
             position,
             granted,
             is_done: false,
@@ -298,10 +306,11 @@ impl Drop for Admission<'_> {
     }
 }
 
-/// An SVID in the queue. When dropped, it leaves the queue, or passes on the slot that it was just
+/// An SVID or a run in the queue. When dropped, it leaves the queue, or passes on the slot that it was just
 /// given.
 struct Waiting<'a> {
     call: &'a Admission<'a>,
+    svids: usize,
     position: Position,
     granted: oneshot::Receiver<u32>,
     is_done: bool,
@@ -309,15 +318,13 @@ struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
+        let (slots, class) = (self.call.slots, self.call.class);
+        chancery_telemetry::signing_waits(class.as_str(), self.svids, false);
         if self.is_done {
             return;
         }
-        let slots = self.call.slots;
-        let class = self.call.class;
         let mut state = slots.state();
-        if state.queue.remove(class, self.position).is_some() {
-            chancery_telemetry::signing_waits(class.as_str(), false);
-        } else {
+        if state.queue.remove(class, self.position).is_none() {
             slots.in_use.fetch_sub(1, Ordering::AcqRel);
         }
         slots.grant(&mut state);

@@ -93,9 +93,10 @@ pub fn fsync(elapsed: Duration) {
     histogram!(names::FSYNC_SECONDS).record(elapsed);
 }
 
-/// Records that an SVID of `class` begins or stops to wait for its signature.
-pub fn signing_waits(class: &'static str, begins: bool) {
-    gauge!(names::SIGNING_WAITING, "class" => class).increment(if begins { 1.0 } else { -1.0 });
+/// Records that `svids` of `class` begin or stop to wait for their signatures.
+pub fn signing_waits(class: &'static str, svids: usize, begins: bool) {
+    let svids = approximate(svids as u64);
+    gauge!(names::SIGNING_WAITING, "class" => class).increment(if begins { svids } else { -svids });
 }
 
 /// Records a call that was refused because the queue for signatures is too long.
@@ -330,7 +331,7 @@ mod tests {
             disk(1 << 30, true);
             last_backup(1_700_000_000);
             signature("x509", "a1b2", "memory", true, a_while);
-            signing_waits("renewal", true);
+            signing_waits("renewal", 1, true);
             signing_refused("renewal");
             swarm_identities("research", "minted", 2);
             swarm_refused("research", "rate");

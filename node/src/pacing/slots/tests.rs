@@ -190,7 +190,7 @@ async fn drop_of_a_granted_waiter_passes_the_slot_on() {
     let deadline = CallDeadline::in_time(LONG);
     let admission = node.slots.admit(Class::Workload, 1, deadline).unwrap();
     let held = admission.slot().await.unwrap();
-    let (first, second) = (admission.wait(), admission.wait());
+    let (first, second) = (admission.wait(1), admission.wait(1));
     drop(held);
     assert_eq!(node.in_use(), (1, true), "the first has it");
     drop(first);
@@ -268,7 +268,7 @@ async fn run_length_follows_the_time_of_one_svid_of_a_run() {
             let admission = admit().unwrap();
             let mut slot = None;
             for _ in 0..svids {
-                admission.slot_in(&mut slot).await.unwrap();
+                admission.slot_in(&mut slot, svids).await.unwrap();
             }
             assert_eq!(slots.in_use.load(Ordering::Relaxed), 1);
             tokio::time::advance(Duration::from_millis(1)).await;
@@ -276,4 +276,30 @@ async fn run_length_follows_the_time_of_one_svid_of_a_run() {
         }
         assert!(length.contains(&admit().unwrap().run_length()), "{svids}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slot_in_waiting_run_counts_all_its_svids_in_the_metric() {
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    let _recording = metrics::set_default_local_recorder(&recorder);
+    let assert_waiting = |count: u32| {
+        let page = recorder.handle().render();
+        let line = format!("chancery_signing_waiting{{class=\"workload\"}} {count}\n");
+        assert!(page.contains(&line), "{page}");
+    };
+    let slots = Slots::new(1, 100);
+    let admission = slots.admit(Class::Workload, 31, CallDeadline::in_time(LONG));
+    let admission = admission.unwrap();
+    let busy = admission.slot().await.unwrap();
+    let (mut first, mut second) = (None, None);
+    let mut served = Box::pin(admission.slot_in(&mut first, 20));
+    let mut cancelled = Box::pin(admission.slot_in(&mut second, 10));
+    assert!(futures::poll!(&mut served).is_pending());
+    assert!(futures::poll!(&mut cancelled).is_pending());
+    assert_waiting(30);
+    drop(cancelled);
+    assert_waiting(20);
+    drop(busy);
+    served.await.unwrap();
+    assert_waiting(0);
 }

@@ -92,9 +92,10 @@ async fn sign_run(
     admission: &Admission<'_>,
     run: Vec<(Item, Result<Arc<Entry>, Status>)>,
 ) -> Vec<Result<Sealed<X509Svid>, Status>> {
-    let (mut signed, mut slot) = (Vec::with_capacity(run.len()), None);
+    let svids = run.len();
+    let (mut signed, mut slot) = (Vec::with_capacity(svids), None);
     for (item, entry) in run {
-        let svid = item.sign(signing, entry, admission.slot_in(&mut slot));
+        let svid = item.sign(signing, entry, admission.slot_in(&mut slot, svids));
         signed.push(svid.await);
     }
     signed
