@@ -1,6 +1,6 @@
 # Runs four instances of chancery-load against the servers of the Helm chart; see docs/load.md.
-# Replace IMAGE and START_AT. Whoever may create pods in this namespace can administer the servers,
-# so delete these objects after the run.
+# Replace IMAGE and START_AT. Every user who may create pods in this namespace can administer the
+# servers, so delete these objects after the run.
 apiVersion: v1
 kind: Namespace
 metadata:
