@@ -86,6 +86,8 @@ use crate::config::{Config, Problem};
 
 /// Calls that have not ended this long after the server began to stop are dropped.
 const STOP_LIMIT: Duration = Duration::from_secs(9);
+/// How long a stop waits for work that only speeds up the next start.
+const PREPARE_RESTART_LIMIT: Duration = Duration::from_secs(2);
 /// After that long again the process ends, even if a runtime hangs.
 const EXIT_MARGIN: Duration = Duration::from_millis(700);
 /// Threads of the consensus runtime, on any machine. A second one would wake up for most tasks and
@@ -293,7 +295,12 @@ async fn stop(parts: &Parts, running: &mut Running) {
     let drain = async {
         // Leadership: first, so that another node takes writes while calls end here.
         consensus.step_down().await;
+        let store = std::sync::Arc::clone(&cluster.store);
+        let prepared = tokio::task::spawn_blocking(move || store.prepare_restart());
         running.close_api().await;
+        if let Ok(Ok(Err(error))) = tokio::time::timeout(PREPARE_RESTART_LIMIT, prepared).await {
+            tracing::warn!(%error, "cannot flush the store; the next start takes longer");
+        }
         // The others need not wait for a removed node that serves nobody.
         if cluster.members.removed().now_or_never().is_some() {
             cluster.finder.report_stop().await;

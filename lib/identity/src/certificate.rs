@@ -562,11 +562,29 @@ fn digit(number: i64) -> char {
 /// Creates a certificate from its to-be-signed bytes and their signature. The outer algorithm
 /// repeats the inner one, as RFC 5280 §4.1.1.2 requires.
 pub(crate) fn assemble(tbs_der: &[u8], signature: &[u8]) -> Result<Vec<u8>, DerError> {
-    let mut fields = Reader::new(tbs_der).nested(tag::SEQUENCE)?;
-    // version, serial, signature: RFC 5280 §4.1
-    let [_, _, algorithm] = [fields.any()?, fields.any()?, fields.any()?].map(|field| field.raw);
+    let algorithm = signed_algorithm(tbs_der)?;
     let bits = encode(tag::BIT_STRING, &[&[0], signature]);
     Ok(encode(tag::SEQUENCE, &[tbs_der, algorithm, &bits]))
+}
+
+/// The signed bytes of exactly one certificate, the algorithm in them, and the outer algorithm.
+/// The other signed fields are not parsed.
+pub(crate) fn split(der: &[u8]) -> Result<[&[u8]; 3], DerError> {
+    let mut outer = Reader::new(der);
+    let mut fields = outer.nested(tag::SEQUENCE)?;
+    outer.finish()?;
+    let tbs = fields.value(tag::SEQUENCE)?.raw;
+    let outer_algorithm = fields.value(tag::SEQUENCE)?.raw;
+    fields.octet_aligned_bits()?;
+    fields.finish()?;
+    Ok([tbs, signed_algorithm(tbs)?, outer_algorithm])
+}
+
+fn signed_algorithm(tbs_der: &[u8]) -> Result<&[u8], DerError> {
+    let mut fields = Reader::new(tbs_der).nested(tag::SEQUENCE)?;
+    // version, serial, signature: RFC 5280 §4.1
+    let [_, _, algorithm] = [fields.any()?, fields.any()?, fields.any()?];
+    Ok(algorithm.raw)
 }
 
 /// The same to-be-signed bytes with another issuer name.

@@ -13,6 +13,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_cluster::{Barriers, Consensus, ConsensusError, Proposer, Start};
 use chancery_raft_store::journal::Journal;
+use chancery_raft_store::store::Store;
 use tokio::task::JoinHandle;
 
 use super::host::Host;
@@ -34,6 +35,7 @@ pub(super) struct Cluster {
     pub(super) state: StateHandle,
     /// Applied changes that the audit log does not have yet.
     pub(super) journal: Journal,
+    pub(super) store: Arc<dyn Store>,
 }
 
 impl Cluster {
@@ -84,7 +86,7 @@ impl Cluster {
             tokio::spawn(disk::verify(Arc::clone(&store), consensus.clone()));
             tokio::spawn(disk::watch(
                 disk,
-                store,
+                Arc::clone(&store),
                 write_in_flight,
                 consensus.clone(),
                 members.clone(),
@@ -105,6 +107,7 @@ impl Cluster {
                 peer_keys,
                 state,
                 journal,
+                store,
             })
         });
         Ok(started

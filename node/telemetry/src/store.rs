@@ -83,6 +83,10 @@ impl<S: Store> Store for MeteredStore<S> {
         self.inner.wait_for_room()
     }
 
+    fn prepare_restart(&self) -> Result<(), StoreError> {
+        self.inner.prepare_restart()
+    }
+
     fn check(&self) -> Result<(), StoreError> {
         self.inner.check()
     }

@@ -137,6 +137,14 @@ pub trait Store: Reader + Send + Sync + 'static {
         Ok(())
     }
 
+    /// Does now what the next start would have to do, if that is much. It changes no row.
+    ///
+    /// # Errors
+    /// The disk is full or has failed.
+    fn prepare_restart(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Checks for errors of background work.
     ///
     /// # Errors

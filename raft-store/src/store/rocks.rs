@@ -15,6 +15,11 @@ use super::{Batch, Column, Durability, EngineError, Op, Reader, Row, Store, Stor
 /// Bits of a file's filter for each key: one lookup in a hundred reads the file although it does
 /// not have the key.
 const FILTER_BITS: f64 = 10.0;
+/// A scan for more rows reads through a whole table. Its blocks are not read again soon, so they
+/// stay out of the cache.
+const CACHED_SCAN_ROWS_MAX: usize = 1_000;
+/// A start replays the write-ahead log. With fewer bytes than this, that takes under 0.1 s.
+const REPLAYED_BYTES_MAX: u64 = 8 << 20;
 
 /// A [`Store`] in a RocksDB directory.
 pub struct RocksStore {
@@ -114,6 +119,7 @@ impl RocksStore {
         limit: usize,
     ) -> Result<Vec<Row>, StoreError> {
         let mut rows = Vec::new();
+        options.fill_cache(limit <= CACHED_SCAN_ROWS_MAX);
         if let Some(until) = until {
             // Without the bound, RocksDB would step over all removed rows after it.
             options.set_iterate_upper_bound(until);
@@ -224,6 +230,25 @@ impl Store for RocksStore {
         read(&moment)
     }
 
+    /// Writes the tables in memory to files, so that the write-ahead log is not needed.
+    fn prepare_restart(&self) -> Result<(), StoreError> {
+        let mut bytes = 0;
+        for column in Column::ALL {
+            let property = rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES;
+            let size = self
+                .db
+                .property_int_value_cf(self.handle(column)?, property);
+            bytes += size.map_err(engine("flush"))?.unwrap_or(0);
+        }
+        if bytes > REPLAYED_BYTES_MAX {
+            for column in Column::ALL {
+                let flushed = self.db.flush_cf(self.handle(column)?);
+                flushed.map_err(engine("flush"))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Errors of flushes and compactions would otherwise stay hidden until the next write.
     fn check(&self) -> Result<(), StoreError> {
         let failed = self
@@ -288,6 +313,31 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn prepare_restart_large_write_ahead_log_leaves_nothing_to_replay() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("store");
+        let log_bytes = || -> u64 {
+            let files = path.read_dir().unwrap().map(Result::unwrap);
+            let logs = files.filter(|file| file.path().extension().is_some_and(|e| e == "log"));
+            logs.map(|file| file.metadata().unwrap().len()).sum()
+        };
+        let store = RocksStore::create(&path).unwrap();
+        let write = |column, bytes| {
+            let mut batch = Batch::default();
+            batch.put(column, "key", vec![7; bytes]);
+            store.write(batch, Durability::Synced).unwrap();
+            store.prepare_restart().unwrap();
+        };
+        write(Column::Raft, 100);
+        assert!(log_bytes() > 100);
+        write(Column::StateA, 9 << 20);
+        drop(store);
+        assert_eq!(log_bytes(), 0);
+        let store = RocksStore::open(&path).unwrap();
+        assert_eq!(store.get(Column::Raft, b"key").unwrap(), Some(vec![7; 100]));
+    }
 
     #[test]
     fn create_denies_access_to_other_users() {

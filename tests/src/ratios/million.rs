@@ -40,8 +40,16 @@ pub(super) async fn rows(mut loads: Loads) -> anyhow::Result<Vec<Ratio>> {
         "the same: start of a node until it serves",
         format!("{took:.1} s"),
         took,
-        5.0,
-        "5 s",
+        3.0,
+        "3 s",
+    );
+    let memory = resident(loads.cluster.node(&last)?.pid)?;
+    let started = bound(
+        "the same: memory of that node",
+        format!("{} MB", grouped(memory)),
+        memory,
+        600.0,
+        "600 MB",
     );
     // The other nodes have applied the entries, and one has listed them.
     let memory = loads.cluster.nodes().iter().map(|node| resident(node.pid));
@@ -54,7 +62,7 @@ pub(super) async fn rows(mut loads: Loads) -> anyhow::Result<Vec<Ratio>> {
         900.0,
         "900 MB",
     );
-    Ok(vec![list, start, memory])
+    Ok(vec![list, start, started, memory])
 }
 
 /// Resident memory of a process, in megabytes.

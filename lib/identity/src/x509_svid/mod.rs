@@ -83,6 +83,18 @@ pub fn check_composed_certificate(
     )
 }
 
+/// Checks what a certificate has around its signed bytes, and returns them. If they are bytes that
+/// [`check_tbs`] accepted, the certificate also passes [`check_certificate`].
+///
+/// # Errors
+/// The certificate is malformed, or its outer algorithm is not the signed one.
+pub fn check_envelope(der: &[u8]) -> Result<&[u8], ProfileViolation> {
+    match certificate::split(der).map_err(ProfileViolation::Malformed)? {
+        [tbs, signed, outer] if signed == outer => Ok(tbs),
+        _ => Err(ProfileViolation::OuterAlgorithm),
+    }
+}
+
 fn judge(
     tbs: &Tbs<'_>,
     outer_algorithm: Option<&[u8]>,

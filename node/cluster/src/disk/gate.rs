@@ -169,6 +169,11 @@ impl<S: Store> Store for GatedStore<S> {
         self.gate.pass()
     }
 
+    fn prepare_restart(&self) -> Result<(), StoreError> {
+        self.gate.pass()?;
+        self.inner.prepare_restart()
+    }
+
     fn check(&self) -> Result<(), StoreError> {
         self.inner.check()
     }

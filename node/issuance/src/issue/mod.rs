@@ -1,7 +1,7 @@
 //! Issuance: turns an approved request into a signed certificate or token.
 //!
 //! ```text
-//! request + draw ─► build ─► judge ─► Prepared ─► sign ─► assemble ─► verify ─► judge ─► issued
+//! request + draw ─► build ─► judge ─► Prepared ─► sign ─► verify ─► assemble ─► check the envelope ─► issued
 //! ```
 //!
 //! - The builder (`tbs`, with rcgen) and the checker (`chancery_identity`) share no code, so that

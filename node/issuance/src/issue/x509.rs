@@ -8,9 +8,8 @@ use chancery_identity::bundle::authority_id;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
 use chancery_identity::x509_svid::{
-    Additions, CERTIFICATE_BYTES_MAX, Expected, Facts, IssuerFacts, Profile, Serial,
-    assemble_certificate, check_composed_certificate, check_composed_tbs, check_tbs,
-    with_additions, with_issuer, with_subject,
+    CERTIFICATE_BYTES_MAX, Expected, Facts, IssuerFacts, Profile, Serial, assemble_certificate,
+    check_composed_tbs, check_envelope, check_tbs, with_additions, with_issuer, with_subject,
 };
 
 use super::draw::Draw;
@@ -148,8 +147,6 @@ pub struct CertificateDraft {
     profile: Profile,
     facts: Facts,
     subject: Subject,
-    /// What a CredentialComposer plugin added.
-    additions: Option<Additions>,
     /// `None` for a root.
     issuer: Option<Arc<X509Authority>>,
     capped: bool,
@@ -294,7 +291,6 @@ fn prepare(
         profile: request.profile,
         facts,
         subject,
-        additions: None,
         issuer: issuer.cloned(),
         capped: validity.capped,
         now: draw.now,
@@ -344,9 +340,11 @@ impl CertificateDraft {
     fn assemble(self, message: &[u8], signature: &[u8]) -> Result<IssuedCertificate, IssueError> {
         let certificate_der =
             assemble_certificate(message, signature).map_err(IssueError::Assemble)?;
-        let additions = self.additions.as_ref();
-        let facts = check_composed_certificate(&certificate_der, &self.expected(), additions)
-            .map_err(IssueError::Certificate)?;
+        let signed = check_envelope(&certificate_der).map_err(IssueError::Certificate)?;
+        assert!(
+            signed == message,
+            "the certificate has other signed bytes than those that were checked"
+        );
         let mut chain = vec![certificate_der.clone()];
         chain.extend(
             self.issuer
@@ -357,7 +355,7 @@ impl CertificateDraft {
             authority_id: self.authority_id(),
             certificate_der,
             chain,
-            facts,
+            facts: self.facts,
             capped: self.capped,
         })
     }
@@ -396,7 +394,6 @@ impl Prepared<CertificateDraft> {
             profile: default.profile.clone(),
             facts: facts.map_err(IssueError::Certificate)?,
             subject,
-            additions: Some(additions),
             issuer: default.issuer.clone(),
             capped: default.capped,
             now: default.now,

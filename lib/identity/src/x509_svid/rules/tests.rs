@@ -15,7 +15,8 @@ use super::*;
 use crate::certificate::oid;
 use crate::der::{encode, tag};
 use crate::x509_svid::{
-    CaError, IssuerFacts, Profile, assemble_certificate, check_certificate, check_tbs,
+    CaError, IssuerFacts, Profile, assemble_certificate, check_certificate, check_envelope,
+    check_tbs,
 };
 
 /// All violations, not only the first.
@@ -119,6 +120,28 @@ fn judge_includes_first_and_last_second() {
     sample.not_before.1 = "260101000000Z";
     sample.not_after.1 = "260101000000Z";
     assert_eq!(violations(&sample), []);
+}
+
+#[test]
+fn check_envelope_changed_byte_outside_signed_bytes_agrees_with_check_certificate() {
+    let sample = workload();
+    let (certificate, tbs) = (sample.certificate(), sample.tbs());
+    assert_eq!(check_envelope(&certificate), Ok(&tbs[..]));
+    let mut refused = 0;
+    for (at, bit) in (0..certificate.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+        let mut changed = certificate.clone();
+        changed[at] ^= 1 << bit;
+        match check_envelope(&changed) {
+            Ok(signed) if signed != tbs => {}
+            checked => {
+                let whole = check_certificate(&changed, &sample.expected());
+                assert_eq!(checked.is_ok(), whole.is_ok(), "byte {at}, bit {bit}");
+                refused += usize::from(checked.is_err());
+            }
+        }
+    }
+    assert!(refused > 100, "{refused}");
+    assert!(check_envelope(&[&certificate[..], &[0]].concat()).is_err());
 }
 
 #[test]
