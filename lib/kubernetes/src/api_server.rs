@@ -170,9 +170,20 @@ impl ApiServer {
     /// # Errors
     /// [`Error`].
     pub async fn patch(&self, path: &str, patch: &Value) -> Result<(), Error> {
+        self.patched::<IgnoredAny>(path, patch).await.map(drop)
+    }
+
+    /// The same, and returns the object as it is stored.
+    ///
+    /// # Errors
+    /// [`Error`].
+    pub async fn patched<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        patch: &Value,
+    ) -> Result<T, Error> {
         let path = format!("{path}?fieldManager=chancery");
-        let patched = self.call(Method::PATCH, &path, Some(patch));
-        response::json::<IgnoredAny>(patched).await.map(drop)
+        response::json(self.call(Method::PATCH, &path, Some(patch))).await
     }
 
     /// Lists all objects in pages, then returns their changes. After an error the stream continues

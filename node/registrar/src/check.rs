@@ -16,6 +16,7 @@ use kube::api::DynamicObject;
 use kube::core::SelectorExt as _;
 
 use crate::Settings;
+use crate::custom::with_earlier_spec;
 use crate::entry::id_of;
 use crate::model::{Model, Outcome};
 use crate::objects::{self, Key, Kind, Labels};
@@ -182,9 +183,9 @@ impl Check<'_> {
                 objects::class_name(object)
             );
         };
-        let rule = match &custom.spec {
-            Ok(rule) => rule,
-            Err(error) => return format!("invalid: {error}"),
+        let invalid = custom.error().map(|error| format!("invalid: {error}"));
+        let Some(rule) = custom.applied() else {
+            return invalid.unwrap_or_default();
         };
         let outcome = self
             .model
@@ -192,7 +193,12 @@ impl Check<'_> {
             .values()
             .flatten()
             .find(|(origin, _)| *origin == custom.origin);
-        match outcome.map(|(_, outcome)| outcome) {
+        let outcome = outcome.map(|(_, outcome)| outcome);
+        let problem = match outcome {
+            Some(Outcome::Kept { error, .. }) => Some(with_earlier_spec(error)),
+            _ => invalid,
+        };
+        let result = match outcome {
             None if rule.namespaces.matches(&self.namespace_labels) => {
                 format!(
                     "podSelector ({}) does not match the pod's labels",
@@ -207,22 +213,29 @@ impl Check<'_> {
             Some(Outcome::Failed(error)) => {
                 format!("selects the pod, but cannot create its entry: {error}")
             }
-            Some(Outcome::Declared(id)) => match (authorized.get(id), self.directory.entry(id)) {
-                (Some(entry), _) => match self.missing_selectors(entry).as_slice() {
-                    [] => format!("selects the pod; entry {}", entry.id),
-                    missing => format!(
-                        "entry {id} needs selectors that no container has: {}",
-                        missing.join(", ")
+            Some(Outcome::Declared(id) | Outcome::Kept { id, .. }) => {
+                match (authorized.get(id), self.directory.entry(id)) {
+                    (Some(entry), _) => match self.missing_selectors(entry).as_slice() {
+                        [] => format!("selects the pod; entry {}", entry.id),
+                        missing => format!(
+                            "entry {id} needs selectors that no container has: {}",
+                            missing.join(", ")
+                        ),
+                    },
+                    (None, Some(entry)) => format!(
+                        "entry {id} exists, but its parent {} is not the node's agent",
+                        self.id(&entry.parent_path)
                     ),
-                },
-                (None, Some(entry)) => format!(
-                    "entry {id} exists, but its parent {} is not the node's agent",
-                    self.id(&entry.parent_path)
-                ),
-                (None, None) => {
-                    "selects the pod, but its entry does not exist yet; see the leader's log".into()
+                    (None, None) => {
+                        "selects the pod, but its entry does not exist yet; see the leader's log"
+                            .into()
+                    }
                 }
-            },
+            }
+        };
+        match problem {
+            Some(problem) => format!("{problem}: {result}"),
+            None => result,
         }
     }
 

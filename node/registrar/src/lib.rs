@@ -10,24 +10,29 @@
 //! | --- | --- |
 //! | `objects` | the kinds that are watched, and what is kept of an object |
 //! | `rule`, `static_entry`, `trust_domain` | the three custom resources |
+//! | `custom` | the current and the last valid spec of a custom resource |
 //! | `entry` | checks an entry and derives its ID |
 //! | `model` | declared entries; recomputes only what a change affects; no IO |
 //! | `writer` | compares them with the registry and writes the difference |
-//! | `status` | writes the status of the custom resources |
+//! | `replaced_nodes` | finds the agents of Nodes that have registered again |
+//! | `status`, `status_writer` | compute and write the status and the Events of the custom resources |
 //! | `run` | the loop that connects these |
 //! | `check` | explains which identities a pod has |
 //!
-//! The registrar stores nothing of its own: the ID of an entry shows that it owns the entry.
+//! The registrar adds nothing to the replicated state but entries: the ID of an entry shows that it owns the entry.
 
 mod check;
+mod custom;
 mod entry;
 mod model;
 mod objects;
+mod replaced_nodes;
 mod rule;
 mod run;
 mod settings;
 mod static_entry;
 mod status;
+mod status_writer;
 #[cfg(test)]
 mod tests;
 mod trust_domain;

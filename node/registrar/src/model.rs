@@ -13,6 +13,7 @@ use kube::api::DynamicObject;
 use kube::core::SelectorExt as _;
 use serde_json::Value;
 
+use crate::custom::Custom;
 use crate::objects::{self, EndpointSlice, Key, Kind, Labels, Origin, Pod};
 use crate::rule::Rule;
 use crate::trust_domain::{self, Partner};
@@ -29,6 +30,8 @@ pub(crate) struct Model {
     pub(crate) partners: BTreeMap<Key, Custom<Partner>>,
     /// For each pod, the result of each rule that selects it.
     pub(crate) outcomes: BTreeMap<Key, Vec<(Arc<Origin>, Outcome)>>,
+    /// For each rule, the number of outcomes that are [`Outcome::Kept`], unless it is zero.
+    kept: BTreeMap<Arc<Origin>, usize>,
     /// By entry ID, sorted by origin. The first one applies and masks the others.
     declared: BTreeMap<String, Vec<(Arc<Origin>, Entry)>>,
     /// Names of nodes with their pods.
@@ -37,13 +40,8 @@ pub(crate) struct Model {
     /// IDs of entries that may differ from the registry.
     pub(crate) changed_entries: BTreeSet<String>,
     pub(crate) have_partners_changed: bool,
-}
-
-/// A custom resource of the registrar's class.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Custom<T> {
-    pub(crate) origin: Arc<Origin>,
-    pub(crate) spec: Result<T, String>,
+    /// The UIDs of Nodes by their names, if the writer has not seen them yet.
+    pub(crate) new_nodes: BTreeMap<String, String>,
 }
 
 /// The result of a rule for a pod that it selects.
@@ -51,6 +49,11 @@ pub(crate) struct Custom<T> {
 pub(crate) enum Outcome {
     /// The ID of its entry.
     Declared(String),
+    /// The current spec fails for this pod, so it has the entry of the last valid one.
+    Kept {
+        id: String,
+        error: String,
+    },
     Failed(String),
     /// The rule is a fallback, and another rule declares an entry.
     NotNeeded,
@@ -68,16 +71,20 @@ impl Model {
             static_entries: BTreeMap::new(),
             partners: BTreeMap::new(),
             outcomes: BTreeMap::new(),
+            kept: BTreeMap::new(),
             declared: BTreeMap::new(),
             pods_by_node: BTreeSet::new(),
             changed_pods: BTreeSet::new(),
             changed_entries: BTreeSet::new(),
             have_partners_changed: true,
+            new_nodes: BTreeMap::new(),
         }
     }
 
     /// Records the state of an object; `None` if it was deleted.
     pub(crate) fn set(&mut self, kind: Kind, key: &Key, object: Option<&DynamicObject>) {
+        // A custom resource of another class counts as deleted.
+        let own = object.filter(|object| self.settings.handles_class(objects::class_name(object)));
         match kind {
             Kind::Namespace => {
                 if replace(&mut self.namespaces, key, object.map(objects::labels)) {
@@ -86,6 +93,12 @@ impl Model {
                 }
             }
             Kind::Node => {
+                let known = self.nodes.get(key).map(|node| &node["metadata"]["uid"]);
+                if let Some(uid) = object.and_then(|node| node.metadata.uid.as_ref())
+                    && known.and_then(Value::as_str) != Some(uid.as_str())
+                {
+                    self.new_nodes.insert(key.name.clone(), uid.clone());
+                }
                 if replace(&mut self.nodes, key, object.map(objects::template_data)) {
                     let pods = self
                         .pods_by_node
@@ -97,15 +110,33 @@ impl Model {
             Kind::Pod => self.set_pod(key, object.and_then(Pod::of)),
             Kind::EndpointSlice => self.set_slice(key, object.and_then(EndpointSlice::of)),
             Kind::ClusterSpiffeId => {
-                let rule = self.custom(kind, object, |_, spec| Rule::parse(spec));
+                let known = self.rules.get(key);
+                let rule = own.map(|own| Custom::new(kind, own, known, Rule::parse));
                 self.set_rule(key, rule);
             }
             Kind::ClusterStaticEntry => {
-                self.set_static_entry(key, self.custom(kind, object, static_entry::parse))
+                let parse = |spec: &Value| static_entry::parse(&self.settings, spec);
+                let known = self.static_entries.get(key);
+                let mut entry = own.map(|own| Custom::new(kind, own, known, parse));
+                entry.iter_mut().for_each(Custom::accept);
+                self.set_static_entry(key, entry);
             }
             Kind::ClusterFederatedTrustDomain => {
-                let partner = self.custom(kind, object, trust_domain::parse);
+                let parse = |spec: &Value| trust_domain::parse(&self.settings, spec);
+                let known = self.partners.get(key);
+                let mut partner = own.map(|own| Custom::new(kind, own, known, parse));
+                partner.iter_mut().for_each(Custom::accept);
                 self.have_partners_changed |= replace(&mut self.partners, key, partner);
+            }
+        }
+    }
+
+    /// Forgets the earlier specs of rules that no pod needs. Call it when all pods are known and
+    /// rendered.
+    pub(crate) fn accept_rules(&mut self) {
+        for rule in self.rules.values_mut() {
+            if !self.kept.contains_key(&rule.origin) {
+                rule.accept();
             }
         }
     }
@@ -130,13 +161,24 @@ impl Model {
                 return;
             };
             for (origin, outcome) in self.outcomes.remove(&key).unwrap_or_default() {
-                if let Outcome::Declared(id) = outcome {
+                if let (Outcome::Kept { .. }, Some(pods)) = (&outcome, self.kept.get_mut(&origin)) {
+                    *pods -= 1;
+                    if *pods == 0 {
+                        self.kept.remove(&origin);
+                    }
+                }
+                if let Outcome::Declared(id) | Outcome::Kept { id, .. } = outcome {
                     self.withdraw(&origin, id);
                 }
             }
             for (origin, result) in self.apply_rules(&key) {
                 let outcome = match result {
-                    Some(Ok(entry)) => Outcome::Declared(self.declare(&origin, entry)),
+                    Some(Ok((entry, None))) => Outcome::Declared(self.declare(&origin, entry)),
+                    Some(Ok((entry, Some(error)))) => {
+                        *self.kept.entry(Arc::clone(&origin)).or_default() += 1;
+                        let id = self.declare(&origin, entry);
+                        Outcome::Kept { id, error }
+                    }
                     Some(Err(error)) => Outcome::Failed(error),
                     None => Outcome::NotNeeded,
                 };
@@ -162,7 +204,7 @@ impl Model {
         let valid = self
             .partners
             .values()
-            .filter_map(|c| Some((&c.origin, c.spec.as_ref().ok()?)));
+            .filter_map(|c| Some((&c.origin, c.applied()?)));
         let mut seen = BTreeSet::new();
         let by_age = BTreeMap::from_iter(valid).into_values();
         by_age
@@ -177,13 +219,10 @@ impl Model {
         let (Some(pod), Some(namespace)) = (self.pods.get(key), namespace) else {
             return Vec::new();
         };
-        let rules = self
-            .rules
-            .values()
-            .filter_map(|c| Some((&c.origin, c.spec.as_ref().ok()?)));
-        let rules = rules.filter(|(_, rule)| {
-            rule.namespaces.matches(namespace) && rule.pods.matches(&pod.labels)
-        });
+        let selects =
+            |rule: &Rule| rule.namespaces.matches(namespace) && rule.pods.matches(&pod.labels);
+        let rules = self.rules.values().filter_map(|c| Some((c, c.applied()?)));
+        let rules = rules.filter(|(_, rule)| selects(rule));
         let mut rules: Vec<_> = rules.collect();
         rules.sort_by_key(|(_, rule)| rule.is_fallback);
         let json = std::cell::LazyCell::new(|| {
@@ -203,10 +242,17 @@ impl Model {
             )
         };
         let mut has_entry = false;
-        let results = rules.into_iter().map(|(origin, rule)| {
-            let result = (!rule.is_fallback || !has_entry).then(|| render(rule));
+        let render_or_keep = |custom: &Custom<Rule>, rule: &Rule| match render(rule) {
+            Ok(entry) => Ok((entry, None)),
+            Err(error) => match custom.earlier().filter(|rule| selects(rule)).map(render) {
+                Some(Ok(entry)) => Ok((entry, Some(error))),
+                _ => Err(error),
+            },
+        };
+        let results = rules.into_iter().map(|(custom, rule)| {
+            let result = (!rule.is_fallback || !has_entry).then(|| render_or_keep(custom, rule));
             has_entry |= !rule.is_fallback && matches!(result, Some(Ok(_)));
-            (Arc::clone(origin), result)
+            (Arc::clone(&custom.origin), result)
         });
         results.collect()
     }
@@ -216,11 +262,7 @@ impl Model {
         if versions[0] == versions[1] {
             return;
         }
-        for rule in versions
-            .into_iter()
-            .flatten()
-            .flat_map(|custom| &custom.spec)
-        {
+        for rule in versions.into_iter().flatten().filter_map(Custom::applied) {
             let selected = self
                 .pods
                 .iter()
@@ -257,36 +299,17 @@ impl Model {
     }
 
     fn set_static_entry(&mut self, key: &Key, new: Option<Custom<Entry>>) {
-        if let Some(Custom {
-            origin,
-            spec: Ok(old),
-        }) = self.static_entries.remove(key)
+        if let Some(old) = self.static_entries.remove(key)
+            && let Some(entry) = old.applied()
         {
-            self.withdraw(&origin, old.id);
+            self.withdraw(&old.origin, entry.id.clone());
         }
-        if let Some(Custom {
-            origin,
-            spec: Ok(entry),
-        }) = &new
+        if let Some(new) = &new
+            && let Some(entry) = new.applied()
         {
-            self.declare(origin, entry.clone());
+            self.declare(&new.origin, entry.clone());
         }
         replace(&mut self.static_entries, key, new);
-    }
-
-    /// `None` also for a resource of another class.
-    fn custom<T>(
-        &self,
-        kind: Kind,
-        object: Option<&DynamicObject>,
-        parse: fn(&Settings, &Value) -> Result<T, String>,
-    ) -> Option<Custom<T>> {
-        let object =
-            object.filter(|object| self.settings.handles_class(objects::class_name(object)))?;
-        Some(Custom {
-            origin: Arc::new(Origin::of(kind, object)),
-            spec: parse(&self.settings, &object.data["spec"]),
-        })
     }
 
     /// Returns the ID of the entry.
@@ -315,7 +338,8 @@ impl Model {
     }
 }
 
-type Rendered = Result<Entry, String>;
+/// An entry. If it is from the last valid spec, also the error of the current one.
+type Rendered = Result<(Entry, Option<String>), String>;
 
 /// Sets or removes a value. Returns whether that changed the map.
 fn replace<T: PartialEq>(map: &mut BTreeMap<Key, T>, key: &Key, value: Option<T>) -> bool {
@@ -352,6 +376,7 @@ pub fn fuzz(json: &[u8]) {
             }
         }
         model.render(usize::MAX);
+        model.accept_rules();
         assert!(
             model
                 .declared_ids()

@@ -30,6 +30,19 @@ impl Kind {
         Self::ClusterFederatedTrustDomain,
     ];
 
+    /// The `kind` of its objects.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Namespace => "Namespace",
+            Self::Node => "Node",
+            Self::Pod => "Pod",
+            Self::EndpointSlice => "EndpointSlice",
+            Self::ClusterSpiffeId => "ClusterSPIFFEID",
+            Self::ClusterStaticEntry => "ClusterStaticEntry",
+            Self::ClusterFederatedTrustDomain => "ClusterFederatedTrustDomain",
+        }
+    }
+
     pub(crate) fn resource(self) -> Resource {
         let custom = |plural| Resource {
             group: "spire.spiffe.io",
@@ -77,7 +90,7 @@ impl Key {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Origin {
     created: i64,
-    uid: String,
+    pub(crate) uid: String,
     pub(crate) kind: Kind,
     pub(crate) name: String,
 }

@@ -21,11 +21,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::Settings;
 use crate::model::Model;
 use crate::objects::{Key, Kind};
 use crate::status::{self, Statuses};
 use crate::writer::Writer;
+use crate::{Settings, status_writer};
 
 /// Events in the queue, and events or pods handled before other tasks may run.
 const STEP: usize = 256;
@@ -53,7 +53,7 @@ pub async fn run(settings: Settings, state: StateHandle, federation: Federation)
     let (statuses, to_write) = watch::channel(Arc::default());
     tokio::select! {
         () = reconcile(Model::new(settings), events, state, federation, statuses) => {}
-        () = status::write(&api, &cluster, to_write) => {}
+        () = status_writer::write(&api, &cluster, to_write) => {}
         // Passes on the panic of a watch.
         _ = watches.join_all() => {}
     }
@@ -121,6 +121,7 @@ async fn reconcile(
             model.render(STEP);
             tokio::task::yield_now().await;
         }
+        model.accept_rules();
         let written = writer.write(&mut model).await;
         cannot_write.set(
             written.as_ref().err().map(|error| {

@@ -225,13 +225,114 @@ fn status_reports_masked_and_invalid_resources() {
         "spiffeIDTemplate: field .Pod is not supported"
     );
     assert_eq!(
-        all["f"],
-        json!({"rendered": true, "masked": true, "set": false, "error": null})
+        ["rendered", "masked", "set", "error"].map(|field| all["f"][field].clone()),
+        [json!(true), json!(true), json!(false), Value::Null]
     );
     assert_eq!(
         all["g"]["error"],
         "trustDomain: is the server's own trust domain"
     );
+}
+
+/// Applies a change as the loop does.
+fn edit(model: &mut Model, object: &Object) {
+    set(model, object, true);
+    model.render(usize::MAX);
+    model.accept_rules();
+}
+
+/// `object` as a new leader lists it: with the status that `model` wrote, after `edits` more edits.
+fn with_status(model: &Model, (kind, object): &Object, edits: i64) -> Object {
+    let mut object = object.clone();
+    object.data["status"] = statuses(model)[Key::of(&object).name].clone();
+    object.metadata.generation = Some(edits);
+    (*kind, object)
+}
+
+#[test]
+fn rule_with_typo_keeps_last_valid_spec_also_for_new_pods_and_leaders() {
+    let fallback = rule("f", "/default", json!({"fallback": true}));
+    let path = "/{{.PodMeta.Name}}";
+    for typo in [
+        rule("r", "/{{.PodMeta.Name}", json!({})),
+        rule("r", "/{{.PodMeta.Name}}/", json!({})),
+        rule("r", "/{{index .PodMeta.Labels `ap`}}", json!({})),
+        rule("r", path, json!({"dnsNameTemplates": ["a..b"]})),
+        rule("r", path, json!({"ttl": "1x"})),
+    ] {
+        let objects = [pod("p", "a"), fallback.clone(), rule("r", path, json!({}))];
+        let mut leader = model(json!({}), &objects);
+        let unseen = with_status(&leader, &typo, 1);
+        edit(&mut leader, &typo);
+        edit(&mut leader, &pod("q", "a"));
+        assert_eq!(paths(&leader), ["/p", "/q"], "{typo:?}");
+        let error = statuses(&leader)["r"]["error"].to_string();
+        assert!(error.contains("last valid spec still applies"), "{error}");
+
+        for listed in [with_status(&leader, &typo, 0), unseen] {
+            let objects = [listed, fallback.clone(), pod("p", "a"), pod("q", "a")];
+            assert_eq!(entries(&model(json!({}), &objects)), entries(&leader));
+        }
+        edit(&mut leader, &rule("r", "/new/{{.PodMeta.Name}}", json!({})));
+        assert_eq!(paths(&leader), ["/new/p", "/new/q"]);
+        assert_eq!(statuses(&leader)["r"]["error"], Value::Null);
+    }
+}
+
+#[test]
+fn rule_without_usable_last_valid_spec_declares_nothing() {
+    let valid = [pod("p", "a"), rule("r", "/web", json!({"admin": true}))];
+    let typo = rule("r", "/{{", json!({}));
+    let mut leader = model(json!({}), &valid);
+    // Nobody saw the spec between the two edits.
+    let listed = [pod("p", "a"), with_status(&leader, &typo, 2)];
+    assert_eq!(entries(&model(json!({}), &listed)), []);
+
+    let mut same_name = typo;
+    same_name.1.metadata.uid = Some("another".into());
+    edit(&mut leader, &same_name);
+    assert_eq!(entries(&leader), []);
+}
+
+#[test]
+fn rule_that_fails_for_one_pod_applies_to_the_others_and_is_accepted_without_that_pod() {
+    let objects = [pod("p", "a"), pod("q", ""), rule("r", "/old", json!({}))];
+    let mut model = model(json!({}), &objects);
+    let by_label = rule("r", "/{{index .PodMeta.Labels `app`}}", json!({}));
+    edit(&mut model, &by_label);
+    assert_eq!(paths(&model), ["/a", "/old"]);
+    edit(&mut model, &pod("q", "b"));
+    edit(&mut model, &pod("later", ""));
+    assert_eq!(paths(&model), ["/a", "/b"]);
+}
+
+#[test]
+fn static_entry_and_partner_with_typo_keep_last_valid_spec() {
+    let objects = |scheme: &str| {
+        let entry = json!({"spec": {
+            "spiffeID": format!("{scheme}spiffe://example.org/vm"),
+            "parentID": "spiffe://example.org/host", "selectors": ["unix:uid:1"],
+        }});
+        let partner = json!({"spec": {
+            "trustDomain": "b.test", "bundleEndpointURL": format!("{scheme}https://b.test/"),
+            "bundleEndpointProfile": {"type": "https_web"},
+        }});
+        [
+            object(Kind::ClusterStaticEntry, "e", json!({}), entry),
+            object(Kind::ClusterFederatedTrustDomain, "b", json!({}), partner),
+        ]
+    };
+    let mut leader = model(json!({}), &objects(""));
+    for typo in &objects("x") {
+        edit(&mut leader, typo);
+    }
+    let listed = objects("x").map(|typo| with_status(&leader, &typo, 0));
+    for model in [model(json!({}), &listed), leader] {
+        assert_eq!(paths(&model), ["/vm"]);
+        assert_eq!(model.applied_partners().len(), 1);
+        let all = statuses(&model);
+        assert!(all["e"]["error"].is_string() && all["b"]["error"].is_string());
+    }
 }
 
 #[test]
@@ -310,11 +411,15 @@ proptest! {
             set(&mut at_once, object, *exists);
             set(&mut stepwise, object, *exists);
             stepwise.render(usize::MAX);
+            stepwise.accept_rules();
             for id in std::mem::take(&mut stepwise.changed_entries) {
                 written.insert(id.clone(), stepwise.declared(&id).map(|(_, entry)| entry.clone()));
             }
         }
         at_once.render(usize::MAX);
+        for model in [&mut stepwise, &mut at_once] {
+            model.accept_rules();
+        }
         prop_assert_eq!(written.into_values().flatten().collect::<Vec<_>>(), entries(&at_once));
         prop_assert_eq!(statuses(&stepwise), statuses(&at_once));
     }

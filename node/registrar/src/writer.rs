@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chancery_cluster::state_handle::StateHandle;
 use chancery_raft_store::command::{
-    Actor, Command, CreateEntries, DeleteEntries, EntryFields, EntryUpdate, FederatedBundles,
-    Outcome, UpdateEntries,
+    Actor, AgentPath, Command, CreateEntries, DeleteEntries, EntryFields, EntryUpdate,
+    FederatedBundles, Outcome, UpdateEntries,
 };
 use chancery_raft_store::model::Entry;
 use chancery_raft_store::{ChangeKind, Refusal};
@@ -17,6 +17,7 @@ use prost::Message as _;
 
 use crate::entry::{id_of, is_owned};
 use crate::model::Model;
+use crate::replaced_nodes::has_replaced_node;
 
 /// Entries in one round of commands.
 const BATCH_ITEMS_MAX: usize = 256;
@@ -53,6 +54,7 @@ impl Writer {
         model.have_partners_changed
             || !model.changed_entries.is_empty()
             || !self.obsolete.is_empty()
+            || !model.new_nodes.is_empty()
     }
 
     /// Marks all declared and all owned entries for comparison.
@@ -105,6 +107,7 @@ impl Writer {
         if std::mem::take(&mut model.have_partners_changed) {
             self.write_partners(model).await?;
         }
+        self.evict_agents_of_replaced_nodes(model).await?;
         let Batch {
             delete,
             update,
@@ -220,6 +223,31 @@ impl Writer {
             };
             self.failures.insert(id, why);
         }
+        Ok(())
+    }
+
+    async fn evict_agents_of_replaced_nodes(&self, model: &mut Model) -> Result<(), String> {
+        if model.new_nodes.is_empty() {
+            return Ok(());
+        }
+        let cluster = &model.settings.name;
+        let paths: Vec<_> = {
+            let directory = self.state.local();
+            let agents = directory.agents_after(0);
+            let replaced = agents.filter(|a| has_replaced_node(a, cluster, &model.new_nodes));
+            replaced.map(|agent| agent.path.clone()).collect()
+        };
+        for path in paths {
+            tracing::info!(
+                cluster,
+                agent = path,
+                "the agent's Node has registered again; evicting the agent, so that it attests again"
+            );
+            // After an error, the next try finds the agents that are left.
+            self.propose(Command::DeleteAgent(AgentPath { path }))
+                .await?;
+        }
+        model.new_nodes.clear();
         Ok(())
     }
 

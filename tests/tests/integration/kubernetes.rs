@@ -1,6 +1,7 @@
 //! `k8s_psat` and the registrar, with real servers and agents and recorded responses of Kubernetes.
 
 mod api_server;
+mod disruptions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

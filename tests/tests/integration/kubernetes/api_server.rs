@@ -26,6 +26,10 @@ pub(super) struct State {
     pub(super) failing: &'static str,
     /// The last patch of each path.
     pub(super) patches: BTreeMap<String, Value>,
+    /// The Events that were created.
+    pub(super) reported: Vec<Value>,
+    /// Whether the status of custom resources lacks fields, as with older definitions.
+    pub(super) has_old_definitions: bool,
     pub(super) pod_lists: usize,
     token: &'static str,
     /// Resource, type of the event, object. The resource version is the position, from 1.
@@ -119,13 +123,20 @@ impl State {
             _ if parts[0] == self.failing => return Err(503),
             _ if head.contains("watch=true") => return Ok(None),
             Some("POST") if body["spec"]["token"] == "throttled" => return Err(429),
+            Some("POST") if parts[0] == "events" => {
+                self.reported.push(body.clone());
+                body
+            }
             Some("POST") => {
                 json!({"status": recorded["reviews"][body["spec"]["token"].as_str().unwrap_or_default()]})
             }
-            Some("PATCH") => self
-                .patches
-                .insert(path.to_owned(), body)
-                .unwrap_or_default(),
+            Some("PATCH") => {
+                self.patches.insert(path.to_owned(), body.clone());
+                match self.has_old_definitions {
+                    true => json!({"status": {}}),
+                    false => body,
+                }
+            }
             _ if parts[1].starts_with("v1") => {
                 self.pod_lists += usize::from(parts[0] == "pods");
                 let items: Vec<_> = self.objects(parts[0]).into_values().collect();

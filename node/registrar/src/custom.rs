@@ -1,0 +1,100 @@
+//! A custom resource with its current spec and its last valid one.
+//!
+//! A typo must not take identities from running pods. So the last valid spec applies while the
+//! current one is invalid. The resource's status has it for the next leader: the people who edit a
+//! spec cannot usually write the status, so they cannot use it to get past an admission policy.
+
+use std::sync::Arc;
+
+use kube::api::DynamicObject;
+use serde_json::Value;
+
+use crate::objects::{Kind, Origin};
+
+/// A custom resource of the registrar's class.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Custom<T> {
+    pub(crate) origin: Arc<Origin>,
+    pub(crate) generation: i64,
+    pub(crate) spec: Result<T, String>,
+    /// `spec` as JSON.
+    source: String,
+    /// The last valid spec with its JSON, until the current one is [accepted](Self::accept).
+    earlier: Option<(T, String)>,
+}
+
+impl<T> Custom<T> {
+    /// Reads `object`. `known` is the last version of the resource with this name.
+    pub(crate) fn new(
+        kind: Kind,
+        object: &DynamicObject,
+        known: Option<&Self>,
+        parse: impl Fn(&Value) -> Result<T, String>,
+    ) -> Self {
+        let origin = Arc::new(Origin::of(kind, object));
+        let generation = object.metadata.generation.unwrap_or_default();
+        let source = object.data["spec"].to_string();
+        let last_valid = match known.filter(|known| known.origin == origin) {
+            Some(known) => known.last_valid(),
+            None => stored_spec(&object.data["status"], generation),
+        };
+        let earlier = last_valid.filter(|last| *last != source).and_then(|last| {
+            let spec = parse(&serde_json::from_str(last).ok()?).ok()?;
+            Some((spec, last.to_owned()))
+        });
+        Self {
+            origin,
+            generation,
+            spec: parse(&object.data["spec"]),
+            source,
+            earlier,
+        }
+    }
+
+    /// The current spec if it is valid, otherwise the last valid one.
+    pub(crate) fn applied(&self) -> Option<&T> {
+        self.spec.as_ref().ok().or(self.earlier())
+    }
+
+    /// The last valid spec, unless it is the current one.
+    pub(crate) fn earlier(&self) -> Option<&T> {
+        self.earlier.as_ref().map(|(spec, _)| spec)
+    }
+
+    /// The last valid spec as JSON.
+    pub(crate) fn last_valid(&self) -> Option<&str> {
+        let earlier = self.earlier.as_ref().map(|(_, source)| source);
+        let current = self.spec.is_ok().then_some(&self.source);
+        earlier.or(current).map(String::as_str)
+    }
+
+    /// Makes the current spec the last valid one, if it is valid.
+    pub(crate) fn accept(&mut self) {
+        if self.spec.is_ok() {
+            self.earlier = None;
+        }
+    }
+
+    /// Why the current spec is invalid, and what applies instead.
+    pub(crate) fn error(&self) -> Option<String> {
+        let error = self.spec.as_ref().err()?;
+        Some(match self.earlier {
+            Some(_) => with_earlier_spec(error),
+            None => error.clone(),
+        })
+    }
+}
+
+/// An error that has no effect, because the last valid spec applies.
+pub(crate) fn with_earlier_spec(error: &str) -> String {
+    format!("{error}; the last valid spec still applies")
+}
+
+/// The last valid spec in a status. If the status has missed more than the last edit, a later spec
+/// may have been valid, and may have taken rights away.
+fn stored_spec(status: &Value, generation: i64) -> Option<&str> {
+    let missed = generation.checked_sub(status["observedGeneration"].as_i64()?)?;
+    status["lastValidSpec"]
+        .as_str()
+        .filter(|_| matches!(missed, 0 | 1))
+}
