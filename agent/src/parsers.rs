@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use crate::config::{Config, Overrides};
+use chancery_config::spire::Source;
+
+use crate::config::{Config, Overrides, spire};
 use crate::workload::sds;
 
 /// Parses a configuration file.
@@ -12,6 +14,17 @@ use crate::workload::sds;
 pub fn config(text: &str) -> Result<(), String> {
     let config = Config::parse(Path::new("agent.toml"), text, &Overrides::default());
     config.map(drop).map_err(|error| error.to_string())
+}
+
+/// Converts SPIRE's `agent.conf`, and returns the new file and the remarks.
+///
+/// # Errors
+/// The text is not such a file.
+pub fn spire_config(text: &str) -> Result<(String, Vec<String>), String> {
+    let converted = spire::convert(&Source::new(text, "agent.conf"));
+    let converted = converted.map_err(|error| error.to_string())?;
+    let remarks = converted.remarks.iter().map(ToString::to_string).collect();
+    Ok((converted.toml, remarks))
 }
 
 /// Parses the challenge of an `x509pop` attestation.

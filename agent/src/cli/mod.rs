@@ -2,25 +2,29 @@
 
 mod admin;
 mod api;
+mod config_flags;
 mod exec;
 mod healthcheck;
 pub(crate) mod migrate;
 mod run;
 mod service;
 mod socket;
+mod socket_dir;
 #[cfg(test)]
 mod tests;
 mod validate;
 
 use std::ffi::OsString;
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 use chancery_base::printable;
 use chancery_cli::{Flags, Shell};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+
+use crate::config::ConfigError;
 
 #[derive(Parser)]
 #[command(
@@ -48,9 +52,11 @@ enum Command {
     /// Converts the configuration of another program
     #[command(
         subcommand,
-        after_help = "Example:\n  chancery-agent migrate helper helper.conf"
+        after_help = "Examples:\n  chancery-agent migrate config agent.conf\n  chancery-agent migrate helper helper.conf"
     )]
     Migrate(migrate::Migrate),
+    /// Takes over the folder of a socket from another agent, and links other names to the socket
+    PrepareSocketDir(socket_dir::PrepareSocketDir),
     /// Prints a script that completes verbs and flags in your shell
     #[command(after_help = "Examples:\n  \
         source <(chancery-agent completion bash)\n  \
@@ -95,7 +101,7 @@ enum ClientCommand {
     Debug(admin::Debug),
 }
 
-/// Runs a command line. Errors are one line on standard error. `--version` prints `commit`.
+/// Runs a command line. Errors go to standard error. `--version` prints `commit`.
 pub fn main(line: impl IntoIterator<Item = OsString>, commit: Option<&str>) -> ExitCode {
     // Arguments after "--" belong to the command of `exec`.
     let mut is_ours = true;
@@ -103,7 +109,14 @@ pub fn main(line: impl IntoIterator<Item = OsString>, commit: Option<&str>) -> E
         is_ours &= word != "--";
         if is_ours { two_dashes(word) } else { word }
     });
-    let matches = chancery_cli::with_commit(CommandLine::command(), commit).get_matches_from(line);
+    let command = chancery_cli::with_commit(CommandLine::command(), commit);
+    let matches = match is_spire_agent() {
+        true => match parse_as_spire(command, line.collect()) {
+            Ok(matches) => matches,
+            Err(code) => return code,
+        },
+        false => command.get_matches_from(line),
+    };
     let line = CommandLine::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -113,11 +126,49 @@ pub fn main(line: impl IntoIterator<Item = OsString>, commit: Option<&str>) -> E
     match result {
         Ok(code) => code,
         Err(error) => {
-            let error = chancery_base::errors::chain(&*error);
-            let _ = writeln!(std::io::stderr(), "Error: {}", printable(&error));
+            let text = match error.downcast_ref::<ConfigError>() {
+                Some(error) => error.to_string(),
+                None => printable(&chancery_base::errors::chain(&*error)).into_owned(),
+            };
+            let _ = writeln!(std::io::stderr(), "Error: {text}");
             ExitCode::FAILURE
         }
     }
+}
+
+/// Whether the program is called as `spire-agent`. Then it has SPIRE's defaults and exit codes, and
+/// reads `agent.conf`.
+pub(crate) fn is_spire_agent() -> bool {
+    let name = std::env::args_os().next().unwrap_or_default();
+    Path::new(&name)
+        .file_name()
+        .is_some_and(|name| name == "spire-agent")
+}
+
+/// Parses with SPIRE's rules: `-config` has a default, and the last of repeated flags applies.
+///
+/// # Errors
+/// SPIRE's exit code, after the message or the help was printed.
+fn parse_as_spire(
+    mut command: clap::Command,
+    line: Vec<OsString>,
+) -> Result<clap::ArgMatches, ExitCode> {
+    for verb in ["run", "validate"] {
+        let default = |flag: clap::Arg| flag.required(false).default_value("conf/agent/agent.conf");
+        command = command.mut_subcommand(verb, |verb| verb.mut_arg("config", default));
+    }
+    let has_verb = line
+        .get(1)
+        .is_some_and(|word| command.find_subcommand(word).is_some());
+    let matches = command.args_override_self(true).try_get_matches_from(line);
+    matches.map_err(|error| {
+        let _ = error.print();
+        ExitCode::from(match (error.use_stderr(), has_verb) {
+            (false, _) => 0,
+            (true, true) => 1,
+            (true, false) => 127,
+        })
+    })
 }
 
 /// Turns `-config` into `--config`.
@@ -134,7 +185,8 @@ impl Command {
     async fn run(self) -> anyhow::Result<ExitCode> {
         let result = match self {
             Self::Run(run) => run.run().await,
-            Self::Validate(validate) => validate.run(),
+            Self::Validate(validate) => return validate.run(),
+            Self::PrepareSocketDir(prepare) => prepare.run().await,
             Self::Migrate(migrate) => migrate.run(),
             Self::Client(ClientCommand::Logger(logger)) => logger.run().await,
             Self::Client(ClientCommand::Debug(debug)) => debug.run().await,

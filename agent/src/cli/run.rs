@@ -1,6 +1,5 @@
 //! `run`: the agent itself.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,10 +13,11 @@ use futures::future::OptionFuture;
 use tokio::task::JoinSet;
 use zeroize::Zeroizing;
 
+use super::config_flags::{ConfigFlags, Loaded};
 use super::service;
 use crate::attest::read_token;
 use crate::checks::{self, Occasion};
-use crate::config::{Config, Overrides};
+use crate::config::Config;
 use crate::log::{self, LogLevels};
 use crate::manager::Manager;
 use crate::plugins::AgentPlugins;
@@ -35,22 +35,8 @@ const REVOCATIONS_WAIT: Duration = Duration::from_secs(3);
     chancery-agent run -config /etc/chancery/agent.toml\n  \
     chancery-agent run -config /etc/chancery/agent.toml -joinTokenFile /root/token")]
 pub(super) struct Run {
-    /// Configuration file
-    #[arg(long, value_name = "FILE")]
-    config: PathBuf,
-    /// File with a join token, for a host that is not attested yet
-    #[arg(long = "joinTokenFile", value_name = "FILE")]
-    join_token_file: Option<PathBuf>,
-    /// Join token; visible to every user of this host
-    #[arg(
-        long = "joinToken",
-        value_name = "TOKEN",
-        conflicts_with = "join_token_file"
-    )]
-    join_token: Option<String>,
-    /// PEM file with the trust bundle for the first connection; overrides the configuration
-    #[arg(long = "trustBundle", value_name = "FILE")]
-    trust_bundle: Option<PathBuf>,
+    #[command(flatten)]
+    flags: ConfigFlags,
 }
 
 impl Run {
@@ -59,37 +45,40 @@ impl Run {
     /// # Errors
     /// The agent cannot start, or must end.
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        let overrides = Overrides {
-            trust_bundle_path: self.trust_bundle.clone(),
-        };
-        let config = Config::load(&self.config, &overrides)?;
+        let loaded = self.flags.load(&self.flags.read()?)?;
+        let config = &loaded.config;
         let path = config.log_file.as_deref();
-        let (levels, file) = log::start(config.log_format, path, "info").context("log_file")?;
+        let (levels, file) =
+            log::start(config.log_format, path, config.log_level).context("log_file")?;
         tokio::spawn(log_upkeep::start(file.clone()).context("cannot handle SIGHUP")?);
-        let ended = self.start(config, levels).await;
-        // Standard error gets it too, which may be lost.
-        if let (Err(error), Some(_)) = (&ended, file.path()) {
-            tracing::error!("{error:#}");
+        let ended = self.start(loaded, levels).await;
+        match &ended {
+            Ok(()) => tracing::info!("Agent stopped gracefully"),
+            // Standard error gets it too, which may be lost. Alerts for SPIRE search for this line.
+            Err(error) if file.path().is_some() || super::is_spire_agent() => {
+                tracing::error!(error = format!("{error:#}"), "Agent crashed");
+            }
+            Err(_) => {}
         }
         file.finish();
         ended
     }
 
-    async fn start(self, mut config: Config, levels: LogLevels) -> anyhow::Result<()> {
-        match (&self.join_token, &self.join_token_file) {
-            (Some(_), _) => config.join_token_file = None,
-            (None, Some(file)) => config.join_token_file = Some(std::path::absolute(file)?),
-            (None, None) => {}
+    async fn start(self, loaded: Loaded, levels: LogLevels) -> anyhow::Result<()> {
+        let (flags, config) = (self.flags, loaded.config);
+        for warning in &loaded.warnings {
+            tracing::warn!("configuration: {warning}");
         }
         no_core_dumps();
-        if self.join_token.is_some() {
+        if flags.join_token.is_some() {
             tracing::warn!(
                 "-joinToken: others on this host can read the token; use -joinTokenFile"
             );
         }
-        let is_by_flag = self.join_token_file.is_some();
-        let token = match (self.join_token, &config.join_token_file) {
-            (Some(token), _) => Some(Zeroizing::new(token)),
+        let is_by_flag = flags.join_token_file.is_some();
+        let given = flags.join_token.map(Zeroizing::new).or(loaded.join_token);
+        let token = match (given, &config.join_token_file) {
+            (Some(token), _) => Some(token),
             // An agent that attested before needs no token, and the file may have been removed.
             (None, Some(file)) if is_by_flag || file.exists() => {
                 Some(read_token(file).context("join token")?)
@@ -101,7 +90,7 @@ impl Run {
             (None, None) => None,
         };
         let has_token = token.is_some();
-        checks::check(&self.config, &config, Occasion::Start { has_token })?;
+        checks::check(&flags.config, &config, Occasion::Start { has_token })?;
         serve(config, token, levels).await
     }
 }

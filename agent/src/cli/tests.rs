@@ -13,7 +13,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[
     ),
     (
         "`RUST_LOG`",
-        "Log level of `run`, such as `debug`. Default: `info`.",
+        "Log level of `run`, such as `debug`. Overrides `log_level` and `-logLevel`.",
     ),
     ("`NO_COLOR`", "Any value turns colours in the log off."),
     (

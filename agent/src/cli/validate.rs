@@ -1,34 +1,61 @@
 //! `validate`: checks the configuration and the host.
 
 use std::ffi::CString;
+use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Args;
 use nix::unistd::{Uid, User, initgroups, setgid, setgroups, setuid};
 
+use super::config_flags::ConfigFlags;
 use super::print;
 use crate::checks::{self, Occasion};
-use crate::config::{Config, Overrides};
+use crate::config::ConfigError;
 use crate::log::{self, LogFormat};
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  chancery-agent validate -config /etc/chancery/agent.toml")]
 pub(super) struct Validate {
-    /// Configuration file
-    #[arg(long, value_name = "FILE")]
-    config: PathBuf,
+    #[command(flatten)]
+    flags: ConfigFlags,
 }
 
 impl Validate {
-    pub(super) fn run(self) -> anyhow::Result<()> {
-        let path = self.config;
-        let config = Config::load(&path, &Overrides::default())?;
+    pub(super) fn run(self) -> anyhow::Result<ExitCode> {
+        let text = match self.flags.read() {
+            Ok(text) if self.flags.is_agent_conf(&text) => return self.agent_conf(Ok(text)),
+            Err(error) if super::is_spire_agent() => return self.agent_conf(Err(error)),
+            text => text?,
+        };
+        let (path, config) = (&self.flags.config, self.flags.load(&text)?.config);
         log::start(LogFormat::Text, None, "warn")?;
         become_agent_user(&config.data_dir).context("data_dir")?;
-        checks::check(&path, &config, Occasion::Validate)?;
-        print(&format!("{} is fit for use\n", path.display()))
+        checks::check(path, &config, Occasion::Validate)?;
+        print(&format!("{} is fit for use\n", path.display()))?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// As SPIRE's command, this checks only the file, which may be for another host.
+    fn agent_conf(&self, text: Result<String, ConfigError>) -> anyhow::Result<ExitCode> {
+        match text.and_then(|text| self.flags.load(&text)) {
+            Ok(loaded) => {
+                for warning in loaded.warnings {
+                    writeln!(io::stderr(), "warning: {warning}")?;
+                }
+                print("SPIRE agent configuration file is valid.\n")?;
+                Ok(ExitCode::SUCCESS)
+            }
+            Err(error) => {
+                writeln!(
+                    io::stderr(),
+                    "SPIRE agent configuration file is invalid: {error}"
+                )?;
+                Ok(ExitCode::FAILURE)
+            }
+        }
     }
 }
 

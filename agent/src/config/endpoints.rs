@@ -151,3 +151,28 @@ pub(super) fn telemetry(file: &mut ConfigFile) -> TelemetrySettings {
             "Path of the readiness check: whether the agent serves workloads."),
     }
 }
+
+/// Reports two listeners on one port. Metrics and health checks can share the very same address.
+pub(super) fn check_ports(
+    file: &mut ConfigFile,
+    telemetry: &TelemetrySettings,
+    broker: Option<&BrokerSettings>,
+) {
+    let (metrics, health) = (telemetry.metrics_address, telemetry.health_address);
+    let all = [
+        ("metrics.address", metrics),
+        ("health.address", health.filter(|_| health != metrics)),
+        (
+            "broker.bind_address",
+            broker.and_then(|broker| broker.bind_address),
+        ),
+    ];
+    for (at, &(key, address)) in all.iter().enumerate() {
+        let mut earlier = all[..at].iter();
+        if let Some(why) = earlier
+            .find_map(|&(other, taken)| chancery_config::port_conflict(address?, other, taken?))
+        {
+            file.report(key, why);
+        }
+    }
+}

@@ -4,6 +4,8 @@
 //! `read` and the modules beside it declare the keys. A test compares them with the list in
 //! `docs/reference/agent-configuration.md`.
 //!
+//! `spire` converts SPIRE's `agent.conf` to such a file.
+//!
 //! Settings flow one way. `workload`, `svid_store` and `telemetry` declare the types of their
 //! settings and never import this module, which fills them in.
 
@@ -13,14 +15,17 @@ mod kubernetes;
 mod node_attestors;
 mod read;
 mod services;
+pub(crate) mod spire;
 mod stores;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use chancery_base::printable;
 use chancery_client::attest::x509pop;
 use chancery_client::state::Keys;
-use chancery_config::{ConfigFile, Problem, read_text};
+use chancery_config::spire::Program;
+use chancery_config::{ConfigFile, Problem, parse_toml, set_key};
 use chancery_identity::id::TrustDomain;
 use chancery_plugin::PluginConfig;
 use serde::Deserialize;
@@ -64,8 +69,8 @@ pub(crate) struct Config {
     pub(crate) sync_interval: Duration,
     /// What to do when no server has a certificate of a trusted CA.
     pub(crate) rebootstrap: Rebootstrap,
-    /// Settings of the `unix` workload attestor.
-    pub(crate) unix: Unix,
+    /// Settings of the `unix` workload attestor, unless it is disabled.
+    pub(crate) unix: Option<Unix>,
     /// Settings of the `k8s` workload attestor, if it is enabled.
     pub(crate) k8s: Option<K8sSettings>,
     /// Settings of the `docker` workload attestor, if it is enabled.
@@ -100,6 +105,8 @@ pub(crate) struct Config {
     pub(crate) limits: Limits,
     /// Sizes of the caches.
     pub(crate) cache: Cache,
+    /// Level of the log at the start, as in `RUST_LOG`.
+    pub(crate) log_level: &'static str,
     /// Format of the log.
     pub(crate) log_format: LogFormat,
     /// Where the log is written; `None` is standard error.
@@ -159,42 +166,62 @@ pub(crate) struct Cache {
 pub(crate) struct Overrides {
     /// `-trustBundle`. Replaces every bootstrap setting of the file.
     pub(crate) trust_bundle_path: Option<PathBuf>,
+    /// Keys by their dotted paths. Each is checked like a key of the file.
+    pub(crate) keys: Vec<(&'static str, toml::Value)>,
 }
 
-/// What is wrong with a file.
+/// What is wrong with a file. Its text has several lines, and is safe to print.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
     /// It cannot be read, or is not TOML.
-    #[error("{}: {why}", .path.display())]
+    #[error("{}: {why}", shown(.path))]
     Unreadable { path: PathBuf, why: String },
-    #[error("{}: {}", .path.display(), .problems.join("\n  "))]
+    #[error("{}: {}", shown(.path), list(.problems))]
     Problems {
         path: PathBuf,
         problems: Vec<String>,
     },
 }
 
-impl Config {
-    /// Reads and checks a file. Reports all problems together.
-    pub(crate) fn load(path: &Path, overrides: &Overrides) -> Result<Self, ConfigError> {
-        let text = read_text(path).map_err(|why| ConfigError::Unreadable {
-            path: path.to_owned(),
-            why,
-        })?;
-        Self::parse(path, &text, overrides)
-    }
+fn shown(path: &Path) -> String {
+    printable(&path.to_string_lossy()).into_owned()
+}
 
-    /// Checks the text of a file. `path` appears in errors.
+/// One problem, or their number and a line for each.
+fn list(problems: &[String]) -> String {
+    let lines = Vec::from_iter(problems.iter().map(|problem| printable(problem.trim_end())));
+    match lines.as_slice() {
+        [one] => one.to_string(),
+        _ => format!("{} problems\n  {}", lines.len(), lines.join("\n  ")),
+    }
+}
+
+impl Config {
+    /// Checks the text of a file, and reports all problems together. `path` appears in errors.
     pub(crate) fn parse(
         path: &Path,
         text: &str,
         overrides: &Overrides,
     ) -> Result<Self, ConfigError> {
         let path = || path.to_owned();
-        let table = text.parse().map_err(|error: toml::de::Error| {
-            let why = error.to_string().trim_end().to_owned();
-            ConfigError::Unreadable { path: path(), why }
+        let unreadable = |why: &str| ConfigError::Unreadable {
+            path: path(),
+            why: why.to_owned(),
+        };
+        let mut table = parse_toml(text).map_err(|error| match Program::of(text) {
+            Some(Program::Agent) => unreadable(spire::AGENT_FILE),
+            Some(Program::Server) => unreadable(spire::SERVER_FILE),
+            None => unreadable(&error),
         })?;
+        let of_server = ["api", "cluster", "issuance", "peer"];
+        if !table.contains_key("servers") && of_server.iter().any(|key| table.contains_key(*key)) {
+            return Err(unreadable(
+                "is the configuration of a server, not of an agent; use it with `chancery run -config FILE`",
+            ));
+        }
+        for (key, value) in &overrides.keys {
+            set_key(&mut table, key, value.clone());
+        }
         let mut file = ConfigFile::new(table);
         let config = read::config(&mut file, overrides);
         match (config, file.finish()) {

@@ -62,6 +62,8 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         let what = "must be \"never\" with insecure_bootstrap; configure a trust bundle";
         file.report("rebootstrap.mode", what);
     }
+    let has_unix = file.or("workload_attestor.unix.enabled", boolean(), "true",
+        "Whether workloads have [`unix` selectors](agent.md#workload-attestation).");
     let unix = Unix {
         discover_workload_path: file.or("workload_attestor.unix.discover_workload_path", boolean(), "false",
             "Whether workloads have the selectors `path` and `sha256`."),
@@ -76,10 +78,14 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     if has_plugin(Kind::NodeAttestor) && (other_attestor.is_some() || built_in_attestor.is_some()) {
         file.report("node_attestor", "cannot be combined with a NodeAttestor plugin; remove one");
     }
+    if !(has_unix || k8s.is_some() || docker.is_some() || systemd.is_some() || has_plugin(Kind::WorkloadAttestor)) {
+        file.report("workload_attestor.unix.enabled", "is false, so no workload would get an identity; enable this or another workload attestor");
+    }
     let sds = endpoints::sds(file);
     let broker = endpoints::broker(file, socket_path.as_deref(), admin_socket_path.as_deref(), k8s.is_some(), has_plugin(Kind::WorkloadAttestor));
     let stores = stores::stores(file);
     let telemetry = endpoints::telemetry(file);
+    endpoints::check_ports(file, &telemetry, broker.as_ref());
     let allow_unauthenticated_verifiers = file.or("allow_unauthenticated_verifiers", boolean(), "false",
         "Whether processes without an identity can fetch the bundles of this trust domain.");
     let allowed_foreign_jwt_claims = file.or("allowed_foreign_jwt_claims", other("list of strings", texts), "[]",
@@ -95,6 +101,9 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         "Whether the agent receives the [revocations of swarms](agent/revocations.md), sends them to workloads, and refuses revoked JWT-SVIDs.");
     let allow_open_socket_dir = file.or("allow_open_socket_dir", boolean(), "false",
         "Whether the agent's sockets may be in a directory that other users can write to, such as an `emptyDir` of Kubernetes. Those users can replace a socket and give workloads a false trust bundle.");
+    let log_level: String = file.or("log_level", one_of(&["panic", "fatal", "error", "warn", "info", "debug", "trace"]), "\"info\"",
+        "Lowest severity that is logged at the start; `panic` and `fatal` log nothing. The variable `RUST_LOG` overrides it, and [`logger set`](agent/monitoring.md#log-level-and-state) changes it.");
+    let log_level = ["error", "warn", "info", "debug", "trace"].into_iter().find(|level| *level == log_level).unwrap_or("off");
     let log_format = file.or("log_format", one_of(&["text", "json"]), "\"text\"",
         "Format of the log. `json`: one object for each line.");
     let log_file = file.optional("log_file", absolute_path(), "standard error",
@@ -123,7 +132,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         keys: if keys == "memory" { Keys::Memory } else { Keys::Disk },
         sync_interval,
         rebootstrap,
-        unix,
+        unix: has_unix.then_some(unix),
         k8s,
         docker,
         systemd,
@@ -141,6 +150,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         socket_folders: if allow_open_socket_dir { SocketFolders::MayBeOpen } else { SocketFolders::Closed },
         limits,
         cache,
+        log_level,
         log_format,
         log_file,
     })

@@ -11,7 +11,7 @@ use crate::workload::attest::{Attestor, Docker, External, K8s, Systemd};
 impl Config {
     /// The settings of the services, with the built-in attestors and those of `plugins`.
     pub(crate) fn workload_settings(&self, plugins: &Plugins) -> Settings {
-        let mut attestors = vec![Attestor::Unix(self.unix.clone())];
+        let mut attestors = Vec::from_iter(self.unix.clone().map(Attestor::Unix));
         let k8s = self.k8s.clone().map(K8s::new);
         attestors.extend(k8s.map(|k8s| Attestor::K8s(Arc::new(k8s))));
         let docker = self.docker.clone().map(Docker::new);

@@ -21,9 +21,32 @@ fn parse_of_the_shortest_file_has_the_defaults_of_spire() {
     assert_eq!(config.rebootstrap.mode, RebootstrapMode::Never);
     assert_eq!(config.rebootstrap.delay, Duration::from_secs(600));
     assert_eq!(config.x509pop, None);
-    assert!(!config.unix.discover_workload_path);
+    assert!(!config.unix.unwrap().discover_workload_path);
     assert_eq!(config.limits, Limits::default());
     assert_eq!(config.cache.x509_svids, 1_000);
+}
+
+#[test]
+fn parse_with_the_file_of_another_program_names_that_program() {
+    for (text, expected) in [
+        ("agent { a = 1 }", "`chancery-agent migrate config"),
+        ("server { a = 1 }", "`chancery migrate config"),
+        ("trust_domain = 'a'\n[cluster]\n", "`chancery run"),
+    ] {
+        let error = problems(text);
+        assert!(error.contains(expected) && !error.contains('\n'), "{error}");
+    }
+}
+
+#[test]
+fn parse_with_problems_shows_a_line_for_each_and_escapes_names() {
+    let text = format!(
+        "{GOOD}\"a\\nb\" = 1\n[metrics]\naddress = '0.0.0.0:9'\n[health]\naddress = '127.0.0.1:9'\n"
+    );
+    assert_eq!(
+        problems(&text),
+        "agent.toml: 2 problems\n  health.address: overlaps with metrics.address (0.0.0.0:9); use another port\n  a\\nb: unknown key"
+    );
 }
 
 #[test]
@@ -178,6 +201,7 @@ fn parse_needs_one_bootstrap_method_and_prefers_the_command_line() {
 
     let overrides = Overrides {
         trust_bundle_path: Some("/given".into()),
+        keys: Vec::new(),
     };
     let given = Config::parse(Path::new("agent.toml"), &rebootstrap, &overrides).expect("is good");
     let Bootstrap::File(path, BundleFormat::Pem) = given.bootstrap else {

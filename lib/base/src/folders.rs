@@ -11,6 +11,13 @@ use crate::own_files::{EVERYBODY_WRITES, OTHERS_WRITE, can_be_closed, is_shared_
 
 /// In a sticky directory, users cannot delete or rename files of others.
 const STICKY: u32 = 0o1000;
+#[rustfmt::skip]
+const OF_SYSTEM: [&str; 21] = [
+    "/", "/boot", "/dev", "/etc", "/home", "/media", "/mnt", "/opt", "/root", "/run", "/run/lock", "/srv", "/tmp", "/usr", "/var",
+    "/var/cache", "/var/lib", "/var/local", "/var/log", "/var/mail", "/var/spool",
+];
+/// Each directory directly in these belongs to the system or to a user.
+const PARENTS_OF_SYSTEM: [&str; 5] = ["/dev", "/home", "/run/user", "/usr", "/usr/local"];
 
 /// Creates a directory for workloads if it is missing, and checks it and its parents.
 ///
@@ -28,7 +35,7 @@ pub fn make_public(dir: &Path) -> io::Result<()> {
 /// As [`make_public`].
 pub fn make_private(dir: &Path) -> io::Result<()> {
     make(dir, 0o700, |found, is_above| {
-        is_shared_by_group(found) || !is_above && can_be_closed(found)
+        is_shared_by_group(found) || !is_above && can_be_closed(found) && !belongs_to_host(dir)
     })
 }
 
@@ -71,6 +78,17 @@ pub fn open_above(path: &Path) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
+/// Whether other programs or users depend on the permissions of a directory: it is sticky like
+/// `/tmp`, a directory of the system, or a home directory. No error may advise to change them.
+pub fn belongs_to_host(dir: &Path) -> bool {
+    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    let is_sticky = symlink_metadata(&dir).is_ok_and(|found| found.mode() & STICKY != 0);
+    let is_in = |parent: &str| dir.parent() == Some(Path::new(parent));
+    is_sticky
+        || OF_SYSTEM.iter().any(|known| dir == Path::new(known))
+        || PARENTS_OF_SYSTEM.into_iter().any(is_in)
+}
+
 /// Whether `uid` is root or the user of this process.
 pub fn is_own(uid: u32) -> bool {
     uid == 0 || uid == geteuid().as_raw()
@@ -78,7 +96,7 @@ pub fn is_own(uid: u32) -> bool {
 
 /// `may_be_open` returns whether others may write to a directory. Its second argument is true for
 /// parents.
-fn make(dir: &Path, mode: u32, may_be_open: fn(&Metadata, bool) -> bool) -> io::Result<()> {
+fn make(dir: &Path, mode: u32, may_be_open: impl Fn(&Metadata, bool) -> bool) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(mode).create(dir)?;
     // A symbolic link can lead elsewhere, so the parents of both paths are checked.
     let whole = dir.canonicalize()?;
@@ -101,8 +119,18 @@ fn check(path: &Path, found: &Metadata, is_above: bool, may_be_open: bool) -> io
     let is_sticky = found.mode() & STICKY != 0;
     let is_safe = found.is_symlink() || is_above && is_sticky || may_be_open;
     if found.mode() & OTHERS_WRITE != 0 && !is_safe {
+        let advice = if is_sticky {
+            let own = path.join("chancery");
+            format!("use a directory of its own, such as {}", own.display())
+        } else if belongs_to_host(path) {
+            format!("use a directory outside {shown}")
+        } else {
+            format!(
+                "use another directory, or run `chmod go-w {shown}` if no other user needs to write there"
+            )
+        };
         return Err(refused(format!(
-            "permissions of {shown} are too open (mode {:04o}), so others could replace its content; run `chmod go-w {shown}` or use another directory",
+            "permissions of {shown} are too open (mode {:04o}), so others could replace its content; {advice}",
             found.mode() & 0o7777
         )));
     }
@@ -154,6 +182,25 @@ mod tests {
         chown(&foreign, Some(65534), None).expect("changes");
         refused(&foreign, "belongs to user 65534");
         refused(&foreign.join("below"), "belongs to user 65534");
+    }
+
+    #[test]
+    fn make_public_in_a_shared_directory_does_not_advise_chmod() {
+        let shared = tempfile::tempdir().expect("a directory");
+        let advice = |mode| {
+            set_permissions(shared.path(), Permissions::from_mode(mode)).expect("changes");
+            make_public(shared.path()).expect_err("is open").to_string()
+        };
+        let sticky = advice(0o1777);
+        assert!(
+            sticky.ends_with("/chancery") && !sticky.contains("chmod"),
+            "{sticky}"
+        );
+        assert!(advice(0o777).contains("chmod go-w"));
+        for dir in ["/", "/var/log", "/root", "/home/someone", "/usr/local/bin"] {
+            assert!(belongs_to_host(Path::new(dir)), "{dir}");
+        }
+        assert!(!belongs_to_host(Path::new("/var/lib/chancery")));
     }
 
     #[test]

@@ -213,7 +213,8 @@ fn take(table: &mut Table, path: &str) -> Option<Value> {
     }
 }
 
-fn set(table: &mut Table, path: &str, value: Value) {
+/// Sets the key with this dotted path, unless one of its sections has another type.
+pub fn set(table: &mut Table, path: &str, value: Value) {
     let Some((section, rest)) = path.split_once('.') else {
         table.insert(path.to_owned(), value);
         return;

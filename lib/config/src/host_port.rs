@@ -1,4 +1,4 @@
-//! Addresses that others connect to.
+//! Addresses that others connect to, and those that a program listens on.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -68,6 +68,22 @@ impl<'de> Deserialize<'de> for HostPort {
     }
 }
 
+/// Why a program cannot listen on `address` if it also listens on `taken`, the value of the key
+/// `other`. The message follows the key of `address`.
+pub fn port_conflict(address: SocketAddr, other: &str, taken: SocketAddr) -> Option<String> {
+    // The IPv6 wildcard includes all IPv4 addresses.
+    let includes =
+        |a: IpAddr, b: IpAddr| a == b || a.is_unspecified() && (a.is_ipv6() || b.is_ipv4());
+    let (a, b) = (address.ip().to_canonical(), taken.ip().to_canonical());
+    if address == taken {
+        Some(format!("is the same as {other}; use another port"))
+    } else if address.port() == taken.port() && (includes(a, b) || includes(b, a)) {
+        Some(format!("overlaps with {other} ({taken}); use another port"))
+    } else {
+        None
+    }
+}
+
 /// RFC 1123 §2.1 names, and the underscore that cluster DNS uses.
 fn is_host_name(host: &str) -> bool {
     let label = |label: &str| {
@@ -87,4 +103,27 @@ fn is_host_name(host: &str) -> bool {
             .rsplit('.')
             .next()
             .is_some_and(|l| l.bytes().all(|b| b.is_ascii_digit()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn port_conflict_finds_wildcards_that_include_the_other_address() {
+        for (a, b, conflicts) in [
+            ("127.0.0.1:1", "127.0.0.1:1", true),
+            ("0.0.0.0:1", "127.0.0.1:1", true),
+            ("[::]:1", "127.0.0.1:1", true),
+            ("[::]:1", "0.0.0.0:1", true),
+            ("0.0.0.0:1", "[::1]:1", false),
+            ("0.0.0.0:1", "0.0.0.0:2", false),
+            ("127.0.0.1:1", "127.0.0.2:1", false),
+        ] {
+            for (a, b) in [(a, b), (b, a)] {
+                let found = port_conflict(a.parse().unwrap(), "b", b.parse().unwrap());
+                assert_eq!(found.is_some(), conflicts, "{a} and {b}");
+            }
+        }
+    }
 }

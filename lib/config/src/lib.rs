@@ -11,18 +11,20 @@
 //! | [`hcl`] | parses the files of SPIRE and spiffe-helper, for migration |
 //! | `kind` | types of values and their limits |
 //! | `manual` | the table of keys in the documentation |
+//! | [`spire`] | what the conversions of SPIRE's `server.conf` and `agent.conf` share |
 
 mod file;
 pub mod hcl;
 mod host_port;
 mod kind;
 mod manual;
+pub mod spire;
 
 use std::fmt;
 use std::path::Path;
 
-pub use file::ConfigFile;
-pub use host_port::HostPort;
+pub use file::{ConfigFile, set as set_key};
+pub use host_port::{HostPort, port_conflict};
 pub use kind::{
     DAY, HOUR, Kind, MINUTE, SECOND, Type, absolute_path, address, addresses, bind, boolean,
     closest, duration, integer, one_of, other, path, ranges, tables, text, texts,
@@ -120,9 +122,29 @@ pub fn read_text(path: &Path) -> Result<String, String> {
     String::from_utf8(text).map_err(|_| "is not UTF-8 text; save it as UTF-8".to_owned())
 }
 
+/// Parses the text of a file.
+///
+/// # Errors
+/// The first syntax error with the line that it is in, as an indented item of a list of problems.
+pub fn parse_toml(text: &str) -> Result<toml::Table, String> {
+    text.parse().map_err(|error: toml::de::Error| {
+        // The parser's marker counts a tab as one column.
+        let message = error.to_string().replace('\t', " ");
+        let lines = message.trim_end().lines().map(chancery_base::printable);
+        Vec::from_iter(lines).join("\n    ")
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parse_toml_with_a_syntax_error_shows_the_line_without_escapes() {
+        let error = parse_toml("a = 1\r\n\tb = c\r\n").unwrap_err();
+        assert!(error.contains("\n    2 |  b = c\n"), "{error}");
+        assert!(!error.contains('\\'), "{error}");
+    }
 
     #[test]
     fn read_text_accepts_the_encodings_of_windows() {

@@ -63,6 +63,8 @@ pub struct Config {
     pub node_attestors: NodeAttestors,
     /// Everything that uses the API servers of Kubernetes clusters.
     pub kubernetes: super::Kubernetes,
+    /// A cluster that its servers replace when they start.
+    pub recovery: Option<super::Recovery>,
     /// `[[plugins]]`: the enabled ones.
     pub plugins: Vec<chancery_plugin::PluginConfig>,
     /// Upstream CA that signs this cluster's authorities; `None`: each is a root.

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use chancery_base::folders::belongs_to_host;
 use chancery_base::own_files::{OTHERS, OTHERS_WRITE, can_be_closed, is_volume};
 use chancery_base::secret_file::SecretFile;
 use chancery_base::secrets;
@@ -166,10 +167,19 @@ fn check_own_dir(path: &Path, forbidden: u32) -> Result<(), String> {
         Ok(found) if !found.is_dir() => Err(format!("{} is not a directory", path.display())),
         Ok(found) => {
             let mode = found.mode() & 0o7777;
-            if mode & forbidden != 0 && !can_be_closed(&found) && !is_volume(&found) {
+            let is_shared = belongs_to_host(path);
+            let server_closes_it = can_be_closed(&found) && !is_shared;
+            if mode & forbidden != 0 && !server_closes_it && !is_volume(&found) {
+                let shown = path.display();
+                let advice = match is_shared {
+                    true => format!(
+                        "use a directory of its own, such as {}",
+                        path.join("chancery").display()
+                    ),
+                    false => format!("run `chmod 700 {shown}`"),
+                };
                 return Err(format!(
-                    "permissions {mode:04o} of {0} are too open; run `chmod 700 {0}`",
-                    path.display()
+                    "permissions {mode:04o} of {shown} are too open; {advice}"
                 ));
             }
             writable(path)

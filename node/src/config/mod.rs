@@ -26,6 +26,7 @@ mod overrides;
 mod ratelimit;
 mod raw;
 mod read;
+mod recovery;
 pub mod schema;
 mod upstream;
 mod upstream_ca;
@@ -35,7 +36,8 @@ mod web;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use chancery_config::{ConfigFile, read_text};
+use chancery_config::spire::{Program, expand};
+use chancery_config::{ConfigFile, parse_toml, read_text};
 use chancery_plugin::{Kind, PluginConfig};
 
 pub use chancery_config::{HostPort, Problem};
@@ -49,11 +51,17 @@ pub use kubernetes::{BundleConfigMap, Kubernetes, StatefulSet};
 pub use node_attestors::{NodeAttestors, X509PopConfig, X509PopRoots};
 pub use overrides::{Overrides, Variables};
 pub use ratelimit::{RateLimit, RateRule};
+pub use recovery::Recovery;
 pub use web::{BundleEndpoint, Oidc, OidcListener, ServingCertificate, Web};
 
 /// Reported instead of the TOML parser's error.
 const SPIRE_FORMAT: &str = "is in SPIRE's format; translate it with `chancery migrate config FILE -out \
-                        chancery.toml`, then use -config chancery.toml";
+                        chancery.toml`, then use -config chancery.toml; or call this program as `spire-server` to run it as a single node";
+/// Reported for SPIRE's `agent.conf`.
+pub(crate) const SPIRE_AGENT_FILE: &str = "is the configuration of SPIRE's agent, not of a server; convert it with \
+                        `chancery-agent migrate config FILE`, or call chancery-agent as `spire-agent` to run it";
+/// Reported instead of all the unknown keys.
+const AGENT_FILE: &str = "is the configuration of an agent, not of a server; use it with `chancery-agent run -config FILE`";
 
 /// A problem that a check against this machine found.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -185,7 +193,7 @@ impl Config {
             .map_err(|message| ConfigErrors::new(&origin, vec![Problem::new("", message)]))?;
         let text = match variable {
             // Missing variables are empty, as in Go.
-            Some(variable) => crate::migrate::expand(&text, variable).text,
+            Some(variable) => expand(&text, variable).text,
             None => text,
         };
         Self::parse_with(&text, &origin, overrides)
@@ -209,17 +217,17 @@ impl Config {
         overrides: &Overrides,
     ) -> Result<Self, ConfigErrors> {
         let fail = |problems| Err(ConfigErrors::new(origin, problems));
-        let mut table = match text.parse::<toml::Table>() {
-            Ok(table) => table,
-            // The parser's message has the line and column.
-            Err(error) => {
-                let message = if crate::migrate::is_spire(text) {
-                    SPIRE_FORMAT.to_owned()
-                } else {
-                    error.to_string().trim_end().to_owned()
-                };
-                return fail(vec![Problem::new("", message)]);
+        let table = parse_toml(text).map_err(|error| match Program::of(text) {
+            Some(Program::Server) => SPIRE_FORMAT.to_owned(),
+            Some(Program::Agent) => SPIRE_AGENT_FILE.to_owned(),
+            None => error,
+        });
+        let mut table = match table {
+            Ok(table) if table.contains_key("servers") && table.contains_key("socket_path") => {
+                return fail(vec![Problem::new("", AGENT_FILE)]);
             }
+            Ok(table) => table,
+            Err(message) => return fail(vec![Problem::new("", message)]),
         };
         overrides.apply(&mut table);
         let mut file = ConfigFile::new(table);

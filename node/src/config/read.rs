@@ -10,7 +10,7 @@ use std::time::Duration;
 use chancery_base::duration::format_duration;
 use chancery_config::{
     ConfigFile, DAY, HostPort, MINUTE, SECOND, address, addresses, bind, boolean, duration,
-    integer, one_of, path, ranges, text, texts,
+    integer, one_of, path, port_conflict, ranges, text, texts,
 };
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::upstream::Settings as Upstream;
@@ -113,6 +113,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     let keys = keys::read(file, data_dir.as_deref(), &plugins);
     let node_attestors = node_attestors::read(file);
     let kubernetes = kubernetes::read(file, trust_domain.as_ref(), peer_advertise.as_ref(), &cluster);
+    let recovery = super::recovery::read(file, &cluster);
     let sign_in = chancery_sign_in::Settings::read(file);
     let mut upstream = upstream::read(file, keys.as_ref(), &plugins);
     let isolated_parent = enrolment::read(file, trust_domain.as_ref(), &mut upstream);
@@ -165,6 +166,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
         keys: keys?,
         node_attestors,
         kubernetes,
+        recovery,
         upstream,
         isolated_parent,
         sign_in,
@@ -398,16 +400,21 @@ fn check_listeners(
     metrics: Option<SocketAddr>,
     health: Option<SocketAddr>,
 ) {
-    if peer == api {
-        file.report(
-            "peer.address",
-            "is the same as api.address; use another port",
-        );
-    }
-    for (path, address) in [("metrics.address", metrics), ("health.address", health)] {
-        for (other, taken) in [("api.address", api), ("peer.address", peer)] {
-            if address == Some(taken) {
-                file.report(path, format!("is the same as {other}; use another port"));
+    let all = [
+        ("api.address", Some(api)),
+        ("peer.address", Some(peer)),
+        ("metrics.address", metrics),
+        ("health.address", health),
+    ];
+    for (at, &(path, address)) in all.iter().enumerate() {
+        for &(other, taken) in &all[..at] {
+            // One listener serves both.
+            let is_shared = other == "metrics.address" && address == taken;
+            let both = address.zip(taken).filter(|_| !is_shared);
+            if let Some(why) =
+                both.and_then(|(address, taken)| port_conflict(address, other, taken))
+            {
+                file.report(path, why);
             }
         }
     }

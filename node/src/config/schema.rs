@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chancery_config::WhenAbsent::{Absent, Literal, Required};
 use chancery_config::{ConfigFile, Key, Kind, key};
-use toml::{Table, Value};
+use toml::Table;
 
 const fn seconds(s: u64) -> Duration {
     Duration::from_secs(s)
@@ -25,13 +25,6 @@ pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
     super::read::config(&mut file);
     file.keys().to_vec()
 });
-
-/// Checks `value` for the key `path`. The message follows the path. Returns `None` if there is no
-/// such key.
-pub fn check_key(path: &str, value: &Value) -> Option<Result<(), String>> {
-    let key = KEYS.iter().find(|key| key.path == path)?;
-    Some(key.kind.check(value))
-}
 
 #[rustfmt::skip]
 const FEDERATES_WITH: &[Key] = &[

@@ -321,6 +321,16 @@ fn check_listeners_reports_shared_addresses_except_metrics_and_health() {
             "peer.address: is the same as api.address; use another port",
         ]
     );
+    assert_eq!(
+        problems(&with(
+            "",
+            "[metrics]\naddress = '0.0.0.0:8082'\n[federation.bundle_endpoint]\naddress = '[::]:8081'"
+        )),
+        [
+            "federation.bundle_endpoint.address: overlaps with api.address (127.0.0.1:8081); use another port",
+            "metrics.address: overlaps with peer.address (127.0.0.1:8082); use another port",
+        ]
+    );
 }
 
 #[test]

@@ -181,11 +181,10 @@ pub(super) fn check(
     ];
     for (at, (path, address)) in addresses.iter().enumerate() {
         let mut taken = others.iter().chain(&addresses[..at]);
-        let same = taken.find(|(_, taken)| taken.is_some() && taken == address);
-        if let Some((other, _)) = same {
-            let message = format!("is the same as {other}; use another port");
-            problems.push(Problem::new(*path, message));
-        }
+        let conflict = taken.find_map(|(other, taken)| {
+            chancery_config::port_conflict((*address)?, other, (*taken)?)
+        });
+        problems.extend(conflict.map(|why| Problem::new(*path, why)));
     }
     let settings = Settings {
         federates_with: federates_with(federation.federates_with, own, problems),

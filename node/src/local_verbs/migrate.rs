@@ -1,14 +1,16 @@
-//! `migrate config`, and `validate` for SPIRE's files.
+//! `migrate config`, and `run` and `validate` for SPIRE's files.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
+use chancery_config::spire::{Program, Source};
+use chancery_config::{hcl, read_text};
 use chancery_server_cli::{Host, MigrateConfig, ServerFlags};
 
-use crate::migrate;
-use chancery_config::hcl;
+use crate::config::{ConfigErrors, SPIRE_AGENT_FILE};
+use crate::migrate::{self, SingleNode};
 
 /// Writes our configuration from SPIRE's. Remarks go to standard error, as `FILE:LINE: key: text`;
 /// they do not make the verb fail.
@@ -26,13 +28,22 @@ pub(super) fn config(verb: &MigrateConfig, host: &mut Host<'_>) -> anyhow::Resul
         }
         text = expanded.text;
     }
-    let translation = migrate::translate(&text, &verb.file).with_context(|| verb.file.clone())?;
-    for remark in &translation.remarks {
-        lines.push(match remark.line {
-            Some(line) => format!("{}:{line}: {remark}", verb.file),
-            None => format!("{}: {remark}", verb.file),
-        });
+    if Program::of(&text) == Some(Program::Agent) {
+        bail!("{} {SPIRE_AGENT_FILE}", verb.file);
     }
+    let source = Source {
+        read_file: read_text,
+        ..Source::new(&text, &verb.file)
+    };
+    let translation = migrate::translate_source(&source).with_context(|| verb.file.clone())?;
+    if Program::of(&text).is_none() {
+        bail!(
+            "{} is not the configuration of SPIRE's server: it has no section `server`",
+            verb.file
+        );
+    }
+    let remarks = translation.remarks.iter();
+    lines.extend(remarks.map(|remark| remark.in_file(&verb.file)));
     for problem in &translation.left_open {
         lines.push(format!("the converted file still has a problem: {problem}"));
     }
@@ -58,31 +69,74 @@ pub(super) fn config(verb: &MigrateConfig, host: &mut Host<'_>) -> anyhow::Resul
     Ok(())
 }
 
-/// Checks SPIRE's `server.conf` as `spire-server validate` does. Returns false if the file is
-/// Chancery's.
-pub(super) fn validate_spire(flags: &ServerFlags, host: &mut Host<'_>) -> anyhow::Result<bool> {
-    let file = flags.config.display().to_string();
-    let mut text = read(&file, host)?;
-    if text.parse::<toml::Table>().is_ok() {
-        return Ok(false);
+/// SPIRE's `server.conf`, with the flags that override its keys.
+pub(super) struct ServerConf {
+    origin: String,
+    text: String,
+    flags: Vec<(&'static str, String)>,
+}
+
+impl ServerConf {
+    /// Reads the file, and checks it as `spire-server validate` does. Returns `None` unless the
+    /// program is called as `spire-server` with a file that is not Chancery's.
+    pub(super) fn read(flags: &ServerFlags, host: &mut Host<'_>) -> anyhow::Result<Option<Self>> {
+        if !host.is_spire_server {
+            return Ok(None);
+        }
+        let origin = flags.config.display().to_string();
+        let mut text = read(&origin, host)?;
+        if flags.expand_env {
+            text = migrate::expand(&text, host.variable).text;
+        }
+        let is_toml = || origin.ends_with(".toml") || text.parse::<toml::Table>().is_ok();
+        match Program::of(&text) {
+            Some(Program::Agent) => bail!("{origin} {SPIRE_AGENT_FILE}"),
+            None if is_toml() => return Ok(None),
+            Some(Program::Server) | None => {}
+        }
+        let flags = [
+            ("trust_domain", flags.trust_domain.clone()),
+            ("data_dir", flags.data_dir.clone()),
+            ("bind_address", flags.bind_address.clone()),
+            ("bind_port", flags.server_port.map(|port| port.to_string())),
+            ("socket_path", flags.socket_path.clone()),
+            ("log_level", flags.log_level.clone()),
+            ("log_format", flags.log_format.clone()),
+            ("log_file", flags.log_file.clone()),
+            (
+                "log_source_location",
+                flags.log_source_location.then(|| "true".to_owned()),
+            ),
+        ];
+        let flags = Vec::from_iter(
+            flags
+                .into_iter()
+                .filter_map(|(key, value)| Some((key, value?))),
+        );
+        let given = Vec::from_iter(flags.iter().map(|(key, _)| *key));
+        migrate::validate(&text, &given, |path| {
+            std::fs::read_to_string(path).map_err(|error| match error.kind() {
+                // As Go writes it.
+                io::ErrorKind::NotFound => format!("open {path}: no such file or directory"),
+                _ => format!("open {path}: {error}"),
+            })
+        })?;
+        Ok(Some(Self {
+            origin,
+            text,
+            flags,
+        }))
     }
-    if flags.expand_env {
-        text = migrate::expand(&text, host.variable).text;
-    }
-    let given = [
-        flags.trust_domain.as_ref().map(|_| "trust_domain"),
-        flags.data_dir.as_ref().map(|_| "data_dir"),
-    ];
-    let given: Vec<_> = given.into_iter().flatten().collect();
-    migrate::validate(&text, &given, |path| {
-        std::fs::read_to_string(path).map_err(|error| match error.kind() {
-            // As Go writes it.
-            io::ErrorKind::NotFound => format!("open {path}: no such file or directory"),
-            _ => format!("open {path}: {error}"),
+
+    /// The node that runs this file.
+    pub(super) fn single_node(&self) -> Result<SingleNode, ConfigErrors> {
+        migrate::single_node(&Source {
+            text: &self.text,
+            origin: &self.origin,
+            flags: &self.flags,
+            read_file: read_text,
         })
-    })?;
-    host.out("SPIRE server configuration file is valid.\n")?;
-    Ok(true)
+    }
 }
 
 fn read(path: &str, host: &mut Host<'_>) -> anyhow::Result<String> {
@@ -100,7 +154,7 @@ fn read(path: &str, host: &mut Host<'_>) -> anyhow::Result<String> {
     if bytes.len() as u64 > bytes_max {
         bail!("{path} is larger than {bytes_max} bytes");
     }
-    String::from_utf8(bytes)
+    String::from_utf8(chancery_identity::text::to_utf_8(&bytes).into_owned())
         .map_err(|error| error.utf8_error())
         .with_context(cannot_read)
 }

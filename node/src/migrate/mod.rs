@@ -1,18 +1,9 @@
 //! Converts SPIRE's `server.conf` to Chancery's configuration: text in, text and remarks out.
-//!
-//! Every key of the file is either in the result or in a remark with its line, so nothing is lost
-//! silently. The result is valid TOML, and each value was checked by the schema. No input causes a
-//! panic or unbounded work.
-//!
-//! | module | what it does |
-//! | --- | --- |
-//! | `expand` | replaces environment variables |
-//! | `spire` | translates SPIRE's keys |
-//! | `draft` | writes Chancery's configuration |
+//! `chancery_config::spire` has the parts that the agent uses too.
 
-mod draft;
-mod expand;
 mod spire;
 
-pub use expand::{Expanded, expand};
-pub use spire::{Invalid, Remark, Translation, is_spire, translate, validate};
+pub use chancery_config::spire::{Remark, expand};
+pub use spire::{
+    Invalid, SingleNode, Translation, single_node, translate, translate_source, validate,
+};

@@ -21,6 +21,7 @@ use prost::Message as _;
 /// The targets of this module.
 pub const TARGETS: &[super::Target] = &[
     ("agent_config", agent_config),
+    ("agent_spire_config", agent_spire_config),
     ("agent_state", agent_state),
     ("bundle_change", bundle_change),
     ("x509pop_challenge", x509pop_challenge),
@@ -40,6 +41,16 @@ pub fn agent_config(data: &[u8]) {
     if let Err(problems) = parsers::config(text) {
         assert!(problems.starts_with("agent.toml: "));
         assert_eq!(parsers::config(text), Err(problems));
+    }
+}
+
+/// SPIRE's `agent.conf` is refused, or becomes TOML with remarks of one line each.
+pub fn agent_spire_config(data: &[u8]) {
+    let Ok(text) = from_utf8(data) else { return };
+    if let Ok((toml, remarks)) = parsers::spire_config(text) {
+        assert!(!remarks.concat().contains(char::is_control), "{remarks:?}");
+        let problems = parsers::config(&toml).err().unwrap_or_default();
+        assert!(!problems.contains("TOML parse error"), "{problems}");
     }
 }
 

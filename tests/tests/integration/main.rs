@@ -59,6 +59,7 @@ mod regions;
 mod runbooks;
 mod samples;
 mod service_manager;
+mod spire_names;
 mod starts;
 mod svid;
 mod swarm_commands;

@@ -1,6 +1,8 @@
 //! Converts the configuration of spiffe-helper to a command line of `exec`. Every key is converted,
 //! or causes a remark or an error.
 
+use std::path::{Path, PathBuf};
+
 use chancery_config::hcl::{self, Item, Kind, Value};
 use clap::Parser as _;
 
@@ -99,7 +101,11 @@ impl Converted {
     }
 
     fn files(&mut self, file: &mut Section<'_>) -> Result<(), String> {
-        self.flag("write", file.text("cert_dir")?.or_else(|| Some(".".into())));
+        let mut folder = Folder {
+            cert_dir: file.text("cert_dir")?.unwrap_or_default(),
+            of_files: None,
+        };
+        let first_flag = self.lines.len();
         let x509 = [
             "svid_file_name",
             "svid_key_file_name",
@@ -116,7 +122,7 @@ impl Converted {
             }
             names => {
                 for (flag, name) in ["certFile", "keyFile", "bundleFile"].into_iter().zip(names) {
-                    self.flag(flag, name);
+                    self.flag(flag, name.map(|name| folder.name_of(&name)).transpose()?);
                 }
                 true
             }
@@ -137,12 +143,19 @@ impl Converted {
             );
         }
         for token in tokens {
-            self.flag("jwtFile", Some(jwt_file(token)?));
+            self.flag("jwtFile", Some(jwt_file(token, &mut folder)?));
         }
         let bundle_mode = file
             .number("jwt_bundle_file_mode")?
             .or(bundle.as_ref().map(|_| 0o600));
-        self.flag("jwtBundleFile", bundle);
+        self.flag(
+            "jwtBundleFile",
+            bundle.map(|name| folder.name_of(&name)).transpose()?,
+        );
+        // The folder is known only now, but reads better before its files.
+        let later = self.lines.split_off(first_flag);
+        self.flag("write", Some(folder.path()));
+        self.lines.extend(later);
         for (flag, mode) in [
             ("certMode", file.number("cert_file_mode")?),
             ("keyMode", file.number("key_file_mode")?),
@@ -202,13 +215,52 @@ impl Converted {
     }
 }
 
-fn jwt_file(mut token: Section<'_>) -> Result<String, String> {
+/// The folder of all files. spiffe-helper appends each file name, which may be a path, to `cert_dir`.
+struct Folder {
+    cert_dir: String,
+    of_files: Option<PathBuf>,
+}
+
+impl Folder {
+    /// The last part of a file name of spiffe-helper.
+    fn name_of(&mut self, name: &str) -> Result<String, String> {
+        let path = match self.cert_dir.as_str() {
+            "" => name.to_owned(),
+            dir => format!("{dir}/{name}"),
+        };
+        let (folder, name) = match path.rsplit_once('/') {
+            Some(("", name)) => ("/", name),
+            parts => parts.unwrap_or((".", path.as_str())),
+        };
+        let folder = Path::new(folder);
+        let folder = folder.strip_prefix(".").unwrap_or(folder);
+        let first = self
+            .of_files
+            .get_or_insert_with(|| folder.components().collect());
+        if first.as_path() != folder {
+            return Err(format!(
+                "{path} is in another folder than the other files, but exec writes to one folder; use one exec for each folder"
+            ));
+        }
+        Ok(name.to_owned())
+    }
+
+    fn path(&self) -> String {
+        let path = self.of_files.as_deref().and_then(Path::to_str);
+        path.filter(|path| !path.is_empty())
+            .unwrap_or(".")
+            .to_owned()
+    }
+}
+
+fn jwt_file(mut token: Section<'_>, folder: &mut Folder) -> Result<String, String> {
     let (name, first) = (
         token.text("jwt_svid_file_name")?,
         token.text("jwt_audience")?,
     );
     let missing = "each item of jwt_svids needs jwt_svid_file_name and jwt_audience";
     let (name, first) = name.zip(first).ok_or(missing)?;
+    let name = folder.name_of(&name)?;
     let audience = [vec![first], token.texts("jwt_extra_audiences")?].concat();
     token.finish()?;
     if name.contains('=') || audience.iter().any(|a| a.contains(',') || a.trim() != a) {
@@ -387,12 +439,31 @@ mod tests {
     }
 
     #[test]
+    fn convert_with_paths_as_file_names_writes_to_their_folder() {
+        for (cert_dir, prefix, folder) in [
+            ("", "/certs/", "/certs"),
+            ("/run/", "/a/", "/run/a"),
+            ("", "./", "."),
+            ("", "/", "/"),
+        ] {
+            let text = format!(
+                "cert_dir = \"{cert_dir}\"\njwt_bundle_file_name = \"{prefix}j\"\n\
+                 jwt_svids = [{{ jwt_audience = \"a\", jwt_svid_file_name = \"{prefix}t\" }}]"
+            );
+            let expected = format!(
+                "-write {folder} -noX509 -jwtFile t=a -jwtBundleFile j -jwtBundleMode 0600"
+            );
+            assert_eq!(words(&text).unwrap(), expected);
+        }
+    }
+
+    #[test]
     fn convert_of_an_invalid_file_names_the_cause() {
         for (text, cause) in [
             ("renew = 1", "line 4, column 1: unknown key \"renew\""),
             ("health_checks { port = 1 }", "unknown key \"port\""),
             ("svid_file_name = \"\"", "set all or none"),
-            ("svid_file_name = \"../c\"", "without a folder"),
+            ("svid_file_name = \"../c\"", "in another folder"),
             ("key_file_mode = 644", "octal permissions"),
             ("renew_signal = \"SIGKILL\"", "must be HUP"),
             ("pid_file_name = \"p\"", "needs renew_signal"),

@@ -1,5 +1,6 @@
 //! `migrate`: converts the configuration of another program.
 
+mod config;
 pub(crate) mod helper;
 
 use std::io::Write as _;
@@ -14,6 +15,8 @@ use super::print;
 
 #[derive(Subcommand)]
 pub(super) enum Migrate {
+    /// Converts SPIRE's agent.conf, and names what it cannot convert
+    Config(config::MigrateConfig),
     /// Prints the `exec` command that does the same as spiffe-helper with this file
     #[command(after_help = "Examples:\n  \
         chancery-agent migrate helper helper.conf > helper.sh\n  \
@@ -29,7 +32,10 @@ pub(super) enum Migrate {
 
 impl Migrate {
     pub(super) fn run(self) -> anyhow::Result<()> {
-        let Self::Helper { file, output } = self;
+        let (file, output) = match self {
+            Self::Config(config) => return config.run(),
+            Self::Helper { file, output } => (file, output),
+        };
         let text = chancery_config::read_text(&file);
         let converted = text.and_then(|text| helper::convert(&text));
         let converted = converted.map_err(|why| anyhow!(why));

@@ -90,3 +90,19 @@ fn migrate_config_syntax_error_names_line_and_column() {
         outcome.err
     );
 }
+
+#[test]
+fn migrate_config_with_another_file_fails_and_says_what_it_is() {
+    for (text, expected) in [
+        (
+            "agent { trust_domain = \"a\" }",
+            "`chancery-agent migrate config",
+        ),
+        ("\u{feff}agent {}\r\n", "SPIRE's agent"),
+        ("trust_domain = \"a\"", "no section `server`"),
+    ] {
+        let outcome = run(&["migrate", "config", "-"], text);
+        assert_eq!((outcome.code, outcome.out.as_str()), (1, ""));
+        assert!(outcome.err.contains(expected), "{}", outcome.err);
+    }
+}

@@ -77,6 +77,9 @@ fn validate_as_spire_server_checks_server_conf() {
                 KeyManager \"memory\" { plugin_data {} }\n}\n";
     let valid = "SPIRE server configuration file is valid.\n";
     assert_eq!(validate(good), (0, valid.to_owned(), String::new()));
+    let (code, _, err) = validate(&good.replace("\"memory\"", "\"aws_kms\""));
+    let expected = "warning: `run` refuses this file: line 7: plugins.KeyManager.aws_kms: ";
+    assert!(code == 0 && err.starts_with(expected), "{err}");
     let (code, out, err) = validate(&good.replace("data_dir", "data_dri"));
     assert_eq!((code, out.as_str()), (1, ""));
     let expected = "Error: SPIRE server configuration file is invalid: unknown configuration";

@@ -5,11 +5,9 @@
 
 use std::net::SocketAddr;
 
+use chancery_config::spire::listeners::ip;
+use chancery_config::spire::{Found, Section, Work};
 use toml::{Table, Value};
-
-use super::Work;
-use super::section::{Found, Section};
-use super::server::ip;
 
 pub(super) fn carry(work: &mut Work, server: &mut Section<'_>) {
     let mut federation = match server.take_section("federation") {

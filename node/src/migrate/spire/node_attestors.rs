@@ -3,10 +3,8 @@
 //! An attestor is converted with all its settings or not at all, because a missing restriction
 //! would admit more nodes. Secrets are never copied.
 
+use chancery_config::spire::{Found, Section, Severity, Work};
 use toml::{Table, Value};
-
-use super::Work;
-use super::section::{Found, Section};
 
 type Read = fn(&Found<'_>) -> Result<Value, &'static str>;
 
@@ -63,12 +61,7 @@ pub(super) fn is_known(name: &str) -> bool {
 }
 
 /// `at` is the line and path of the plugin.
-pub(super) fn carry(
-    work: &mut Work,
-    name: &str,
-    at: (Option<u32>, String),
-    data: Option<Result<Section<'_>, Found<'_>>>,
-) {
+pub(super) fn carry(work: &mut Work, name: &str, at: (Option<u32>, String), mut data: Section<'_>) {
     // These two need no setting, so a default creates their section.
     let values = match name {
         "aws_iid" => vec![("node_attestors.aws_iid.partition", "aws".into())],
@@ -80,15 +73,13 @@ pub(super) fn carry(
         values,
         is_complete: true,
     };
-    if let Some(mut data) = conversion.section(data) {
-        conversion.copy(name, &mut data);
-        match name {
-            "aws_iid" => conversion.aws_iid(&mut data),
-            "azure_imds" => conversion.azure_tenants(&mut data),
-            _ => {}
-        }
-        conversion.work.unknown(&data);
+    conversion.copy(name, &mut data);
+    match name {
+        "aws_iid" => conversion.aws_iid(&mut data),
+        "azure_imds" => conversion.azure_tenants(&mut data),
+        _ => {}
     }
+    conversion.work.unknown(&data);
     if !conversion.is_complete || conversion.values.is_empty() {
         return conversion.work.remark(
             at.0,
@@ -169,7 +160,8 @@ impl Conversion<'_> {
             let is_source = |path: &str| sources.iter().any(|key| path.ends_with(key));
             self.is_complete &= self.values.iter().any(|(path, _)| is_source(path));
             if let Some(found) = organization.take("management_account_region") {
-                self.work.remark_on(
+                self.work.add_on(
+                    Severity::Info,
                     &found,
                     "not needed: the server lists the accounts in the partition's main region",
                 );

@@ -2,10 +2,9 @@
 
 use std::path::Path;
 
+use chancery_config::spire::plugins::{self, Plugin};
+use chancery_config::spire::{Found, Section, Severity, Work};
 use toml::Value;
-
-use super::Work;
-use super::section::{Found, Section};
 
 /// Types of plugins, with the remark for one that cannot be converted.
 #[rustfmt::skip]
@@ -18,108 +17,77 @@ const TYPES: &[(&str, &str)] = &[
                            or the cluster's own authority is the root"),
 ];
 
-/// Remark for plugin_data in a separate file.
-const IN_ANOTHER_FILE: &str =
-    "not carried over: put the contents of that file into plugin_data and translate again";
+/// The types of external plugins that a server runs.
+#[rustfmt::skip]
+const EXTERNAL: &[&str] = &["BundlePublisher", "CredentialComposer", "KeyManager", "NodeAttestor", "Notifier", "UpstreamAuthority"];
 
-pub(super) fn carry(work: &mut Work, section: Option<Section<'_>>) {
-    let Some(section) = section else { return };
-    for (kind, plugins) in section.into_sections() {
-        let plugins = match plugins {
-            Ok(plugins) => plugins,
-            Err(found) => {
-                work.remark_on(&found, "is no section; it was left out");
-                continue;
-            }
-        };
-        for (name, plugin) in plugins.into_sections() {
-            match plugin {
-                Ok(plugin) => one(work, &kind, &name, plugin),
-                Err(found) => work.remark_on(&found, "is no section; it was left out"),
-            }
-        }
-    }
+pub(super) fn carry(work: &mut Work, section: Section<'_>) {
+    plugins::carry(work, section, EXTERNAL, one);
 }
 
-fn one(work: &mut Work, kind: &str, name: &str, mut plugin: Section<'_>) {
-    let (line, path) = (plugin.line, plugin.path.clone());
-    let enabled = plugin.take("enabled");
-    let enabled = work.read(enabled.as_ref(), Found::boolean).unwrap_or(true);
-    let command = plugin.take("plugin_cmd");
-    let command = work.read(command.as_ref(), Found::text).unwrap_or_default();
-    let external = !command.is_empty();
-    if external && enabled && super::external::TYPES.contains(&kind) {
-        return super::external::carry(work, kind, name, &command, plugin);
-    }
-    plugin.take("plugin_args");
-    plugin.take("plugin_checksum");
-    let data_file = plugin.take("plugin_data_file");
-    let data = plugin.take_section("plugin_data");
-    work.unknown(&plugin);
-    let known = TYPES.iter().find(|(known, _)| *known == kind);
-    let why = match (kind, name) {
-        _ if !enabled => "not carried over: it is switched off",
+fn one(work: &mut Work, plugin: Plugin<'_>) {
+    let Plugin {
+        kind,
+        name,
+        at,
+        data,
+    } = plugin;
+    let Some(data) = data else {
+        return match kind {
+            "KeyManager" => work.set_at(at, "keys.backend", "plugin".into()),
+            "UpstreamAuthority" => work.set_at(at, "upstream.authority", "plugin".into()),
+            _ => {}
+        };
+    };
+    let is_empty = data.rest().next().is_none();
+    match (kind, name) {
         ("DataStore", _) => {
-            "not needed: the cluster replicates its state itself; copy what the database holds with \
-             chancery migrate data --from-socket PATH"
+            let why = "not needed: the cluster stores its state itself. It does not have the entries, agents and bans of \
+                       this database, and shares nothing with other servers that use it; copy them with \
+                       chancery migrate data --from-socket PATH";
+            work.add(Severity::Warning, at.0, &at.1, why);
         }
-        ("KeyManager", "memory") if !external => {
-            let memory = Value::String("memory".to_owned());
-            if work.draft.set("keys.backend", memory).is_ok() {
-                return;
-            }
-            "not carried over"
-        }
-        ("KeyManager", "disk") if !external => {
+        ("KeyManager", "memory") => work.set_at(at, "keys.backend", "memory".into()),
+        ("KeyManager", "disk") => {
             disk_keys(work, data);
-            "keys stay in files: those of this cluster in keys.disk.directory. SPIRE's are not carried over; \
-             each node makes its own. A PKCS#11 token, which nodes share, is the better place"
+            let why = "keys stay in files: those of this cluster in keys.disk.directory. SPIRE's are not carried over; \
+                       each node makes its own. A PKCS#11 token, which nodes share, is the better place";
+            work.add(Severity::Warning, at.0, &at.1, why);
         }
         ("KeyManager", _) => {
             pkcs11_placeholders(work);
-            "not carried over: it is not built in; run it as an external plugin (docs/plugins/keys-and-authorities.md), \
-             or fill in [keys.pkcs11] and set keys.backend = \"pkcs11\". Otherwise keys are lost when the server stops"
+            let why = "not carried over: it is not built in; run it as an external plugin (docs/plugins/keys-and-authorities.md), \
+                       or fill in [keys.pkcs11] and set keys.backend = \"pkcs11\". Otherwise keys are lost when the server stops";
+            work.remark(at.0, &at.1, why);
         }
-        ("NodeAttestor", "join_token") if !external => return,
-        ("NodeAttestor", _) if !external && super::node_attestors::is_known(name) => {
-            return match data_file {
-                Some(file) => work.remark_on(&file, IN_ANOTHER_FILE),
-                None => super::node_attestors::carry(work, name, (line, path), data),
-            };
+        ("NodeAttestor", "join_token") => work.unknown(&data),
+        ("NodeAttestor", "x509pop") if is_empty => {
+            let why = "not carried over: it has no plugin_data; set ca_bundle_path";
+            work.remark(at.0, &at.1, why);
         }
-        ("NodeAttestor", "x509pop" | "k8s_psat") if !external => {
-            return match (data, data_file) {
-                (Some(Ok(data)), _) if name == "k8s_psat" => k8s_psat(work, data),
-                (Some(Ok(data)), _) => x509pop(work, data),
-                (_, Some(file)) => work.remark_on(&file, IN_ANOTHER_FILE),
-                _ => work.remark(line, &path, "not carried over: it has no plugin_data"),
-            };
+        ("NodeAttestor", "x509pop") => x509pop(work, data),
+        ("NodeAttestor", "k8s_psat") => k8s_psat(work, data),
+        ("NodeAttestor", _) if super::node_attestors::is_known(name) => {
+            super::node_attestors::carry(work, name, at, data);
         }
-        ("UpstreamAuthority", "disk" | "spire" | "vault") if !external => {
-            return match (data, data_file) {
-                (Some(Ok(data)), _) if name == "disk" => disk_upstream(work, data),
-                (Some(Ok(data)), _) if name == "vault" => {
-                    upstream(work, &data, "vault");
-                    super::vault::carry(work, data);
-                }
-                (Some(Ok(data)), _) => parent(work, data),
-                (_, Some(file)) => work.remark_on(&file, IN_ANOTHER_FILE),
-                _ => work.remark(line, &path, "not carried over: it has no plugin_data"),
-            };
+        ("UpstreamAuthority", "disk") => disk_upstream(work, data),
+        ("UpstreamAuthority", "spire") => parent(work, data),
+        ("UpstreamAuthority", "vault") => {
+            upstream(work, &data, "vault");
+            super::vault::carry(work, data);
         }
-        _ => known.map_or(
-            "unknown type of plugin; SPIRE's server has none of that name",
-            |(_, why)| why,
-        ),
-    };
-    work.remark(line, &path, why);
+        _ => {
+            let known = TYPES.iter().find(|(known, _)| *known == kind);
+            let unknown = "unknown type of plugin; SPIRE's server has none of that name";
+            work.remark(at.0, &at.1, known.map_or(unknown, |(_, why)| *why));
+        }
+    }
 }
 
 /// Writes `[keys.disk]`, with a new directory beside SPIRE's key file.
-fn disk_keys(work: &mut Work, data: Option<Result<Section<'_>, Found<'_>>>) {
-    let found = data
-        .and_then(Result::ok)
-        .and_then(|mut d| d.take("keys_path"));
+fn disk_keys(work: &mut Work, mut data: Section<'_>) {
+    let found = data.take("keys_path");
+    work.unknown(&data);
     let path = work.read(found.as_ref(), Found::text);
     let folder = Path::new(path.as_deref().unwrap_or_default()).parent();
     let disk = Value::String("disk".to_owned());
@@ -190,8 +158,14 @@ fn parent(work: &mut Work, mut data: Section<'_>) {
     }
     let socket = "upstream.parent.workload_api_socket";
     work.text(&mut data, "workload_api_socket", socket);
-    if let Some(found) = data.take("experimental") {
-        work.remark_on(&found, "not carried over: there are no such settings");
+    if let Some(mut experimental) = work.section(&mut data, "experimental") {
+        let why = "not carried over: there is no such setting";
+        let keys = ["require_pq_kem", "workload_api_named_pipe_name"];
+        work.without_counterpart(
+            &mut experimental,
+            &keys.map(|key| (key, Severity::Error, why)),
+        );
+        work.unknown(&experimental);
     }
     work.unknown(&data);
 }

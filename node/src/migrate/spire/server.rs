@@ -1,47 +1,45 @@
 //! The `server` section.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use chancery_config::spire::Severity::{Error, Info, Warning};
+use chancery_config::spire::listeners::ip;
+use chancery_config::spire::{Found, Section, Severity, Work};
 use chancery_identity::id::TrustDomain;
 use toml::Value;
 
-use super::section::{Found, Section};
-use super::{Work, federation};
+use super::federation;
 
-const BIND_ADDRESS: &str = "0.0.0.0";
-const BIND_PORT: i64 = 8081;
+/// The default of both servers.
+pub(super) const ADDRESS_DEFAULT: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8081);
 
 /// Keys without a counterpart, with their remarks.
 #[rustfmt::skip]
-const WITHOUT_COUNTERPART: &[(&str, &str)] = &[
-    ("max_attested_node_info_staleness", "not needed: an agent's standing is read from the node's own memory"),
-    ("profiling_enabled", "not carried over: there is no profiling listener"),
-    ("profiling_port", "not carried over: there is no profiling listener"),
-    ("profiling_freq", "not carried over: there is no profiling listener"),
-    ("profiling_names", "not carried over: there is no profiling listener"),
+const WITHOUT_COUNTERPART: &[(&str, Severity, &str)] = &[
+    ("max_attested_node_info_staleness", Info, "not needed: an agent's standing is read from the node's own memory"),
+    ("profiling_enabled", Warning, "not carried over: there is no profiling listener"),
+    ("profiling_port", Warning, "not carried over: there is no profiling listener"),
+    ("profiling_freq", Warning, "not carried over: there is no profiling listener"),
+    ("profiling_names", Warning, "not carried over: there is no profiling listener"),
 ];
 
 /// The same for `experimental`.
 #[rustfmt::skip]
-const EXPERIMENTAL: &[(&str, &str)] = &[
-    ("agent_spiffe_id_as_selector", "not carried over: there is no such setting; register with the parent's SPIFFE ID instead"),
-    ("auth_opa_policy_engine", "not carried over: authorization is SPIRE's default policy; a policy of your own cannot be loaded"),
-    ("cache_reload_interval", "not needed: every node is told of each change at once"),
-    ("full_cache_reload_interval", "not needed: every node is told of each change at once"),
-    ("events_based_cache", "not needed: every node is told of each change at once"),
-    ("prune_events_older_than", "not needed: there is no table of events"),
-    ("event_timeout", "not needed: there is no table of events"),
-    ("sql_transaction_timeout", "not needed: there is no database"),
-    ("require_pq_kem", "not carried over: there is no such setting"),
-    ("feature_flags", "not carried over: there are no feature flags"),
-    ("named_pipe_name", "not carried over: it is for Windows"),
+const EXPERIMENTAL: &[(&str, Severity, &str)] = &[
+    ("agent_spiffe_id_as_selector", Error, "not carried over: there is no such setting; register with the parent's SPIFFE ID instead"),
+    ("auth_opa_policy_engine", Error, "not carried over: authorization is SPIRE's default policy; a policy of your own cannot be loaded"),
+    ("cache_reload_interval", Info, "not needed: every node is told of each change at once"),
+    ("full_cache_reload_interval", Info, "not needed: every node is told of each change at once"),
+    ("events_based_cache", Info, "not needed: every node is told of each change at once"),
+    ("prune_events_older_than", Info, "not needed: there is no table of events"),
+    ("event_timeout", Info, "not needed: there is no table of events"),
+    ("sql_transaction_timeout", Info, "not needed: there is no database"),
+    ("require_pq_kem", Error, "not carried over: there is no such setting"),
+    ("named_pipe_name", Error, "not carried over: it is for Windows"),
 ];
 
-pub(super) fn carry(work: &mut Work, section: Option<Section<'_>>) {
-    let Some(mut section) = section else {
-        work.remark(None, "server", "the file has no section of this name");
-        return;
-    };
+pub(super) fn carry(work: &mut Work, mut section: Section<'_>) {
     let section = &mut section;
     trust_domain(work, section);
     data_dir(work, section);
@@ -52,23 +50,15 @@ pub(super) fn carry(work: &mut Work, section: Option<Section<'_>>) {
     key_type(work, section, "jwt_key_type", "issuance.jwt_key_type");
     subject(work, section);
     work.texts(section, "admin_ids", "admin_ids");
-    work.text(section, "socket_path", "api.admin_socket");
+    work.path(section, "socket_path", "api.admin_socket");
     work.text(section, "jwt_issuer", "issuance.jwt_issuer");
     limits(work, section);
     pruning(work, section);
     work.boolean(section, "disable_jwt_svids", "issuance.disable_jwt_svids");
     federation::carry(work, section);
     experimental(work, section);
-    without_counterpart(work, section, WITHOUT_COUNTERPART);
-    work.unknown(section);
-}
-
-fn without_counterpart(work: &mut Work, section: &mut Section<'_>, keys: &[(&str, &str)]) {
-    for (key, why) in keys {
-        if let Some(found) = section.take(key) {
-            work.remark_on(&found, *why);
-        }
-    }
+    work.without_counterpart(section, WITHOUT_COUNTERPART);
+    work.refuse_unknown(section);
 }
 
 fn trust_domain(work: &mut Work, section: &mut Section<'_>) {
@@ -110,27 +100,12 @@ fn data_dir(work: &mut Work, section: &mut Section<'_>) {
         if !text.starts_with('/') {
             remark.push_str("; it is relative to where the server is started");
         }
-        work.remark_on(&found, remark);
+        work.add_on(Info, &found, remark);
     }
 }
 
 fn logging(work: &mut Work, section: &mut Section<'_>) {
-    let found = section.take("log_level");
-    if let (Some(text), Some(found)) = (work.read(found.as_ref(), Found::text), found) {
-        let level = match text.to_lowercase().as_str() {
-            "warning" => "warn".to_owned(),
-            level => level.to_owned(),
-        };
-        if !level.is_empty() {
-            work.set(&found, "log_level", Value::String(level));
-        }
-    }
-    let found = section.take("log_format");
-    if let (Some(text), Some(found)) = (work.read(found.as_ref(), Found::text), found)
-        && !text.is_empty()
-    {
-        work.set(&found, "log_format", Value::String(text.to_lowercase()));
-    }
+    work.log_level_and_format(section);
     work.text(section, "log_file", "log_file");
     work.boolean(section, "log_source_location", "log_source_location");
     let found = section.take("audit_log_enabled");
@@ -141,61 +116,32 @@ fn logging(work: &mut Work, section: &mut Section<'_>) {
         } else {
             "not carried over: the audit log is always on; audit.to_log = false keeps it out of the ordinary log"
         };
-        work.remark_on(&found, format!("{how} (docs/audit.md)"));
-    }
-}
-
-/// Parses an IP address. SPIRE also accepts `localhost`.
-pub(super) fn ip(text: &str) -> Option<IpAddr> {
-    match text.trim_matches(['[', ']']) {
-        "localhost" => Some(IpAddr::from([127, 0, 0, 1])),
-        text => text.parse().ok(),
+        let severity = if is_enabled { Warning } else { Info };
+        work.add_on(severity, &found, format!("{how} (docs/audit.md)"));
     }
 }
 
 fn address(work: &mut Work, section: &mut Section<'_>) {
-    let host = section.take("bind_address");
+    let host = work.take_text(section, "bind_address");
     let port = section.take("bind_port");
-    let text = work
-        .read(host.as_ref(), Found::text)
-        .filter(|t| !t.is_empty());
-    let number = work
-        .read(port.as_ref(), Found::integer)
-        .unwrap_or(BIND_PORT);
-    let text = text.unwrap_or_else(|| BIND_ADDRESS.to_owned());
-    let written = match (ip(&text), u16::try_from(number)) {
-        (Some(ip), Ok(number)) => SocketAddr::new(ip, number).to_string(),
-        _ => format!("{text}:{number}"),
+    let number = work.read(port.as_ref(), Found::integer);
+    let number = number.filter(|number| *number != 0);
+    let number = number.unwrap_or(ADDRESS_DEFAULT.port().into());
+    let (found, ip) = match (host, port) {
+        (Some((found, host)), _) => (found, ip(&host)),
+        (None, Some(found)) => (found, Some(ADDRESS_DEFAULT.ip())),
+        (None, None) => return,
     };
-    match (host.as_ref().or(port.as_ref()), ip(&text)) {
-        (Some(found), Some(ip)) => {
-            work.set(found, "api.address", Value::String(written));
-            advertise(work, ip, number);
-        }
-        (Some(found), None) => {
+    match ip {
+        Some(IpAddr::V4(ip)) => work.set(&found, "api.address", format!("{ip}:{number}").into()),
+        Some(IpAddr::V6(ip)) => work.set(&found, "api.address", format!("[{ip}]:{number}").into()),
+        None => {
             let why = "not carried over: api.address is an IP address and a port; name the address to \
                        listen on";
-            work.remark_on(found, why);
-            let example = Value::String(format!("{BIND_ADDRESS}:{number}"));
+            work.remark_on(&found, why);
+            let example = Value::String(format!("{}:{number}", ADDRESS_DEFAULT.ip()));
             work.draft.add_placeholder("api.address", &example);
-            advertise(work, IpAddr::from([0, 0, 0, 0]), number);
         }
-        // Both have the same default.
-        (None, _) => advertise(work, IpAddr::from([0, 0, 0, 0]), number),
-    }
-}
-
-/// Adds `api.advertise`, which is required if the server listens on a wildcard address.
-fn advertise(work: &mut Work, ip: IpAddr, port: i64) {
-    if ip.is_unspecified() {
-        let example = Value::String(format!("node-1.example.org:{port}"));
-        work.draft.add_placeholder("api.advertise", &example);
-        work.remark(
-            None,
-            "api.advertise",
-            "to fill in: the name or address under which others reach api.address; SPIRE has no such \
-             setting",
-        );
     }
 }
 
@@ -235,10 +181,8 @@ fn key_type(work: &mut Work, section: &mut Section<'_>, key: &str, path: &'stati
 }
 
 fn subject(work: &mut Work, section: &mut Section<'_>) {
-    let mut subject = match section.take_section("ca_subject") {
-        None => return,
-        Some(Err(found)) => return work.remark_on(&found, "is no section; it was left out"),
-        Some(Ok(subject)) => subject,
+    let Some(mut subject) = work.section(section, "ca_subject") else {
+        return;
     };
     work.texts(&mut subject, "country", "issuance.ca_subject.country");
     work.texts(
@@ -260,10 +204,8 @@ fn limits(work: &mut Work, section: &mut Section<'_>) {
         "proxy_protocol_trusted_cidrs",
         "api.proxy_protocol_trusted_cidrs",
     );
-    let mut ratelimit = match section.take_section("ratelimit") {
-        None => return,
-        Some(Err(found)) => return work.remark_on(&found, "is no section; it was left out"),
-        Some(Ok(ratelimit)) => ratelimit,
+    let Some(mut ratelimit) = work.section(section, "ratelimit") else {
+        return;
     };
     for (key, path) in [
         ("attestation", "ratelimit.attestation"),
@@ -280,18 +222,17 @@ fn pruning(work: &mut Work, section: &mut Section<'_>) {
         "prune_attested_nodes_expired_for",
         "agents.prune_expired_for",
     );
-    let found = section.take("prune_attested_nodes_batch_size");
-    if let (Some(number), Some(found)) = (work.read(found.as_ref(), Found::integer), found) {
-        work.set(&found, "agents.prune_batch_size", Value::Integer(number));
-    }
+    work.integer(
+        section,
+        "prune_attested_nodes_batch_size",
+        "agents.prune_batch_size",
+    );
     work.boolean(section, "prune_tofu_nodes", "agents.prune_tofu");
 }
 
 fn experimental(work: &mut Work, section: &mut Section<'_>) {
-    let mut experimental = match section.take_section("experimental") {
-        None => return,
-        Some(Err(found)) => return work.remark_on(&found, "is no section; it was left out"),
-        Some(Ok(experimental)) => experimental,
+    let Some(mut experimental) = work.section(section, "experimental") else {
+        return;
     };
     work.boolean(
         &mut experimental,
@@ -310,6 +251,7 @@ fn experimental(work: &mut Work, section: &mut Section<'_>) {
         "wit_key_type",
         "issuance.wit_key_type",
     );
-    without_counterpart(work, &mut experimental, EXPERIMENTAL);
+    work.feature_flags(&mut experimental, "issuance.enable_wit_svids");
+    work.without_counterpart(&mut experimental, EXPERIMENTAL);
     work.unknown(&experimental);
 }

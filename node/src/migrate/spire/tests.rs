@@ -100,15 +100,21 @@ fn translate_keys_with_a_counterpart_adds_no_remarks() {
 }
 
 #[test]
-fn is_spire_recognises_only_files_of_spire() {
+fn parse_with_the_file_of_another_program_names_that_program() {
     for text in [SMALL, PRODUCTION, JSON] {
-        assert!(is_spire(text));
         let error = Config::parse(text, "test").unwrap_err().to_string();
         assert!(error.contains("`chancery migrate config"), "{error}");
         assert_eq!(error.lines().count(), 2, "{error}");
     }
-    for text in ["", "trust_domain = \"a\"\n[api\n", "agent {}", "server = 1"] {
-        assert!(!is_spire(text), "{text}");
+    for (text, expected) in [
+        ("agent {}", "`chancery-agent migrate config"),
+        ("servers = 'a:1'\nsocket_path = '/s'", "`chancery-agent run"),
+    ] {
+        let error = Config::parse(text, "test").unwrap_err().to_string();
+        assert!(
+            error.contains(expected) && error.lines().count() == 2,
+            "{error}"
+        );
     }
     let error = Config::parse("[api\n", "test").unwrap_err().to_string();
     assert!(error.contains("line 1"), "{error}");
@@ -126,7 +132,9 @@ fn translate_json_returns_the_same_as_hcl() {
         "/tmp/spire-server/private/api.sock".into(),
     );
     assert_eq!(json_table, small_table);
-    assert!(remark(&json, "plugins.NodeAttestor.x509pop.plugin_data_file").contains("plugin_data"));
+    assert!(
+        remark(&json, "plugins.NodeAttestor.x509pop.plugin_data_file").contains("was not read")
+    );
 }
 
 #[test]
@@ -387,13 +395,7 @@ fn translate_x509pop_converts_its_keys() {
         ("verify_client_ip", toml::Value::Boolean(true)),
     ] {
         let ours = format!("node_attestors.x509pop.{key}");
-        let theirs = format!("plugins.NodeAttestor.x509pop.plugin_data.{key}");
-        let is_known = crate::config::schema::check_key(&ours, &written).is_some();
-        if is_known {
-            assert_eq!(value(&table, &ours), Some(&written), "{ours}");
-        } else {
-            assert!(remark(&translation, &theirs).contains("no such setting"));
-        }
+        assert_eq!(value(&table, &ours), Some(&written), "{ours}");
     }
     let odd = remark(&translation, "plugins.NodeAttestor.x509pop.plugin_data.odd");
     assert!(

@@ -5,10 +5,9 @@ use std::fmt;
 
 use chancery_base::cidr::Cidr;
 use chancery_base::duration::parse_duration;
-use chancery_identity::id::{SpiffeId, TrustDomain};
-
-use super::section::{Found, Section};
 use chancery_config::hcl;
+use chancery_config::spire::{Found, Section};
+use chancery_identity::id::{SpiffeId, TrustDomain};
 
 /// Why SPIRE's server would refuse a file.
 #[derive(Debug, Clone, PartialEq, Eq)]

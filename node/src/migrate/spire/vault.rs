@@ -1,9 +1,7 @@
 //! SPIRE's UpstreamAuthority `vault`. The keys keep their names, but secrets move to files.
 
+use chancery_config::spire::{Found, Section, Severity, Work};
 use toml::Value;
-
-use super::Work;
-use super::section::{Found, Section};
 
 /// An auth method: its block, the keys that are copied, and the keys that must have a value.
 struct Method {
@@ -72,7 +70,7 @@ pub(super) fn carry(work: &mut Work, mut data: Section<'_>) {
         && work.read(Some(&found), Found::boolean) == Some(true)
     {
         let why = "not carried over: Vault's certificate is always verified; set upstream.vault.ca_cert_path";
-        work.remark_on(&found, why);
+        work.add_on(Severity::Warning, &found, why);
     }
     for method in &METHODS {
         match data.take_section(method.block) {

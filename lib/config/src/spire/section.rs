@@ -6,32 +6,32 @@
 
 use std::collections::BTreeMap;
 
-use chancery_config::hcl::{Item, Kind, Value};
+use crate::hcl::{Item, Kind, Value};
 
 /// A section, merged from all blocks of its name.
 #[derive(Debug)]
-pub(super) struct Section<'a> {
+pub struct Section<'a> {
     /// Dotted path, for remarks.
-    pub(super) path: String,
+    pub path: String,
     /// Line on which it begins.
-    pub(super) line: Option<u32>,
+    pub line: Option<u32>,
     items: Vec<&'a Item>,
 }
 
 /// A value from the file, and its position.
 #[derive(Debug, Clone)]
-pub(super) struct Found<'a> {
+pub struct Found<'a> {
     /// Dotted path.
-    pub(super) path: String,
+    pub path: String,
     /// Its line.
-    pub(super) line: u32,
+    pub line: u32,
     /// The value.
-    pub(super) value: &'a Value,
+    pub value: &'a Value,
 }
 
 impl<'a> Section<'a> {
     /// The whole file.
-    pub(super) fn file(items: &'a [Item]) -> Self {
+    pub fn file(items: &'a [Item]) -> Self {
         Self {
             path: String::new(),
             line: None,
@@ -60,7 +60,7 @@ impl<'a> Section<'a> {
     }
 
     /// Takes the last value of a key. JSON's null counts as missing.
-    pub(super) fn take(&mut self, key: &str) -> Option<Found<'a>> {
+    pub fn take(&mut self, key: &str) -> Option<Found<'a>> {
         let item = self.take_items(key).pop()?;
         (item.value.kind != Kind::Null).then(|| Found {
             path: self.path_of(key),
@@ -69,8 +69,19 @@ impl<'a> Section<'a> {
         })
     }
 
+    /// Takes all values of a key that may repeat.
+    pub fn take_all(&mut self, key: &str) -> Vec<Found<'a>> {
+        let items = self.take_items(key).into_iter();
+        let found = items.map(|item| Found {
+            path: self.path_of(key),
+            line: item.at.line,
+            value: &item.value,
+        });
+        found.collect()
+    }
+
     /// Takes a section, or the value of its key if that is not a section.
-    pub(super) fn take_section(&mut self, key: &str) -> Option<Result<Section<'a>, Found<'a>>> {
+    pub fn take_section(&mut self, key: &str) -> Option<Result<Section<'a>, Found<'a>>> {
         let items = self.take_items(key);
         let first = items.first()?;
         let mut section = Section {
@@ -109,7 +120,7 @@ impl<'a> Section<'a> {
     }
 
     /// The sections of all remaining keys, by name. These names are case-sensitive.
-    pub(super) fn into_sections(self) -> Vec<(String, Result<Section<'a>, Found<'a>>)> {
+    pub fn into_sections(self) -> Vec<(String, Result<Section<'a>, Found<'a>>)> {
         let mut order: Vec<(String, Result<Section<'a>, Found<'a>>)> = Vec::new();
         let mut places = BTreeMap::new();
         for item in &self.items {
@@ -137,12 +148,12 @@ impl<'a> Section<'a> {
     }
 
     /// The remaining keys with their values, as HCL.
-    pub(super) fn to_hcl(&self) -> String {
-        chancery_config::hcl::write(self.items.iter().copied())
+    pub fn to_hcl(&self) -> String {
+        crate::hcl::write(self.items.iter().copied())
     }
 
     /// The remaining keys.
-    pub(super) fn rest(&self) -> impl Iterator<Item = Found<'a>> + '_ {
+    pub fn rest(&self) -> impl Iterator<Item = Found<'a>> + '_ {
         self.items.iter().map(|item| Found {
             path: self.path_of(&item.key),
             line: item.at.line,
@@ -151,9 +162,41 @@ impl<'a> Section<'a> {
     }
 }
 
-impl Found<'_> {
+impl<'a> Found<'a> {
+    /// Whether the value is false, 0 or empty.
+    pub fn is_off(&self) -> bool {
+        match &self.value.kind {
+            Kind::List(values) => values.is_empty(),
+            Kind::Text(text) if text.is_empty() => true,
+            _ => self.boolean() == Ok(false),
+        }
+    }
+
+    /// Reads a block, or a list of blocks.
+    ///
+    /// # Errors
+    /// As [`Self::text`].
+    pub fn blocks(&self) -> Result<Vec<Section<'a>>, &'static str> {
+        let values = match &self.value.kind {
+            Kind::List(values) => values.as_slice(),
+            _ => std::slice::from_ref(self.value),
+        };
+        let block = |value: &'a Value| match &value.kind {
+            Kind::Object(items) => Ok(Section {
+                path: self.path.clone(),
+                line: Some(value.at.line),
+                items: items.iter().collect(),
+            }),
+            _ => Err("is no list of blocks"),
+        };
+        values.iter().map(block).collect()
+    }
+
     /// Reads a string. As in SPIRE, a number counts as one.
-    pub(super) fn text(&self) -> Result<String, &'static str> {
+    ///
+    /// # Errors
+    /// The value has another type. The message follows the key.
+    pub fn text(&self) -> Result<String, &'static str> {
         match &self.value.kind {
             Kind::Text(text) | Kind::Number(text) => Ok(text.clone()),
             _ => Err("is no string"),
@@ -161,7 +204,10 @@ impl Found<'_> {
     }
 
     /// Reads an integer, with or without quotes.
-    pub(super) fn integer(&self) -> Result<i64, &'static str> {
+    ///
+    /// # Errors
+    /// As [`Self::text`].
+    pub fn integer(&self) -> Result<i64, &'static str> {
         let (Kind::Text(text) | Kind::Number(text)) = &self.value.kind else {
             return Err("is no whole number");
         };
@@ -186,7 +232,10 @@ impl Found<'_> {
     }
 
     /// Reads a boolean, with or without quotes, or as 1 or 0.
-    pub(super) fn boolean(&self) -> Result<bool, &'static str> {
+    ///
+    /// # Errors
+    /// As [`Self::text`].
+    pub fn boolean(&self) -> Result<bool, &'static str> {
         match &self.value.kind {
             Kind::Bool(value) => Ok(*value),
             Kind::Text(text) | Kind::Number(text) if text.eq_ignore_ascii_case("true") => Ok(true),
@@ -200,7 +249,10 @@ impl Found<'_> {
     }
 
     /// Reads a list of strings.
-    pub(super) fn texts(&self) -> Result<Vec<String>, &'static str> {
+    ///
+    /// # Errors
+    /// As [`Self::text`].
+    pub fn texts(&self) -> Result<Vec<String>, &'static str> {
         const WRONG: &str = "is no list of strings";
         let Kind::List(values) = &self.value.kind else {
             return Err(WRONG);

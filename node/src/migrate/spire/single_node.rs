@@ -1,0 +1,162 @@
+//! A `server.conf` as the configuration of a cluster of one node.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use chancery_config::spire::{Remark, Severity, Source};
+
+use super::{api_address, carry};
+use crate::config::{Config, ConfigErrors, Problem};
+
+/// What `spire-server run` starts.
+#[derive(Debug)]
+pub struct SingleNode {
+    /// The node's configuration.
+    pub config: Config,
+    /// Where the node behaves differently than the file says.
+    pub warnings: Vec<Problem>,
+}
+
+/// Translates a `server.conf`, and adds what a cluster of one node needs.
+///
+/// # Errors
+/// The settings that the node cannot apply, and without which it must not run.
+pub fn single_node(source: &Source<'_>) -> Result<SingleNode, ConfigErrors> {
+    let errors = |problems: Vec<Problem>| ConfigErrors {
+        origin: source.origin.to_owned(),
+        problems,
+    };
+    let mut work =
+        carry(source).map_err(|error| errors(vec![Problem::new("", error.to_string())]))?;
+    let api = api_address(&work);
+    let peer = peer_address(api).to_string();
+    let mut set =
+        |path: &'static str, value: toml::Value| work.set_at((None, path.to_owned()), path, value);
+    set("cluster.peers", vec![peer.clone()].into());
+    set("peer.address", peer.into());
+    // The key accepts no wildcard; the real value follows below.
+    set("api.advertise", format!("localhost:{}", api.port()).into());
+    let (toml, remarks) = work.finish(&[]);
+    let of = |severity: Severity| {
+        remarks
+            .iter()
+            .filter(move |remark| remark.severity == severity)
+    };
+    let refused =
+        Vec::from_iter(of(Severity::Error).map(|remark| Problem::new("", remark.with_line())));
+    if !refused.is_empty() {
+        return Err(errors(refused));
+    }
+    let mut config = Config::parse(&toml, source.origin)?;
+    // Nodes do not send a wildcard to agents, so these keep the address that they were given.
+    config.api.advertise = api.into();
+    let warning = |remark: &Remark| Problem::new(&remark.path, &remark.text);
+    Ok(SingleNode {
+        config,
+        warnings: of(Severity::Warning).map(warning).collect(),
+    })
+}
+
+/// A loopback address for the peer port. It is the same at each start, differs between the servers
+/// of one machine, and is below the ports that Linux assigns to outgoing connections.
+fn peer_address(api: SocketAddr) -> SocketAddr {
+    let ip = match api.ip() {
+        IpAddr::V4(ip) if ip.is_loopback() => ip,
+        _ => Ipv4Addr::LOCALHOST,
+    };
+    // Odd numbers, because people choose ports that differ by round ones.
+    SocketAddr::from((ip, 20_011 + api.port() % 12_007))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(server: &str, rest: &str) -> Result<SingleNode, String> {
+        let text =
+            format!("server {{ trust_domain = \"a.test\" data_dir = \"/d\"\n{server} }}\n{rest}");
+        single_node(&Source::new(&text, "server.conf")).map_err(|errors| errors.to_string())
+    }
+
+    #[test]
+    fn single_node_forms_a_cluster_on_a_port_of_its_own() {
+        let endpoint = "federation { bundle_endpoint { port = 8082 } }";
+        let config = node(endpoint, "").unwrap().config;
+        assert_eq!(config.peer.address.to_string(), "127.0.0.1:28092");
+        assert_eq!(config.cluster.peers, [config.peer.advertise]);
+        assert_eq!(config.api.advertise.as_str(), "0.0.0.0:8081");
+        let config = node("bind_address = \"127.0.0.2\" bind_port = 18081", "")
+            .unwrap()
+            .config;
+        assert_eq!(config.peer.address.to_string(), "127.0.0.2:26085");
+    }
+
+    #[test]
+    fn single_node_with_a_protection_that_it_lacks_refuses() {
+        for (server, rest, key) in [
+            (
+                "experimental { require_pq_kem = true }",
+                "",
+                "line 2: server.experimental.require_pq_kem",
+            ),
+            (
+                "experimental { auth_opa_policy_engine { local {} } }",
+                "",
+                "auth_opa_policy_engine",
+            ),
+            (
+                "experimental { feature_flags = [\"odd\"] }",
+                "",
+                "unknown feature flag \"odd\"",
+            ),
+            ("agent_ttl = \"1s\"", "", "server.agent_ttl"),
+            (
+                "",
+                "plugins { KeyManager \"aws_kms\" {} }",
+                "KeyManager.aws_kms",
+            ),
+            (
+                "",
+                "plugins { UpstreamAuthority \"aws_pca\" {} }",
+                "aws_pca",
+            ),
+            (
+                "",
+                "plugins { UpstreamAuthority \"disk\" { plugin_data {} } }",
+                "cert_file_path",
+            ),
+            (
+                "",
+                "plugins { NodeAttestor \"x509pop\" { plugin_data {} } }",
+                "x509pop",
+            ),
+            (
+                "",
+                "telemetry { Prometheus { port = 1 tls {} } }",
+                "Prometheus.tls",
+            ),
+        ] {
+            let error = node(server, rest).unwrap_err();
+            assert!(error.contains(key), "{key}: {error}");
+        }
+    }
+
+    #[test]
+    fn single_node_with_harmless_differences_warns() {
+        let server = "experimental { require_pq_kem = false feature_flags = [\"wit-svid\"] }";
+        let rest = "plugins { DataStore \"sql\" {} }\ntelemetry { Statsd = [{ address = \"a:1\" }] M3 = [] }";
+        let node = node(server, rest).unwrap();
+        assert!(node.config.issuance.enable_wit_svids);
+        let paths = Vec::from_iter(node.warnings.iter().map(|warning| warning.path.as_str()));
+        assert_eq!(paths, ["plugins.DataStore.sql", "telemetry.Statsd"]);
+    }
+
+    #[test]
+    fn single_node_with_empty_plugin_data_does_not_configure_the_plugin() {
+        let with = |data: &str| {
+            let plugins = format!("plugins {{ Notifier \"n\" {{ plugin_cmd = \"/n\" {data} }} }}");
+            node("", &plugins).unwrap().config.plugins
+        };
+        assert_eq!(with("plugin_data {}"), with(""));
+        assert_ne!(with("plugin_data { a = 1 }"), with(""));
+    }
+}
