@@ -143,6 +143,7 @@ impl ConfigFlags {
             origin: &self.config.display().to_string(),
             flags: &flags,
             read_file: read_text,
+            runs_directly: true,
         })?;
         Ok(Loaded {
             config: converted.config(&self.config)?,

@@ -135,6 +135,7 @@ impl ServerConf {
             origin: &self.origin,
             flags: &self.flags,
             read_file: read_text,
+            runs_directly: true,
         })
     }
 }

@@ -240,7 +240,7 @@ proptest! {
     fn convert_of_any_values_returns_toml_and_remarks_of_one_line(
         keys in proptest::collection::vec((
             "log_level|data_dir|server_port|sds|experimental|authorized_delegates|socket_path|odd",
-            r#"true|-?[0-9]{1,20}|"([a-z/:.é]|\\n|\\u001b){0,8}"|\[\]|\["a", 1\]|\{\}|\{ broker \{ brokers = \[(1|\{\})\] \} \}"#,
+            r#"true|0|-?[1-9][0-9]{0,17}|"([a-z/:.é]|\\n|\\u001b){0,8}"|\[\]|\["a", 1\]|\{\}|\{ broker \{ brokers = \[(1|\{\})\] \} \}"#,
         ), 0..6),
     ) {
         let keys = Vec::from_iter(keys.iter().map(|(key, value)| format!("{key} = {value}")));

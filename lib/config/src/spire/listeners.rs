@@ -1,6 +1,6 @@
 //! `telemetry` and `health_checks`: listeners for monitoring.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use super::Severity::{Error, Info, Warning};
 use super::{Found, Section, Severity, Work};
@@ -20,14 +20,6 @@ const NOT_PROMETHEUS: &[(&str, Severity, &str)] = &[
     ("AllowedLabels", Warning, "not carried over: let the scraper drop what it does not want"),
     ("BlockedLabels", Warning, "not carried over: let the scraper drop what it does not want"),
 ];
-
-/// Parses an IP address. SPIRE also accepts `localhost`.
-pub fn ip(text: &str) -> Option<IpAddr> {
-    match text.trim_matches(['[', ']']) {
-        "localhost" => Some(IpAddr::from([127, 0, 0, 1])),
-        text => text.parse().ok(),
-    }
-}
 
 /// Converts the section `telemetry`.
 pub fn telemetry(work: &mut Work, mut section: Section<'_>) {
@@ -67,10 +59,12 @@ pub fn health_checks(work: &mut Work, mut section: Section<'_>) {
 
 /// Writes `host:port` to the key `path`, if the host is an IP address.
 fn listener(work: &mut Work, at: &Found<'_>, path: &'static str, host: &str, port: i64) {
-    match ip(host).zip(u16::try_from(port).ok()) {
+    match work.ip(host).zip(u16::try_from(port).ok()) {
         Some((ip, port)) => work.set(at, path, SocketAddr::new(ip, port).to_string().into()),
         None => {
-            let why = format!("not carried over: {path} is an IP address and a port");
+            let why = format!(
+                "not carried over: {path} is an IP address and a port; name the address to listen on"
+            );
             work.remark_on(at, why);
         }
     }

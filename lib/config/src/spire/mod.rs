@@ -75,6 +75,8 @@ pub struct Source<'a> {
     pub flags: &'a [(&'static str, String)],
     /// Reads the `plugin_data_file` of a built-in plugin.
     pub read_file: ReadFile,
+    /// Whether this process runs the result, so that the conversion may resolve host names.
+    pub runs_directly: bool,
 }
 
 impl<'a> Source<'a> {
@@ -85,6 +87,7 @@ impl<'a> Source<'a> {
             origin,
             flags: &[],
             read_file: |_| Err("was not read".to_owned()),
+            runs_directly: false,
         }
     }
 

@@ -1,6 +1,7 @@
 //! A conversion in progress: the new file, and the remarks on the old one.
 
 use std::fmt;
+use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::Path;
 
 use chancery_base::printable;
@@ -67,6 +68,7 @@ pub struct Work {
     /// The external plugins so far.
     pub(super) plugins: Vec<Value>,
     program: Program,
+    runs_directly: bool,
     remarks: Vec<Remark>,
 }
 
@@ -78,7 +80,28 @@ impl Work {
             read_file: source.read_file,
             plugins: Vec::new(),
             program,
+            runs_directly: source.runs_directly,
             remarks: Vec::new(),
+        }
+    }
+
+    /// See [`Source::runs_directly`].
+    pub fn runs_directly(&self) -> bool {
+        self.runs_directly
+    }
+
+    /// The IP address for the host of a listener. As in SPIRE, a name stands for its first address,
+    /// and IPv4 is preferred.
+    pub fn ip(&self, host: &str) -> Option<IpAddr> {
+        match host.trim_matches(['[', ']']) {
+            "localhost" => Some(IpAddr::from([127, 0, 0, 1])),
+            host if self.runs_directly => {
+                let addresses = (host, 0).to_socket_addrs().ok()?;
+                addresses
+                    .map(|address| address.ip())
+                    .min_by_key(IpAddr::is_ipv6)
+            }
+            host => host.parse().ok(),
         }
     }
 

@@ -5,7 +5,6 @@
 
 use std::net::SocketAddr;
 
-use chancery_config::spire::listeners::ip;
 use chancery_config::spire::{Found, Section, Work};
 use toml::{Table, Value};
 
@@ -49,8 +48,8 @@ fn bundle_endpoint(work: &mut Work, mut endpoint: Section<'_>) {
     let number = number.and_then(|number| u16::try_from(number).ok());
     // Go listens on all addresses if there is none.
     let address = match &*address {
-        "" => ip("0.0.0.0"),
-        text => ip(text),
+        "" => work.ip("0.0.0.0"),
+        text => work.ip(text),
     };
     let (Some(at), Some((address, number))) = (host.or(port), address.zip(number)) else {
         let why =

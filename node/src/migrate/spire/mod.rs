@@ -3,6 +3,7 @@
 //! A key is converted, or a remark says why not and what to do. A value that the schema rejects is
 //! written as a comment, with a remark.
 
+mod config_maps;
 mod federation;
 mod node_attestors;
 mod plugins;

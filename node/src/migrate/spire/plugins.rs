@@ -6,6 +6,8 @@ use chancery_config::spire::plugins::{self, Plugin};
 use chancery_config::spire::{Found, Section, Severity, Work};
 use toml::Value;
 
+use super::config_maps::ConfigMaps;
+
 /// Types of plugins, with the remark for one that cannot be converted.
 #[rustfmt::skip]
 const TYPES: &[(&str, &str)] = &[
@@ -22,10 +24,13 @@ const TYPES: &[(&str, &str)] = &[
 const EXTERNAL: &[&str] = &["BundlePublisher", "CredentialComposer", "KeyManager", "NodeAttestor", "Notifier", "UpstreamAuthority"];
 
 pub(super) fn carry(work: &mut Work, section: Section<'_>) {
-    plugins::carry(work, section, EXTERNAL, one);
+    let mut config_maps = ConfigMaps::default();
+    plugins::carry(work, section, EXTERNAL, |work, plugin| {
+        one(work, plugin, &mut config_maps)
+    });
 }
 
-fn one(work: &mut Work, plugin: Plugin<'_>) {
+fn one(work: &mut Work, plugin: Plugin<'_>, config_maps: &mut ConfigMaps) {
     let Plugin {
         kind,
         name,
@@ -70,6 +75,8 @@ fn one(work: &mut Work, plugin: Plugin<'_>) {
         ("NodeAttestor", _) if super::node_attestors::is_known(name) => {
             super::node_attestors::carry(work, name, at, data);
         }
+        ("Notifier", "k8sbundle") => config_maps.notifier(work, at, data),
+        ("BundlePublisher", "k8s_configmap") => config_maps.publisher(work, at, data),
         ("UpstreamAuthority", "disk") => disk_upstream(work, data),
         ("UpstreamAuthority", "spire") => parent(work, data),
         ("UpstreamAuthority", "vault") => {

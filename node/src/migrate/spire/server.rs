@@ -3,7 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use chancery_config::spire::Severity::{Error, Info, Warning};
-use chancery_config::spire::listeners::ip;
 use chancery_config::spire::{Found, Section, Severity, Work};
 use chancery_identity::id::TrustDomain;
 use toml::Value;
@@ -128,7 +127,7 @@ fn address(work: &mut Work, section: &mut Section<'_>) {
     let number = number.filter(|number| *number != 0);
     let number = number.unwrap_or(ADDRESS_DEFAULT.port().into());
     let (found, ip) = match (host, port) {
-        (Some((found, host)), _) => (found, ip(&host)),
+        (Some((found, host)), _) => (found, work.ip(&host)),
         (None, Some(found)) => (found, Some(ADDRESS_DEFAULT.ip())),
         (None, None) => return,
     };

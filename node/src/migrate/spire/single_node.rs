@@ -74,7 +74,11 @@ mod tests {
     fn node(server: &str, rest: &str) -> Result<SingleNode, String> {
         let text =
             format!("server {{ trust_domain = \"a.test\" data_dir = \"/d\"\n{server} }}\n{rest}");
-        single_node(&Source::new(&text, "server.conf")).map_err(|errors| errors.to_string())
+        let source = Source {
+            runs_directly: true,
+            ..Source::new(&text, "server.conf")
+        };
+        single_node(&source).map_err(|errors| errors.to_string())
     }
 
     #[test]
@@ -148,6 +152,34 @@ mod tests {
         assert!(node.config.issuance.enable_wit_svids);
         let paths = Vec::from_iter(node.warnings.iter().map(|warning| warning.path.as_str()));
         assert_eq!(paths, ["plugins.DataStore.sql", "telemetry.Statsd"]);
+    }
+
+    #[test]
+    fn single_node_writes_the_config_maps_of_both_plugins() {
+        let plugins = |format: &str| {
+            format!(
+                r#"plugins {{ Notifier "k8sbundle" {{}} BundlePublisher "k8s_configmap" {{ plugin_data {{ clusters "a" {{
+                namespace = "n" configmap_name = "c" configmap_key = "k" format = "{format}" }} }} }} }}"#
+            )
+        };
+        let maps = node("", &plugins("pem"))
+            .unwrap()
+            .config
+            .kubernetes
+            .bundle_config_maps;
+        assert!(
+            maps[0].path.ends_with("/spire/configmaps/spire-bundle"),
+            "{maps:?}"
+        );
+        assert_eq!(
+            [maps[0].key.as_str(), maps[1].key.as_str()],
+            ["bundle.crt", "k"]
+        );
+        assert!(
+            node("", &plugins("spiffe"))
+                .unwrap_err()
+                .contains("format = \"pem\"")
+        );
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub enum Invalid {
 impl std::error::Error for Invalid {}
 
 impl fmt::Display for Invalid {
-    /// SPIRE's text.
+    /// SPIRE's text, with spaces for its tabs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const INVALID: &str = "SPIRE server configuration file is invalid";
         match self {
@@ -31,10 +31,10 @@ impl fmt::Display for Invalid {
                 let mut current = "";
                 for (plugin, note) in notes {
                     if plugin != current {
-                        write!(f, "\n\t{plugin}:")?;
+                        write!(f, "\n  {plugin}:")?;
                         current = plugin;
                     }
-                    write!(f, "\n\t\t{note}")?;
+                    write!(f, "\n    {note}")?;
                 }
                 Ok(())
             }
@@ -470,8 +470,8 @@ mod tests {
         assert_eq!(
             said(&with_plugins(more)),
             "SPIRE server configuration file is invalid.\nValidation errors:\
-             \n\tNodeAttestor \"x509pop\":\n\t\tfailed to read plugin configuration: open x.conf: no such file or directory\
-             \n\tUpstreamAuthority \"disk\":\n\t\t'cert_file_path' and 'key_file_path' must be set and not empty"
+             \n  NodeAttestor \"x509pop\":\n    failed to read plugin configuration: open x.conf: no such file or directory\
+             \n  UpstreamAuthority \"disk\":\n    'cert_file_path' and 'key_file_path' must be set and not empty"
         );
         let two = said(&with_plugins("KeyManager \"disk\" {\n}\n"));
         assert!(
