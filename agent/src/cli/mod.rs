@@ -151,11 +151,14 @@ pub(crate) fn is_spire_agent() -> bool {
 /// SPIRE's exit code, after the message or the help was printed.
 fn parse_as_spire(
     mut command: clap::Command,
-    line: Vec<OsString>,
+    mut line: Vec<OsString>,
 ) -> Result<clap::ArgMatches, ExitCode> {
     for verb in ["run", "validate"] {
         let default = |flag: clap::Arg| flag.required(false).default_value("conf/agent/agent.conf");
         command = command.mut_subcommand(verb, |verb| verb.mut_arg("config", default));
+    }
+    if let Some(word) = line.get_mut(1).filter(|word| word.to_str() == Some("-v")) {
+        *word = "--version".into();
     }
     let has_verb = line
         .get(1)

@@ -142,6 +142,7 @@ fn commands_with_spire_files_have_spire_exit_codes_and_name_the_right_program() 
         ("spire-agent validate -insecureBootstrap=false -logLevel loud -logLevel warn", 0, "is valid"),
         ("spire-agent validate -disableWorkloadAPI", 1, "agent.disable_workload_api: "),
         ("spire-agent run -odd", 1, "--odd"),
+        ("spire-agent -v", 0, "chancery-agent "),
         ("spire-agent odd", 127, "odd"),
         ("spire-agent run -h", 0, "-trustBundleUrl"),
         ("spire-agent run -config conf/server/server.conf", 1, "SPIRE's server"),

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use chancery_base::printable;
 use chancery_config::read_text;
-use chancery_config::spire::{Source, expand};
+use chancery_config::spire::{Severity, Source, expand};
 use clap::Args;
 
 use crate::cli::print;
@@ -71,6 +71,17 @@ impl MigrateConfig {
                 .iter()
                 .map(|problem| format!("the converted file still has a problem: {problem}")),
         );
+        let lost = converted
+            .remarks
+            .iter()
+            .filter(|remark| remark.severity == Severity::Error);
+        let lost = Vec::from_iter(lost.map(|remark| remark.path.as_str()));
+        if !lost.is_empty() {
+            lines.push(format!(
+                "before you use the converted file, deal with the remarks on: {}",
+                lost.join(", ")
+            ));
+        }
         match &self.out {
             Some(out) => {
                 let shown = out.display();

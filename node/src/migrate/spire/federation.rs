@@ -64,7 +64,7 @@ fn bundle_endpoint(work: &mut Work, mut endpoint: Section<'_>) {
         "federation.bundle_endpoint.refresh_hint",
     );
     // SPIRE's older form of the profile `https_web`.
-    if let Some(Ok(section)) = endpoint.take_section("acme") {
+    if let Some(section) = work.section(&mut endpoint, "acme") {
         work.set(&at, PROFILE, "https_web".into());
         acme(work, section);
     }
@@ -72,21 +72,21 @@ fn bundle_endpoint(work: &mut Work, mut endpoint: Section<'_>) {
         None => {}
         Some(Err(found)) => work.remark_on(&found, "is no section; it was left out"),
         Some(Ok(mut profiles)) => {
-            if let Some(Ok(section)) = profiles.take_section("https_spiffe") {
+            if let Some(section) = work.section(&mut profiles, "https_spiffe") {
                 work.set(&at, PROFILE, "https_spiffe".into());
                 work.unknown(&section);
             }
-            if let Some(Ok(mut section)) = profiles.take_section("https_web") {
+            if let Some(mut section) = work.section(&mut profiles, "https_web") {
                 work.set(&at, PROFILE, "https_web".into());
-                if let Some(Ok(files)) = section.take_section("serving_cert_file") {
+                if let Some(files) = work.section(&mut section, "serving_cert_file") {
                     serving_cert_file(work, files);
                 }
-                if let Some(Ok(section)) = section.take_section("acme") {
+                if let Some(section) = work.section(&mut section, "acme") {
                     acme(work, section);
                 }
                 work.unknown(&section);
             }
-            work.unknown(&profiles);
+            work.refuse_unknown(&profiles);
         }
     }
     work.unknown(&endpoint);
@@ -142,7 +142,7 @@ fn relationship(work: &mut Work, name: &str, mut domain: Section<'_>) -> Option<
         Some(Err(found)) => work.remark_on(&found, "is no section; it was left out"),
         Some(Ok(mut profiles)) => {
             for known in ["https_web", "https_spiffe"] {
-                if let Some(Ok(mut section)) = profiles.take_section(known) {
+                if let Some(mut section) = work.section(&mut profiles, known) {
                     found.insert("bundle_endpoint_profile".to_owned(), known.into());
                     let id = section.take("endpoint_spiffe_id");
                     let id = work.read(id.as_ref(), Found::text);
@@ -153,7 +153,7 @@ fn relationship(work: &mut Work, name: &str, mut domain: Section<'_>) -> Option<
                     work.unknown(&section);
                 }
             }
-            work.unknown(&profiles);
+            work.refuse_unknown(&profiles);
         }
     }
     work.unknown(&domain);
