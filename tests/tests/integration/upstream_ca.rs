@@ -2,10 +2,14 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use chancery_tests::agent::{Agent, pem};
-use chancery_tests::cluster::{Cluster, Options, text};
+use chancery_tests::cluster::{Cluster, Options, eventually, text};
+
+/// Shorter than the five minutes after which a leader records the upstream's bundle again.
+const LIMIT: Duration = Duration::from_secs(60);
 
 /// Extensions that Go and OpenSSL accept, and webpki does not support.
 const EXTENSIONS: &str = "\
@@ -98,4 +102,50 @@ async fn upstream_ca_with_policies_and_name_constraints_works() -> anyhow::Resul
     let info = cluster.cli(node, &["debug", "getinfo"])?;
     ensure!(info.status.success(), "{}", text(&info));
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upstreamauthority_taint_marks_the_authority_below_the_root_at_once() -> anyhow::Result<()>
+{
+    let dir = tempfile::tempdir()?;
+    let at = |name: &str| dir.path().join(name);
+    std::fs::write(at("ca.cnf"), EXTENSIONS)?;
+    let new_root = || {
+        openssl(
+            dir.path(),
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -config ca.cnf -keyout ca.key \
+             -out ca.pem -days 30 -extensions root",
+        )
+    };
+    new_root()?;
+    let upstream = format!(
+        "\n[upstream]\nauthority = \"disk\"\n[upstream.disk]\ncert_file_path = {:?}\nkey_file_path = {:?}\n",
+        at("ca.pem"),
+        at("ca.key"),
+    );
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        extra: &upstream,
+        ..Options::default()
+    })?;
+    let node = &cluster.nodes()[0];
+    new_root()?;
+    // After this the files do not change again, so nothing else records the upstream's bundle.
+    let has_both = || async { Ok((cluster.trust_of(node)?.roots.len() == 2).then_some(())) };
+    eventually("the new root", LIMIT, has_both).await?;
+    let next = cluster.authority(node, "x509", "prepare", "")?;
+    cluster.authority(node, "x509", "activate", &next)?;
+
+    let shown = cluster.json(node, &["localauthority", "x509", "show"])?;
+    let root = shown["old"]["upstream_authority_subject_key_id"].as_str();
+    let root = root.context("an old root")?;
+    cluster.json(node, &["upstreamauthority", "taint", "-subjectKeyID", root])?;
+    let is_marked = || async {
+        let log = std::fs::read_to_string(&node.log)?;
+        Ok(log
+            .contains("Server SVID signed using a tainted authority")
+            .then_some(()))
+    };
+    eventually("the taint to reach the server SVID", LIMIT, is_marked).await
 }

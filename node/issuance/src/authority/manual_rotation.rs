@@ -362,13 +362,24 @@ impl ManualRotation {
         self.write(Command::RevokeAuthority(named(kind, id))).await
     }
 
-    /// Taints a root of the upstream CA.
+    /// Taints a root of the upstream CA, and the old authorities below it. The leader marks those
+    /// that other nodes still use (`upstream_bundle`).
     ///
     /// # Errors
     /// [`StepFailed`].
     pub async fn taint_root(&self, id: &str) -> Result<(), StepFailed> {
         self.write(Command::TaintAuthority(named(AuthorityKind::X509, id)))
-            .await
+            .await?;
+        let mut below = self.state.local().authorities(AuthorityKind::X509);
+        below.retain(|a| a.upstream_root == id && a.status() == AuthorityStatus::Old && !a.tainted);
+        for authority in &below {
+            match self.write(Command::TaintAuthority(name(authority))).await {
+                // The leader was faster, or the authority has expired.
+                Ok(()) | Err(StepFailed::Refused(Refusal::AlreadyTainted | Refusal::NotFound)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     /// Removes a tainted root of the upstream CA from the trust bundle, as soon as no recently seen

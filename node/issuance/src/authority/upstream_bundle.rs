@@ -111,6 +111,7 @@ impl BundleFollower<'_> {
         let mut recorded_at: Option<Instant> = None;
         let mut is_first = true;
         let mut in_use = roots_in_use(&self.state.local());
+        let mut tainted = tainted_roots(&self.state.local());
         while speaks(self.state) {
             tokio::select! {
                 bundle = received.recv() => {
@@ -138,6 +139,11 @@ impl BundleFollower<'_> {
             // A root that the upstream has revoked stays only while an active authority needs it.
             let before = std::mem::replace(&mut in_use, roots_in_use(&self.state.local()));
             if !before.is_subset(&in_use) {
+                record_at = Instant::now();
+            }
+            // Recording the bundle marks all authorities below a root that was tainted here.
+            let before = std::mem::replace(&mut tainted, tainted_roots(&self.state.local()));
+            if !tainted.is_subset(&before) {
                 record_at = Instant::now();
             }
             let Some(bundle) = &latest else { continue };
@@ -220,6 +226,12 @@ impl BundleFollower<'_> {
             }
         }
     }
+}
+
+fn tainted_roots(directory: &Directory) -> BTreeSet<String> {
+    let roots = directory.federation().authorities_of(AuthorityKind::X509);
+    let tainted = roots.iter().filter(|root| root.upstream && root.tainted);
+    tainted.map(|root| root.id.clone()).collect()
 }
 
 /// Ids of the upstream's roots below which an authority signs.
