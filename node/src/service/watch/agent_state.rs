@@ -90,7 +90,12 @@ impl AgentState {
         let federated = names.into_iter().filter_map(|name| federation.bundle(name));
         let federated = federated.cloned().collect();
         let addresses = directory.members().map(|member| &member.api_address);
-        let known = addresses.filter(|address| !address.is_empty());
+        // A member that listens on all addresses may have none to advertise.
+        let is_wildcard = |address: &str| {
+            let address = address.parse::<std::net::SocketAddr>();
+            address.is_ok_and(|address| address.ip().is_unspecified())
+        };
+        let known = addresses.filter(|address| !address.is_empty() && !is_wildcard(address));
         Self {
             renewal_seconds: 0,
             feed_index,
