@@ -2,7 +2,7 @@
 
 use std::fs::Permissions;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{PermissionsExt as _, fchown};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 use std::str::FromStr;
 
@@ -52,6 +52,19 @@ impl File {
             .set_permissions(Permissions::from_mode(self.mode))?;
         Ok(new.into_temp_path())
     }
+}
+
+/// Creates the folder of `-write` and its parents if they are missing. Other users may enter them;
+/// each file has its own permissions.
+///
+/// # Errors
+/// One cannot be created.
+pub(crate) fn create_shared_folder(dir: &Path) -> anyhow::Result<()> {
+    let created = std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o755)
+        .create(dir);
+    created.with_context(|| format!("cannot create {}", dir.display()))
 }
 
 /// Replaces each file in `dir` atomically, after all have been written.

@@ -93,8 +93,12 @@ fn make_folder(dir: &Path, rule: SocketFolders) -> io::Result<()> {
     }
     let mode = std::fs::metadata(dir)?.permissions().mode();
     if mode & 0o011 == 0 {
-        let dir = dir.display();
-        tracing::warn!("{dir}: only its owner can reach the socket; run `chmod 0755 {dir}`");
+        let shown = dir.display();
+        let advice = match folders::belongs_to_host(dir) {
+            true => "put the socket in a folder of its own".to_owned(),
+            false => format!("run `chmod 0755 {shown}`"),
+        };
+        tracing::warn!("{shown}: only its owner can reach the socket; {advice}");
     }
     Ok(())
 }

@@ -237,6 +237,27 @@ async fn exec_forwards_signals_and_sends_one_for_each_renewal() -> anyhow::Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exec_renewal_during_the_start_is_signalled_once_the_command_handles_it()
+-> anyhow::Result<()> {
+    let mut host = Host::new()?;
+    host.api.renew()?;
+    let go = host.dir.path().join("go");
+    // Bash catches SIGHUP only after `trap`.
+    let script = format!("echo starting; until [ -e {go:?} ]; do sleep 0.02; done; {LISTENER}");
+    let mut running = host.start(&[], &script)?;
+    running.prints("starting")?;
+    host.api.renew()?;
+    running.says("signal 1 is not sent until")?;
+    std::fs::write(go, "")?;
+    running.prints("ready")?;
+    running.prints("notified")?;
+    running.signal(rustix::process::Signal::TERM)?;
+    ensure!(running.exit_code()? == 9);
+    ensure!(running.stdout.next()?.is_none(), "it was notified twice");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exec_with_a_reload_command_repeats_it_until_it_succeeds() -> anyhow::Result<()> {
     let mut host = Host::new()?;
     host.api.renew()?;

@@ -15,6 +15,9 @@ use super::{Variables, log};
 
 /// Time for the command to stop before a restart; then it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Range of the pause between checks whether the command handles a signal yet.
+const HANDLER_PAUSE: Duration = Duration::from_millis(20);
+const HANDLER_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Why the command ended.
 pub(super) enum Exit {
@@ -39,6 +42,8 @@ enum State {
 pub(super) struct Child {
     process: tokio::process::Child,
     state: State,
+    /// The signal for a renewal, until the command handles it.
+    pending: Option<Signal>,
     /// The reason why a renewal signal was not sent is logged once.
     has_warned: bool,
 }
@@ -56,12 +61,24 @@ impl Child {
         Ok(Self {
             process: command.spawn()?,
             state: State::Run,
+            pending: None,
             has_warned: false,
         })
     }
 
-    /// Waits until the command ends. Cancel safe.
+    /// Waits until the command ends, and sends a pending signal once it has a handler. Cancel safe.
     pub(super) async fn exited(&mut self) -> io::Result<Exit> {
+        let mut pause = HANDLER_PAUSE;
+        while self.pending.is_some() && matches!(self.state, State::Run) {
+            if tokio::time::timeout(pause, self.process.wait())
+                .await
+                .is_ok()
+            {
+                break;
+            }
+            self.send_pending();
+            pause = (pause * 2).min(HANDLER_PAUSE_MAX);
+        }
         let State::Restart(grace) = &mut self.state else {
             let code = exit_code(self.process.wait().await?);
             return Ok(match self.state {
@@ -100,13 +117,25 @@ impl Child {
             // It is stopping. If it starts again, it reads the new files.
             OnRenewal::Restart => {}
             OnRenewal::Send(signal) => {
-                match self.pid().map_or(Ok(false), |pid| handles(pid, signal)) {
-                    Ok(true) => self.send(signal),
-                    // Most signals would end a command without a handler.
-                    Ok(false) => self.warn(signal, "the command does not handle it"),
-                    Err(error) => self.warn(signal, &error.to_string()),
-                }
+                self.pending = Some(signal);
+                self.send_pending();
             }
+        }
+    }
+
+    fn send_pending(&mut self) {
+        let (Some(signal), Some(pid)) = (self.pending.take(), self.pid()) else {
+            return;
+        };
+        match handles(pid, signal) {
+            Ok(true) => self.send(signal),
+            // Most signals would end a command without a handler. It may still be starting, and
+            // have read the earlier files.
+            Ok(false) => {
+                self.pending = Some(signal);
+                self.warn(signal, "until the command handles it; if it never does,");
+            }
+            Err(error) => self.warn(signal, &format!("because of {error};")),
         }
     }
 
@@ -114,7 +143,7 @@ impl Child {
         if !std::mem::replace(&mut self.has_warned, true) {
             let number = signal.as_raw();
             log(&format!(
-                "the files were renewed; signal {number} is not sent, because {why}; use -reload, -restart or another -signal"
+                "the files were renewed; signal {number} is not sent {why} use -reload, -restart or another -signal"
             ));
         }
     }

@@ -9,6 +9,7 @@ use anyhow::{Context as _, ensure};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::files::{self, File};
+use crate::folders;
 use crate::generations::{self, CURRENT, clear};
 
 pub(super) enum SvidFolder {
@@ -28,11 +29,7 @@ impl SvidFolder {
 
     /// Creates `dir` if it is missing.
     pub(super) fn shared(dir: &Path) -> anyhow::Result<Self> {
-        let created = std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o755)
-            .create(dir);
-        created.with_context(|| format!("cannot create {}", dir.display()))?;
+        files::create_shared_folder(dir)?;
         Ok(Self::Shared {
             path: std::path::absolute(dir)?,
             written: Vec::new(),
@@ -57,6 +54,8 @@ impl SvidFolder {
             Self::Shared { path, written } => {
                 let is_current =
                     |file: &File| written.contains(file) && path.join(&file.name).exists();
+                // Another program may have removed the folder.
+                files::create_shared_folder(path)?;
                 files::replace_all(path, files.iter().filter(|file| !is_current(file)))?;
                 *written = files;
                 Ok(())
@@ -111,9 +110,14 @@ impl PrivateFolder {
             "{shown} belongs to another user; use another folder"
         );
         let mode = found.mode() & 0o7777;
+        let advice = || match folders::belongs_to_host(&path) {
+            true => "use a folder of its own".to_owned(),
+            false => format!("run `chmod 0700 {shown}`"),
+        };
         ensure!(
             mode & 0o077 == 0,
-            "{shown}: permissions {mode:04o} are too open; run `chmod 0700 {shown}`, or use -write for a shared folder"
+            "{shown}: permissions {mode:04o} are too open; {}, or use -write for a shared folder",
+            advice()
         );
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .with_context(|| format!("{shown} is used by another process"))?;
