@@ -33,12 +33,19 @@ pub(super) struct Common {
     #[arg(
         long = "socketPath",
         value_name = "PATH",
-        default_value = "/run/chancery-agent/admin/api.sock"
+        default_value = default_socket()
     )]
     socket_path: PathBuf,
     /// Output format
     #[arg(long, value_enum, default_value_t = Output::Pretty)]
     output: Output,
+}
+
+fn default_socket() -> &'static str {
+    match super::is_spire_agent() {
+        true => "/tmp/spire-agent/private/admin.sock",
+        false => "/run/chancery-agent/admin/api.sock",
+    }
 }
 
 #[derive(Subcommand)]

@@ -1,5 +1,4 @@
 use std::io::Write as _;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -28,9 +27,8 @@ const LIMIT: Duration = Duration::from_secs(5);
     chancery-agent healthcheck -verbose\n  \
     chancery-agent healthcheck -check -output json")]
 pub(super) struct Healthcheck {
-    /// Socket of the Workload API (default: SPIFFE_ENDPOINT_SOCKET)
-    #[arg(long = "socketPath", value_name = "PATH")]
-    socket_path: Option<PathBuf>,
+    #[command(flatten)]
+    socket: socket::SocketFlags,
     /// Accepted for compatibility with SPIRE; has no effect
     #[arg(long = "shallow")]
     _shallow: bool,
@@ -52,7 +50,7 @@ pub(super) struct Healthcheck {
 
 impl Healthcheck {
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        let socket = socket::find(self.socket_path)?;
+        let socket = self.socket.find()?;
         let is_json = self.output == Output::Json;
         if self.verbose && !is_json {
             print(&format!("Checking agent health at {socket}...\n"))?;

@@ -10,7 +10,6 @@ mod wpt;
 mod x509;
 
 use chancery_base::duration::parse_duration;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -89,15 +88,18 @@ impl Api {
 /// Flags of every command.
 #[derive(Args)]
 struct Common {
-    /// Socket of the Workload API (default: SPIFFE_ENDPOINT_SOCKET)
-    #[arg(long = "socketPath", value_name = "PATH")]
-    socket_path: Option<PathBuf>,
+    #[command(flatten)]
+    socket: socket::SocketFlags,
     /// Timeout for each response, such as 500ms, 1s or 2m; 0s waits forever
-    #[arg(long, default_value = "1s", value_parser = duration)]
+    #[arg(long, default_value = default_timeout(), value_parser = duration)]
     timeout: Duration,
     /// Output format
     #[arg(long, alias = "format", value_enum, default_value_t = Output::Pretty)]
     output: Output,
+}
+
+fn default_timeout() -> &'static str {
+    if super::is_spire_agent() { "5s" } else { "1s" }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -110,7 +112,7 @@ pub(super) enum Output {
 
 impl Common {
     async fn connect(self: &Common) -> anyhow::Result<Client> {
-        let socket = socket::find(self.socket_path.clone())?;
+        let socket = self.socket.find()?;
         self.within(Client::connect(&socket)).await
     }
 

@@ -1,5 +1,4 @@
 use std::io::Write as _;
-use std::path::PathBuf;
 
 use chancery_base::environment::Stopwatch;
 use chancery_client::workload::Updates;
@@ -19,9 +18,8 @@ use crate::cli::socket;
 pub(in crate::cli) struct Watch {
     #[command(subcommand)]
     what: Option<What>,
-    /// Socket of the Workload API (default: SPIFFE_ENDPOINT_SOCKET)
-    #[arg(long = "socketPath", value_name = "PATH")]
-    socket_path: Option<PathBuf>,
+    #[command(flatten)]
+    socket: socket::SocketFlags,
 }
 
 #[derive(Subcommand)]
@@ -36,7 +34,7 @@ impl Watch {
         if let Some(What::Revocations(revocations)) = self.what {
             return revocations.run().await;
         }
-        let mut updates = Updates::new(socket::find(self.socket_path)?);
+        let mut updates = Updates::new(self.socket.find()?);
         let mut since = Stopwatch::start();
         loop {
             let answer = tokio::select! {
