@@ -9,6 +9,8 @@
 //! | `folders` | creates folders in which no other user can replace files |
 //! | `lock` | lets only one agent use a `data_dir` |
 //! | `log_fields` | writes fields of the log without control characters |
+//! | `log_spire` | writes the log in the format of SPIRE's agent |
+//! | `refusals` | distinguishes a server's refusal from an outage |
 //! | `entry` | registration entries |
 //! | `manager` | follows the registry, renews SVIDs and publishes snapshots |
 //! | `snapshot` | what the manager publishes, and which SVIDs workloads want |
@@ -38,9 +40,11 @@ mod http_pages;
 mod lock;
 mod log;
 mod log_fields;
+mod log_spire;
 mod manager;
 pub mod parsers;
 mod plugins;
+mod refusals;
 #[doc(hidden)]
 pub mod requests;
 mod revocations;

@@ -1,5 +1,5 @@
-//! The agent's log: text or JSON, on standard error or in a file. `RUST_LOG` sets the level, and
-//! the Logger API changes it.
+//! The agent's log: text or JSON, on standard error or in a file. `log_level` or `RUST_LOG` sets
+//! the level, and the Logger API changes it.
 
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
@@ -7,13 +7,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use chancery_api::spire::api::types::LogLevel;
 use chancery_base::log_file::LogFile;
-use tracing::Subscriber;
 use tracing::level_filters::LevelFilter;
+use tracing::{Level, Subscriber};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
 use crate::log_fields::log_fields;
+use crate::log_spire::SpireLines;
 
 /// Format of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
@@ -53,18 +54,17 @@ impl LogLevels {
         self.changed().unwrap_or_else(|| self.launch())
     }
 
-    /// `None` returns to the level of the start. Libraries log no details, which may be secret.
+    /// `None` returns to the level of the start.
     pub(crate) fn set(&self, level: Option<LogLevel>) {
         let levels = level.map(|level| match level {
             LogLevel::Unspecified | LogLevel::Panic | LogLevel::Fatal => "off",
             LogLevel::Error => "error",
             LogLevel::Warn => "warn",
             LogLevel::Info => "info",
-            LogLevel::Debug => "info,chancery=debug",
-            LogLevel::Trace => "info,chancery=trace",
+            LogLevel::Debug => "debug",
+            LogLevel::Trace => "trace",
         });
-        let filter = levels.map(|levels| EnvFilter::new(format!("{levels},{LIBRARIES}")));
-        let filter = filter.unwrap_or_else(|| launch_filter(self.default));
+        let filter = levels.map_or_else(|| launch_filter(self.default), filter_of);
         let mut changed = self.changed();
         let name = level.unwrap_or_else(|| self.launch()).as_str_name();
         tracing::info!(new_level = name, "changing the log level");
@@ -83,7 +83,18 @@ const LIBRARIES: &str = "kube=off";
 
 /// `level` applies without `RUST_LOG`.
 fn launch_filter(level: &str) -> EnvFilter {
-    EnvFilter::try_from_default_env().unwrap_or_else(|_| format!("{level},{LIBRARIES}").into())
+    match std::env::var(EnvFilter::DEFAULT_ENV) {
+        Ok(text) if text.parse::<Level>().is_ok() => filter_of(&text),
+        _ => EnvFilter::try_from_default_env().unwrap_or_else(|_| filter_of(level)),
+    }
+}
+
+/// Libraries log no details: they would bury the agent's lines, and may be secret.
+fn filter_of(level: &str) -> EnvFilter {
+    match level.parse::<Level>() {
+        Ok(Level::DEBUG | Level::TRACE) => format!("info,chancery={level},{LIBRARIES}").into(),
+        _ => format!("{level},{LIBRARIES}").into(),
+    }
 }
 
 /// Starts the log of this process, in the file at `path` or on standard error. `level` applies
@@ -121,6 +132,9 @@ fn subscriber(
     let lines = fmt::layer().with_writer(move || file.clone());
     let lines = lines.with_ansi(has_colours && format == LogFormat::Text);
     let subscriber: Box<dyn Subscriber + Send + Sync> = match format {
+        _ if crate::cli::is_spire_agent() => {
+            Box::new(filtered.with(lines.event_format(SpireLines(format))))
+        }
         LogFormat::Text => Box::new(filtered.with(lines.fmt_fields(log_fields()))),
         LogFormat::Json => Box::new(filtered.with(lines.json().flatten_event(true))),
     };
@@ -174,5 +188,17 @@ mod tests {
         let line: serde_json::Value = serde_json::from_str(&old).expect("is JSON");
         assert_eq!(line["message"], "first");
         assert_eq!((&line["node"], &line["level"]), (&7.into(), &"WARN".into()));
+    }
+
+    #[test]
+    fn filter_of_debug_leaves_out_the_details_of_libraries() {
+        for level in ["debug", "DEBUG", "trace"] {
+            let subscriber = Registry::default().with(filter_of(level));
+            tracing::subscriber::with_default(subscriber, || {
+                assert!(tracing::enabled!(target: "chancery_client", Level::DEBUG));
+                assert!(tracing::enabled!(target: "h2", Level::INFO));
+                assert!(!tracing::enabled!(target: "h2", Level::DEBUG));
+            });
+        }
     }
 }

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use chancery_client::credentials::Svid;
 use chancery_identity::bundle::Bundle;
 use tokio::sync::{Notify, watch};
+use tonic::Code;
 
 use crate::entry::Entry;
 
@@ -21,6 +22,8 @@ pub(crate) struct Identity {
     pub(crate) svid: Option<Arc<Svid>>,
     /// The server refused to sign an SVID for this entry and has not signed one since.
     pub(crate) is_refused: bool,
+    /// Code and message of a definite refusal, until the agent may ask again.
+    pub(crate) error: Option<(Code, String)>,
 }
 
 impl Identity {
@@ -96,7 +99,7 @@ impl Snapshot {
                 (Some(a), Some(b)) => Arc::ptr_eq(a, b),
                 (a, b) => a.is_none() && b.is_none(),
             };
-            is_same_svid && a.entry == b.entry && a.is_refused == b.is_refused
+            is_same_svid && a.entry == b.entry && a.is_refused == b.is_refused && a.error == b.error
         };
         let pairs = self.identities.values().zip(other.identities.values());
         self.is_signing_failing == other.is_signing_failing

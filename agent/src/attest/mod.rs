@@ -138,7 +138,7 @@ pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, 
             (is_usable.then_some(state), roots)
         }
         Kept::Roots(roots) => (None, roots),
-        Kept::Nothing => return attest_within(context, START_TIMEOUT, Refusal::Retry, None).await,
+        Kept::Nothing => return attest_first(context, None).await,
     };
     let new_roots = source::configured_bundle_if_new(config, used, &stored);
     let is_new_bundle = new_roots.is_some();
@@ -147,8 +147,9 @@ pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, 
     }
     let roots = new_roots.unwrap_or(stored);
     let Some(state) = state else {
-        return attest_within(context, START_TIMEOUT, Refusal::Retry, Some(roots)).await;
+        return attest_first(context, Some(roots)).await;
     };
+    tracing::info!(spiffe_id = %state.svid.id, "SVID loaded");
     let state = State { roots, ..state };
     let file = config.join_token_file.as_deref();
     let token = context.token.filter(|token| used.is_new_token(token, file));
@@ -173,6 +174,15 @@ pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, 
         tracing::warn!(%error, "attestation failed; continuing with the stored SVID");
         state
     }))
+}
+
+/// Attests an agent that has no usable SVID.
+async fn attest_first(
+    context: AttestContext<'_>,
+    roots: Option<Vec<Vec<u8>>>,
+) -> Result<State, AttestError> {
+    tracing::info!("SVID is not found. Starting node attestation");
+    attest_within(context, START_TIMEOUT, Refusal::Retry, roots).await
 }
 
 /// Whether the key of the stored SVID exists. Waits for a key manager that does not respond, so that
@@ -230,6 +240,11 @@ async fn attest_within(
         let error = match attest(context, roots.as_deref()).await {
             Ok(state) => {
                 store.save(&state)?;
+                tracing::info!(
+                    spiffe_id = %state.svid.id,
+                    reattestable = state.reattestable,
+                    "Node attestation was successful"
+                );
                 return Ok(state);
             }
             Err(error) => error,

@@ -7,10 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use chancery_api::google::rpc;
 use chancery_api::spire::api::server::agent::v1 as api;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
-use chancery_api::spire::api::types::PermissionDeniedDetails;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_base::environment::{self, Stopwatch};
 use chancery_client::attest as protocol;
@@ -20,7 +18,6 @@ use chancery_client::state::{State, Store};
 use chancery_client::tls::{Credential as _, Trust, is_stranger};
 use chancery_client::{credentials, wire};
 use chancery_conditions::catalogue::agent::{CLUSTER_CALL_FAILING, STATE_NOT_SAVED};
-use prost::Message as _;
 use rustls::sign::CertifiedKey;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -34,6 +31,7 @@ use crate::config::Config;
 use crate::folders;
 use crate::lock::{self, Lock};
 use crate::plugins::{AgentPlugins, OwnCredential};
+use crate::refusals::denial_reason;
 use crate::snapshot::Snapshots;
 use crate::telemetry::{self, ServerCall};
 use crate::workload::check_unused;
@@ -41,8 +39,6 @@ use crate::workload::check_unused;
 /// Range of the pause after a failed renewal.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Type of the error detail with the reason for a refusal.
-const PERMISSION_DENIED_DETAILS: &str = "/spire.api.types.PermissionDeniedDetails";
 /// How often the expiry is checked, since the clock may jump.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -56,6 +52,9 @@ pub(super) enum ClusterError {
     #[error(transparent)]
     Fatal(#[from] AgentError),
 }
+
+/// SPIRE's words for a failed sync.
+pub(super) const SYNC_FAILED: &str = "failed to fetch authorized entries";
 
 /// The error of a call whose purpose is `what`.
 pub(super) fn call_failed(what: &'static str) -> impl Fn(Status) -> ClusterError {
@@ -116,6 +115,8 @@ impl Agent {
         snapshots: Snapshots,
     ) -> Result<Self, AgentError> {
         let dir = &config.data_dir;
+        let version = env!("CARGO_PKG_VERSION");
+        tracing::info!(data_dir = %dir.display(), version, "Starting agent");
         let unusable = |why| {
             let path = dir.clone();
             AgentError::Folder { path, why }
@@ -322,8 +323,11 @@ impl Agent {
             let svid = self.svid();
             let has_expired = svid.has_expired(environment::now());
             let mut renew_at = svid.renew_at(spread);
+            let mut is_tainted = false;
             if let Some(registry) = &*registries.borrow_and_update() {
-                renew_at = registry.due_at(svid.authority_id().as_deref(), renew_at, spread);
+                let authority = svid.authority_id();
+                renew_at = registry.due_at(authority.as_deref(), renew_at, spread);
+                is_tainted = authority.is_some_and(|id| registry.is_tainted(&id));
             }
             let remaining = renew_at.saturating_sub(environment::now());
             if remaining > 0 && !has_expired {
@@ -331,6 +335,9 @@ impl Agent {
                 // Wakes early if an authority is tainted.
                 let _ = tokio::time::timeout(remaining, registries.changed()).await;
                 continue;
+            }
+            if is_tainted {
+                tracing::info!("Agent SVID is tainted by a root authority, forcing rotation");
             }
             let began = Stopwatch::start();
             let renewed = self.renew().await;
@@ -385,14 +392,15 @@ impl Agent {
             let svid = svid.ok_or_else(|| {
                 ClusterError::Response("the response to the renewal has no SVID".into())
             })?;
+            let svid = wire::svid(svid, requested.key, environment::now());
+            tracing::info!(spiffe_id = %svid.id, "Successfully rotated agent SVID");
             State {
-                svid: wire::svid(svid, requested.key, environment::now()),
+                svid,
                 // The trusted roots may have changed during the call.
                 roots: self.tls_identity(&self.state()).0.roots,
                 ..state
             }
         };
-        tracing::info!(svid = ?next.svid, "renewed the agent's SVID");
         self.replace(next)?;
         Ok(())
     }
@@ -413,6 +421,9 @@ impl Agent {
         let (trust, _) = self.tls_identity(state);
         let roots = Some(trust.roots.as_slice());
         let attested = attest::attest(self.attest_context(token), roots).await;
+        if let Ok(state) = &attested {
+            tracing::info!(spiffe_id = %state.svid.id, "Successfully reattested node");
+        }
         attested.map_err(|error| match error {
             AttestError::Failed(protocol::AttestError::Call(status)) => {
                 ClusterError::Call("attesting again", status)
@@ -431,8 +442,8 @@ impl Agent {
             ClusterError::Call(_, status) if is_stranger(&status) => {
                 self.handle_unknown_servers().await
             }
-            ClusterError::Call(_, status) if denial_reason(&status).is_some() => {
-                self.handle_refusal().await
+            ClusterError::Call(_, ref status) if denial_reason(status).is_some() => {
+                self.handle_refusal(&error).await
             }
             error => {
                 tracing::warn!(%error, "cannot reach the cluster; retrying");
@@ -443,7 +454,7 @@ impl Agent {
 
     /// Handles a refusal. The cluster may have refused an identity that was replaced during the
     /// call, so the agent asks once more.
-    async fn handle_refusal(&self) -> Result<(), AgentError> {
+    async fn handle_refusal(&self, error: &ClusterError) -> Result<(), AgentError> {
         let _guard = self.replacement.lock().await;
         let state = self.state().clone();
         let Err(status) = self.post_status().await else {
@@ -453,12 +464,15 @@ impl Agent {
             return Ok(());
         };
         if state.reattestable && reason != Reason::AgentBanned {
-            tracing::warn!(status = status.message(), "attesting again");
+            tracing::warn!(%error, "Agent needs to re-attest; will attempt to re-attest");
             match self.attest_again(&state, None).await {
                 Ok(next) => return self.replace(next),
                 Err(ClusterError::Call(_, status)) if status.code() == Code::PermissionDenied => {
                     let error = status.message();
-                    tracing::error!(error, "the cluster refused to attest this agent again");
+                    tracing::error!(
+                        error,
+                        "Agent failed re-attestation; removing SVID and shutting down"
+                    );
                 }
                 Err(error) => {
                     tracing::warn!(%error, "attestation failed; retrying");
@@ -468,6 +482,10 @@ impl Agent {
         } else if reason == Reason::AgentExpired {
             // The agent serves valid SVIDs, and ends when all have expired.
             return Ok(());
+        } else if reason == Reason::AgentBanned {
+            tracing::warn!(%error, "Agent is banned: removing SVID and shutting down");
+        } else {
+            tracing::error!(%error, "Agent needs to re-attest: removing SVID and shutting down");
         }
         // The stored SVID is useless now.
         if let Err(error) = self.store.forget() {
@@ -499,18 +517,4 @@ fn has_valid_svid(snapshots: &Snapshots) -> bool {
         .flat_map(|snapshot| snapshot.identities.values());
     let mut svids = identities.filter_map(|identity| identity.svid.as_ref());
     svids.any(|svid| !svid.has_expired(now))
-}
-
-/// The reason why the cluster refuses this agent, from SPIRE's error detail. `None` for temporary
-/// errors.
-fn denial_reason(status: &Status) -> Option<Reason> {
-    if status.code() != Code::PermissionDenied {
-        return None;
-    }
-    let details = rpc::Status::decode(status.details()).ok()?.details;
-    let mut details = details.into_iter();
-    let typed = details.find(|detail| detail.type_url.ends_with(PERMISSION_DENIED_DETAILS))?;
-    let typed = PermissionDeniedDetails::decode(typed.value.as_slice()).ok()?;
-    // Reasons of newer servers are unknown here and must not end the agent.
-    Some(typed.reason()).filter(|reason| *reason != Reason::Unknown)
 }

@@ -14,11 +14,10 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use super::agent::{Agent, ClusterError, call_failed, code_of, record_call};
+use super::agent::{Agent, ClusterError, SYNC_FAILED, call_failed, code_of, record_call};
 use super::issuers::Progress;
-use super::poll;
 use super::registry::{Registry, RegistryBuilder};
-use super::{AgentError, MESSAGE_BYTES_MAX};
+use super::{AgentError, MESSAGE_BYTES_MAX, events, poll};
 use crate::telemetry::ServerCall;
 
 /// Range of the pause after a failure. Short, so that changes arrive soon after an outage.
@@ -108,7 +107,7 @@ impl RegistryFollower {
         identities.mark_unchanged();
         let began = Instant::now();
         let opened = self.open().await;
-        let opened = opened.map_err(call_failed("watching the registry"));
+        let opened = opened.map_err(call_failed(SYNC_FAILED));
         // Not a failure: the server is polled instead.
         if code_of(&opened) != Code::Unimplemented {
             record_call(ServerCall::Sync, &opened, began.elapsed());
@@ -137,7 +136,7 @@ impl RegistryFollower {
                         if !is_from_server(&status) {
                             self.agent.servers().avoid(&address);
                         }
-                        return Err(ClusterError::Call("watching the registry", status));
+                        return Err(ClusterError::Call(SYNC_FAILED, status));
                     }
                 },
                 changed = self.progress.changed() => {
@@ -220,7 +219,9 @@ impl RegistryFollower {
         // The agent trusts new roots before workloads receive SVIDs of them.
         self.agent.trust(registry.bundle.roots())?;
         ENTRY_INVALID.replace(registry.skipped.clone());
-        self.registry.send_replace(Some(Arc::new(registry)));
+        let registry = Arc::new(registry);
+        let before = self.registry.send_replace(Some(Arc::clone(&registry)));
+        events::log_changes(before.as_deref(), &registry);
         Ok(())
     }
 

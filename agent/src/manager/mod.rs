@@ -6,9 +6,10 @@
 //!
 //! Three loops run side by side: [`agent`] renews the agent's own SVID, [`follow`] updates the
 //! registry, and [`renew`] requests the SVIDs that [`plan`] selects and publishes snapshots. Only
-//! `agent` handles refusals by the cluster.
+//! `agent` handles refusals by the cluster. [`events`] logs the changes of the registry.
 
 mod agent;
+mod events;
 mod follow;
 mod issuers;
 mod plan;

@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::MESSAGE_BYTES_MAX;
-use super::agent::{Agent, ClusterError, call_failed};
+use super::agent::{Agent, ClusterError, SYNC_FAILED, call_failed};
 use super::registry::{Registry, RegistryBuilder};
 use crate::entry::Entry;
 
@@ -58,7 +58,7 @@ pub(super) async fn fetch(
     let empty = BTreeMap::new();
     let entries = known.map_or(&empty, |known| &known.entries);
     let changes = agent.call(|channel| sync(channel, entries));
-    let changes = changes.await.map_err(call_failed("fetching entries"))?;
+    let changes = changes.await.map_err(call_failed(SYNC_FAILED))?;
     let mut builder = RegistryBuilder::default();
     let mut update = Update {
         anew: true,

@@ -44,9 +44,24 @@ impl Registry {
             let within = (span as f64 * spread) as i64;
             return latest.min(window.not_before.saturating_add(within));
         }
+        if self.is_tainted(authority) {
+            0
+        } else {
+            latest
+        }
+    }
+
+    /// Whether the root with this id is tainted.
+    pub(super) fn is_tainted(&self, authority: &str) -> bool {
         let mut roots = self.bundle.x509_authorities.iter();
-        let is_tainted = roots.any(|root| root.is_tainted() && root.authority_id() == authority);
-        if is_tainted { 0 } else { latest }
+        roots.any(|root| root.is_tainted() && root.authority_id() == authority)
+    }
+
+    /// Ids of the tainted roots.
+    pub(super) fn tainted_roots(&self) -> BTreeSet<String> {
+        let roots = self.bundle.x509_authorities.iter();
+        let tainted = roots.filter(|root| root.is_tainted());
+        tainted.map(|root| root.authority_id()).collect()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Requests the SVIDs of workloads, renews them, and publishes snapshots. `plan` selects them; the
 //! time of a renewal comes from `Svid::renew_at`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use chancery_client::wire;
 use chancery_conditions::catalogue::agent::SVID_REFUSED;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tonic::{Code, Status};
 
 use super::AgentError;
 use super::agent::{Agent, ClusterError, call_failed, record_call};
@@ -19,6 +20,7 @@ use super::plan::{CachedSvid, Plan, plan, trim};
 use super::registry::Registry;
 use super::signing::{Batch, Sender};
 use crate::entry::Entry;
+use crate::refusals::{code_for_streams, is_definite};
 use crate::snapshot::{Demand, Identity, Snapshot};
 use crate::telemetry::ServerCall;
 
@@ -53,6 +55,8 @@ pub(super) struct SvidRenewer {
     cached: BTreeMap<String, CachedSvid>,
     /// Entries that a server refused to sign, by id.
     refusals: HashMap<String, Refusal>,
+    /// Ids of the tainted roots that were logged.
+    tainted: BTreeSet<String>,
     batch_max: usize,
     /// The last request for SVIDs failed. Workloads then receive the valid SVIDs without waiting
     /// for the others.
@@ -66,6 +70,8 @@ struct Refusal {
     until: Instant,
     pauses: Backoff,
     count: u32,
+    /// The error for workloads, if the last refusal was definite.
+    error: Option<(Code, String)>,
 }
 
 impl Refusal {
@@ -96,6 +102,7 @@ impl SvidRenewer {
             cache_max,
             cached: BTreeMap::new(),
             refusals: HashMap::new(),
+            tainted: BTreeSet::new(),
             batch_max: BATCH_MAX,
             is_failing: false,
         }
@@ -110,6 +117,7 @@ impl SvidRenewer {
             let Some(registry) = self.registries.borrow_and_update().clone() else {
                 return AgentError::Ended;
             };
+            self.log_tainted(&registry);
             let plan = self.plan(&registry);
             if plan.sign.is_empty() {
                 self.publish(&registry);
@@ -177,7 +185,22 @@ impl SvidRenewer {
         plan(now, registry, &self.cached, is_wanted, is_paused, bounds)
     }
 
-    fn record_refusal(&mut self, entry: &Entry) {
+    /// Logs how many SVIDs must be replaced because their root has been tainted.
+    fn log_tainted(&mut self, registry: &Registry) {
+        let before = std::mem::replace(&mut self.tainted, registry.tainted_roots());
+        let new = &self.tainted - &before;
+        if new.is_empty() {
+            return;
+        }
+        let roots = self.cached.values().filter_map(|c| c.authority.as_ref());
+        let count = roots.filter(|root| new.contains(*root)).count();
+        tracing::debug!(
+            count,
+            "Scheduled rotation for SVID entries due to tainted X.509 authorities"
+        );
+    }
+
+    fn record_refusal(&mut self, entry: &Entry, error: Option<(Code, String)>) {
         let refusal = self
             .refusals
             .entry(entry.id.clone())
@@ -186,7 +209,9 @@ impl SvidRenewer {
                 until: Instant::now(),
                 pauses: Backoff::new(REFUSAL_PAUSE, REFUSAL_PAUSE_MAX),
                 count: 0,
+                error: None,
             });
+        refusal.error = error;
         refusal.count += 1;
         refusal.until = Instant::now() + refusal.pauses.next(environment::fraction());
     }
@@ -283,7 +308,9 @@ impl SvidRenewer {
                 );
                 let (spiffe_id, why) = (&entry.spiffe_id, &status.message);
                 SVID_REFUSED.note(&id, format!("the server does not sign {spiffe_id}: {why}"));
-                self.record_refusal(entry);
+                let status = Status::new(Code::from(status.code), status.message);
+                let error = || (code_for_streams(&status), status.message().to_owned());
+                self.record_refusal(entry, is_definite(&status).then(error));
                 continue;
             };
             self.refusals.remove(&id);
@@ -302,7 +329,7 @@ impl SvidRenewer {
             let registry = self.registries.borrow().clone();
             if registry.is_some_and(|registry| cached.due_at(&registry) <= now) {
                 // Avoids a busy loop while the server still signs with the old authority.
-                self.record_refusal(entry);
+                self.record_refusal(entry, None);
             }
             self.cached.insert(id, cached);
         }
@@ -322,10 +349,14 @@ impl SvidRenewer {
                 .cached
                 .get(id)
                 .filter(|cached| cached.serves(entry, now));
+            let refusal = self.refusals.get(id);
+            // After the pause a call waits, so that its entry is requested again.
+            let current = refusal.filter(|refusal| refusal.is_pausing());
             let identity = Identity {
                 entry: Arc::clone(entry),
                 svid: cached.map(|cached| Arc::clone(&cached.svid)),
-                is_refused: self.refusals.contains_key(id),
+                is_refused: refusal.is_some(),
+                error: current.and_then(|refusal| refusal.error.clone()),
             };
             (id.clone(), identity)
         };

@@ -125,6 +125,7 @@ impl Parameters {
 /// What is stored for an entry.
 #[derive(Clone)]
 struct Secret {
+    entry_id: String,
     parameters: Parameters,
     svid: Arc<Svid>,
     bundle: Arc<Bundle>,

@@ -132,6 +132,7 @@ impl Plan {
             .valid_svid(environment::now())
             .and(identity.svid.clone());
         let secret = svid.map(|svid| Secret {
+            entry_id: identity.entry.id.clone(),
             parameters,
             svid,
             bundle: snapshot.bundle.clone(),
@@ -241,19 +242,33 @@ async fn change<S: Store>(store: &S, target: String, secret: Option<Secret>) -> 
         None => ("delete", store.delete(&target).await),
     };
     telemetry::store_operation(store.name(), operation, result.is_ok());
-    let (store, name) = (store.name(), &target);
-    match &result {
-        Ok(()) => tracing::info!(store, operation, name, "updated an SVID store"),
-        Err(error) => {
-            let error = format!("{error:#}");
-            tracing::error!(
-                store,
-                operation,
+    let (svid_store, name) = (store.name(), &target);
+    let entry = secret.as_ref().map(|secret| secret.entry_id.as_str());
+    let spiffe_id = secret.as_ref().map(|secret| secret.svid.id.as_str());
+    let error = result.as_ref().err().map(|error| format!("{error:#}"));
+    // SPIRE's messages.
+    match (&secret, error) {
+        (Some(_), None) => {
+            tracing::debug!(
+                entry,
+                spiffe_id,
+                svid_store,
                 name,
-                error,
-                "cannot update an SVID store; retrying"
+                "SVID stored successfully"
             );
         }
+        (None, None) => tracing::debug!(svid_store, name, "SVID deleted successfully"),
+        (Some(_), Some(error)) => {
+            tracing::error!(
+                entry,
+                spiffe_id,
+                svid_store,
+                name,
+                error,
+                "Failed to put X509-SVID"
+            );
+        }
+        (None, Some(error)) => tracing::error!(svid_store, name, error, "Failed to delete SVID"),
     }
     result.ok().map(|()| (target, secret))
 }

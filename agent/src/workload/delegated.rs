@@ -64,9 +64,11 @@ impl DelegatedIdentity {
     where
         M: prost::Message + Default + 'static,
     {
+        let method = request.uri().path().to_owned();
         let (_, extensions, message) = grpc::decode(request).await?.into_parts();
         let delegate = self.0.attest_caller(&extensions).await?;
-        self.authorize(&delegate)?;
+        let note = |status: &Status| self.0.unregistered.note(&method, &delegate, status);
+        self.authorize(&delegate).inspect_err(note)?;
         Ok((delegate, message))
     }
 

@@ -19,6 +19,9 @@ use super::index::IdentityIndex;
 use super::sds::SecretNames;
 use crate::snapshot::{Identity, Snapshot, has_roots};
 
+/// The message of [`Refusal::no_identity`].
+pub(super) const NO_IDENTITY: &str = "no identity issued";
+
 /// The method of a stream. Responses of the Broker API have the same fields as those of the
 /// Workload API.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -54,7 +57,7 @@ pub(super) struct Refusal(pub(super) Code, pub(super) String);
 impl Refusal {
     /// SPIRE's error for a workload without an entry.
     pub(super) fn no_identity() -> Self {
-        Self(Code::PermissionDenied, "no identity issued".into())
+        Self(Code::PermissionDenied, NO_IDENTITY.into())
     }
 }
 
@@ -124,7 +127,7 @@ impl StreamKind {
             Self::X509Svids | Self::BrokerSvids => {
                 let mut response = x509_svids(snapshot, identities);
                 if response.svids.is_empty() && !identities.is_empty() {
-                    return Ok(None);
+                    return refusal_of_all(identities).map_or(Ok(None), Err);
                 }
                 let message = EncodedMessage::new(&response);
                 for svid in &mut response.svids {
@@ -151,6 +154,13 @@ impl StreamKind {
         };
         Ok(Some(message))
     }
+}
+
+/// The server's error, if it refuses to sign for each of the identities.
+fn refusal_of_all(identities: &[&Identity]) -> Option<Refusal> {
+    let errors: Option<Vec<_>> = identities.iter().map(|i| i.error.as_ref()).collect();
+    let (code, message) = *errors?.first()?;
+    Some(Refusal(*code, message.clone()))
 }
 
 fn delegated_svids(snapshot: &Snapshot, identities: &[&Identity]) -> Option<EncodedMessage> {

@@ -12,6 +12,7 @@
 //! | `jwt_svids`, `unverified_jwt`, `validate` | JWT-SVIDs: requests, cache, validation |
 //! | `wit`, `proof_tokens` | WIT-SVIDs: cache and renewal; proof tokens for them |
 //! | `revocations` | streams the revoked identities of swarms |
+//! | `unregistered` | logs callers that no entry matches |
 //! | `workloads` | what all services share |
 //! | `service`, `health` | the Workload API and gRPC health |
 //! | `sds` | Envoy's Secret Discovery Service, on the same socket |
@@ -44,6 +45,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod unregistered;
 pub mod unverified_jwt;
 pub mod validate;
 mod wit;
@@ -144,6 +146,10 @@ impl Workloads {
             names.push(sds::SERVICE);
         }
         let routes = with_reflection(routes, &names);
+        let address = listener.local_addr().ok();
+        let address = address.as_ref().and_then(|address| address.as_pathname());
+        let address = address.map(|path| path.display().to_string());
+        tracing::info!(network = "unix", address, "Starting agent APIs");
         let renew_wit_svids = async {
             match &self.wit_renewer {
                 Some(renewer) => renewer.run(&self.wit_svids, self.latest.snapshots()).await,
@@ -152,6 +158,7 @@ impl Workloads {
         };
         tokio::select! {
             () = renew_wit_svids => {}
+            () = self.remove_tainted_jwt_svids() => {}
             () = connections::serve(listener, routes, &self.settings.limits) => {}
             () = self.topics.run() => {}
         }

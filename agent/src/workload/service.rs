@@ -81,14 +81,17 @@ impl WorkloadApi {
         kind: StreamKind,
         (method, rate): (&'static str, u32),
     ) -> Result<Response, Status> {
-        let Workload {
-            caller,
-            slot,
-            selectors,
-        } = workload;
+        let (caller, selectors) = (Arc::clone(&workload.caller), workload.selectors.clone());
         self.0.rate_limiter.check(method, rate, &selectors)?;
-        self.0
-            .stream(kind, selectors, &slot, move || Workload::check(&caller))
+        let check = move || Workload::check(&caller);
+        let stream = self.0.stream(kind, selectors, &workload.slot, check);
+        // `healthcheck` asks for the X.509 bundles, usually without an identity.
+        if let Err(status) = &stream
+            && method != FETCH_X509_BUNDLES
+        {
+            self.0.unregistered.note(method, &workload, status);
+        }
+        stream
     }
 
     async fn fetch_wit_svid(&self, request: Request) -> Result<Response, Status> {
@@ -106,14 +109,23 @@ impl WorkloadApi {
         let request = JwtRequest::new(request.audience, request.spiffe_id)?;
         let index = self.0.index()?;
         let tokens = self.0.jwt_svids(&index, index.matching(selectors), request);
-        let svids = tokens
-            .await?
-            .into_iter()
-            .map(|(entry, token)| api::Jwtsvid {
-                spiffe_id: entry.spiffe_id.clone(),
-                svid: token.text.to_string(),
-                hint: entry.hint.clone(),
-            });
+        let note = |status: &Status| self.0.unregistered.note(FETCH_JWT_SVID, &workload, status);
+        let tokens = tokens.await.inspect_err(note)?;
+        for (entry, token) in &tokens {
+            tracing::debug!(
+                method = "FetchJWTSVID",
+                pid = workload.caller.pid(),
+                registered = true,
+                spiffe_id = %entry.spiffe_id,
+                ttl = token.expires_at - environment::now(),
+                "Fetched JWT SVID"
+            );
+        }
+        let svids = tokens.into_iter().map(|(entry, token)| api::Jwtsvid {
+            spiffe_id: entry.spiffe_id.clone(),
+            svid: token.text.to_string(),
+            hint: entry.hint.clone(),
+        });
         let svids = svids.collect();
         // Signing takes a while.
         Workload::check(&workload.caller)?;

@@ -215,6 +215,7 @@ impl Host {
             entry,
             svid: None,
             is_refused: false,
+            error: None,
         };
         self.snapshot.identities.insert(id.into(), identity);
         self

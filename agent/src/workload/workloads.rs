@@ -19,8 +19,10 @@ use super::jwt_svids::{JwtSvid, JwtSvids};
 use super::messages::{Refusal, StreamKind};
 use super::rate_limiter::RateLimiter;
 use super::topics::Topics;
+use super::unregistered::UnregisteredLog;
 use super::wit::{WitRenewer, WitSvids};
 use crate::entry::Entry;
+use crate::refusals::is_definite;
 use crate::revocations::Revocations;
 use crate::snapshot::{Demand, Identity, Snapshots};
 
@@ -35,6 +37,7 @@ pub(crate) struct Workloads {
     pub(super) topics: Topics,
     pub(super) attestors: Attestors,
     pub(super) rate_limiter: RateLimiter,
+    pub(super) unregistered: UnregisteredLog,
     pub(super) settings: Settings,
     pub(super) wit_svids: WitSvids,
     /// `None` if WIT-SVIDs are disabled.
@@ -130,6 +133,7 @@ impl Workloads {
             latest,
             attestors: Attestors::new(settings.attestors.clone()),
             rate_limiter: RateLimiter::new(),
+            unregistered: UnregisteredLog::new(),
             settings,
             wit_svids,
             wit_renewer: sources.wit_renewer,
@@ -229,7 +233,23 @@ impl Workloads {
             .jwt_svids
             .get_all(entries, audience, &index.snapshot.bundle);
         tokens.await.map_err(|status| {
-            Status::unavailable(format!("could not fetch JWT-SVID: {}", status.message()))
+            let why = status.message();
+            match is_definite(&status) {
+                true => Status::new(status.code(), why),
+                false => Status::unavailable(format!("could not fetch JWT-SVID: {why}")),
+            }
         })
+    }
+
+    /// Removes the JWT-SVIDs of tainted authorities from the cache, until the manager stops
+    /// publishing snapshots.
+    pub(super) async fn remove_tainted_jwt_svids(&self) {
+        let mut snapshots = self.latest.snapshots();
+        while snapshots.changed().await.is_ok() {
+            let snapshot = snapshots.borrow_and_update().clone();
+            if let Some(snapshot) = snapshot {
+                self.jwt_svids.remove_tainted(&snapshot.bundle);
+            }
+        }
     }
 }

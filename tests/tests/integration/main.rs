@@ -4,6 +4,7 @@
 mod agent;
 mod agent_commands;
 mod agent_environment;
+mod agent_events;
 mod agent_nodes;
 mod agent_outage;
 mod agent_recovery;

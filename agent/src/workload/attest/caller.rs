@@ -95,7 +95,7 @@ impl Caller {
         Ids::parse(&self.read_proc("status")?).ok_or(AttestError::Status(self.pid()))
     }
 
-    pub(super) fn pid(&self) -> i32 {
+    pub(crate) fn pid(&self) -> i32 {
         self.pid.as_raw_nonzero().get()
     }
 

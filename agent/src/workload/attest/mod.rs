@@ -265,7 +265,7 @@ fn own_cgroups() -> String {
 }
 
 /// A selector for the log. Environment variables often contain passwords.
-fn without_secrets(selector: &Selector) -> String {
+pub(super) fn without_secrets(selector: &Selector) -> String {
     let text = selector.to_string();
     match text.split_once('=') {
         Some((name, _)) if name.starts_with("docker:env:") => format!("{name}=(hidden)"),

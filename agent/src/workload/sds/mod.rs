@@ -220,8 +220,18 @@ impl SecretStream {
         let names = Arc::new(names);
         let kind = StreamKind::Secrets(Arc::clone(&names));
         let selectors = self.workload.selectors.clone();
+        let workloads = &self.sds.workloads;
+        let updates = workloads.topics.subscribe(kind, selectors);
+        if updates.is_err()
+            && workloads
+                .index()?
+                .all_matching(&self.workload.selectors)
+                .is_empty()
+        {
+            workloads.unregistered.log("StreamSecrets", &self.workload);
+        }
         self.subscribed = Some(Subscribed {
-            updates: self.sds.workloads.topics.subscribe(kind, selectors)?,
+            updates: updates?,
             names,
             has_response: false,
         });

@@ -150,6 +150,13 @@ impl WitSvids {
         self.changed.send_replace(());
     }
 
+    /// Stops serving the WIT-SVID of an entry.
+    pub(super) fn discard(&self, entry: &Entry) {
+        if let Some(record) = self.cache().records.get_mut(&entry.id) {
+            record.svid = None;
+        }
+    }
+
     /// Allows requests again that a clock set backwards would delay beyond `latest`.
     pub(super) fn limit_pauses(&self, latest: i64) {
         for record in self.cache().records.values_mut() {

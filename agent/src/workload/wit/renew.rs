@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 use super::cache::WitSvids;
 use super::svid::{self, Signed, WitSvid};
 use crate::entry::Entry;
+use crate::refusals::{code_for_streams, is_definite};
 use crate::snapshot::Snapshots;
 use crate::workload::messages::Refusal;
 
@@ -73,8 +74,15 @@ impl WitRenewer {
                     signed.into_iter().map(|s| accept(s, bundle)).collect()
                 }
                 // The other batches would fail too.
-                Err(status) => due.iter().map(|_| Err(refusal(&status))).collect(),
+                Err(status) => due.iter().map(|_| Err(status.clone())).collect(),
             };
+            for (entry, result) in due.iter().zip(&results) {
+                if result.as_ref().is_err_and(is_definite) {
+                    cache.discard(entry);
+                }
+            }
+            let results = results.into_iter();
+            let results: Vec<_> = results.map(|r| r.map_err(|s| refusal(&s))).collect();
             let mut failures = results.iter().filter_map(|result| result.as_ref().err());
             let pause = match failures.next() {
                 Some(Refusal(_, error)) => {
@@ -101,17 +109,18 @@ fn retry_at(now: i64, pause: Duration) -> i64 {
 }
 
 /// Refuses a WIT-SVID that workloads of this agent could not verify.
-fn accept(signed: Signed, bundle: Option<&Bundle>) -> Result<WitSvid, Refusal> {
-    let svid = signed.map_err(|status| refusal(&status))?;
+fn accept(signed: Signed, bundle: Option<&Bundle>) -> Result<WitSvid, Status> {
+    let svid = signed?;
     match bundle.and_then(|bundle| svid.authority(bundle)) {
         Some(_) => Ok(svid),
-        None => Err(refusal(&Status::unavailable(
+        None => Err(Status::unavailable(
             "its authority is not in the agent's trust bundle yet",
-        ))),
+        )),
     }
 }
 
-/// The error for workloads. Always `Unavailable`, so that libraries try again.
+/// The error for workloads. It has the code of a definite refusal, except `Unimplemented`, which
+/// says that the agent does not serve WIT-SVIDs.
 fn refusal(status: &Status) -> Refusal {
     let is_disabled = status.code() == Code::Unimplemented || status.message().contains(NO_WIT_KEY);
     let why = match is_disabled {
@@ -119,5 +128,8 @@ fn refusal(status: &Status) -> Refusal {
         false => status.message(),
     };
     let message = format!("could not fetch WIT-SVID: {why}");
-    Refusal(Code::Unavailable, message)
+    match is_definite(status) && !is_disabled {
+        true => Refusal(code_for_streams(status), message),
+        false => Refusal(Code::Unavailable, message),
+    }
 }

@@ -240,6 +240,15 @@ async fn fetch_wit_svid_that_cannot_be_signed_names_the_cause() {
 }
 
 #[tokio::test]
+async fn fetch_wit_svid_that_the_server_refuses_has_its_code() {
+    let (server, authority) = start(&host(&["a"]));
+    *authority.lock().expect("a lock") = Err(Status::permission_denied("suspended"));
+    let status = fetch(&server, "").await.expect_err("is refused");
+    assert_eq!(status.code(), Code::PermissionDenied);
+    assert!(status.message().contains("suspended"), "{status}");
+}
+
+#[tokio::test]
 async fn fetch_wit_bundles_returns_wit_keys_of_own_and_federated_trust_domains() {
     let (server, _) = start(&host(&["a"]).federated("a", "other.org"));
     let mut client = client(&server.socket()).await;

@@ -249,9 +249,9 @@ pub fn is_from_server(status: &Status) -> bool {
     std::error::Error::source(status).is_none()
 }
 
-/// What an error says about the node.
-pub(super) fn outcome_of(status: &Status) -> Outcome {
-    let may_do_later = matches!(
+/// Whether the same call may succeed later, or at another node.
+pub fn is_temporary(status: &Status) -> bool {
+    matches!(
         status.code(),
         Code::Unavailable
             | Code::ResourceExhausted
@@ -260,9 +260,13 @@ pub(super) fn outcome_of(status: &Status) -> Outcome {
             | Code::Unknown
             | Code::Internal
             | Code::Aborted
-    );
+    )
+}
+
+/// What an error says about the node.
+pub(super) fn outcome_of(status: &Status) -> Outcome {
     match retry_delay(status) {
-        _ if !may_do_later => Outcome::Answered,
+        _ if !is_temporary(status) => Outcome::Answered,
         // All nodes share the quota of an outside service, so the caller must wait.
         Some(_) if status.get_details_quota_failure().is_some() => Outcome::Answered,
         Some(pause) => Outcome::Busy(pause),

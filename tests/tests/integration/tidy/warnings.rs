@@ -22,6 +22,7 @@ const ONCE: &str = "
 /// About one request, whose caller receives the error. Any client could cause such a condition.
 const OF_A_REQUEST: &str = "
     agent/src/workload/broker/endpoint.rs agent/src/workload/broker/mod.rs node/attest/src/x509pop/selectors.rs
+    agent/src/workload/unregistered.rs
     node/src/authz/authorized_call.rs node/src/authz/denial.rs node/src/authz/layer.rs node/src/ratelimit/mod.rs
     node/src/service/agent/attest.rs node/src/service/batch.rs node/src/service/gate.rs
     node/src/service/status.rs node/audit/src/refusals.rs";
