@@ -146,10 +146,6 @@ impl Workloads {
             names.push(sds::SERVICE);
         }
         let routes = with_reflection(routes, &names);
-        let address = listener.local_addr().ok();
-        let address = address.as_ref().and_then(|address| address.as_pathname());
-        let address = address.map(|path| path.display().to_string());
-        tracing::info!(network = "unix", address, "Starting agent APIs");
         let renew_wit_svids = async {
             match &self.wit_renewer {
                 Some(renewer) => renewer.run(&self.wit_svids, self.latest.snapshots()).await,

@@ -111,7 +111,9 @@ fn make_folder(dir: &Path, rule: SocketFolders) -> io::Result<()> {
 /// listens there.
 pub(crate) fn listen(path: &Path, rule: SocketFolders) -> io::Result<UnixListener> {
     make_folder(path.parent().ok_or(io::ErrorKind::InvalidInput)?, rule)?;
-    bind(path, 0o777)
+    let listener = bind(path, 0o777)?;
+    tracing::info!(network = "unix", address = %path.display(), "Starting agent APIs");
+    Ok(listener)
 }
 
 /// As [`listen`], but only the agent's user and the socket's group may connect.
