@@ -12,6 +12,7 @@
 //! | `jwt_svids`, `unverified_jwt`, `validate` | JWT-SVIDs: requests, cache, validation |
 //! | `wit`, `proof_tokens` | WIT-SVIDs: cache and renewal; proof tokens for them |
 //! | `revocations` | streams the revoked identities of swarms |
+//! | `unregistered` | logs callers that no entry matches |
 //! | `workloads` | what all services share |
 //! | `service`, `health` | the Workload API and gRPC health |
 //! | `sds` | Envoy's Secret Discovery Service, on the same socket |
@@ -44,6 +45,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod unregistered;
 pub mod unverified_jwt;
 pub mod validate;
 mod wit;
@@ -152,6 +154,7 @@ impl Workloads {
         };
         tokio::select! {
             () = renew_wit_svids => {}
+            () = self.remove_tainted_jwt_svids() => {}
             () = connections::serve(listener, routes, &self.settings.limits) => {}
             () = self.topics.run() => {}
         }

@@ -93,8 +93,12 @@ fn make_folder(dir: &Path, rule: SocketFolders) -> io::Result<()> {
     }
     let mode = std::fs::metadata(dir)?.permissions().mode();
     if mode & 0o011 == 0 {
-        let dir = dir.display();
-        tracing::warn!("{dir}: only its owner can reach the socket; run `chmod 0755 {dir}`");
+        let shown = dir.display();
+        let advice = match folders::belongs_to_host(dir) {
+            true => "put the socket in a folder of its own".to_owned(),
+            false => format!("run `chmod 0755 {shown}`"),
+        };
+        tracing::warn!("{shown}: only its owner can reach the socket; {advice}");
     }
     Ok(())
 }
@@ -107,7 +111,9 @@ fn make_folder(dir: &Path, rule: SocketFolders) -> io::Result<()> {
 /// listens there.
 pub(crate) fn listen(path: &Path, rule: SocketFolders) -> io::Result<UnixListener> {
     make_folder(path.parent().ok_or(io::ErrorKind::InvalidInput)?, rule)?;
-    bind(path, 0o777)
+    let listener = bind(path, 0o777)?;
+    tracing::info!(network = "unix", address = %path.display(), "Starting agent APIs");
+    Ok(listener)
 }
 
 /// As [`listen`], but only the agent's user and the socket's group may connect.
