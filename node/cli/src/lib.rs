@@ -102,6 +102,7 @@ pub fn read_as_every_input(bytes: &[u8]) {
     contexts::read_as_input(bytes);
     login::read_as_every_input(bytes);
     bundle_file::read_as_every_input(bytes);
+    migrate::read_as_input(bytes);
     mint::read_as_token(bytes);
     swarm::read_as_every_input(bytes);
 }

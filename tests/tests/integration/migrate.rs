@@ -196,3 +196,37 @@ async fn migrate_trust_exchanges_bundles_both_ways() -> anyhow::Result<()> {
     ensure!(again.matches("already").count() == 2, "{again}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn migrate_trust_from_server_needs_an_administrator_s_svid() -> anyhow::Result<()> {
+    const ID: &str = "spiffe://example.org/migration";
+    let (from, to) = (one_node()?, one_node()?);
+    let file = from.dir().join("minted").display().to_string();
+    let minted = from.cli(only(&from), &["x509", "mint", "-spiffeID", ID])?;
+    std::fs::write(&file, minted.stdout)?;
+    let api = &only(&from).api;
+    let verb = [
+        "migrate",
+        "trust",
+        "--from-server",
+        api,
+        "--from-svid",
+        &file,
+    ];
+    let denied = to.cli(only(&to), &verb)?;
+    ensure!(
+        text(&denied).contains("PermissionDenied"),
+        "{}",
+        text(&denied)
+    );
+
+    let mut entry = from.entry("/none", "/migration");
+    entry.admin = true;
+    from.create(only(&from), vec![entry]).await?;
+    let output = to.cli(only(&to), &verb)?;
+    ensure!(output.status.success(), "{}", text(&output));
+    for cluster in [&from, &to] {
+        ensure!(cluster.trust_of(only(cluster))?.roots.len() == 2);
+    }
+    Ok(())
+}

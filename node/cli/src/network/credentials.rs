@@ -1,4 +1,4 @@
-//! The client's certificate: that of a sign-in, or an X.509-SVID from the Workload API.
+//! The client's certificate: that of a sign-in, or an X.509-SVID from the Workload API or a file.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +36,11 @@ pub(crate) enum Credentials {
         socket: String,
         spiffe_id: Option<String>,
     },
+    /// This X.509-SVID, and the trust bundle that came with it.
+    Svid {
+        identity: ClientIdentity,
+        trust: Trust,
+    },
 }
 
 /// The private key of a sign-in.
@@ -68,6 +73,12 @@ impl Credentials {
             Self::None => None,
             Self::Stored(files) => files.load_key()?,
             Self::Key(key) => Some(key.clone()),
+            Self::Svid { identity, trust } => {
+                return Ok(Presented {
+                    identity: Some(identity.clone()),
+                    bundles: vec![trust.clone()],
+                });
+            }
             Self::Workload { socket, spiffe_id } => {
                 let fetched = tokio::time::timeout(
                     WORKLOAD_API_DEADLINE,

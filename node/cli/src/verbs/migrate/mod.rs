@@ -2,10 +2,12 @@
 
 mod data;
 mod server;
+mod source;
 mod trust;
 
 use clap::Subcommand;
 
+pub(crate) use self::source::read_as_input;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::local_verb::{LocalVerb, MigrateConfig, RunLocal};

@@ -33,8 +33,8 @@ use chancery_api::spire::api::types::{
 };
 use tonic::Code;
 
+use super::source::Source;
 use crate::channel::Channel;
-use crate::connect;
 use crate::error::CliError;
 use crate::notices;
 use crate::session::{ANSWER_BYTES_MAX, CALL_DEADLINE, Session, request};
@@ -462,16 +462,16 @@ impl Server {
 /// If both are the same server, have different trust domains, or cannot be reached.
 pub(super) async fn connect_both(
     session: &mut Session<'_, '_>,
-    from_socket: &Path,
+    source: &Source,
 ) -> Result<(Server, Server, String), CliError> {
-    let to_socket = session.socket();
-    if to_socket.is_some_and(|to_socket| is_same_file(from_socket, to_socket)) {
+    let sockets = source.socket().zip(session.socket());
+    if sockets.is_some_and(|(from, to)| is_same_file(from, to)) {
         return Err(CliError::Flags(
             "--from-socket and -socketPath name the same socket: set --from-socket to the source server and -socketPath \
              to the target server",
         ));
     }
-    let source = Server::new("source", connect::connect(from_socket).await)?;
+    let source = Server::new("source", source.connect(session.host()).await)?;
     let target = Server::new("target", session.channel().await)?;
     let from = source.trust_domain(session).await?;
     let to = target.trust_domain(session).await?;

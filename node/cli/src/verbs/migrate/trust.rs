@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::path::PathBuf;
 
 use chancery_api::spire::api::types::{Bundle, JwtKey, X509Certificate};
 use chancery_identity::bundle::split_certificates;
@@ -14,6 +13,7 @@ use clap::Args;
 use serde::Serialize;
 
 use super::server;
+use super::source::Source;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::output;
@@ -24,11 +24,11 @@ use crate::text;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     chancery migrate trust --from-socket /tmp/spire-server/private/api.sock -socketPath /run/chancery/api.sock --dry-run\n  \
-    chancery migrate trust --from-socket /tmp/spire-server/private/api.sock -socketPath /run/chancery/api.sock")]
+    chancery migrate trust --from-socket /tmp/spire-server/private/api.sock -socketPath /run/chancery/api.sock\n  \
+    spire-server x509 mint -spiffeID spiffe://example.org/admin | chancery migrate trust --from-server spire:8081 --from-svid -")]
 pub(crate) struct Trust {
-    /// Admin socket of the server that agents move away from
-    #[arg(long = "from-socket", value_name = "PATH")]
-    from_socket: PathBuf,
+    #[command(flatten)]
+    source: Source,
     /// Prints what each bundle lacks, without adding it
     #[arg(long = "dry-run")]
     dry_run: bool,
@@ -66,7 +66,7 @@ impl Trust {
     }
 
     async fn exchange(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let (source, target, _) = server::connect_both(session, &self.from_socket).await?;
+        let (source, target, _) = server::connect_both(session, &self.source).await?;
         let from = source.bundle(session).await?;
         let to = target.bundle(session).await?;
         let missing_at_target = missing(&to, &from)?;

@@ -13,12 +13,11 @@ mod copy;
 mod entries;
 mod report;
 
-use std::path::PathBuf;
-
 use clap::Args;
 
 use self::copy::Copy;
 use super::server;
+use super::source::Source;
 use crate::error::CliError;
 use crate::filter;
 use crate::host::Host;
@@ -31,9 +30,8 @@ use crate::session::{Common, Session};
     chancery migrate data --from-socket /run/old/api.sock -socketPath /run/chancery/api.sock --update\n  \
     chancery migrate data --from-socket /run/a/api.sock -socketPath /run/b/api.sock -parentID spiffe://example.org/host-7")]
 pub(crate) struct Data {
-    /// Admin socket of the server to copy from, SPIRE or Chancery
-    #[arg(long = "from-socket", value_name = "PATH")]
-    from_socket: PathBuf,
+    #[command(flatten)]
+    source: Source,
     /// Prints what a run would change, without changing it
     #[arg(long = "dry-run")]
     dry_run: bool,
@@ -55,7 +53,7 @@ impl Data {
     async fn copy(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let parent = self.parent.as_deref();
         let parent = parent.map(|id| filter::id("parent ID", id)).transpose()?;
-        let (source, target, from) = server::connect_both(session, &self.from_socket).await?;
+        let (source, target, from) = server::connect_both(session, &self.source).await?;
         let mut copy = Copy::new(source, target, from, self.dry_run, self.update);
         copy.parent = parent;
         let result = copy.all(session).await;
