@@ -27,6 +27,7 @@ mod parts;
 mod peer_port;
 mod plugins;
 mod ports;
+mod recovery;
 mod running;
 mod settings;
 mod signals;
@@ -35,6 +36,7 @@ mod storage;
 mod upstream_tasks;
 mod web;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -73,6 +75,7 @@ use self::own_files::close_to_others;
 use self::parts::Parts;
 use self::plugins::ServerPlugins;
 use self::ports::Ports;
+use self::recovery::replace_cluster;
 use self::running::{Removed, Running};
 use self::settings::formation_plan;
 pub(crate) use self::settings::key_type;
@@ -184,7 +187,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     // Settings, lock and ports: next, so that a mistake is found before the node's state changes.
     let plan = formation_plan(&config)?;
     let attestor_files = read_attestor_files(&config)?;
-    let _lock = lock_data_dir(&config.data_dir)?;
+    let lock = Arc::new(lock_data_dir(&config.data_dir)?);
     close_to_others(&config)?;
     let ports = Ports::bind(&config).await?;
 
@@ -192,6 +195,20 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     let (stop_api, stop_peers) = (CancellationToken::new(), CancellationToken::new());
     let limits = Limits::of_admins().beside(&host.descriptors);
     let admin_port = AdminPort::open(ports.admin, limits, stop_api.clone());
+
+    // A recovery or a restore: next, because it changes which node this is.
+    let replaced = replace_cluster(
+        &config,
+        &plan,
+        &host,
+        &lock,
+        ports.peers,
+        &admin_port,
+        &mut signals,
+    );
+    let Some(peer_port) = replaced.await? else {
+        return Ok(());
+    };
 
     // Identity and membership: before storage, because a store belongs to one member of a cluster.
     #[cfg(feature = "faults")]
@@ -201,7 +218,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     check_high_water(&config.data_dir, &record)?;
     let keys = KeyBackend::open(&config, &plugins).await?;
     let mut node = Node::new(record, plan, &host)?;
-    let join = node.join_cluster(&config, &host, ports.peers, &admin_port, &mut signals);
+    let join = node.join_cluster(&config, &host, peer_port, &admin_port, &mut signals);
     let Some(peer_port) = join.await? else {
         return Ok(());
     };
@@ -295,7 +312,7 @@ async fn stop(parts: &Parts, running: &mut Running) {
     let drain = async {
         // Leadership: first, so that another node takes writes while calls end here.
         consensus.step_down().await;
-        let store = std::sync::Arc::clone(&cluster.store);
+        let store = Arc::clone(&cluster.store);
         let prepared = tokio::task::spawn_blocking(move || store.prepare_restart());
         running.close_api().await;
         if let Ok(Ok(Err(error))) = tokio::time::timeout(PREPARE_RESTART_LIMIT, prepared).await {

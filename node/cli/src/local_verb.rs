@@ -30,7 +30,7 @@ pub enum LocalVerb {
     ClusterRejoin(ClusterRejoin),
     /// `cluster recover`
     ClusterRecover(ClusterRecover),
-    /// The second half of `backup save`: verify the received file, rename it, report on it.
+    /// The second half of `backup save` and `copy`: verify the received file, rename it, report on it.
     BackupKeep(ReceivedBackup),
     /// `backup inspect`
     BackupInspect(BackupFile),
@@ -105,6 +105,9 @@ pub struct ClusterInit {
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
+    /// Replaces $NAME and ${NAME} in the configuration file by environment variables
+    #[arg(long = "expandEnv")]
+    pub expand_env: bool,
 }
 
 /// `cluster rejoin`.
@@ -120,6 +123,9 @@ pub struct ClusterRejoin {
     /// Moves the data; without -yes the command only prints what it would do
     #[arg(long)]
     pub yes: bool,
+    /// Replaces $NAME and ${NAME} in the configuration file by environment variables
+    #[arg(long = "expandEnv")]
+    pub expand_env: bool,
 }
 
 /// `cluster recover`.
@@ -137,6 +143,9 @@ pub struct ClusterRecover {
     /// Accepts a store that has lost data: an older copy, or one without its last writes
     #[arg(long = "shortStore")]
     pub short_store: bool,
+    /// Replaces $NAME and ${NAME} in the configuration file by environment variables
+    #[arg(long = "expandEnv")]
+    pub expand_env: bool,
     /// Output format
     #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Pretty)]
     pub output: Format,
@@ -145,7 +154,7 @@ pub struct ClusterRecover {
 /// Flags of the verbs that read a backup file.
 #[derive(Debug, Args)]
 pub struct BackupFile {
-    /// Backup file
+    /// Backup file; - reads standard input
     #[arg(long, value_name = "FILE")]
     pub file: PathBuf,
     /// Output format
@@ -161,6 +170,9 @@ pub struct BackupRestore {
     /// Configuration file of the node
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
+    /// Replaces $NAME and ${NAME} in the configuration file by environment variables
+    #[arg(long = "expandEnv")]
+    pub expand_env: bool,
     /// The backup.
     #[command(flatten)]
     pub backup: BackupFile,

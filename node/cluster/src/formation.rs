@@ -6,6 +6,7 @@
 //! the shared secret; see [`chancery_transport::peer_tls`]. The secret is not used later.
 
 mod admission;
+mod standby;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,8 @@ use tonic::{Response, Status};
 use zeroize::Zeroizing;
 
 pub use self::admission::Admission;
-use self::admission::Pristine;
+use self::admission::NonMember;
+pub use self::standby::{Next, Standby, stand_by};
 use super::progress::{Progress, Waiting, list};
 use super::token::NodeToken;
 
@@ -160,7 +162,22 @@ pub async fn form(
     if !ways.by_list {
         return search(plan, tls, ways, new_cluster_id, progress).await;
     }
-    let service = BootstrapServer::new(Pristine { plan: plan.clone() });
+    let service = NonMember {
+        plan: plan.clone(),
+        standby: None,
+    };
+    let search = search(plan, tls, ways, new_cluster_id, progress);
+    answering(service, tls, port, search).await
+}
+
+/// Serves `service` on `port` until `work` is done, and closes the port.
+async fn answering<T>(
+    service: NonMember,
+    tls: &PeerTls,
+    port: TcpPort,
+    work: impl Future<Output = Result<T, FormationError>>,
+) -> Result<T, FormationError> {
+    let service = BootstrapServer::new(service);
     let service = service.max_decoding_message_size(MESSAGE_BYTES_MAX);
     let stop = CancellationToken::new();
     let serve = tokio::spawn(serve_peers(
@@ -171,13 +188,13 @@ pub async fn form(
         |_| false,
         stop.clone(),
     ));
-    let formed = search(plan, tls, ways, new_cluster_id, progress).await;
+    let result = work.await;
     stop.cancel();
     match serve.await {
         Ok(served) => served?,
         Err(panicked) => tracing::warn!(%panicked, "the peer port failed during formation"),
     }
-    formed
+    result
 }
 
 async fn search(
@@ -424,6 +441,10 @@ async fn hello(plan: &Plan, tls: &PeerTls, peer: &str) -> Result<Answer, Problem
     match answer.state() {
         wire::hello_response::State::Pristine => Ok(Answer::Pristine),
         wire::hello_response::State::Member => Ok(Answer::Member(answer.cluster_id)),
+        wire::hello_response::State::StandingBy => Err(Problem::Passing(format!(
+            "it stands by for the recovery of cluster {}",
+            answer.cluster_id
+        ))),
         wire::hello_response::State::Unspecified => {
             Err(Problem::Passing("it did not report its state".into()))
         }

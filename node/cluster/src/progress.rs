@@ -26,6 +26,8 @@ pub(super) fn list(waiting_for: &[Waiting]) -> String {
 #[derive(Clone)]
 pub struct Progress {
     clock: Arc<dyn Clock>,
+    /// Why this node waits.
+    state: String,
     /// By address, with the Unix second since which this node has waited for it.
     waiting: Arc<Mutex<BTreeMap<String, (i64, String)>>>,
 }
@@ -33,8 +35,14 @@ pub struct Progress {
 impl Progress {
     /// Starts with no peers to wait for.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self::with_state(clock, "this node belongs to no cluster yet".to_owned())
+    }
+
+    /// [`Progress::new`] for a node that waits for another reason than formation.
+    pub fn with_state(clock: Arc<dyn Clock>, state: String) -> Self {
         Self {
             clock,
+            state,
             waiting: Arc::default(),
         }
     }
@@ -62,12 +70,9 @@ impl Progress {
             .map(|(peer, (since, why))| format!("{peer} since {} ({why})", rfc3339(*since)));
         let peers: Vec<String> = peers.collect();
         if peers.is_empty() {
-            return "this node belongs to no cluster yet: it is calling its peers".to_owned();
+            return format!("{}: it is calling its peers", self.state);
         }
-        format!(
-            "this node belongs to no cluster yet: it waits for {}",
-            peers.join(", ")
-        )
+        format!("{}: it waits for {}", self.state, peers.join(", "))
     }
 }
 

@@ -124,8 +124,11 @@ pub struct SetAside {
 /// # Errors
 /// A server runs on the data directory, or the files cannot be moved.
 pub fn set_aside(config: &Config) -> anyhow::Result<Option<SetAside>> {
-    let dir = &config.data_dir;
-    let _lock = lock_data_dir(dir)?;
+    set_aside_locked(&config.data_dir, &lock_data_dir(&config.data_dir)?)
+}
+
+/// [`set_aside`] for a process that has locked the directory.
+pub(super) fn set_aside_locked(dir: &Path, _: &LockedDataDir) -> anyhow::Result<Option<SetAside>> {
     // An unreadable record is one of the reasons to set a directory aside.
     let (node_id, cluster_id) = match IdentityRecord::load(dir) {
         Ok(Some(record)) => (record.node_id, record.cluster_id),

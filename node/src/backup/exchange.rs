@@ -9,6 +9,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::model::PastEpoch;
@@ -39,7 +40,7 @@ const OLD_STATE: &str = "before-";
 /// A data directory that this process has locked.
 pub(super) struct DataDir {
     dir: PathBuf,
-    _lock: LockedDataDir,
+    _lock: Arc<LockedDataDir>,
 }
 
 /// A folder for a new state. Dropping it removes the folder, unless the state was exchanged.
@@ -141,10 +142,15 @@ impl DataDir {
     /// Locks a data directory. Creates it if it is missing.
     pub(super) fn lock(dir: &Path) -> Result<Self, BackupError> {
         let lock = crate::app::lock_data_dir(dir).map_err(BackupError::DataDir)?;
-        Ok(Self {
+        Ok(Self::locked(dir, Arc::new(lock)))
+    }
+
+    /// A data directory that this process has locked already.
+    pub(super) fn locked(dir: &Path, lock: Arc<LockedDataDir>) -> Self {
+        Self {
             dir: dir.to_owned(),
             _lock: lock,
-        })
+        }
     }
 
     /// Names of the node's files.

@@ -9,11 +9,12 @@
 
 mod error;
 mod exchange;
+mod input;
 mod recovery;
 
-use std::fs::File;
-use std::io::{self, BufReader};
+use std::io::{BufReader, Seek as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_base::environment::{Clock as _, SystemClock, uuid_v4};
@@ -22,8 +23,7 @@ use chancery_raft_store::Registry;
 use chancery_raft_store::epoch::{Begun, EpochParameters, Lifetimes, begin_from_backup};
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::model::{EpochEnd, Member, PastEpoch};
-use chancery_raft_store::snapshot::{self, Snapshots, Survey};
-use chancery_raft_store::store::StoreError;
+use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::store::rocks::RocksStore;
 use chancery_telemetry::rfc3339;
 use chancery_transport::PeerKey;
@@ -31,52 +31,10 @@ use chancery_transport::PeerKey;
 pub use self::error::BackupError;
 pub use self::exchange::complete_exchange;
 use self::exchange::{DataDir, SNAPSHOTS, STORE, StagedState, step};
+pub use self::input::{Depth, Input};
 pub use self::recovery::Recovery;
+use crate::app::LockedDataDir;
 use crate::config::{Config, Issuance};
-
-/// How much of a file is checked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Depth {
-    /// Every checksum. Rows are counted.
-    Inspect,
-    /// Every row too.
-    Verify,
-}
-
-/// Checks a backup or a snapshot and returns what it contains.
-///
-/// # Errors
-/// [`BackupError::Read`] and [`BackupError::Damaged`].
-pub fn survey(path: &Path, depth: Depth) -> Result<Survey, BackupError> {
-    let file = open(path)?;
-    let survey = match depth {
-        Depth::Inspect => snapshot::inspect(file),
-        Depth::Verify => snapshot::verify(file),
-    };
-    survey.map_err(|error| damaged(path, &error))
-}
-
-fn open(path: &Path) -> Result<BufReader<File>, BackupError> {
-    let unreadable = |source| BackupError::Read {
-        path: path.to_owned(),
-        source,
-    };
-    let file = File::open(path).map_err(unreadable)?;
-    if file.metadata().map_err(unreadable)?.is_dir() {
-        return Err(unreadable(io::ErrorKind::IsADirectory.into()));
-    }
-    Ok(BufReader::with_capacity(1 << 20, file))
-}
-
-fn damaged(path: &Path, error: &StoreError) -> BackupError {
-    let text = error.to_string();
-    let why = text.strip_prefix("corrupt store: ").unwrap_or(&text);
-    let why = why.strip_prefix("snapshot: ").unwrap_or(why);
-    BackupError::Damaged {
-        path: path.to_owned(),
-        why: why.to_owned(),
-    }
-}
 
 /// A data directory with a new epoch.
 #[derive(Clone, Debug)]
@@ -92,7 +50,7 @@ pub struct Renewed {
 ///
 /// # Errors
 /// [`BackupError`]; the directory is still empty.
-pub fn restore(config: &Config, path: &Path, by: String) -> Result<Renewed, BackupError> {
+pub fn restore(config: &Config, input: Input<'_>, by: String) -> Result<Renewed, BackupError> {
     let data_dir = DataDir::lock(&config.data_dir)?;
     if let Some(item) = data_dir.items()?.into_iter().next() {
         return Err(BackupError::NotEmpty {
@@ -100,7 +58,31 @@ pub fn restore(config: &Config, path: &Path, by: String) -> Result<Renewed, Back
             item,
         });
     }
-    let survey = survey(path, Depth::Verify)?;
+    restore_into(config, &data_dir, input, by)
+}
+
+/// Restores a backup in place of the state of a server that has locked the data directory.
+pub(crate) fn restore_over(
+    config: &Config,
+    lock: Arc<LockedDataDir>,
+    path: &Path,
+    by: String,
+) -> Result<Renewed, BackupError> {
+    let data_dir = DataDir::locked(&config.data_dir, lock);
+    restore_into(config, &data_dir, Input::File(path), by)
+}
+
+fn restore_into(
+    config: &Config,
+    data_dir: &DataDir,
+    input: Input<'_>,
+    by: String,
+) -> Result<Renewed, BackupError> {
+    let path = input.name();
+    let staged = data_dir.stage()?;
+    let mut file = input.into_file(staged.path())?;
+    let (survey, _) = input::survey(path, &mut file, Depth::Verify)?;
+    file.rewind().map_err(input::unreadable(path))?;
     let origin = survey
         .header
         .origin
@@ -121,13 +103,17 @@ pub fn restore(config: &Config, path: &Path, by: String) -> Result<Renewed, Back
         Some(origin.created_at_ms),
         by,
     );
-    let staged = data_dir.stage()?;
     let begun = {
         let (store, snapshots) = new_store(&staged)?;
-        begin_from_backup(&store, &snapshots, open(path)?, &beginning)
-            .map_err(BackupError::of_store("the new store"))?
+        begin_from_backup(
+            &store,
+            &snapshots,
+            BufReader::with_capacity(input::BUFFER_BYTES, file),
+            &beginning,
+        )
+        .map_err(BackupError::of_store("the new store"))?
     };
-    install(&data_dir, staged, begun, &key)
+    install(data_dir, staged, begun, &key)
 }
 
 /// Creates store and snapshot folder of a new state.

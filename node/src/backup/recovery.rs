@@ -16,6 +16,7 @@ use chancery_transport::PeerKey;
 
 use super::exchange::{DataDir, SNAPSHOTS, STORE, step};
 use super::{BackupError, Renewed, beginning, install, new_store};
+use crate::app::LockedDataDir;
 use crate::config::Config;
 
 /// The surviving node, before it begins a new epoch of the cluster alone. Keeps its data directory
@@ -34,8 +35,19 @@ impl Recovery {
     /// # Errors
     /// [`BackupError`]; nothing was changed.
     pub fn look(config: &Config) -> Result<Self, BackupError> {
+        Self::read(config, DataDir::lock(&config.data_dir)?)
+    }
+
+    /// [`Recovery::look`] for a server that has locked the data directory.
+    pub(crate) fn look_locked(
+        config: &Config,
+        lock: Arc<LockedDataDir>,
+    ) -> Result<Self, BackupError> {
+        Self::read(config, DataDir::locked(&config.data_dir, lock))
+    }
+
+    fn read(config: &Config, data_dir: DataDir) -> Result<Self, BackupError> {
         let dir = &config.data_dir;
-        let data_dir = DataDir::lock(dir)?;
         let nothing = |why: &str| BackupError::NothingToRecover {
             dir: dir.clone(),
             why: why.to_owned(),

@@ -1,12 +1,14 @@
 //! `cluster init` and `cluster rejoin`, for a node that is stopped.
 
+use std::path::Path;
+
 use chancery_server_cli::{ClusterInit, ClusterRejoin, Host};
 
 use crate::app;
-use crate::config::Config;
+use crate::config::{Config, Overrides};
 
 pub(super) fn init(verb: &ClusterInit, host: &mut Host<'_>) -> anyhow::Result<()> {
-    let config = Config::load(&verb.config)?;
+    let config = load_config(&verb.config, verb.expand_env, host)?;
     let id = app::init_cluster(&config)?;
     host.out(&format!(
         "Cluster {id} founded with this node as node 1. Start its server; other nodes join by `chancery cluster token`.\n"
@@ -15,7 +17,7 @@ pub(super) fn init(verb: &ClusterInit, host: &mut Host<'_>) -> anyhow::Result<()
 }
 
 pub(super) fn rejoin(verb: &ClusterRejoin, host: &mut Host<'_>) -> anyhow::Result<()> {
-    let config = Config::load(&verb.config)?;
+    let config = load_config(&verb.config, verb.expand_env, host)?;
     let dir = config.data_dir.display();
     let text = if verb.yes {
         match app::set_aside(&config)? {
@@ -40,4 +42,14 @@ pub(super) fn rejoin(verb: &ClusterRejoin, host: &mut Host<'_>) -> anyhow::Resul
     };
     host.out(&text)?;
     Ok(())
+}
+
+/// Reads the configuration of a stopped node, with `-expandEnv` as `server run` does.
+pub(super) fn load_config(
+    file: &Path,
+    expand_env: bool,
+    host: &Host<'_>,
+) -> anyhow::Result<Config> {
+    let variable = expand_env.then_some(host.variable);
+    Ok(Config::load_with(file, &Overrides::default(), variable)?)
 }

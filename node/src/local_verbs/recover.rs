@@ -8,6 +8,7 @@ use anyhow::{Context as _, bail};
 use chancery_server_cli::{ClusterRecover, Host, text};
 
 use super::backup::print_renewed;
+use super::cluster::load_config;
 use super::operator;
 use crate::backup::{BackupError, Recovery};
 use crate::config::Config;
@@ -16,7 +17,7 @@ use crate::config::Config;
 const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
 
 pub(super) fn run(verb: &ClusterRecover, host: &mut Host<'_>) -> anyhow::Result<()> {
-    let config = Config::load(&verb.config)?;
+    let config = load_config(&verb.config, verb.expand_env, host)?;
     let recovery = Recovery::look(&config)?;
     // On standard error, so that a user sees it also when a program reads the result.
     host.err(&plan(&recovery, &config, host.now_unix_s))?;

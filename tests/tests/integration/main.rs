@@ -55,6 +55,7 @@ mod planted;
 mod platform;
 mod plugin_host;
 mod postgres;
+mod recovery;
 mod regions;
 mod runbooks;
 mod samples;

@@ -20,6 +20,8 @@ use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const KEY_CEREMONY: &str = "key-ceremony.md";
+/// tests/parts/kube/recovery.py runs this page.
+const KUBERNETES: &str = "recovery-on-kubernetes.md";
 /// Files that the servers share or need before their first start, as docs/install.md creates them.
 const SECRETS: [&str; 2] = ["chancery.cluster-secret", "chancery.keys-passphrase"];
 
@@ -72,7 +74,9 @@ fn last_backup(server: &Server) -> anyhow::Result<f64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
-    let mut pages = Pages::below("docs/runbooks", |name| name != KEY_CEREMONY)?;
+    let mut pages = Pages::below("docs/runbooks", |name| {
+        ![KEY_CEREMONY, KUBERNETES].contains(&name)
+    })?;
     let servers = Servers::install(5)?;
     create_secrets(&servers)?;
     let [one, two, three, four, five] = [1, 2, 3, 4, 5].map(|number| servers.server(number));

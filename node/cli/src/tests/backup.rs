@@ -16,6 +16,33 @@ fn backup_save_server_unreachable_creates_no_file() {
 }
 
 #[test]
+fn backup_save_to_standard_output_writes_only_the_backup() {
+    let chunk = b"backup".to_vec();
+    let sent = Answer::ok("/chancery.backup.v1.Backup/Save", &SaveResponse { chunk });
+    let server = FakeServer::start([sent]);
+    let at_terminal = server.run_at_terminal("backup save -file -", &[]);
+    assert!(at_terminal.err.contains("is a terminal"), "{at_terminal:?}");
+    let outcome = server.run("backup save -file -");
+    assert_eq!((outcome.out.as_str(), outcome.success), ("backup", true));
+    let refused = server.run("backup save -file -");
+    assert_eq!((refused.out.as_str(), refused.success), ("", false));
+}
+
+#[test]
+fn backup_save_contradicting_destinations_fail() {
+    for flags in [
+        "-force",
+        "-keep 3",
+        "-file a -keep 3",
+        "-file a -directory b",
+        "-directory b -keep 0",
+    ] {
+        let said = refused(&format!("backup save {flags}"));
+        assert!(said.contains("--help"), "{flags}: {said}");
+    }
+}
+
+#[test]
 fn backup_save_received_file_gets_its_name_only_from_keep() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("c.backup");
@@ -30,14 +57,14 @@ fn backup_save_received_file_gets_its_name_only_from_keep() {
     );
     let line = ["backup", "save", "-file", &path, "-socketPath", &socket];
     for verified in [false, true] {
-        let outcome = run_with(&line, "", &|verb, _| {
+        let outcome = run_with(&line, "", &|verb, host| {
             let LocalVerb::BackupKeep(received) = verb else {
                 panic!("{verb:?}")
             };
             assert_eq!(std::fs::read(received.path())?, b"backup");
             assert!(!file.exists());
             anyhow::ensure!(verified, "damaged");
-            assert_eq!(received.keep()?, file);
+            assert_eq!(received.keep("c", 0, host)?, file);
             Ok(())
         });
         assert_eq!(outcome.success, verified, "{}", outcome.err);

@@ -8,7 +8,7 @@ use chancery_raft_store::command::{AdmitMember, Command, FEATURE_LEVEL, Refusal}
 use chancery_transport::{PeerConnection, Role, proof, verify_proof};
 use tonic::{Request, Response, Status};
 
-use super::Plan;
+use super::{Plan, Standby};
 use crate::peer_keys::{ADDRESS_BYTES_MAX, is_address};
 use crate::stateful_set::PodMembership;
 use crate::token::NodeToken;
@@ -35,26 +35,32 @@ fn prove(plan: &Plan, connection: &PeerConnection, presented: &[u8]) -> Result<V
     Ok(proof(&plan.secret, Role::Server, connection).to_vec())
 }
 
-/// Answers while this node has no identity.
-pub(super) struct Pristine {
+/// Answers while this node has no identity, or stands by for a recovery.
+pub(super) struct NonMember {
     pub(super) plan: Plan,
+    pub(super) standby: Option<Standby>,
 }
 
 #[tonic::async_trait]
-impl Bootstrap for Pristine {
+impl Bootstrap for NonMember {
     async fn hello(
         &self,
         request: Request<wire::HelloRequest>,
     ) -> Result<Response<wire::HelloResponse>, Status> {
         let connection = connection_of(&request)?;
         let proof = prove(&self.plan, &connection, &request.get_ref().proof)?;
-        Ok(Response::new(wire::HelloResponse {
+        let mut answer = wire::HelloResponse {
             proof,
             state: wire::hello_response::State::Pristine.into(),
-            cluster_id: String::new(),
             trust_domain: self.plan.trust_domain.clone(),
-            past_cluster_ids: Vec::new(),
-        }))
+            ..wire::HelloResponse::default()
+        };
+        if let Some(standby) = &self.standby {
+            answer.set_state(wire::hello_response::State::StandingBy);
+            answer.cluster_id.clone_from(&standby.cluster_id);
+            answer.recovery_node.clone_from(&standby.node);
+        }
+        Ok(Response::new(answer))
     }
 
     async fn join(
@@ -182,6 +188,7 @@ impl Bootstrap for Admission {
             cluster_id: self.consensus.cluster_id().to_owned(),
             trust_domain: self.plan.trust_domain.clone(),
             past_cluster_ids: self.past_cluster_ids(),
+            recovery_node: String::new(),
         }))
     }
 

@@ -1,45 +1,43 @@
-//! `backup inspect`, `backup verify`, `backup restore`, and the last step of `backup save`.
+//! `backup inspect`, `backup verify`, `backup restore`, and the last step of `backup save` and `copy`.
 
 mod report;
 
-use std::path::Path;
-
-use chancery_raft_store::snapshot::Survey;
 use chancery_server_cli::{BackupFile, BackupRestore, Format, Host, ReceivedBackup, output, text};
 
 use self::report::Report;
+use super::cluster::load_config;
 use super::operator;
-use crate::backup::{self, Depth, Renewed};
+use crate::backup::{self, BackupError, Depth, Input, Renewed};
 use crate::config::Config;
 
-/// Verifies a backup that `backup save` received, and only then gives the file its name.
+/// Verifies a backup that `backup save` or `copy` received, and only then gives the file its name.
 pub(super) fn keep(received: ReceivedBackup, host: &mut Host<'_>) -> anyhow::Result<()> {
-    let survey = backup::survey(received.path(), Depth::Verify)?;
+    let (survey, bytes) = Input::File(received.path()).survey(Depth::Verify)?;
+    let origin = survey.header.origin.as_ref();
+    let origin = origin.ok_or_else(|| BackupError::Snapshot(received.path().to_owned()))?;
     let format = received.output();
-    let file = received.keep()?;
-    print(&file, &survey, Depth::Verify, format, host)
+    let created_unix_s = origin.created_at_ms.div_euclid(1000);
+    let file = received.keep(&survey.header.cluster_id, created_unix_s, host)?;
+    print(&Report::new(&file, bytes, &survey, true), format, host)
 }
 
 pub(super) fn inspect(file: &BackupFile, host: &mut Host<'_>) -> anyhow::Result<()> {
-    let survey = backup::survey(&file.file, Depth::Inspect)?;
-    print(&file.file, &survey, Depth::Inspect, file.output, host)
+    check(file, Depth::Inspect, host)
 }
 
 pub(super) fn verify(file: &BackupFile, host: &mut Host<'_>) -> anyhow::Result<()> {
-    let survey = backup::survey(&file.file, Depth::Verify)?;
-    print(&file.file, &survey, Depth::Verify, file.output, host)
+    check(file, Depth::Verify, host)
 }
 
-fn print(
-    file: &Path,
-    survey: &Survey,
-    depth: Depth,
-    format: Format,
-    host: &mut Host<'_>,
-) -> anyhow::Result<()> {
-    let report = Report::new(file, survey, depth == Depth::Verify)?;
+fn check(file: &BackupFile, depth: Depth, host: &mut Host<'_>) -> anyhow::Result<()> {
+    let (survey, bytes) = Input::named(&file.file, &mut *host.stdin).survey(depth)?;
+    let report = Report::new(&file.file, bytes, &survey, depth == Depth::Verify);
+    print(&report, file.output, host)
+}
+
+fn print(report: &Report, format: Format, host: &mut Host<'_>) -> anyhow::Result<()> {
     let text = match format {
-        Format::Json => output::value_json(&report)?,
+        Format::Json => output::value_json(report)?,
         Format::Pretty => report.pretty(),
     };
     host.out(&text)?;
@@ -47,8 +45,10 @@ fn print(
 }
 
 pub(super) fn restore(verb: &BackupRestore, host: &mut Host<'_>) -> anyhow::Result<()> {
-    let config = Config::load(&verb.config)?;
-    let renewed = backup::restore(&config, &verb.backup.file, operator(host))?;
+    let config = load_config(&verb.config, verb.expand_env, host)?;
+    let by = operator(host);
+    let input = Input::named(&verb.backup.file, &mut *host.stdin);
+    let renewed = backup::restore(&config, input, by)?;
     print_renewed(&renewed, &config, verb.backup.output, host)
 }
 

@@ -5,7 +5,6 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use anyhow::Context as _;
 use chancery_raft_store::snapshot::Survey;
 use chancery_raft_store::view::Table;
 use chancery_server_cli::text;
@@ -65,10 +64,7 @@ fn moment(unix_ms: i64) -> String {
 }
 
 impl Report {
-    pub(super) fn new(file: &Path, survey: &Survey, verified: bool) -> anyhow::Result<Self> {
-        let bytes = std::fs::metadata(file)
-            .with_context(|| format!("cannot read {}", file.display()))?
-            .len();
+    pub(super) fn new(file: &Path, bytes: u64, survey: &Survey, verified: bool) -> Self {
         let origin = survey.header.origin.as_ref();
         let past_epochs = survey
             .cluster
@@ -84,7 +80,7 @@ impl Report {
                 first_node: past.successor.to_string(),
             });
         let count = |table| survey.count(table);
-        Ok(Self {
+        Self {
             file: file.display().to_string(),
             bytes,
             format: origin.map(|o| o.format),
@@ -111,7 +107,7 @@ impl Report {
             },
             past_epochs: past_epochs.collect(),
             verified,
-        })
+        }
     }
 
     /// The report for people.

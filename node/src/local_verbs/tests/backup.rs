@@ -109,6 +109,77 @@ fn backup_save_incomplete_stream_leaves_no_file() {
     assert_eq!(fs::read(&file).unwrap(), b"of before");
 }
 
+#[test]
+fn backup_copy_to_directory_deletes_only_old_backups_of_its_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let (from, directory) = (folder.path().join("from"), folder.path().join("all"));
+    fs::create_dir(&directory).unwrap();
+    let copy = |keep: &str| {
+        let (from, directory) = (from.to_str().unwrap(), directory.to_str().unwrap());
+        run(
+            &[
+                "backup",
+                "copy",
+                "-from",
+                from,
+                "-directory",
+                directory,
+                "-keep",
+                keep,
+            ],
+            "",
+        )
+    };
+    let written = "chancery-20270115T080000Z-c.backup";
+    let [
+        other_cluster,
+        oldest,
+        old,
+        by_hand,
+        later,
+        abandoned,
+        in_use,
+    ] = [
+        "chancery-20200101T000000Z-d.backup",
+        "chancery-20260101T000000Z-c.backup",
+        "chancery-20260102T000000Z-c.backup",
+        "chancery-before-c.backup",
+        "chancery-20990101T000000Z-c.backup",
+        "chancery-incoming.01.part",
+        "chancery-incoming.02.part",
+    ];
+    for name in [
+        other_cluster,
+        oldest,
+        old,
+        by_hand,
+        later,
+        abandoned,
+        in_use,
+    ] {
+        let file = fs::File::create(directory.join(name)).unwrap();
+        if name == abandoned {
+            file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        }
+    }
+    let before = names(&directory);
+    fs::write(&from, &sample()[..500]).unwrap();
+    assert!(!copy("1").success);
+    assert_eq!(names(&directory), before, "a failed backup deletes nothing");
+
+    fs::write(&from, sample()).unwrap();
+    let outcome = copy("3");
+    assert!(outcome.out.contains(written), "{outcome:?}");
+    assert!(outcome.err.contains(oldest), "{outcome:?}");
+    assert_eq!(
+        names(&directory),
+        [other_cluster, old, written, later, by_hand, in_use]
+    );
+    assert!(copy("1").success);
+    assert_eq!(names(&directory), [other_cluster, written, by_hand, in_use]);
+    assert_eq!(fs::read(directory.join(written)).unwrap(), sample());
+}
+
 fn run_on(verb: &str, file: &Path, more: &[&str]) -> Outcome {
     let file = file.display().to_string();
     let words = [&["backup", verb, "-file", &file], more].concat();

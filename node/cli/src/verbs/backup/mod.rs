@@ -2,11 +2,14 @@
 //!
 //! `save` calls a running node; the other verbs work on files.
 
+mod copy;
+mod destination;
+mod directory;
 mod save;
 
 use clap::Subcommand;
 
-pub use self::save::ReceivedBackup;
+pub use self::destination::ReceivedBackup;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::local_verb::{BackupFile, BackupRestore, LocalVerb, RunLocal};
@@ -20,6 +23,8 @@ pub(crate) enum Verb {
     /// includes digests of join tokens, and who may do what, so protect it like a secret. It has no
     /// private keys.
     Save(save::Save),
+    /// Copies a backup, and verifies the copy before it gets its name
+    Copy(copy::Copy),
     /// Shows the origin and the contents of a backup
     #[command(after_help = "Examples:\n  \
         chancery backup inspect -file /var/backups/chancery.backup\n  \
@@ -39,11 +44,12 @@ pub(crate) enum Verb {
 impl Verb {
     pub(crate) fn run(self, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<(), CliError> {
         let verb = match self {
-            Verb::Save(verb) => LocalVerb::BackupKeep(verb.receive(host)?),
-            Verb::Inspect(file) => LocalVerb::BackupInspect(file),
-            Verb::Verify(file) => LocalVerb::BackupVerify(file),
-            Verb::Restore(verb) => LocalVerb::BackupRestore(verb),
+            Verb::Save(verb) => verb.receive(host)?.map(LocalVerb::BackupKeep),
+            Verb::Copy(verb) => verb.receive(host)?.map(LocalVerb::BackupKeep),
+            Verb::Inspect(file) => Some(LocalVerb::BackupInspect(file)),
+            Verb::Verify(file) => Some(LocalVerb::BackupVerify(file)),
+            Verb::Restore(verb) => Some(LocalVerb::BackupRestore(verb)),
         };
-        verb.run(host, run_local)
+        verb.map_or(Ok(()), |verb| verb.run(host, run_local))
     }
 }

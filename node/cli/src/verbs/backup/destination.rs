@@ -1,0 +1,155 @@
+//! Where `backup save` and `backup copy` write: a file, a directory of backups, or standard output.
+//!
+//! A file is written under a temporary name, readable by its owner alone. It is synced and verified
+//! before it gets its name, so a file with that name is always complete.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use super::directory;
+use crate::error::CliError;
+use crate::host::Host;
+use crate::part_file::Part;
+use crate::session::Format;
+
+/// The flags that choose the destination.
+#[derive(Debug, Clone, Args)]
+pub(super) struct Destination {
+    /// File to write, readable by its owner alone; - writes to standard output without verifying
+    #[arg(long, value_name = "FILE", required_unless_present = "directory")]
+    file: Option<PathBuf>,
+    /// Replaces an existing file
+    #[arg(long)]
+    force: bool,
+    /// Writes chancery-TIME-CLUSTER.backup in this directory, instead of -file
+    #[arg(long, value_name = "DIR", conflicts_with = "file")]
+    directory: Option<PathBuf>,
+    /// Then deletes all but the newest N backups of the same cluster in -directory
+    #[arg(long, value_name = "N", conflicts_with = "file", value_parser = clap::value_parser!(u16).range(1..))]
+    keep: Option<u16>,
+}
+
+/// A backup that is being written.
+pub(super) struct Writer {
+    /// `None` for standard output.
+    part: Option<Part>,
+    destination: Destination,
+}
+
+/// A backup as it was received, not verified yet.
+///
+/// Its temporary file is removed when this is dropped, except after [`ReceivedBackup::keep`].
+#[derive(Debug)]
+pub struct ReceivedBackup {
+    part: Part,
+    destination: Destination,
+    output: Format,
+}
+
+impl Destination {
+    /// Creates the temporary file, unless the backup goes to standard output.
+    pub(super) fn open(&self, host: &Host<'_>) -> Result<Writer, CliError> {
+        let part = match &self.directory {
+            Some(directory) => Some(directory::create_part(directory)?),
+            None if self.file() != Path::new("-") => {
+                self.check_free()?;
+                Some(Part::create(self.file())?)
+            }
+            None if host.stdout_is_terminal => {
+                return Err(CliError::Flags(
+                    "standard output is a terminal: redirect it to a file, and do not pass -t to kubectl exec",
+                ));
+            }
+            None => None,
+        };
+        Ok(Writer {
+            part,
+            destination: self.clone(),
+        })
+    }
+
+    /// The value of `-file`, which the parser requires without `-directory`.
+    fn file(&self) -> &Path {
+        self.file.as_deref().unwrap_or(Path::new(""))
+    }
+
+    fn check_free(&self) -> Result<(), CliError> {
+        if self.force || !self.file().exists() {
+            return Ok(());
+        }
+        Err(CliError::Message(format!(
+            "{} exists: choose another -file, or replace it with -force",
+            self.file().display()
+        )))
+    }
+}
+
+impl Writer {
+    pub(super) fn write(&mut self, bytes: &[u8], host: &mut Host<'_>) -> Result<(), CliError> {
+        match &mut self.part {
+            Some(part) => part.file.write_all(bytes).map_err(part.write_error()),
+            None => host.stdout.write_all(bytes).map_err(CliError::Output),
+        }
+    }
+
+    /// Syncs the file. Returns `None` if the backup went to standard output.
+    pub(super) fn finish(
+        self,
+        output: Format,
+        host: &mut Host<'_>,
+    ) -> Result<Option<ReceivedBackup>, CliError> {
+        let Some(part) = self.part else {
+            host.stdout.flush().map_err(CliError::Output)?;
+            return Ok(None);
+        };
+        part.file.sync_all().map_err(part.write_error())?;
+        Ok(Some(ReceivedBackup {
+            part,
+            destination: self.destination,
+            output,
+        }))
+    }
+}
+
+impl ReceivedBackup {
+    /// The temporary file.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.part.path
+    }
+
+    /// The format of the report on it.
+    #[must_use]
+    pub fn output(&self) -> Format {
+        self.output
+    }
+
+    /// Gives the verified file its name, and returns the name. In a directory, the name has the
+    /// cluster and the time of the backup, and old backups are deleted afterwards.
+    ///
+    /// # Errors
+    /// If the file of `-file` exists, without `-force`; and if a file cannot be written or deleted.
+    pub fn keep(
+        self,
+        cluster_id: &str,
+        created_unix_s: i64,
+        host: &mut Host<'_>,
+    ) -> Result<PathBuf, CliError> {
+        let to = &self.destination;
+        let Some(directory) = &to.directory else {
+            // It may have been created while the backup was received.
+            to.check_free()?;
+            self.part.keep(to.file())?;
+            return Ok(to.file().to_owned());
+        };
+        let name = directory::name(cluster_id, created_unix_s);
+        let file = directory.join(&name);
+        self.part.keep(&file)?;
+        if let Some(keep) = to.keep {
+            directory::prune(directory, &name, keep.into(), host)?;
+        }
+        Ok(file)
+    }
+}
