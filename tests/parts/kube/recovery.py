@@ -1,0 +1,165 @@
+"""Runs the commands of docs/runbooks/recovery-on-kubernetes.md, on a cluster that loses volumes."""
+
+import json
+import re
+import shutil
+import tempfile
+import textwrap
+from pathlib import Path
+
+import oci
+from cluster import CHART, DIR, SOCKETS, Json, add_volumes, apply, chancery, documented, entries, failure, get, helm, kubectl, run, until
+
+PAGE = "runbooks/recovery-on-kubernetes.md"
+SERVER_PODS = "app.kubernetes.io/instance=chancery,app.kubernetes.io/component=server"
+BACKUPS = DIR / "volume-backups-0"
+
+
+def runbook(*texts: str, first: str = "") -> str:
+    """Runs, in one shell, the first block of the page that contains each text."""
+    blocks = re.findall(r"```sh\n(.*?)```", Path("docs", PAGE).read_text(), re.S)
+    script = "".join(textwrap.dedent(next(block for block in blocks if text in block)) for text in texts)
+    return run("bash", "-euc", f"cd {DIR}\n{first}\n{script.replace(CHART, str(Path(CHART).resolve()))}")
+
+
+def import_kubectl_image() -> str:
+    """Builds an image with busybox and kubectl. Returns its name."""
+    name = "localhost/kubectl:1"
+    with tempfile.TemporaryDirectory(dir=DIR) as folder:
+        tree, archive = Path(folder, "tree"), Path(folder, "kubectl.tar")
+        (tree / "bin").mkdir(parents=True)
+        programs = [str(shutil.which(program)) for program in ("busybox", "kubectl")]
+        for program in programs:
+            shutil.copy(program, tree / "bin")
+        for link in ("sh", "sleep"):
+            (tree / "bin" / link).symlink_to("busybox")
+        for library in re.findall(r"(/\S+) \(0x", run("sh", "-c", f"ldd {programs[1]} || true")):
+            to = tree / ("lib64" if "ld-linux" in library else "lib") / Path(library).name
+            to.parent.mkdir(exist_ok=True)
+            shutil.copy(library, to)
+        architecture = run("dpkg", "--print-architecture").strip()
+        config = {"Env": ["PATH=/bin", "LD_LIBRARY_PATH=/lib"], "Labels": {}}
+        oci.write(archive, name, architecture, config, [oci.layer(tree, {}, 0)], 0)
+        run("ctr", "-a", DIR / "containerd.sock", "-n", "k8s.io", "images", "import", archive)
+    return name
+
+
+def cluster_id() -> str:
+    """Waits for three voters."""
+
+    def whole() -> str | None:
+        status = json.loads(chancery("cluster status -output json"))
+        voters = [member for member in status["members"] if member["reachable"] and member["role"] in ("leader", "voter")]
+        return str(status["cluster_id"]) if len(voters) == len(status["members"]) == 3 else None
+
+    kubectl("-n chancery rollout status statefulset/chancery-server --timeout 5m")
+    return until("three voters", whole)
+
+
+def add_entry(name: str) -> None:
+    """At the pod that will survive, so that it has the entry."""
+    flags = f"-entryID {name} -parentID spiffe://example.org/recovery -spiffeID spiffe://example.org/{name} -selector unix:uid:1"
+    kubectl(f"-n chancery exec chancery-server-1 -- chancery entry create {flags}")
+
+
+def own_entries() -> set[str]:
+    return {entry["id"] for entry in entries("-parentID spiffe://example.org/recovery")}
+
+
+def lose_volumes(prefix: str, *pods: int) -> None:
+    """The pods start again with empty volumes."""
+    add_volumes(prefix, len(pods))
+    kubectl("-n chancery delete " + " ".join(f"pvc/data-chancery-server-{pod} pod/chancery-server-{pod}" for pod in pods))
+    until("new pods", lambda: [kubectl(f"-n chancery exec chancery-server-{pod} -- chancery --version") for pod in pods])
+
+
+def back_up(job: str) -> Json:
+    """Runs the CronJob once. Returns the status of the job when a pod has ended."""
+
+    def ended() -> Json | None:
+        status: Json = get(f"-n chancery job {job}")["status"]
+        return status if status.get("succeeded") or status.get("failed") else None
+
+    kubectl(f"-n chancery create job {job} --from cronjob/chancery-backup")
+    return until("end of the backup", ended)
+
+
+def stored() -> list[str]:
+    return sorted(file.name for file in BACKUPS.iterdir())
+
+
+def check_agent(name: str) -> None:
+    """The running agent of the node serves an SVID for a new entry, which only this cluster has."""
+    parent = f"spiffe://example.org/spire/agent/k8s_psat/default/{get('node node1')['metadata']['uid']}"
+    chancery(f"entry create -entryID {name} -parentID {parent} -spiffeID spiffe://example.org/{name} -selector unix:uid:0")
+    fetch = f"chancery-agent api fetch x509 -socketPath {SOCKETS}/api.sock"
+    until("SVID from the agent", lambda: f"spiffe://example.org/{name}" in run(*fetch.split()), 300)
+    chancery(f"entry delete -entryID {name}")
+
+
+def scheduled_backups() -> None:
+    add_volumes("backups", 1)
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "volumeName": BACKUPS.name}
+    apply("PersistentVolumeClaim", "backups", {"namespace": "chancery"}, spec=spec)
+    values = re.sub("registry.example.org.*", import_kubectl_image(), documented(PAGE)).replace("keep: 14", "keep: 2")
+    # No scheduled job runs during the test.
+    values = values.replace("17 3 * * *", "0 0 29 2 *")
+    run("helm", *f"upgrade chancery {CHART} -n chancery --reset-then-reuse-values --wait -f -".split(), stdin=values)
+    flags = "trustDomain=a,monitoring.prometheusOperator=true"
+    rendered = run("helm", "template", CHART, "--set", flags, "-s", "templates/backup.yaml", "-f", "-", stdin=values)
+    (DIR / "backup-rules.yaml").write_text(textwrap.dedent(rendered.rsplit("\nspec:\n", 1)[1]))
+    run("promtool", "check", "rules", DIR / "backup-rules.yaml")
+    cluster_id()
+
+    add_entry("saved")
+    assert "every checksum and every row" in runbook("backup verify")
+    log = runbook("create job first-backup")
+    [first] = stored()
+    assert first in log
+    assert back_up("second-backup").get("succeeded") and back_up("third-backup").get("succeeded")
+    assert len(stored()) == 2 and first not in stored(), stored()
+
+
+def two_volumes_lost() -> None:
+    old, backups = cluster_id(), stored()
+    add_entry("recovered")
+    lose_volumes("recovered", 0, 2)
+    assert back_up("no-quorum").get("failed") and stored() == backups
+    kubectl("-n chancery delete job no-quorum")
+
+    runbook("POD=1", 'recovery.pod="$POD"')
+    new = cluster_id()
+    assert new != old and own_entries() == {"saved", "recovered"}
+    check_agent("after-recovery")
+
+    # The values stay set.
+    add_entry("later")
+    kubectl(f"-n chancery delete pod -l {SERVER_PODS}")
+    assert cluster_id() == new and own_entries() == {"saved", "recovered", "later"}
+
+
+def all_volumes_lost() -> None:
+    """The values of the recovery are still set."""
+    old, backups = cluster_id(), stored()
+    lose_volumes("restored", 0, 1, 2)
+    empty = cluster_id()
+    assert empty != old and not own_entries()
+    assert back_up("empty-cluster").get("succeeded") and set(stored()) > set(backups)
+    assert "needs recovery.clusterID" in failure(lambda: helm({"recovery": {"clusterID": "", "backup": "a.backup"}}))
+
+    read_id = "CLUSTER=$(kubectl -n chancery exec chancery-server-0"
+    runbook(read_id, "recovery.pod=0", first=f"BACKUP={backups[-1]}")
+    restored = cluster_id()
+    assert restored != empty and own_entries() == {"saved"}
+    add_entry("later")
+    kubectl(f"-n chancery delete pod -l {SERVER_PODS}")
+    assert cluster_id() == restored and own_entries() == {"saved", "later"}
+
+    # Back to an earlier time, from a file outside the cluster.
+    runbook(read_id, "BACKUP=chancery.backup", "recovery.pod=0")
+    earlier = cluster_id()
+    assert earlier != restored and own_entries() == {"saved"}
+    runbook("recovery.clusterID=,")
+    assert cluster_id() == earlier
+    check_agent("after-restore")
+    chancery("entry delete -entryID saved")
