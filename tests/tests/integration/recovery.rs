@@ -70,7 +70,7 @@ async fn whole(cluster: &Cluster, node: &Node) -> anyhow::Result<String> {
         let voters = members
             .iter()
             .filter(|m| m["reachable"] == true && (m["role"] == "voter" || m["role"] == "leader"));
-        let is_whole = voters.count() == 3 && status["ready"] == true;
+        let is_whole = voters.count() == 3 && status["leader"].is_string();
         let id = status["cluster_id"].as_str().filter(|_| is_whole);
         Ok(id.map(str::to_owned))
     });
@@ -128,13 +128,12 @@ async fn recovery_waits_for_every_node_and_happens_once() -> anyhow::Result<()> 
     let new = whole(&cluster, survivor).await?;
     ensure!(new != old && whole(&cluster, lost).await? == new);
     ensure!(other.data_dir.join("set-aside-1/store").exists());
-    for node in [survivor, other] {
-        eventually("the audit event", LIMIT, || async {
-            let found = cluster.cli(node, &["audit", "search", "-event", "data_set_aside"])?;
-            Ok((text(&found).matches(&old).count() == 2).then_some(()))
-        })
-        .await?;
-    }
+    eventually("the audit events of both nodes", LIMIT, || async {
+        let found = cluster.cli(lost, &["audit", "search", "-event", "data_set_aside"])?;
+        let events = text(&found).matches(&format!("from_cluster={old}")).count();
+        Ok((events == 2).then_some(()))
+    })
+    .await?;
     add_entry(&cluster, lost, "/after").await?;
 
     drop((first_two, third));
