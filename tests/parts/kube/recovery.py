@@ -33,12 +33,12 @@ def import_kubectl_image() -> str:
             shutil.copy(program, tree / "bin")
         for link in ("sh", "sleep"):
             (tree / "bin" / link).symlink_to("busybox")
-        for library in re.findall(r"(/\S+) \(0x", run("sh", "-c", f"ldd {programs[1]} || true")):
-            to = tree / ("lib64" if "ld-linux" in library else "lib") / Path(library).name
-            to.parent.mkdir(exist_ok=True)
-            shutil.copy(library, to)
+        # Some builds of kubectl need the dynamic loader, but no library.
+        for loader in re.findall(r"interpreter: /(.*)]", run("readelf", "--program-headers", programs[1])):
+            (tree / loader).parent.mkdir(parents=True)
+            shutil.copy(Path("/", loader), tree / loader)
         architecture = run("dpkg", "--print-architecture").strip()
-        config = {"Env": ["PATH=/bin", "LD_LIBRARY_PATH=/lib"], "Labels": {}}
+        config = {"Env": ["PATH=/bin"], "Labels": {}}
         oci.write(archive, name, architecture, config, [oci.layer(tree, {}, 0)], 0)
         run("ctr", "-a", DIR / "containerd.sock", "-n", "k8s.io", "images", "import", archive)
     return name
