@@ -1,5 +1,6 @@
 //! `[recovery]`, and the backup verbs as containers use them: with pipes and `-expandEnv`.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::Path;
@@ -60,6 +61,14 @@ fn configure(node: &Node, section: &str) -> anyhow::Result<()> {
 async fn add_entry(cluster: &Cluster, node: &Node, path: &str) -> anyhow::Result<()> {
     let entry = cluster.entry("/spire/agent/x", path);
     cluster.create(node, vec![entry]).await.map(drop)
+}
+
+/// The IDs of all entries, once a quorum confirms them.
+async fn entries(node: &Node) -> anyhow::Result<BTreeSet<String>> {
+    eventually("a quorum", LIMIT, || async {
+        entry_ids(node).await.map(Some)
+    })
+    .await
 }
 
 /// Waits until `node` has three voters. Returns the ID of its cluster.
@@ -139,7 +148,7 @@ async fn recovery_waits_for_every_node_and_happens_once() -> anyhow::Result<()> 
     drop((first_two, third));
     let _again = [lost, survivor, other].map(Server::start);
     ensure!(whole(&cluster, survivor).await? == new);
-    ensure!(entry_ids(survivor).await?.len() == 2);
+    ensure!(entries(survivor).await?.len() == 2);
     ensure!(fs::read_to_string(&survivor.log)?.contains("[recovery] has no effect"));
     Ok(())
 }
@@ -149,7 +158,7 @@ async fn recovery_with_backup_of_another_cluster_restores_once() -> anyhow::Resu
     let saved = start(1)?;
     add_entry(&saved, &saved.nodes()[0], "/saved").await?;
     let backup = save(&saved, &saved.nodes()[0])?;
-    let wanted = entry_ids(&saved.nodes()[0]).await?;
+    let wanted = entries(&saved.nodes()[0]).await?;
 
     let cluster = start(3)?;
     let nodes = cluster.nodes();
@@ -174,13 +183,13 @@ async fn recovery_with_backup_of_another_cluster_restores_once() -> anyhow::Resu
     let copied = piped("backup copy -from - -file a.backup", &backup, cluster.dir())?;
     ensure!(copied.status.success(), "{}", text(&copied));
     let new = whole(&cluster, &nodes[0]).await?;
-    ensure!(new != old && entry_ids(&nodes[0]).await? == wanted);
+    ensure!(new != old && entries(&nodes[0]).await? == wanted);
     add_entry(&cluster, &nodes[0], "/after").await?;
 
     drop(servers);
     let _again = start_all()?;
     ensure!(whole(&cluster, &nodes[2]).await? == new);
-    ensure!(entry_ids(&nodes[2]).await?.len() == 2);
+    ensure!(entries(&nodes[2]).await?.len() == 2);
     Ok(())
 }
 
