@@ -8,7 +8,23 @@ import textwrap
 from pathlib import Path
 
 import oci
-from cluster import CHART, DIR, SOCKETS, Json, add_volumes, apply, chancery, documented, entries, failure, get, helm, kubectl, run, until
+from cluster import (
+    CHART,
+    DIR,
+    SOCKETS,
+    Json,
+    add_volumes,
+    apply,
+    chancery,
+    documented,
+    entries,
+    failure,
+    get,
+    helm,
+    kubectl,
+    run,
+    until,
+)
 
 PAGE = "runbooks/recovery-on-kubernetes.md"
 SERVER_PODS = "app.kubernetes.io/instance=chancery,app.kubernetes.io/component=server"
@@ -17,7 +33,7 @@ BACKUPS = DIR / "volume-backups-0"
 
 def runbook(*texts: str, first: str = "") -> str:
     """Runs, in one shell, the first block of the page that contains each text."""
-    blocks = re.findall(r"```sh\n(.*?)```", Path("docs", PAGE).read_text(), re.S)
+    blocks = re.findall(r"```sh\n(.*?)```", Path("docs", PAGE).read_text(), re.DOTALL)
     script = "".join(textwrap.dedent(next(block for block in blocks if text in block)) for text in texts)
     return run("bash", "-euc", f"cd {DIR}\n{first}\n{script.replace(CHART, str(Path(CHART).resolve()))}")
 
