@@ -71,6 +71,7 @@ pub use local_verb::{
 pub use remote_cluster::RemoteCluster;
 pub use session::Format;
 pub use verbs::dev::{Dev, DevKeys};
+pub use verbs::k8s::{K8sCreateSecret, K8sValidate};
 use verbs::{
     agent, audit, backup, bundle, cluster, completion, context, debug, department, entry,
     federation, healthcheck, hsm, issuance, k8s, localauthority, logger, login, man, migrate, mint,
@@ -364,7 +365,7 @@ fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<
         Noun::Logout(verb) => verb.run(host),
         Noun::Whoami(verb) => verb.run(host),
         Noun::Signin(verb) => verb.run(host),
-        Noun::K8s(verb) => verb.run(host),
+        Noun::K8s(verb) => verb.run(host, run_local),
         Noun::Oidc(verb) => verb.run(host),
         Noun::Localauthority(kind) => kind.run(host),
         Noun::Upstreamauthority(verb) => verb.run(host),

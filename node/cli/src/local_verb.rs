@@ -44,6 +44,10 @@ pub enum LocalVerb {
     HsmCheck(HsmCheck),
     /// `hsm bench`
     HsmBench(HsmBench),
+    /// `k8s validate`
+    K8sValidate(crate::K8sValidate),
+    /// `k8s create-secret`
+    K8sCreateSecret(crate::K8sCreateSecret),
     /// `migrate config`
     MigrateConfig(MigrateConfig),
 }

@@ -6,6 +6,7 @@
 mod backup;
 mod cluster;
 mod hsm;
+mod kubernetes;
 mod migrate;
 mod recover;
 mod server;
@@ -33,6 +34,8 @@ pub fn run(verb: LocalVerb, host: &mut Host<'_>) -> anyhow::Result<()> {
         LocalVerb::HsmInit(verb) => hsm::init(&verb, host),
         LocalVerb::HsmCheck(verb) => hsm::check(&verb, host),
         LocalVerb::HsmBench(verb) => hsm::bench(&verb, host),
+        LocalVerb::K8sValidate(verb) => kubernetes::validate(&verb, host),
+        LocalVerb::K8sCreateSecret(verb) => kubernetes::create_secret(&verb, host),
         LocalVerb::MigrateConfig(verb) => migrate::config(&verb, host),
     }
 }

@@ -31,6 +31,8 @@ fn run_local_verb_is_handed_over_with_its_flags() {
         ("backup restore -config a -file b", "BackupRestore("),
         ("hsm init -config a -soPinFile b", "HsmInit("),
         ("hsm check -config a", "HsmCheck("),
+        ("k8s validate -config a", "K8sValidate("),
+        ("k8s create-secret a/b", "K8sCreateSecret("),
         ("hsm bench -config a -keyType ec-p256,rsa-2048", "HsmBench("),
         ("migrate config a", "MigrateConfig("),
     ] {

@@ -1,4 +1,6 @@
-//! `k8s`: identities of pods in Kubernetes.
+//! `k8s`: identities of pods in Kubernetes, and the commands of the Helm chart's hooks.
+
+use std::path::PathBuf;
 
 use chancery_api::chancery::kubernetes::v1::CheckPodRequest;
 use chancery_api::chancery::kubernetes::v1::kubernetes_client::KubernetesClient;
@@ -7,6 +9,7 @@ use clap::{Args, Subcommand};
 
 use crate::error::CliError;
 use crate::host::Host;
+use crate::local_verb::{LocalVerb, RunLocal};
 use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 
 /// The verbs of `k8s`.
@@ -14,6 +17,28 @@ use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 pub(crate) enum Verb {
     /// Explains which identities a pod has; fails if it has none
     Check(Check),
+    /// Checks a configuration, but not the files and devices that it names; the Helm chart runs it before an upgrade
+    Validate(K8sValidate),
+    /// Creates a Secret with a random cluster secret unless it exists; the Helm chart runs it in a pod
+    CreateSecret(K8sCreateSecret),
+}
+
+/// `k8s validate`.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  chancery k8s validate -config /etc/chancery/chancery.toml")]
+pub struct K8sValidate {
+    /// Configuration file; variables in it are expanded
+    #[arg(long, value_name = "FILE")]
+    pub config: PathBuf,
+}
+
+/// `k8s create-secret`.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  chancery k8s create-secret chancery/chancery-cluster-secret")]
+pub struct K8sCreateSecret {
+    /// The Secret, as NAMESPACE/NAME
+    #[arg(value_name = "SECRET")]
+    pub secret: String,
 }
 
 /// `k8s check`.
@@ -31,11 +56,14 @@ pub(crate) struct Check {
 }
 
 impl Verb {
-    pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
-        let Verb::Check(verb) = self;
-        Session::run(&verb.common, host, async |session| {
-            verb.check(session).await
-        })
+    pub(crate) fn run(self, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<(), CliError> {
+        match self {
+            Verb::Check(verb) => Session::run(&verb.common, host, async |session| {
+                verb.check(session).await
+            }),
+            Verb::Validate(verb) => LocalVerb::K8sValidate(verb).run(host, run_local),
+            Verb::CreateSecret(verb) => LocalVerb::K8sCreateSecret(verb).run(host, run_local),
+        }
     }
 }
 
