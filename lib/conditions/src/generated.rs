@@ -31,6 +31,18 @@ groups:
           runbook_url: docs/runbooks/back-up-and-restore.md
 ";
 
+/// The beginning of the agents' group.
+const OTHER_AGENT_ALERTS: &str = "  - name: chancery-agent
+    rules:
+      - alert: ChanceryAgentEntriesOld
+        expr: time() - (chancery_agent_last_sync_timestamp_seconds > 0) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: An agent has not confirmed its registration entries for ten minutes.
+          runbook_url: docs/agent.md#outages
+";
+
 fn table(heading: &str, kinds: impl Iterator<Item = &'static Kind>) -> String {
     let mut table =
         format!("| {heading} | severity | meaning | what to do |\n| --- | --- | --- | --- |\n");
@@ -43,25 +55,18 @@ fn table(heading: &str, kinds: impl Iterator<Item = &'static Kind>) -> String {
     table
 }
 
-/// `no_leader` becomes `ChanceryNoLeader`.
-fn alert_name(kind: &Kind) -> String {
-    let words = kind.name.split('_');
-    words.fold("Chancery".to_owned(), |name, word| {
-        name + &word[..1].to_uppercase() + &word[1..]
-    })
-}
-
-#[test]
-fn docs_list_every_kind() {
-    check_table("docs/conditions.md", &table("server", of_server()));
-    check_table("docs/conditions.md", &table("agent", of_agent()));
-}
-
-#[test]
-fn chart_has_an_alert_for_every_kind_of_a_server() {
-    let mut rules = OTHER_ALERTS.to_owned();
-    for kind in of_server() {
-        let (alert, name, severity) = (alert_name(kind), kind.name, kind.severity.as_str());
+/// One alert for each kind. `no_leader` becomes `PREFIXNoLeader`; `series` returns its query.
+fn alerts(
+    prefix: &str,
+    kinds: impl Iterator<Item = &'static Kind>,
+    series: fn(&str) -> String,
+) -> String {
+    let mut rules = String::new();
+    for kind in kinds {
+        let alert = kind.name.split('_').fold(prefix.to_owned(), |name, word| {
+            name + &word[..1].to_uppercase() + &word[1..]
+        });
+        let (series, severity) = (series(kind.name), kind.severity.as_str());
         let (meaning, remedy, runbook) = (kind.meaning, kind.remedy, kind.runbook);
         // Longer than one failure is noted.
         let wait = match kind.severity {
@@ -71,7 +76,7 @@ fn chart_has_an_alert_for_every_kind_of_a_server() {
         write!(
             rules,
             "      - alert: {alert}
-        expr: max by (job) (chancery_condition{{name=\"{name}\"}}) == 1
+        expr: {series} == 1
         for: {wait}
         labels: {{severity: {severity}}}
         annotations:
@@ -82,6 +87,24 @@ fn chart_has_an_alert_for_every_kind_of_a_server() {
         )
         .unwrap();
     }
+    rules
+}
+
+#[test]
+fn docs_list_every_kind() {
+    check_table("docs/conditions.md", &table("server", of_server()));
+    check_table("docs/conditions.md", &table("agent", of_agent()));
+}
+
+#[test]
+fn chart_has_an_alert_for_every_kind() {
+    let servers = alerts("Chancery", of_server(), |name| {
+        format!("max by (job) (chancery_condition{{name=\"{name}\"}})")
+    });
+    let agents = alerts("ChanceryAgent", of_agent(), |name| {
+        format!("chancery_agent_condition{{name=\"{name}\"}}")
+    });
+    let rules = [OTHER_ALERTS, &servers, OTHER_AGENT_ALERTS, &agents].concat();
     check_file("deploy/helm/chancery/files/alerts.yaml", &rules);
 }
 

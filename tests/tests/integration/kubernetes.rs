@@ -322,7 +322,8 @@ fn chart_names_existing_metrics_runbooks_and_version() -> anyhow::Result<()> {
     let read = |path: &str| std::fs::read_to_string(root().join(path));
     let chart = |file: &str| read(&format!("deploy/helm/chancery/{file}"));
     ensure!(chart("Chart.yaml")?.contains(concat!("appVersion: ", env!("CARGO_PKG_VERSION"))));
-    let (alerts, documented) = (chart("files/alerts.yaml")?, read("docs/telemetry.md")?);
+    let alerts = chart("files/alerts.yaml")?;
+    let documented = read("docs/telemetry.md")? + &read("docs/agent/monitoring.md")?;
     let queries = chart("files/dashboard.json")? + &alerts;
     for word in queries
         .split(|c: char| !c.is_ascii_lowercase() && c != '_')
@@ -335,7 +336,8 @@ fn chart_names_existing_metrics_runbooks_and_version() -> anyhow::Result<()> {
     }
     for alert in alerts.split("- alert: ").skip(1) {
         let link = alert.split("runbook_url: ").nth(1);
-        let link = link.context(alert.to_owned())?.trim();
+        let link = link.and_then(|rest| rest.lines().next());
+        let link = link.context(alert.to_owned())?;
         let (page, anchor) = link.split_once('#').unwrap_or((link, ""));
         // Anchors leave out punctuation.
         let page = read(page)?
