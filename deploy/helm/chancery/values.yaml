@@ -4,11 +4,25 @@ trustDomain: ""
 clusterName: default
 clusterDomain: cluster.local
 
+# The beginning of all object names; default: the name of the release. It cannot be changed later.
+fullnameOverride: ""
+# The label app.kubernetes.io/name; default: chancery. It cannot be changed later.
+nameOverride: ""
+# For all objects and pods.
+commonLabels: {}
+commonAnnotations: {}
+# For Argo CD, Flux and `helm template`: every rendering gives the same result. A Job creates the cluster secret.
+gitOps: false
+# OpenShift chooses the servers' user and groups. Agents and the CSI driver may use the SCC `privileged`.
+openshift: false
+
 image:
   # Where you pushed the images `chancery` and `chancery-agent`.
   registry: localhost
   # Default: the chart's appVersion.
   tag: ""
+  # Each as sha256:…; a digest takes precedence over the tag.
+  digests: {server: "", agent: ""}
   pullPolicy: IfNotPresent
   pullSecrets: []
 
@@ -16,7 +30,6 @@ server:
   # 3, 5 or 7.
   replicas: 3
   # Secret with the key `cluster-secret`, at least 16 bytes. Default: the chart generates one.
-  # Set it if you render the chart without access to the cluster, as Argo CD does.
   existingSecret: ""
   storage:
     size: 5Gi
@@ -34,7 +47,17 @@ server:
       # Socket of a p11-kit server, if the module is p11-kit-client.so.
       p11KitSocket: ""
   # Any keys of chancery.toml, merged over those of the chart. Example: {issuance: {ca_ttl: 72h}}
+  # A list replaces the chart's list; the next three values add to them.
   config: {}
+  # More tables for node_attestors.k8s_psat.clusters.
+  extraClusters: []
+  # More tables for kubernetes.registrars.
+  extraRegistrars: []
+  # More tables for kubernetes.bundle_config_maps, such as {name: mesh/roots}. In this Kubernetes cluster, the
+  # chart adds the permission, and creates the ConfigMap unless the table has `create: false`.
+  extraBundleConfigMaps: []
+  # A Job checks the configuration before each upgrade.
+  validateConfig: true
   # The agent port, for agents outside this Kubernetes cluster.
   service:
     type: ClusterIP
@@ -45,12 +68,61 @@ server:
   affinity: {}
   nodeSelector: {}
   tolerations: []
+  # A constraint without a labelSelector selects the servers.
+  topologySpreadConstraints: []
   priorityClassName: ""
+  updateStrategy: {type: RollingUpdate}
+  serviceAccount: {create: true, name: "", annotations: {}}
+  # Any user works, with an fsGroup. Choose it before the first start, because it owns the files on the volumes.
+  podSecurityContext:
+    runAsNonRoot: true
+    runAsUser: 65532
+    runAsGroup: 65532
+    fsGroup: 65532
+    fsGroupChangePolicy: OnRootMismatch
+  securityContext:
+    allowPrivilegeEscalation: false
+    readOnlyRootFilesystem: true
+    capabilities: {drop: [ALL]}
+    seccompProfile: {type: RuntimeDefault}
+  podLabels: {}
   podAnnotations: {}
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
   initContainers: []
+  extraContainers: []
+
+# OIDC discovery, behind the Service RELEASE-oidc.
+oidc:
+  enabled: false
+  # The claim `iss` of JWT-SVIDs, such as https://oidc.example.org.
+  issuer: ""
+  # Secret of type kubernetes.io/tls for the issuer's host. Without one, configure server.config.oidc.acme.
+  tlsSecret: ""
+  service: {type: ClusterIP, port: 443, annotations: {}}
+  # The default host is that of the issuer.
+  ingress: {enabled: false, className: "", host: "", annotations: {}}
+  # Who may connect, as in a NetworkPolicy. Default: everybody.
+  from: []
+
+# The bundle endpoint for other trust domains, behind the Service RELEASE-federation.
+federation:
+  enabled: false
+  # Secret of type kubernetes.io/tls, for the profile https_web. Without one, the profile is https_spiffe.
+  tlsSecret: ""
+  service: {type: ClusterIP, port: 443, annotations: {}}
+  ingress: {enabled: false, className: "", host: "", annotations: {}}
+  # Who may connect, as in a NetworkPolicy. Default: everybody.
+  from: []
+
+# The API for `chancery` on other machines, behind the Service RELEASE-admin. An Ingress must pass TLS through.
+admin:
+  enabled: false
+  service: {type: ClusterIP, port: 443, annotations: {}}
+  ingress: {enabled: false, className: "", host: "", annotations: {}}
+  # Who may connect, as in a NetworkPolicy. Default: everybody.
+  from: []
 
 # Labels that become selectors of agents.
 nodeAttestation:
@@ -61,14 +133,33 @@ registrar:
   enabled: true
   className: ""
   watchClassless: false
-  # Regular expressions. The namespace of the release is always ignored.
+  # Regular expressions. The namespaces of the servers and the agents are always ignored.
   ignoreNamespaces: ["^kube-system$", "^kube-public$"]
+
+# Custom resources, each as NAME: SPEC. They are named RELEASE-NAME and get the registrar's class.
+identities:
+  clusterSPIFFEIDs: {}
+  clusterStaticEntries: {}
+  clusterFederatedTrustDomains: {}
 
 agent:
   enabled: true
+  # Namespace of the agents and the CSI driver. Default: that of the release.
+  namespace: ""
+  # Creates that namespace, with the Pod Security level `privileged`.
+  createNamespace: false
   # Folder on each node that workloads mount, and the name of the socket in it.
   socketDir: /run/chancery-agent/public
   socketName: api.sock
+  # Other names of the socket in that folder. Istio uses `socket`.
+  socketAliases: [api.sock, spire-agent.sock, socket]
+  # An init container waits until no other agent listens there, gives the folder to the agent's user, and creates the aliases.
+  prepareSocketDir: true
+  # Folder on each node for the admin socket, which serves the Delegated Identity API. Default: no admin socket.
+  adminSocketDir: ""
+  adminSocketName: admin.sock
+  # SPIFFE IDs of the workloads that may fetch the identities of all pods on their node, such as Cilium's agent.
+  authorizedDelegates: []
   # `api_server` works in every cluster. `kubelet` puts no load on the API server; it needs Kubernetes 1.33
   # and kubelet certificates from the cluster's CA.
   podSource: api_server
@@ -82,18 +173,74 @@ agent:
   nodeSelector: {kubernetes.io/os: linux}
   tolerations: [{operator: Exists}]
   priorityClassName: system-node-critical
+  # Two agents cannot share a node, so do not set maxSurge.
+  updateStrategy: {type: RollingUpdate}
+  serviceAccount: {create: true, name: "", annotations: {}}
+  # Any user works.
+  podSecurityContext: {runAsUser: 0, runAsGroup: 0}
+  securityContext:
+    allowPrivilegeEscalation: false
+    readOnlyRootFilesystem: true
+    capabilities: {drop: [ALL]}
+    seccompProfile: {type: RuntimeDefault}
+  podLabels: {}
   podAnnotations: {}
   extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  initContainers: []
+  extraContainers: []
+
+# The SPIFFE CSI driver mounts the socket's folder into pods that may not use host paths. It runs on the agents' nodes.
+csiDriver:
+  enabled: false
+  name: csi.spiffe.io
+  # With a tag or a digest.
+  image: ghcr.io/spiffe/spiffe-csi-driver:0.2.13
+  registrarImage: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.15.0
+  # The kubelet's --root-dir.
+  kubeletDir: /var/lib/kubelet
+  resources:
+    requests: {cpu: 5m, memory: 16Mi}
+  updateStrategy: {type: RollingUpdate}
+  serviceAccount: {create: true, name: "", annotations: {}}
+  podLabels: {}
+  podAnnotations: {}
+  initContainers: []
+
+# Scheduled backups: docs/runbooks/recovery-on-kubernetes.md.
+backup:
+  # A cron schedule, such as "17 3 * * *". Default: no backups.
+  schedule: ""
+  # Older backups of the same cluster are deleted.
+  keep: 14
+  # Required with a schedule: where backups are stored. Example: {persistentVolumeClaim: {claimName: backups}}
+  volume: {}
+  # Required with a schedule: an image with `sh` and `kubectl`. It may run commands in the servers' pods.
+  kubectlImage: ""
+  resources:
+    requests: {cpu: 100m, memory: 64Mi}
+
+# Replaces a cluster that has lost its majority or its data: docs/runbooks/recovery-on-kubernetes.md.
+recovery:
+  # The cluster to replace, from `chancery cluster status`. Servers of any other cluster ignore these values.
+  clusterID: ""
+  # Number of the pod that recovers or restores: 0, 1 or 2.
+  pod: 0
+  # Name of the backup file to restore. Default: the pod recovers from its own data.
+  backup: ""
+  # Recovers from a store that has lost data.
+  shortStore: false
 
 networkPolicy:
   enabled: true
   # Who may read metrics and health pages. Default: all pods.
   metricsFrom: [{namespaceSelector: {}}]
-  # More ingress rules for the servers: agents outside this cluster, the bundle endpoint, OIDC.
+  # More ingress rules for the servers, such as for agents outside this cluster.
   extraIngress: []
 
 monitoring:
-  # A PodMonitor and a PrometheusRule.
+  # PodMonitors and a PrometheusRule, for servers and agents.
   prometheusOperator: false
   # A ConfigMap for Grafana's dashboard sidecar.
   grafanaDashboard: false
@@ -101,3 +248,6 @@ monitoring:
   labels: {}
   # Where the folder docs/ is published, for the runbook links of alerts.
   docsUrl: docs
+
+# More objects for the release. A map is used as it is; a string is a Helm template.
+extraObjects: []

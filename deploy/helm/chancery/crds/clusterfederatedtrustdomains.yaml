@@ -39,3 +39,5 @@ spec:
               type: object
               properties:
                 error: {type: string, description: "The first problem, if there is one."}
+                lastValidSpec: {type: string, description: "The spec that applies while the current one is invalid, as JSON."}
+                observedGeneration: {type: integer, format: int64, description: "The generation that this status describes."}

@@ -79,3 +79,5 @@ spec:
                     entriesToSet: {type: integer}
                     entryFailures: {type: integer}
                 error: {type: string, description: "The first problem, if there is one."}
+                lastValidSpec: {type: string, description: "The spec that applies while the current one is invalid, as JSON."}
+                observedGeneration: {type: integer, format: int64, description: "The generation that this status describes."}

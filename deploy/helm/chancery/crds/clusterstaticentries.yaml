@@ -44,3 +44,5 @@ spec:
                 masked: {type: boolean, description: "An older resource declares a similar entry."}
                 set: {type: boolean, description: "The entry exists as declared."}
                 error: {type: string, description: "The first problem, if there is one."}
+                lastValidSpec: {type: string, description: "The spec that applies while the current one is invalid, as JSON."}
+                observedGeneration: {type: integer, format: int64, description: "The generation that this status describes."}

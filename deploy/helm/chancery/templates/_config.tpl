@@ -1,10 +1,29 @@
 {{/* chancery.toml. It does not depend on the number of replicas, so scaling restarts no server. */}}
 {{- define "chancery.serverConfig" -}}
-{{ include "chancery.toml" (mergeOverwrite (include "chancery.serverDefaults" . | fromYaml) (deepCopy .Values.server.config)) }}
+{{ include "chancery.toml" (include "chancery.serverSettings" . | fromJson) }}
+{{- end }}
+
+{{/*
+The configuration is part of the pod template, so each revision of the StatefulSet has its own. A ConfigMap would also
+change for the servers that a rollout has not reached.
+*/}}
+{{- define "chancery.configAnnotation" -}}
+chancery.toml: | {{- include "chancery.serverConfig" . | nindent 2 }}
+{{- end }}
+
+{{- define "chancery.configVolume" -}}
+{name: config, downwardAPI: {items: [{path: chancery.toml, fieldRef: {fieldPath: "metadata.annotations['chancery.toml']"}}]}}
+{{- end }}
+
+{{/* The keys of chancery.toml, as JSON. */}}
+{{- define "chancery.serverSettings" -}}
+{{ mergeOverwrite (include "chancery.serverDefaults" . | fromYaml) (deepCopy .Values.server.config) | toJson }}
 {{- end }}
 
 {{- define "chancery.serverDefaults" -}}
 {{- $members := include "chancery.members" . -}}
+{{- $name := include "chancery.fullname" . -}}
+{{- $namespaces := list .Release.Namespace (include "chancery.agentNamespace" .) | uniq -}}
 {{- $keys := .Values.server.keys -}}
 trust_domain: {{ required "trustDomain is required, for example --set trustDomain=example.org" .Values.trustDomain | quote }}
 data_dir: /var/lib/chancery/data
@@ -21,7 +40,7 @@ cluster:
   secret_file: /run/secrets/chancery/cluster-secret
   peers:
     {{- range until 3 }}
-    - {{ $.Release.Name }}-server-{{ . }}.{{ $members }}:8082
+    - {{ $name }}-server-{{ . }}.{{ $members }}:8082
     {{- end }}
 keys:
   backend: {{ $keys.backend }}
@@ -44,40 +63,147 @@ node_attestors:
   k8s_psat:
     clusters:
       - name: {{ quote .Values.clusterName }}
-        service_account_allow_list: ["{{ .Release.Namespace }}:{{ .Release.Name }}-agent"]
+        service_account_allow_list: ["{{ last $namespaces }}:{{ include "chancery.serviceAccount" (list . "agent") }}"]
         allowed_node_label_keys: {{ toJson .Values.nodeAttestation.allowedNodeLabelKeys }}
         allowed_pod_label_keys: {{ toJson .Values.nodeAttestation.allowedPodLabelKeys }}
+      {{- range .Values.server.extraClusters }}
+      - {{ toJson . }}
+      {{- end }}
+{{ include "chancery.recoveryConfig" . }}
 kubernetes:
-  stateful_set: {name: "{{ .Release.Namespace }}/{{ .Release.Name }}-server"}
-  bundle_config_maps: [{name: "{{ .Release.Namespace }}/{{ .Release.Name }}-bundle"}]
-  {{- if .Values.registrar.enabled }}
+  stateful_set: {name: "{{ .Release.Namespace }}/{{ $name }}-server"}
+  bundle_config_maps:
+    {{- range $namespaces }}
+    - name: {{ . }}/{{ $name }}-bundle
+    {{- end }}
+    {{- range .Values.server.extraBundleConfigMaps }}
+    - {{ omit . "create" | toJson }}
+    {{- end }}
+  {{- if or .Values.registrar.enabled .Values.server.extraRegistrars }}
   registrars:
+    {{- if .Values.registrar.enabled }}
     - name: {{ quote .Values.clusterName }}
       cluster_domain: {{ quote .Values.clusterDomain }}
       {{- with .Values.registrar.className }}
       class_name: {{ quote . }}
       {{- end }}
       watch_classless: {{ .Values.registrar.watchClassless }}
+      {{- $ignored := .Values.registrar.ignoreNamespaces }}
+      {{- range $namespaces }}{{ $ignored = printf "^%s$" . | append $ignored }}{{ end }}
       # The server expands variables, and reads $$ as $.
-      ignore_namespaces: {{ printf "^%s$" .Release.Namespace | append .Values.registrar.ignoreNamespaces | toJson | replace "$" "$$" }}
+      ignore_namespaces: {{ toJson $ignored | replace "$" "$$" }}
+    {{- end }}
+    {{- range .Values.server.extraRegistrars }}
+    - {{ toJson . | replace "$" "$$" }}
+    {{- end }}
   {{- end }}
+{{- with .Values.oidc }}
+{{- if .enabled }}
+{{- with .issuer }}
+issuance: {jwt_issuer: {{ quote . }}}
+{{- end }}
+oidc:
+  address: "0.0.0.0:8443"
+  {{- if .tlsSecret }}
+  serving_cert_file: {cert_file_path: /run/secrets/oidc/tls.crt, key_file_path: /run/secrets/oidc/tls.key}
+  {{- end }}
+{{- end }}
+{{- end }}
+{{- with .Values.federation }}
+{{- if .enabled }}
+federation:
+  bundle_endpoint:
+    address: "0.0.0.0:8444"
+    {{- if .tlsSecret }}
+    profile: https_web
+    serving_cert_file: {cert_file_path: /run/secrets/federation/tls.crt, key_file_path: /run/secrets/federation/tls.key}
+    {{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The ports in the servers' pods of the endpoints that are enabled, as a YAML map. */}}
+{{- define "chancery.endpoints" -}}
+{{- $settings := include "chancery.serverSettings" . | fromJson -}}
+{{- if .Values.oidc.enabled }}
+oidc: {{ include "chancery.port" $settings.oidc.address }}
+{{- end }}
+{{- if .Values.federation.enabled }}
+federation: {{ include "chancery.port" $settings.federation.bundle_endpoint.address }}
+{{- end }}
+{{- if .Values.admin.enabled }}
+admin: 8081
+{{- end }}
 {{- end }}
 
 {{/* agent.toml */}}
 {{- define "chancery.agentConfig" -}}
-{{ include "chancery.toml" (mergeOverwrite (include "chancery.agentDefaults" . | fromYaml) (deepCopy .Values.agent.config)) }}
+{{ include "chancery.toml" (include "chancery.agentSettings" . | fromJson) }}
+{{- end }}
+
+{{/* The keys of agent.toml, as JSON. */}}
+{{- define "chancery.agentSettings" -}}
+{{ mergeOverwrite (include "chancery.agentDefaults" . | fromYaml) (deepCopy .Values.agent.config) | toJson }}
 {{- end }}
 
 {{- define "chancery.agentDefaults" -}}
+{{- $values := .Values.agent -}}
+{{- $isIPv6 := dig "health" "address" "" .Values.server.config | hasPrefix "[" -}}
 trust_domain: {{ quote .Values.trustDomain }}
 servers: ["{{ include "chancery.members" . }}:8081"]
 trust_bundle_path: /run/bundle/bundle.crt
 data_dir: /var/lib/chancery-agent/data
-socket_path: /run/sockets/{{ .Values.agent.socketName }}
+socket_path: /run/sockets/{{ $values.socketName }}
+{{- if $values.adminSocketDir }}
+admin_socket_path: /run/admin/{{ $values.adminSocketName }}
+{{- end }}
+{{- with $values.authorizedDelegates }}
+authorized_delegates: {{ toJson . }}
+{{- end }}
+{{- range list "metrics" "health" }}
+{{ . }}: {address: "{{ $isIPv6 | ternary "[::]" "0.0.0.0" }}:8083"}
+{{- end }}
 node_attestor:
   k8s_psat: {cluster: {{ quote .Values.clusterName }}}
 workload_attestor:
   k8s:
-    source: {{ .Values.agent.podSource }}
-    enable_namespace_labels: {{ .Values.agent.namespaceLabels }}
+    source: {{ $values.podSource }}
+    enable_namespace_labels: {{ $values.namespaceLabels }}
+{{- end }}
+
+{{/* Helm reads all numbers as floats, and the configuration has only integers. */}}
+{{- define "chancery.toml" -}}
+{{- include "chancery.integers" . }}{{ toToml . }}
+{{- end }}
+
+{{- define "chancery.integers" -}}
+{{- range $key, $value := . }}
+{{- if and (kindIs "map" $) (kindIs "float64" $value) }}{{ $_ := set $ $key (int64 $value) }}
+{{- else if or (kindIs "map" $value) (kindIs "slice" $value) }}{{ include "chancery.integers" $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* One line for each setting in server.config that may not do what its author expects. */}}
+{{- define "chancery.warnings" -}}
+{{- $config := .Values.server.config }}
+{{- $replaced := "\nWARNING: server.config.%s replaces the chart's own list. To add to that list, use server.%s." }}
+{{- if dig "node_attestors" "k8s_psat" "clusters" nil $config | kindIs "slice" }}
+{{- printf $replaced "node_attestors.k8s_psat.clusters" "extraClusters" }}
+{{- end }}
+{{- if dig "kubernetes" "registrars" nil $config | kindIs "slice" }}
+{{- printf $replaced "kubernetes.registrars" "extraRegistrars" }}
+{{- end }}
+{{- if dig "kubernetes" "bundle_config_maps" nil $config | kindIs "slice" }}
+{{- printf $replaced "kubernetes.bundle_config_maps" "extraBundleConfigMaps" }}
+{{- end }}
+{{- if dig "cluster" "peers" nil $config | kindIs "slice" }}
+WARNING: server.config.cluster.peers replaces the chart's list of the first three pods.
+{{- end }}
+{{- if and (dig "oidc" "address" "" $config) (not .Values.oidc.enabled) }}
+WARNING: server.config.oidc.address has no Service of this chart. To get one, set oidc.enabled.
+{{- end }}
+{{- if and (dig "federation" "bundle_endpoint" "address" "" $config) (not .Values.federation.enabled) }}
+WARNING: server.config.federation.bundle_endpoint.address has no Service of this chart. To get one, set federation.enabled.
+{{- end }}
 {{- end }}

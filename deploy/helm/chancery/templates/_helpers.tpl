@@ -1,62 +1,78 @@
-{{/* Templates with a component take (list $ "server") or (list $ "agent"). */}}
+{{/* Templates with a component take (list $ COMPONENT), such as (list $ "server"). */}}
+
+{{/* The beginning of the names of all objects. */}}
+{{- define "chancery.fullname" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
+{{- define "chancery.agentNamespace" -}}
+{{ .Values.agent.namespace | default .Release.Namespace }}
+{{- end }}
+
+{{- define "chancery.namespace" -}}
+{{ has (last .) (list "agent" "csi-driver") | ternary (include "chancery.agentNamespace" (first .)) (first .).Release.Namespace }}
+{{- end }}
 
 {{- define "chancery.selector" -}}
-app.kubernetes.io/name: chancery
+app.kubernetes.io/name: {{ (first .).Values.nameOverride | default "chancery" | quote }}
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
 app.kubernetes.io/component: {{ last . }}
 {{- end }}
 
 {{- define "chancery.labels" -}}
-{{ include "chancery.selector" . }}
-app.kubernetes.io/version: {{ (first .).Chart.AppVersion | replace "+" "-" | quote }}
-app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
+{{- $root := first . -}}
+{{- $release := dict "app.kubernetes.io/version" ($root.Chart.AppVersion | replace "+" "-") "app.kubernetes.io/managed-by" $root.Release.Service -}}
+{{ merge (include "chancery.selector" . | fromYaml) $release $root.Values.commonLabels | toYaml }}
 {{- end }}
 
 {{/* Takes (list $ SUFFIX COMPONENT), or (list $ COMPONENT) if both are the same. */}}
 {{- define "chancery.metadata" -}}
+{{ include "chancery.metadataWith" (list . dict) }}
+{{- end }}
+
+{{/* Takes the list of chancery.metadata and a map with any of name, namespace, labels and annotations. The namespace "" is none. */}}
+{{- define "chancery.metadataWith" -}}
+{{- $of := first . }}
+{{- $more := last . }}
+{{- $root := first $of -}}
 metadata:
-  name: {{ (first .).Release.Name }}-{{ index . 1 }}
-  namespace: {{ (first .).Release.Namespace | quote }}
-  labels: {{- include "chancery.labels" . | nindent 4 }}
+  name: {{ $more.name | default (printf "%s-%s" (include "chancery.fullname" $root) (index $of 1)) | quote }}
+  {{- with dig "namespace" (include "chancery.namespace" $of) $more }}
+  namespace: {{ quote . }}
+  {{- end }}
+  {{- with merge (dict) ($more.annotations | default dict) $root.Values.commonAnnotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+  labels: {{- merge (include "chancery.labels" $of | fromYaml) ($more.labels | default dict) | toYaml | nindent 4 }}
 {{- end }}
 
 {{/* The DNS name of all servers, and the domain of each. */}}
 {{- define "chancery.members" -}}
-{{ .Release.Name }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{ include "chancery.fullname" . }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{/* Takes (list $ PROGRAM). */}}
-{{- define "chancery.container" -}}
-{{- $image := (first .).Values.image -}}
-image: {{ printf "%s/%s:%s" $image.registry (last .) ($image.tag | default (first .).Chart.AppVersion | replace "+" "-") | quote }}
-imagePullPolicy: {{ $image.pullPolicy }}
-terminationMessagePolicy: FallbackToLogsOnError
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
-  seccompProfile: {type: RuntimeDefault}
+{{/* Name of the Secret with the key cluster-secret. */}}
+{{- define "chancery.clusterSecret" -}}
+{{ .Values.server.existingSecret | default (printf "%s-%s" (include "chancery.fullname" .) (.Values.gitOps | ternary "cluster-secret" "server")) }}
 {{- end }}
 
-{{- define "chancery.pod" -}}
-{{- $values := get (first .).Values (last .) -}}
-serviceAccountName: {{ (first .).Release.Name }}-{{ last . }}
-enableServiceLinks: false
-imagePullSecrets: {{ toJson (first .).Values.image.pullSecrets }}
-nodeSelector: {{ toJson $values.nodeSelector }}
-tolerations: {{ toJson $values.tolerations }}
-priorityClassName: {{ quote $values.priorityClassName }}
+{{/* The values of a component. */}}
+{{- define "chancery.values" -}}
+{{ get (first .).Values (last . | replace "csi-driver" "csiDriver") | toJson }}
 {{- end }}
 
-{{/* Helm reads all numbers as floats, and the configuration has only integers. */}}
-{{- define "chancery.toml" -}}
-{{- include "chancery.integers" . }}{{ toToml . }}
+{{- define "chancery.serviceAccount" -}}
+{{ (include "chancery.values" . | fromJson).serviceAccount.name | default (printf "%s-%s" (include "chancery.fullname" (first .)) (last .)) }}
 {{- end }}
 
-{{- define "chancery.integers" -}}
-{{- range $key, $value := . }}
-{{- if and (kindIs "map" $) (kindIs "float64" $value) }}{{ $_ := set $ $key (int64 $value) }}
-{{- else if or (kindIs "map" $value) (kindIs "slice" $value) }}{{ include "chancery.integers" $value }}
+{{/* The port of an address such as 0.0.0.0:8443. */}}
+{{- define "chancery.port" -}}
+{{ splitList ":" . | last }}
 {{- end }}
-{{- end }}
+
+{{/* Takes (list $ SPEC). Adds the registrar's class to the spec of a custom resource that has none. */}}
+{{- define "chancery.withClass" -}}
+{{- $spec := deepCopy (last .) }}
+{{- with (first .).Values.registrar.className }}{{ $spec = merge $spec (dict "className" .) }}{{ end }}
+{{- toJson $spec }}
 {{- end }}

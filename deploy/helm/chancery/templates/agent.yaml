@@ -1,6 +1,13 @@
 {{- if .Values.agent.enabled }}
 {{- $agent := list . "agent" }}
 {{- $values := .Values.agent }}
+{{- $name := include "chancery.fullname" . }}
+{{- $settings := include "chancery.agentSettings" . | fromJson }}
+{{- $context := $values.podSecurityContext | default dict }}
+{{- $folders := dict "sockets" (dict "socket" $values.socketName "aliases" $values.socketAliases) }}
+{{- if $values.adminSocketDir }}
+{{- $_ := set $folders "admin" (dict "socket" $values.adminSocketName) }}
+{{- end }}
 apiVersion: v1
 kind: ConfigMap
 {{ include "chancery.metadata" $agent }}
@@ -11,19 +18,46 @@ apiVersion: apps/v1
 kind: DaemonSet
 {{ include "chancery.metadata" $agent }}
 spec:
+  updateStrategy: {{ toJson $values.updateStrategy }}
   selector:
     matchLabels: {{- include "chancery.selector" $agent | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "chancery.labels" $agent | nindent 8 }}
-      annotations: {{ merge (dict "checksum/config" (include "chancery.agentConfig" . | sha256sum)) $values.podAnnotations | toJson }}
+    {{- $annotations := dict "checksum/config" (include "chancery.agentConfig" . | sha256sum) "kubectl.kubernetes.io/default-container" "agent" }}
+    {{- include "chancery.podMetadata" (list . $annotations "agent") | nindent 4 }}
     spec:
       {{- include "chancery.pod" $agent | nindent 6 }}
       affinity: {{ toJson $values.affinity }}
       # The agent reads the cgroups of the processes that call it.
       hostPID: true
-      # The kubelet creates the socket's folder for root. The agent has no capabilities.
-      securityContext: {runAsUser: 0, runAsGroup: 0}
+      securityContext: {{ toJson $context }}
+      initContainers:
+        {{- if $values.prepareSocketDir }}
+        {{- range $volume := list "sockets" "admin" }}
+        {{- with get $folders $volume }}
+        - name: prepare-{{ $volume }}
+          {{- include "chancery.image" (list $ "chancery-agent") | nindent 10 }}
+          args:
+            - prepare-socket-dir
+            - -socketPath=/run/{{ $volume }}/{{ .socket }}
+            - -owner={{ dig "runAsUser" (dig "runAsUser" 65532 $context) ($values.securityContext | default dict) | int64 }}
+            {{- range .aliases }}
+            - -alias={{ . }}
+            {{- end }}
+          securityContext:
+            runAsUser: 0
+            runAsNonRoot: false
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL], add: [CHOWN]}
+            seccompProfile: {type: RuntimeDefault}
+          resources: {{ toJson $values.resources }}
+          volumeMounts: [{name: {{ $volume }}, mountPath: /run/{{ $volume }}}]
+        {{- end }}
+        {{- end }}
+        {{- end }}
+        {{- range $values.initContainers }}
+        - {{ toJson . }}
+        {{- end }}
       containers:
         - name: agent
           {{- include "chancery.container" (list . "chancery-agent") | nindent 10 }}
@@ -36,9 +70,17 @@ spec:
             {{- range $values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
+          ports:
+            - {name: metrics, containerPort: {{ include "chancery.port" $settings.metrics.address }}}
           # No liveness probe: a restart during an outage of the servers would drop valid SVIDs.
           readinessProbe:
+            {{- if regexMatch `^(127\.|\[::1\])` $settings.health.address }}
+            # The kubelet cannot reach a loopback address. The agent attests each call of this command.
             exec: {command: [chancery-agent, healthcheck]}
+            {{- else }}
+            httpGet: {path: {{ $settings.health.ready_path | default "/ready" | quote }}, port: {{ include "chancery.port" $settings.health.address }}}
+            {{- end }}
+            periodSeconds: 5
             timeoutSeconds: 6
           resources: {{ toJson $values.resources }}
           volumeMounts:
@@ -46,14 +88,22 @@ spec:
             - {name: bundle, mountPath: /run/bundle, readOnly: true}
             - {name: token, mountPath: /var/run/secrets/tokens, readOnly: true}
             - {name: state, mountPath: /var/lib/chancery-agent}
-            - {name: sockets, mountPath: /run/sockets}
+            {{- range $volume, $_ := $folders }}
+            - {name: {{ $volume }}, mountPath: /run/{{ $volume }}}
+            {{- end }}
+            {{- range $values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+        {{- range $values.extraContainers }}
+        - {{ toJson . }}
+        {{- end }}
       volumes:
         - name: config
-          configMap: {name: {{ .Release.Name }}-agent}
+          configMap: {name: {{ $name }}-agent}
         # With `items`, the pod starts only when the servers have published the bundle.
         - name: bundle
           configMap:
-            name: {{ .Release.Name }}-bundle
+            name: {{ $name }}-bundle
             items: [{key: bundle.crt, path: bundle.crt}]
         - name: token
           projected:
@@ -63,4 +113,11 @@ spec:
           emptyDir: {medium: Memory, sizeLimit: 16Mi}
         - name: sockets
           hostPath: {path: {{ quote $values.socketDir }}, type: DirectoryOrCreate}
+        {{- with $values.adminSocketDir }}
+        - name: admin
+          hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}
+        {{- end }}
+        {{- range $values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
 {{- end }}

@@ -3,25 +3,34 @@
 {{- if $values.prometheusOperator }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
-{{ include "chancery.metadata" $server }}
-    {{- with $values.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+{{ include "chancery.metadataWith" (list $server (pick $values "labels")) }}
 spec:
   selector:
     matchLabels: {{- include "chancery.selector" $server | nindent 6 }}
   podMetricsEndpoints: [{port: http}]
+{{- if .Values.agent.enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+{{ include "chancery.metadataWith" (list (list . "agent") (pick $values "labels")) }}
+spec:
+  selector:
+    matchLabels: {{- include "chancery.selector" (list . "agent") | nindent 6 }}
+  podMetricsEndpoints:
+    - port: metrics
+      relabelings: [{action: replace, sourceLabels: [__meta_kubernetes_pod_node_name], targetLabel: node}]
+{{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-{{ include "chancery.metadata" $server }}
-    {{- with $values.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+{{ include "chancery.metadataWith" (list $server (pick $values "labels")) }}
 spec: {{- .Files.Get "files/alerts.yaml" | replace "runbook_url: docs" (print "runbook_url: " $values.docsUrl) | nindent 2 }}
 {{- end }}
 {{- if $values.grafanaDashboard }}
 ---
 apiVersion: v1
 kind: ConfigMap
-{{ include "chancery.metadata" (list . "dashboard" "server") }}
-    grafana_dashboard: "1"
+{{ include "chancery.metadataWith" (list (list . "dashboard" "server") (dict "labels" (dict "grafana_dashboard" "1"))) }}
 data:
   chancery.json: | {{- .Files.Get "files/dashboard.json" | nindent 4 }}
 {{- end }}

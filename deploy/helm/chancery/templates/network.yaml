@@ -14,8 +14,7 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-{{ include "chancery.metadata" $server }}
-  annotations: {{ toJson .Values.server.service.annotations }}
+{{ include "chancery.metadataWith" (list $server (pick .Values.server.service "annotations")) }}
 spec:
   type: {{ .Values.server.service.type }}
   selector: {{- include "chancery.selector" $server | nindent 4 }}
@@ -33,8 +32,12 @@ spec:
   ingress:
     - ports: [{port: 8081}]
       from:
-        - podSelector:
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: {{ include "chancery.agentNamespace" . | quote }}}
+          podSelector:
             matchLabels: {{- include "chancery.selector" $agent | nindent 14 }}
+        - podSelector:
+            matchLabels: {{- include "chancery.selector" (list . "test") | nindent 14 }}
     - ports: [{port: 8082}]
       from:
         - podSelector:
@@ -42,6 +45,12 @@ spec:
     {{- with .Values.networkPolicy.metricsFrom }}
     - ports: [{port: 8083}]
       from: {{ toJson . }}
+    {{- end }}
+    {{- range $endpoint, $port := include "chancery.endpoints" . | fromYaml }}
+    - ports: [{port: {{ $port }}}]
+      {{- with (get $.Values $endpoint).from }}
+      from: {{ toJson . }}
+      {{- end }}
     {{- end }}
     {{- range .Values.networkPolicy.extraIngress }}
     - {{ toJson . }}
@@ -54,4 +63,9 @@ spec:
   podSelector:
     matchLabels: {{- include "chancery.selector" $agent | nindent 6 }}
   policyTypes: [Ingress]
+  {{- with .Values.networkPolicy.metricsFrom }}
+  ingress:
+    - ports: [{port: metrics}]
+      from: {{ toJson . }}
+  {{- end }}
 {{- end }}

@@ -1,24 +1,37 @@
-{{- $prefix := printf "%s:%s" .Release.Namespace .Release.Name }}
-{{- range list "server" "agent" }}
+{{- $name := include "chancery.fullname" . }}
+{{- $prefix := printf "%s:%s" .Release.Namespace $name }}
+{{- range $component := .Values.csiDriver.enabled | ternary (list "csi-driver") list | concat (list "server" "agent") }}
+{{- $of := list $ $component }}
+{{- $account := (include "chancery.values" $of | fromJson).serviceAccount }}
+{{- $subject := dict "kind" "ServiceAccount" "name" (include "chancery.serviceAccount" $of) "namespace" (include "chancery.namespace" $of) }}
+{{- if $account.create }}
 ---
 apiVersion: v1
 kind: ServiceAccount
-{{ include "chancery.metadata" (list $ .) }}
+{{ include "chancery.metadataWith" (list $of (pick $account "name" "annotations")) }}
+{{- end }}
+{{- if ne $component "csi-driver" }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
-metadata:
-  name: {{ $prefix }}-{{ . }}
-  labels: {{- include "chancery.labels" (list $ .) | nindent 4 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "{{ $prefix }}-{{ . }}"}
-subjects: [{kind: ServiceAccount, name: {{ $.Release.Name }}-{{ . }}, namespace: {{ quote $.Release.Namespace }}}]
+{{ include "chancery.metadataWith" (list $of (dict "name" (print $prefix "-" $component) "namespace" "")) }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "{{ $prefix }}-{{ $component }}"}
+subjects: [{{ toJson $subject }}]
+{{- end }}
+{{- if and $.Values.openshift (ne $component "server") }}
+---
+# Allows host paths and the host's processes.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+{{ include "chancery.metadata" (list $ (print $component "-scc") $component) }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:openshift:scc:privileged"}
+subjects: [{{ toJson $subject }}]
+{{- end }}
 {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
-metadata:
-  name: {{ $prefix }}-server
-  labels: {{- include "chancery.labels" (list . "server") | nindent 4 }}
+{{ include "chancery.metadataWith" (list (list . "server") (dict "name" (print $prefix "-server") "namespace" "")) }}
 rules:
   # Node attestation.
   - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
@@ -33,13 +46,12 @@ rules:
   - apiGroups: [spire.spiffe.io]
     resources: [clusterspiffeids/status, clusterstaticentries/status, clusterfederatedtrustdomains/status]
     verbs: [patch]
+  - {apiGroups: [""], resources: [events], verbs: [create]}
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
-metadata:
-  name: {{ $prefix }}-agent
-  labels: {{- include "chancery.labels" (list . "agent") | nindent 4 }}
+{{ include "chancery.metadataWith" (list (list . "agent") (dict "name" (print $prefix "-agent") "namespace" "")) }}
 rules:
   {{- if eq .Values.agent.podSource "kubelet" }}
   # Not nodes/proxy, which also allows running commands in every container.
@@ -55,11 +67,11 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 {{ include "chancery.metadata" (list . "server") }}
 rules:
-  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ .Release.Name }}-bundle], verbs: [patch]}
-  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ .Release.Name }}-server], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-bundle], verbs: [patch]}
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}-server], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 {{ include "chancery.metadata" (list . "server") }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ .Release.Name }}-server}
-subjects: [{kind: ServiceAccount, name: {{ .Release.Name }}-server, namespace: {{ quote .Release.Namespace }}}]
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-server}
+subjects: [{kind: ServiceAccount, name: {{ include "chancery.serviceAccount" (list . "server") | quote }}, namespace: {{ quote .Release.Namespace }}}]

@@ -1,28 +1,31 @@
 {{- $server := list . "server" }}
 {{- $values := .Values.server }}
-{{- $name := printf "%s-server" .Release.Name }}
+{{- $name := printf "%s-server" (include "chancery.fullname" .) }}
 {{- $running := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
 {{- if le (mul 2 $values.replicas) (int64 $running) }}
 {{- fail "server.replicas: the remaining servers would be no majority; scale down by two at a time" }}
 {{- end }}
-{{- if not $values.existingSecret }}
+{{- $certificates := dict }}
+{{- range $endpoint := list "oidc" "federation" }}
+{{- with get $.Values $endpoint }}{{ if and .enabled .tlsSecret }}{{ $_ := set $certificates $endpoint .tlsSecret }}{{ end }}{{ end }}
+{{- end }}
+{{- if not (or $values.existingSecret .Values.gitOps) }}
 apiVersion: v1
 kind: Secret
 {{ include "chancery.metadata" $server }}
 data:
   cluster-secret: {{ dig "data" "cluster-secret" (randAlphaNum 43 | b64enc) (lookup "v1" "Secret" .Release.Namespace $name) }}
 {{- end }}
+{{- /* Pods of chart 0.2.0 mount this ConfigMap. It stays unchanged until a rollout has replaced pod 0, which is the last. */}}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace $name }}
+{{- if not (lookup "v1" "Pod" $.Release.Namespace (print $name "-0") | dig "metadata" "annotations" "chancery.toml" "") }}
 ---
 apiVersion: v1
 kind: ConfigMap
 {{ include "chancery.metadata" $server }}
-data:
-  chancery.toml: | {{- include "chancery.serverConfig" . | nindent 4 }}
----
-# The leader writes the trust bundle into it.
-apiVersion: v1
-kind: ConfigMap
-{{ include "chancery.metadata" (list . "bundle" "server") }}
+data: {{ toJson .data }}
+{{- end }}
+{{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -32,29 +35,29 @@ spec:
   selector:
     matchLabels: {{- include "chancery.selector" $server | nindent 6 }}
 ---
+{{- include "chancery.warnings" . | replace "\n" "\n# " }}
 apiVersion: apps/v1
 kind: StatefulSet
 {{ include "chancery.metadata" $server }}
 spec:
   replicas: {{ $values.replicas }}
-  serviceName: {{ .Release.Name }}-members
+  serviceName: {{ include "chancery.fullname" . }}-members
   # No server is ready before a majority runs. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
-  updateStrategy: {type: RollingUpdate}
+  updateStrategy: {{ toJson $values.updateStrategy }}
   selector:
     matchLabels: {{- include "chancery.selector" $server | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "chancery.labels" $server | nindent 8 }}
-      annotations: {{ merge (dict "checksum/config" (include "chancery.serverConfig" . | sha256sum)) $values.podAnnotations | toJson }}
+    {{- include "chancery.podMetadata" (list . (include "chancery.configAnnotation" . | fromYaml) "server") | nindent 4 }}
     spec:
       {{- include "chancery.pod" $server | nindent 6 }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
+      securityContext: {{ include "chancery.serverPodSecurityContext" . }}
+      {{- with $values.topologySpreadConstraints }}
+      topologySpreadConstraints:
+        {{- range . }}
+        - {{ merge (deepCopy .) (.labelSelector | empty | ternary (dict "labelSelector" (dict "matchLabels" (include "chancery.selector" $server | fromYaml))) dict) | toJson }}
+        {{- end }}
+      {{- end }}
       {{- if $values.affinity }}
       affinity: {{ toJson $values.affinity }}
       {{- else }}
@@ -88,6 +91,9 @@ spec:
             - {name: agents, containerPort: 8081}
             - {name: peers, containerPort: 8082}
             - {name: http, containerPort: 8083}
+            {{- range $endpoint, $port := omit (include "chancery.endpoints" . | fromYaml) "admin" }}
+            - {name: {{ $endpoint }}, containerPort: {{ $port }}}
+            {{- end }}
           # A rollout continues when the new pod accepts writes. A restart would not bring a
           # quorum back, so the pod may wait for one for a day.
           startupProbe:
@@ -110,21 +116,30 @@ spec:
             - {name: config, mountPath: /etc/chancery, readOnly: true}
             - {name: secrets, mountPath: /run/secrets/chancery, readOnly: true}
             - {name: admin-socket, mountPath: /run/chancery}
+            {{- range $endpoint, $_ := $certificates }}
+            - {name: {{ $endpoint }}-certificate, mountPath: /run/secrets/{{ $endpoint }}, readOnly: true}
+            {{- end }}
             {{- range $values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
+        {{- range $values.extraContainers }}
+        - {{ toJson . }}
+        {{- end }}
       volumes:
-        - name: config
-          configMap: {name: {{ $name }}}
+        - {{ include "chancery.configVolume" . }}
         - name: secrets
           projected:
             defaultMode: 0440
             sources:
-              {{- range list ($values.existingSecret | default $name) $values.keys.existingSecret | compact | uniq }}
+              {{- range list (include "chancery.clusterSecret" .) $values.keys.existingSecret | compact | uniq }}
               - secret: {name: {{ quote . }}}
               {{- end }}
         - name: admin-socket
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        {{- range $endpoint, $secret := $certificates }}
+        - name: {{ $endpoint }}-certificate
+          secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
+        {{- end }}
         {{- range $values.extraVolumes }}
         - {{ toJson . }}
         {{- end }}

@@ -1,0 +1,54 @@
+{{/* Takes (list $ PROGRAM). */}}
+{{- define "chancery.image" -}}
+{{- $image := (first .).Values.image -}}
+{{- $tag := $image.tag | default (first .).Chart.AppVersion | replace "+" "-" -}}
+{{- $digest := eq (last .) "chancery" | ternary $image.digests.server $image.digests.agent -}}
+image: {{ list (printf "%s/%s:%s" $image.registry (last .) $tag) $digest | compact | join "@" | quote }}
+imagePullPolicy: {{ $image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+{{- end }}
+
+{{/* Takes (list $ PROGRAM). */}}
+{{- define "chancery.container" -}}
+{{ include "chancery.image" . }}
+securityContext: {{ (get (first .).Values (eq (last .) "chancery" | ternary "server" "agent")).securityContext | default dict | toJson }}
+{{- end }}
+
+{{/* Takes (list $ ANNOTATIONS COMPONENT). */}}
+{{- define "chancery.podMetadata" -}}
+{{- $values := include "chancery.values" . | fromJson -}}
+metadata:
+  labels: {{- merge (include "chancery.labels" . | fromYaml) $values.podLabels | toYaml | nindent 4 }}
+  annotations: {{- merge (index . 1) $values.podAnnotations (first .).Values.commonAnnotations | toYaml | nindent 4 }}
+{{- end }}
+
+{{- define "chancery.pod" -}}
+serviceAccountName: {{ include "chancery.serviceAccount" . | quote }}
+{{ include "chancery.placement" . }}
+{{- end }}
+
+{{- define "chancery.placement" -}}
+{{- $values := include "chancery.values" . | fromJson -}}
+enableServiceLinks: false
+imagePullSecrets: {{ toJson (first .).Values.image.pullSecrets }}
+nodeSelector: {{ toJson $values.nodeSelector }}
+tolerations: {{ toJson $values.tolerations }}
+priorityClassName: {{ quote $values.priorityClassName }}
+{{- end }}
+
+{{/* OpenShift chooses the user and the groups. */}}
+{{- define "chancery.serverPodSecurityContext" -}}
+{{- $context := .Values.server.podSecurityContext | default dict -}}
+{{ .Values.openshift | ternary (omit $context "runAsUser" "runAsGroup" "fsGroup") $context | toJson }}
+{{- end }}
+
+{{/* For pods that run one command of the server's image. */}}
+{{- define "chancery.jobPod" -}}
+{{ include "chancery.placement" (list . "server") }}
+securityContext: {{ include "chancery.serverPodSecurityContext" . }}
+{{- end }}
+
+{{/* The labels of such a pod. It would never finish with Istio's sidecar. */}}
+{{- define "chancery.jobLabels" -}}
+{{ merge (include "chancery.labels" . | fromYaml) (dict "sidecar.istio.io/inject" "false") | toYaml }}
+{{- end }}

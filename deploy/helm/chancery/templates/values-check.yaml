@@ -1,0 +1,22 @@
+{{- /* Helm renders templates in reverse alphabetical order, so these errors come first. */}}
+{{- if not (hasKey .Values "csiDriver") }}
+{{- fail "--reuse-values hides the defaults of this chart's new values; use --reset-then-reuse-values" }}
+{{- end }}
+{{- $settings := include "chancery.serverSettings" . | fromJson }}
+{{- if and .Values.agent.createNamespace (eq (include "chancery.agentNamespace" .) .Release.Namespace) }}
+{{- fail "agent.createNamespace needs an agent.namespace that is not the namespace of the release" }}
+{{- end }}
+{{- if and .Values.agent.authorizedDelegates (not (include "chancery.agentSettings" . | fromJson).admin_socket_path) }}
+{{- fail "agent.authorizedDelegates needs agent.adminSocketDir" }}
+{{- end }}
+{{- if .Values.oidc.enabled }}
+{{- $_ := required "oidc.issuer is required, for example https://oidc.example.org" (dig "issuance" "jwt_issuer" "" $settings) }}
+{{- if not (or $settings.oidc.serving_cert_file $settings.oidc.acme) }}
+{{- fail "oidc.enabled needs a certificate: set oidc.tlsSecret or server.config.oidc.acme" }}
+{{- end }}
+{{- end }}
+{{- range $endpoint := list "oidc" "federation" "admin" }}
+{{- with get $.Values $endpoint }}
+{{- if and .ingress.enabled (not .enabled) }}{{ fail (printf "%s.ingress.enabled needs %s.enabled" $endpoint $endpoint) }}{{ end }}
+{{- end }}
+{{- end }}
