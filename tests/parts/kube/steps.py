@@ -8,13 +8,19 @@ import signal
 import sys
 import time
 from datetime import datetime
-from pathlib import Path
 
 from attestation import bad_tokens, selectors
 from cluster import CHART, DIR, SERVERS, Api, Json, add_volumes, agent, agent_folder, apply, chancery, documented, entries, failure, get, helm
 from cluster import kubectl, logged, pod_token, process, run, until, until_serving
 from delegation import broker, secret_store
+from from_spire import from_spire
+from invalid_resources import node_registered_again, template_typo
+from load_job import load_job
+from platforms import platform
+from recovery import all_volumes_lost, scheduled_backups, two_volumes_lost
+from rendering import chart, extra_lists, refused_values, same_rendering, usual_values
 from static_pods import static_pod
+from upgrades import config_typo, released_chart
 
 WEB = "spiffe://example.org/ns/default/sa/default"
 # Connects to itself by mutual TLS twice a second, which fails without a valid SVID.
@@ -53,21 +59,12 @@ def check_workload() -> None:
     assert get("pod web")["status"]["containerStatuses"][0]["restartCount"] == 0
 
 
-def chart() -> None:
-    monitoring = "trustDomain=example.org,monitoring.prometheusOperator=true,monitoring.grafanaDashboard=true"
-    run("helm", "lint", "--strict", CHART, "--set", monitoring)
-    assert "trustDomain is required" in failure(lambda: run("helm", "template", CHART))
-    assert "replicas" in failure(lambda: run("helm", "template", CHART, "--set", "trustDomain=a,server.replicas=2"))
-    panels = json.loads(Path(CHART, "files/dashboard.json").read_text())["panels"]
-    queries = [{"record": f"panel{panel['id']}", "expr": panel["targets"][0]["expr"].replace("$__rate_interval", "1m")} for panel in panels]
-    (DIR / "panels.yaml").write_text(json.dumps({"groups": [{"name": "panels", "rules": queries}]}))
-    run("promtool", "check", "rules", f"{CHART}/files/alerts.yaml", DIR / "panels.yaml")
-
-
 def install() -> None:
     add_volumes("first", 3)
-    helm({"trustDomain": "example.org", "image": {"tag": "0.0.1"}})
+    helm({"trustDomain": "example.org"})
     members(3)
+    run("helm", "test", "chancery", "-n", "chancery")
+    until("deletion of the test's entries", lambda: not entries())
     assert f"/spire/agent/k8s_psat/default/{get('node node1')['metadata']['uid']}" in chancery("agent list")
 
 
@@ -84,13 +81,32 @@ def first_pod() -> None:
     until("status", lambda: get("clusterspiffeid web").get("status", {}).get("stats", {}).get("entriesToSet") == 1)
 
 
+def idle_agent() -> None:
+    """The kubelet's probes must not make the agent attest a caller, which would list the node's pods."""
+
+    def count(metrics: str, series: str) -> float:
+        return sum(float(line.split()[-1]) for line in metrics.splitlines() if re.match(series, line))
+
+    pod = get("-n chancery pods -l app.kubernetes.io/component=agent")["items"][0]
+
+    def probes() -> float:
+        return count(kubectl("get --raw /api/v1/nodes/node1/proxy/metrics/probes"), f"prober_probe_total.*{pod['metadata']['uid']}")
+
+    def attestations() -> float:
+        return count(run("curl", "-fsS", f"http://{pod['status']['podIP']}:8083/metrics"), "chancery_agent_workload_attestations_total")
+
+    before, probed = attestations(), probes()
+    until("three probes", lambda: probes() >= probed + 3)
+    assert attestations() == before > 0
+
+
 def custom_resources() -> None:
     spec = {"spiffeID": "spiffe://example.org/vm", "parentID": "spiffe://example.org/host", "selectors": ["unix:uid:7"], "federatesWith": ["b.test"]}
     apply("ClusterStaticEntry", "vm", spec=spec)
     until("error", lambda: "no bundle of b.test" in kubectl("get clusterstaticentry vm"))
     partner = {"trustDomain": "b.test", "bundleEndpointURL": "https://127.0.0.1:1/", "bundleEndpointProfile": {"type": "https_web"}}
     apply("ClusterFederatedTrustDomain", "b", spec=partner | {"trustDomainBundle": chancery("bundle show -format spiffe")})
-    until("status", lambda: get("clusterstaticentry vm")["status"] == {"rendered": True, "masked": False, "set": True})
+    until("status", lambda: get("clusterstaticentry vm")["status"].items() >= {"rendered": True, "masked": False, "set": True}.items())
     assert "b.test" in chancery("federation list -status")
     kubectl("delete clusterstaticentry/vm clusterfederatedtrustdomain/b")
     until("deletion", lambda: len(entries()) == 1 and "b.test" not in chancery("federation list -status"))
@@ -105,12 +121,13 @@ def leader_deleted() -> None:
 def rollout() -> None:
     """To a newer chart and image, whose agent asks the kubelet with its token."""
     before = ids()
+    tag = get("-n chancery pod chancery-server-0")["spec"]["containers"][0]["image"].rpartition(":")[2]
     for image in ("localhost/chancery", "localhost/chancery-agent"):
-        run("ctr", "-a", DIR / "containerd.sock", "-n", "k8s.io", "images", "tag", "--force", f"{image}:0.0.1", f"{image}:99.0.0")
+        run("ctr", "-a", DIR / "containerd.sock", "-n", "k8s.io", "images", "tag", "--force", f"{image}:{tag}", f"{image}:99.0.0")
     run("helm", "package", CHART, "--version", "99.0.0", "--app-version", "99.0.0", "--destination", DIR)
     watch = "kubectl -n chancery get statefulset chancery-server --watch -o jsonpath={.status.availableReplicas}"
     with process(DIR / "ready-replicas", *watch.split()) as log:
-        helm({"image": {"tag": ""}, "agent": {"podSource": "kubelet"}}, DIR / "chancery-99.0.0.tgz")
+        helm({"agent": {"podSource": "kubelet"}}, DIR / "chancery-99.0.0.tgz")
         assert ids() == before
     assert set(log.read_text()) == {"2", "3"}, log.read_text()
     assert all(pod["spec"]["containers"][0]["image"].endswith(":99.0.0") for pod in get("-n chancery pods")["items"])
@@ -227,15 +244,17 @@ def hsm() -> None:
     with process(folder / "log", "p11-kit", "server", "--foreground", "--name", socket, "--provider", module, "pkcs11:token=chancery"):
         until("socket", socket.exists)
         os.chown(socket, 65532, 65532)
-        values = documented("kubernetes.md", 2).replace("path: /run/p11-kit", f"path: {socket.parent}")
-        flags = "trustDomain=hsm.test,image.tag=0.0.1,agent.enabled=false,registrar.enabled=false"
+        values = documented("kubernetes/production.md").replace("path: /run/p11-kit", f"path: {socket.parent}")
+        flags = "trustDomain=hsm.test,agent.enabled=false,registrar.enabled=false"
         run("helm", "install", "hsm", CHART, "-n", "hsm", "--wait", "--set", flags, "-f", "-", stdin=values)
         assert chancery("bundle show", "hsm").count("BEGIN CERTIFICATE") == 1
         run("helm", "uninstall", "hsm", "-n", "hsm", "--wait")
 
 
-STEPS = [chart, install, first_pod, custom_resources, leader_deleted, rollout, volume_lost, wrong_pod, scaling]
-STEPS += [bad_tokens, selectors, static_pod, secret_store, broker, api_server_down, pod_deleted, all_stopped, hsm, thousand_pods]
+STEPS = [chart, refused_values, same_rendering, install, extra_lists, usual_values, first_pod, idle_agent, custom_resources, template_typo]
+STEPS += [node_registered_again, config_typo, load_job, leader_deleted, rollout, volume_lost, wrong_pod, scaling]
+STEPS += [bad_tokens, selectors, static_pod, secret_store, broker, api_server_down, pod_deleted, all_stopped]
+STEPS += [scheduled_backups, two_volumes_lost, all_volumes_lost, hsm, released_chart, platform, from_spire, thousand_pods]
 
 
 def main() -> None:
