@@ -5,7 +5,7 @@ import re
 import socket
 from pathlib import Path
 
-from cluster import DIR, Json, add_volumes, apply, failure, get, kubectl, run, until
+from cluster import DIR, Json, apply, failure, get, kubectl, run, until
 from release import CSI_DRIVER, Release, examples, release
 
 USER = 1000680000
@@ -97,6 +97,6 @@ def endpoints(servers: Release) -> None:
 def replace_volume(servers: Release) -> None:
     """A new member needs the cluster secret that the others have."""
     before = servers.members()
-    add_volumes(f"platform-{min(before)}", 1)
+    servers.add_volumes(1)
     servers.kubectl("delete pvc/data-chancery-server-1 pod/chancery-server-1")
     until("new member", lambda: len(now := servers.members()) == 3 and len(now & before) == 2)

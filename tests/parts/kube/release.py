@@ -17,6 +17,9 @@ CSI_DRIVER = {"image": "localhost/spiffe-csi-driver:1", "registrarImage": "local
 class Release:
     namespace: str
 
+    def add_volumes(self, count: int) -> None:
+        add_volumes(f"{self.namespace}-{uuid.uuid4().hex[:6]}", count)
+
     def helm(self, values: Json, flags: str = "--wait", chart: str | Path = CHART) -> str:
         words = f"upgrade --install chancery {chart} -n {self.namespace} --reset-then-reuse-values --timeout 8m -f - {flags}"
         return run("helm", *words.split(), stdin=json.dumps(values))
@@ -45,8 +48,9 @@ class Release:
 def release(namespace: str) -> Iterator[Release]:
     """Creates the namespace and three volumes. After a failure the release stays, for its logs."""
     apply("Namespace", namespace)
-    add_volumes(f"{namespace}-{uuid.uuid4().hex[:6]}", 3)
-    yield Release(namespace)
+    servers = Release(namespace)
+    servers.add_volumes(3)
+    yield servers
     run("helm", "uninstall", "chancery", "-n", namespace, "--wait")
     kubectl(f"delete namespace {namespace} --wait=false")
 

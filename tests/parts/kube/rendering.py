@@ -2,7 +2,6 @@
 
 import json
 import re
-import subprocess
 import tomllib
 from pathlib import Path
 
@@ -12,7 +11,7 @@ DIGEST = "sha256:" + "ab" * 32
 
 
 def render(values: Json) -> str:
-    return run("helm", "template", "chancery", CHART, "-n", "default", "-f", "-", stdin=json.dumps({"trustDomain": "example.org"} | values))
+    return run("helm", *f"template chancery {CHART} -n default --skip-tests -f -".split(), stdin=json.dumps({"trustDomain": "example.org"} | values))
 
 
 def objects(values: Json) -> dict[str, Json]:
@@ -67,7 +66,7 @@ def extra_lists() -> None:
     assert [table["name"] for table in config["kubernetes"]["bundle_config_maps"]] == ["default/chancery-bundle", *(m["name"] for m in maps)]
     assert {"ConfigMap/roots", "Role/default:chancery-server:theirs"} <= found.keys() and "ConfigMap/theirs" not in found
     (DIR / "extra.toml").write_text(text)
-    subprocess.run(["env", "POD_NAME=chancery-server-0", "chancery", "k8s", "validate", "-config", DIR / "extra.toml"], check=True)
+    run("env", "POD_NAME=chancery-server-0", "chancery", "k8s", "validate", "-config", DIR / "extra.toml")
     assert "WARNING" not in render(values)
 
     replaced = {"node_attestors": {"k8s_psat": {"clusters": [cluster]}}, "kubernetes": {"registrars": [], "bundle_config_maps": maps[:1]}}
@@ -102,7 +101,6 @@ def usual_values() -> None:
             "oidc": {"enabled": True, "issuer": "https://oidc.test/path", "tlsSecret": "oidc", "ingress": {"enabled": True}},
             "federation": {"enabled": True, "ingress": ingress},
             "admin": {"enabled": True, "ingress": ingress, "service": {"type": "LoadBalancer", "annotations": {"internal": "true"}}},
-            "registrar": {"enabled": False},
             "extraObjects": [extra, "{apiVersion: v1, kind: ConfigMap, metadata: {name: {{ .Release.Name }}-template}}"],
         }
     )
