@@ -107,13 +107,13 @@ def check_new_pod() -> None:
 def output(name: str) -> str:
     """What a workload has printed. Every line must report success."""
     log = kubectl(f"-n shop logs web -c {name}")
-    assert not (failed := re.findall("^(?!ok ).+", log, re.M)), (name, failed[:5])
+    assert not (failed := re.findall("^(?!ok ).+", log, re.MULTILINE)), (name, failed[:5])
     return log
 
 
 def states(name: str) -> list[tuple[str, str]]:
     """The serial number of the SVID and the number of roots, after each handshake."""
-    return re.findall(rf"^ok {ID} (\w+) (\d+)", output(name), re.M)
+    return re.findall(rf"^ok {ID} (\w+) (\d+)", output(name), re.MULTILINE)
 
 
 def serials(name: str) -> set[str]:

@@ -58,4 +58,4 @@ def release(namespace: str) -> Iterator[Release]:
 def examples(page: str, language: str, heading: str = "") -> list[str]:
     """The code blocks of a page of the docs, from a heading on."""
     text = Path("docs", page).read_text()
-    return re.findall(rf"^```{language}\n(.*?)^```", text[text.index(heading) :], re.S | re.M)
+    return re.findall(rf"^```{language}\n(.*?)^```", text[text.index(heading) :], re.DOTALL | re.MULTILINE)

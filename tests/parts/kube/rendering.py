@@ -16,7 +16,7 @@ def render(values: Json) -> str:
 
 def objects(values: Json) -> dict[str, Json]:
     """The objects as the API server would store them, by KIND/NAME. It refuses unknown fields."""
-    words = "kubectl create --dry-run=server --validate=strict -o jsonpath-as-json={} -f -".split()
+    words = ["kubectl", "create", "--dry-run=server", "--validate=strict", "-o", "jsonpath-as-json={}", "-f", "-"]
     lists = run(*words, stdin=render(values)).replace("]\n[", ",")
     return {f"{found['kind']}/{found['metadata']['name']}": found for found in json.loads(lists)}
 

@@ -32,7 +32,7 @@ spec:
       initContainers:
         - name: folder
           image: localhost/busybox:1
-          command: [sh, -ec, "cd /sockets; ln -sf spire-agent.sock api.sock; ln -sf spire-agent.sock socket; chown -R 1000:1000 ."]
+          command: [sh, -ec, "cd /sockets; busybox rm -f spire-agent.sock; ln -sf spire-agent.sock api.sock; ln -sf spire-agent.sock socket; chown -R 1000:1000 ."]
           volumeMounts: [{name: sockets, mountPath: /sockets}]
       containers:
         - name: spire-agent
