@@ -680,3 +680,140 @@ groups:
           summary: "An external plugin does not run, or refuses its new configuration."
           description: "Read the plugin's lines in the log. It is restarted automatically."
           runbook_url: docs/plugins.md#failures
+  - name: chancery-agent
+    rules:
+      - alert: ChanceryAgentEntriesOld
+        expr: time() - (chancery_agent_last_sync_timestamp_seconds > 0) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: An agent has not confirmed its registration entries for ten minutes.
+          runbook_url: docs/agent.md#outages
+      - alert: ChanceryAgentSvidsMissing
+        expr: chancery_agent_condition{name="svids_missing"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Some identities have no valid SVID, and the agent cannot get one from any server."
+          description: "Look at the other conditions, and run `chancery cluster status` on a server."
+          runbook_url: docs/agent.md#outages
+      - alert: ChanceryAgentClusterCallFailing
+        expr: chancery_agent_condition{name="cluster_call_failing"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The agent cannot receive entries, get SVIDs signed, or renew its own SVID. Workloads keep their SVIDs until they expire."
+          description: "Check the network to the servers, and run `chancery cluster status` on one of them."
+          runbook_url: docs/agent.md#outages
+      - alert: ChanceryAgentRegionUnavailable
+        expr: chancery_agent_condition{name="region_unavailable"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "No node of the agent's `region` is available, so the agent calls other nodes."
+          description: "Run `chancery cluster status` on a server. Start the nodes of this region, or correct `region`."
+          runbook_url: docs/regions.md#how-agents-select-nodes
+      - alert: ChanceryAgentSvidRefused
+        expr: chancery_agent_condition{name="svid_refused"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A server refuses to sign the SVID of an entry."
+          description: "Correct the entry, or the cause on the server."
+          runbook_url: docs/agent.md#serving-workloads
+      - alert: ChanceryAgentStateNotSaved
+        expr: chancery_agent_condition{name="state_not_saved"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The agent cannot write its state. After a restart it may need a new join token."
+          description: "Free disk space in `data_dir`, or correct its permissions."
+          runbook_url: docs/agent.md#what-it-does
+      - alert: ChanceryAgentWorkloadAttestorFailing
+        expr: chancery_agent_condition{name="workload_attestor_failing"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A workload attestor fails, so workloads may lack identities."
+          description: "Check the kubelet, container engine or plugin that the cause names."
+          runbook_url: docs/agent.md#workload-attestation
+      - alert: ChanceryAgentSvidStoreFailing
+        expr: chancery_agent_condition{name="svid_store_failing"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "SVIDs cannot be written to an SVID store, or the store is not configured."
+          description: "Correct the store or the entry; the log has each error."
+          runbook_url: docs/agent/svid-stores.md#rules
+      - alert: ChanceryAgentEnvoyRejectsSecrets
+        expr: chancery_agent_condition{name="envoy_rejects_secrets"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Envoy rejected an SDS response."
+          description: "Read Envoy's log."
+          runbook_url: docs/agent/envoy.md#streams
+      - alert: ChanceryAgentEntryInvalid
+        expr: chancery_agent_condition{name="entry_invalid"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The agent skips a registration entry that it cannot read."
+          description: "Correct the entry with `chancery entry update`, or delete it."
+          runbook_url: docs/agent.md#what-it-does
+      - alert: ChanceryAgentRevocationsNotReceived
+        expr: chancery_agent_condition{name="revocations_not_received"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The agent has `watch_revocations`, but receives no revocations from the cluster."
+          description: "Check that the agent reaches a node with a quorum. If the server has no swarms, upgrade it or unset `watch_revocations`."
+          runbook_url: docs/agent/revocations.md#failures
+      - alert: ChanceryAgentRevocationsDropped
+        expr: chancery_agent_condition{name="revocations_dropped"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The agent has dropped revocations, because they were invalid or too many."
+          description: "Restart the agent, which then fetches the cluster's list again."
+          runbook_url: docs/agent/revocations.md#failures
+      - alert: ChanceryAgentLogBlocked
+        expr: chancery_agent_condition{name="log_blocked"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The log cannot be written: nothing reads its pipe, or its disk is full. Lines wait in memory or are lost."
+          description: "Restart the program that reads the log, or free disk space."
+          runbook_url: docs/telemetry.md#if-the-log-is-blocked
+      - alert: ChanceryAgentLogNotReopened
+        expr: chancery_agent_condition{name="log_not_reopened"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The log file could not be opened again; the log continues in the old file."
+          description: "Correct the path or its permissions, and send SIGHUP again."
+          runbook_url: docs/telemetry.md#logs
+      - alert: ChanceryAgentConnectionsRefused
+        expr: chancery_agent_condition{name="connections_refused"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A port or socket has reached its limit of connections, or cannot accept any."
+          description: "Raise the limit, or look for a client that does not close its connections."
+          runbook_url: docs/pacing.md#refused-calls
+      - alert: ChanceryAgentServerNameUnresolved
+        expr: chancery_agent_condition{name="server_name_unresolved"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The name of a server, or of a server of the parent cluster, cannot be resolved."
+          description: "Correct `servers`, or the name in DNS."
+          runbook_url: docs/agent.md#nodes
+      - alert: ChanceryAgentPluginFails
+        expr: chancery_agent_condition{name="plugin_fails"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An external plugin does not run, or refuses its new configuration."
+          description: "Read the plugin's lines in the log. It is restarted automatically."
+          runbook_url: docs/plugins.md#failures

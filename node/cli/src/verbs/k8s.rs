@@ -16,7 +16,7 @@ use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
     /// Explains which identities a pod has; fails if it has none
-    Check(Check),
+    Check(Box<Check>),
     /// Checks a configuration, but not the files and devices that it names; the Helm chart runs it before an upgrade
     Validate(K8sValidate),
     /// Creates a Secret with a random cluster secret unless it exists; the Helm chart runs it in a pod
