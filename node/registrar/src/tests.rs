@@ -284,7 +284,7 @@ fn rule_without_usable_last_valid_spec_declares_nothing() {
     let valid = [pod("p", "a"), rule("r", "/web", json!({"admin": true}))];
     let typo = rule("r", "/{{", json!({}));
     let mut leader = model(json!({}), &valid);
-    // Nobody saw the spec between the two edits.
+    // The registrar did not see the spec between the two edits.
     let listed = [pod("p", "a"), with_status(&leader, &typo, 2)];
     assert_eq!(entries(&model(json!({}), &listed)), []);
 

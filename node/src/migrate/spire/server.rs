@@ -28,9 +28,9 @@ const WITHOUT_COUNTERPART: &[(&str, Severity, &str)] = &[
 const EXPERIMENTAL: &[(&str, Severity, &str)] = &[
     ("agent_spiffe_id_as_selector", Error, "not carried over: there is no such setting; register with the parent's SPIFFE ID instead"),
     ("auth_opa_policy_engine", Error, "not carried over: authorization is SPIRE's default policy; a policy of your own cannot be loaded"),
-    ("cache_reload_interval", Info, "not needed: every node is told of each change at once"),
-    ("full_cache_reload_interval", Info, "not needed: every node is told of each change at once"),
-    ("events_based_cache", Info, "not needed: every node is told of each change at once"),
+    ("cache_reload_interval", Info, "not needed: every node receives each change at once"),
+    ("full_cache_reload_interval", Info, "not needed: every node receives each change at once"),
+    ("events_based_cache", Info, "not needed: every node receives each change at once"),
     ("prune_events_older_than", Info, "not needed: there is no table of events"),
     ("event_timeout", Info, "not needed: there is no table of events"),
     ("sql_transaction_timeout", Info, "not needed: there is no database"),
