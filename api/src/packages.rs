@@ -37,9 +37,19 @@ pub mod chancery {
             tonic::include_proto!("chancery.department.v1");
         }
     }
+    pub mod explain {
+        pub mod v1 {
+            tonic::include_proto!("chancery.explain.v1");
+        }
+    }
     pub mod federation {
         pub mod v1 {
             tonic::include_proto!("chancery.federation.v1");
+        }
+    }
+    pub mod inspect {
+        pub mod v1 {
+            tonic::include_proto!("chancery.inspect.v1");
         }
     }
     pub mod keys {
@@ -80,6 +90,11 @@ pub mod chancery {
     pub mod region {
         pub mod v1 {
             tonic::include_proto!("chancery.region.v1");
+        }
+    }
+    pub mod set {
+        pub mod v1 {
+            tonic::include_proto!("chancery.set.v1");
         }
     }
     pub mod signing {

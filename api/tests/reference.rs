@@ -28,9 +28,10 @@ const CALLERS: [(&str, &str); 4] = [
 ];
 
 /// Services of the peer port outside the package `chancery.peer.v1`.
-const PEER_SERVICES: [&str; 4] = [
+const PEER_SERVICES: [&str; 5] = [
     "AuditPeer",
     "FederationLeader",
+    "InspectPeer",
     "SwarmPeer",
     "WebCertificates",
 ];
@@ -206,7 +207,7 @@ impl Page {
 fn place(service: &ServiceDescriptor) -> Place {
     if service.methods().all(|method| callers(&method).is_some()) {
         Place::Server
-    } else if service.package_name() == "chancery.workload.v1" {
+    } else if ["chancery.workload.v1", "chancery.explain.v1"].contains(&service.package_name()) {
         Place::Agent
     } else if service.package_name() == "chancery.peer.v1"
         || PEER_SERVICES.contains(&service.name())

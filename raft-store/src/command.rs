@@ -18,6 +18,7 @@ mod login;
 mod membership;
 mod nested;
 mod outcome;
+mod set;
 mod swarm;
 
 use std::fmt;
@@ -58,12 +59,15 @@ pub use self::membership::{
 };
 pub use self::nested::{KeyChanges, NoteChild, PruneChildren, RetireChild, SyncUpstream};
 pub use self::outcome::{EntryResult, Outcome, Refusal};
+pub use self::set::{ApplySet, RefusedChange, SetAction, SetChange, SetObject, SetOutcome};
 pub use self::swarm::{
     ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SWARM_GUARDS_LEVEL,
     SetSwarm, UseProof, WithdrawRevocation,
 };
 
-use crate::model::{AuditCheckpoint, Authority, AuthorityKind, Binding, ChildHealth, Department};
+use crate::model::{
+    AuditCheckpoint, Authority, AuthorityKind, Binding, ChildHealth, Department, Set,
+};
 
 /// Identifies a request for ever: a retry with the same id is applied once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
@@ -102,7 +106,7 @@ pub struct Proposal {
                 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 48, 50, 60, 61, \
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
                 90, 91, 92, 93, 100, 101, 102, 103, 104, 105, 106, 110, \
-                120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132"
+                120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133"
     )]
     pub command: Option<Command>,
 }
@@ -340,6 +344,9 @@ pub enum Command {
     /// Ends sign-ins.
     #[prost(message, tag = "132")]
     EndSignIns(EndSignIns),
+    /// Creates, changes and deletes objects of a set, all or none.
+    #[prost(message, tag = "133")]
+    ApplySet(ApplySet),
 }
 
 impl Proposal {
@@ -435,6 +442,7 @@ impl Command {
             Self::Unbind(_) => "unbind",
             Self::CreateSignIn(_) => "create_sign_in",
             Self::EndSignIns(_) => "end_sign_ins",
+            Self::ApplySet(_) => "apply_set",
         }
     }
 
@@ -467,6 +475,7 @@ impl Command {
             | Self::Unbind(_)
             | Self::CreateSignIn(_)
             | Self::EndSignIns(_) => Department::FEATURE_LEVEL,
+            Self::ApplySet(_) => Set::FEATURE_LEVEL,
             Self::RecordCheckpoints(_) => AuditCheckpoint::FEATURE_LEVEL,
             Self::NoteChild(NoteChild {
                 child: Some(child), ..

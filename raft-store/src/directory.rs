@@ -13,6 +13,8 @@ mod federation;
 mod holders;
 mod ledger;
 mod loading;
+mod owners;
+mod sets;
 mod swarms;
 mod upstream;
 
@@ -31,6 +33,8 @@ use self::expiry::Expiry;
 pub use self::federation::Federation;
 pub use self::ledger::{Holders, Ledger, StartWithAgents};
 pub(crate) use self::loading::{DirectoryBuilder, LoadedRow};
+pub use self::owners::EntryOwners;
+pub use self::sets::Sets;
 pub use self::swarms::Swarms;
 use crate::command::NoteHolders;
 use crate::model::{
@@ -72,6 +76,7 @@ pub struct Directory {
     swarms: Swarms,
     departments: Departments,
     access: Access,
+    sets: Sets,
     digest: Vec<u8>,
     /// All rows that nearly every command reads, in their stored form; see [`is_hot`].
     hot: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -240,6 +245,7 @@ impl Directory {
                 };
             }
             Table::Bindings | Table::SignIns => self.access.absorb(table, key, value)?,
+            Table::Sets | Table::SetMembers => self.sets.absorb(table, key, value)?,
             // Indexes that only `apply` reads.
             Table::RevocationPath | Table::RevocationMinter => {}
             // Either in `hot`, or in `LEFT_OUT`.
@@ -277,6 +283,7 @@ impl Directory {
                 str::from_utf8(path).is_ok_and(|path| !self.agents.contains_key(path))
             }
             Lookup::Row(Table::Holders, key) => !self.ledger.has(key),
+            Lookup::Row(Table::SetMembers, key) => self.sets.of(key).is_none(),
             Lookup::Any(Table::DeletedEntries) => self.deleted_entries.is_empty(),
             Lookup::Any(Table::Departments) => self.departments.all().next().is_none(),
             Lookup::Similar(entry) => !self.entries.may_have_similar(entry),

@@ -310,7 +310,12 @@ impl<'a> Conversion<'a> {
             | Table::RevocationPath
             | Table::RevocationMinter
             | Table::UsedProofs
-| Table::Departments | Table::Bindings | Table::ChildHealth | Table::Estate
+            | Table::Departments
+            | Table::Bindings
+            | Table::ChildHealth
+            | Table::Estate
+            | Table::Sets
+            | Table::SetMembers
             | Table::Revocations => None,
         };
         if let Some(rewritten) = &rewritten {

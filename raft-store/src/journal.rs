@@ -238,6 +238,13 @@ impl Record {
             let Some((table, key)) = Table::of(row).filter(|(t, key)| scope.has(*t, key)) else {
                 continue;
             };
+            // An object joins or leaves a set when it is created or deleted, which has an event anyway.
+            if table == Table::SetMembers
+                && let Some((of_object, name)) = Table::of(key)
+                && (after.is_none() || read(key, of_object, name)?.is_none())
+            {
+                continue;
+            }
             let before = read(row, table, key)?;
             if before != *after {
                 let (key, after) = (row.clone(), after.clone());
@@ -314,6 +321,8 @@ impl Scope {
             | Table::Bindings
             | Table::SignIns
             | Table::Estate
+            | Table::Sets
+            | Table::SetMembers
             | Table::Revocations => self != Self::Nothing,
             // Indexes and bookkeeping.
             Table::EntrySequence

@@ -9,6 +9,7 @@
 
 mod backup;
 mod history;
+mod rehearsal;
 pub(crate) mod transfer;
 
 use std::collections::VecDeque;

@@ -11,6 +11,7 @@ mod login;
 mod memory;
 mod nested;
 mod revocation;
+mod set;
 mod swarm;
 
 use std::cell::OnceCell;
@@ -108,6 +109,10 @@ pub enum Table {
     ChildHealth = 41,
     /// One row: [`crate::model::Estate`].
     Estate = 42,
+    /// [`crate::model::Set`] by name. Since feature level 15, like the following table.
+    Sets = 43,
+    /// Name of an object's set, by the key of the object's row with the byte of its table.
+    SetMembers = 44,
 }
 
 /// Names of the single rows of [`Table::Meta`].
@@ -135,7 +140,7 @@ impl Table {
 
     /// Table and record key of a row key; `None` if this version does not know the table.
     pub fn of(row_key: &[u8]) -> Option<(Self, &[u8])> {
-        const ALL: [Table; 36] = [
+        const ALL: [Table; 38] = [
             Table::Meta,
             Table::Entries,
             Table::EntrySequence,
@@ -172,6 +177,8 @@ impl Table {
             Table::SignIns,
             Table::ChildHealth,
             Table::Estate,
+            Table::Sets,
+            Table::SetMembers,
         ];
         let (tag, key) = row_key.split_first()?;
         ALL.into_iter().find(|t| *t as u8 == *tag).map(|t| (t, key))

@@ -420,7 +420,8 @@ pub(crate) fn commands() -> Vec<(String, Sample)> {
             checkpoints: vec![checkpoint()],
         })])
         .chain(crate::sampled_swarms::commands())
-        .chain(crate::sampled_departments::commands());
+        .chain(crate::sampled_departments::commands())
+        .chain(crate::sampled_sets::commands());
     all.map(|command| {
         let name = format!("command-{}", command.name());
         let encode = |p: &Proposal| codec::encode_proposal(p);

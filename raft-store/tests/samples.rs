@@ -234,6 +234,7 @@ fn samples() -> Vec<(String, Sample)> {
         .chain(records())
         .chain(crate::sampled_swarms::records())
         .chain(crate::sampled_departments::records())
+        .chain(crate::sampled_sets::records())
         .chain(single)
         .collect()
 }

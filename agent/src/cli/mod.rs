@@ -4,6 +4,7 @@ mod admin;
 mod api;
 mod config_flags;
 mod exec;
+mod explain;
 mod healthcheck;
 pub(crate) mod migrate;
 mod run;
@@ -88,6 +89,8 @@ enum ClientCommand {
     Api(api::Api),
     /// Writes SVIDs to files and keeps them current, usually for a command that it runs
     Exec(Box<exec::Exec>),
+    /// Shows which identities a process gets, and why it does not get others
+    Explain(explain::Explain),
     /// Checks the agent's health
     Healthcheck(healthcheck::Healthcheck),
     /// Shows or changes the agent's log level
@@ -202,6 +205,7 @@ impl Command {
                 chancery_cli::write_man_pages(CommandLine::command(), &dir, Flags::OneDash)
                     .with_context(|| format!("cannot write {}", dir.display()))
             }
+            Self::Client(ClientCommand::Explain(explain)) => explain.run().await,
             Self::Client(ClientCommand::Api(api)) => api.run().await,
             Self::Client(ClientCommand::Healthcheck(healthcheck)) => healthcheck.run().await,
             Self::Client(ClientCommand::Exec(exec)) => return exec.run().await,

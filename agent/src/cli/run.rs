@@ -124,11 +124,13 @@ async fn serve(
     let revocations = config.watch_revocations.then(Revocations::default);
     let follower = revocations.clone().map(|all| all.follow(manager.servers()));
     let _follower: JoinSet<()> = follower.into_iter().collect();
+    let agent = manager.status();
     let workloads = Workloads::new(
         snapshots.clone(),
         demand.clone(),
         manager.servers(),
         revocations.clone(),
+        move || agent.svid().id,
         settings,
     );
     let running = Running {

@@ -12,6 +12,7 @@
 //! | `jwt_svids`, `unverified_jwt`, `validate` | JWT-SVIDs: requests, cache, validation |
 //! | `wit`, `proof_tokens` | WIT-SVIDs: cache and renewal; proof tokens for them |
 //! | `revocations` | streams the revoked identities of swarms |
+//! | `explain` | reports why a process has an identity, or none |
 //! | `unregistered` | logs callers that no entry matches |
 //! | `workloads` | what all services share |
 //! | `service`, `health` | the Workload API and gRPC health |
@@ -26,6 +27,7 @@ mod conditions;
 mod connection_slots;
 mod connections;
 mod delegated;
+mod explain;
 mod grpc;
 mod health;
 pub mod http2_authority;
@@ -53,6 +55,7 @@ mod workloads;
 
 use std::sync::Arc;
 
+use chancery_api::chancery::explain::v1::processes_server::ProcessesServer;
 use chancery_api::chancery::workload::v1::conditions_server::ConditionsServer;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
 use chancery_client::servers::Servers;
@@ -66,6 +69,7 @@ pub(crate) use attest::{DockerSettings, K8sSettings, PodSource, SystemdSettings,
 use conditions::ConditionsService;
 pub(crate) use connections::accept;
 use delegated::DelegatedIdentity;
+use explain::ProcessesService;
 use grpc::Server;
 pub(crate) use health::HEALTH_PROBLEM;
 use health::HealthService;
@@ -111,6 +115,7 @@ impl Workloads {
         demand: Demand,
         servers: Arc<Servers>,
         revocations: Option<Revocations>,
+        agent_id: impl Fn() -> String + Send + Sync + 'static,
         settings: Settings,
     ) -> Arc<Self> {
         let sources = Sources {
@@ -119,6 +124,7 @@ impl Workloads {
                 .wit_svids_max
                 .map(|max| WitRenewer::new(servers, max)),
             revocations,
+            agent_id: Box::new(agent_id),
         };
         Self::with_sources(snapshots, demand, sources, settings)
     }
@@ -130,6 +136,7 @@ impl Workloads {
         let mut routes = Routes::new(Server::new(WorkloadApi(Arc::clone(&self))))
             .add_service(Server::new(ProofTokens(Arc::clone(&self))))
             .add_service(Server::new(RevocationsApi(Arc::clone(&self))))
+            .add_service(ProcessesServer::new(ProcessesService(Arc::clone(&self))))
             .add_service(ConditionsServer::new(ConditionsService {
                 snapshots: snapshots.clone(),
             }))

@@ -106,6 +106,7 @@ impl Server {
             1_000,
         );
         let sources = Sources {
+            agent_id: Box::new(|| "spiffe://example.org/spire/agent/test".to_owned()),
             jwt_svids: tokens,
             wit_renewer,
             revocations,

@@ -44,14 +44,19 @@ pub(crate) struct Workloads {
     pub(super) wit_renewer: Option<WitRenewer>,
     /// `None` unless the agent watches them.
     pub(crate) revocations: Option<Revocations>,
+    pub(super) agent_id: AgentId,
     jwt_svids: JwtSvids,
 }
+
+/// Returns the SPIFFE ID of the agent, which can change when it attests again.
+type AgentId = Box<dyn Fn() -> String + Send + Sync>;
 
 /// Where the data comes from that is not in snapshots.
 pub(super) struct Sources {
     pub(super) jwt_svids: JwtSvids,
     pub(super) wit_renewer: Option<WitRenewer>,
     pub(super) revocations: Option<Revocations>,
+    pub(super) agent_id: AgentId,
 }
 
 /// An attested caller.
@@ -138,6 +143,7 @@ impl Workloads {
             wit_svids,
             wit_renewer: sources.wit_renewer,
             revocations: sources.revocations,
+            agent_id: sources.agent_id,
             jwt_svids: sources.jwt_svids,
         })
     }

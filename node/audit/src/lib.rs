@@ -21,6 +21,7 @@ mod reader;
 mod redact;
 mod refusals;
 mod request;
+mod self_check;
 mod settings;
 mod tap;
 mod upkeep;
@@ -46,6 +47,7 @@ pub use self::reader::{PeerService, Reader};
 pub use self::refusals::Refusal;
 use self::refusals::RefusalLimits;
 pub use self::request::read_as_every_request;
+pub use self::self_check::SelfCheck;
 pub use self::settings::{DIRECTORY, OnFailure, Settings};
 use self::writer::{Job, Queue};
 

@@ -1,22 +1,18 @@
 //! Serves pages of this node's logs, and fetches those of other members.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_api::chancery::audit::v1 as api;
 use chancery_api::chancery::audit::v1::audit_peer_client::AuditPeerClient;
 use chancery_api::chancery::audit::v1::audit_peer_server::AuditPeer;
 use chancery_api::chancery::audit::v1::read_events_request::Start as WireStart;
-use chancery_api::chancery::peer::v1::Target;
 use chancery_audit_log::read::{self, Filter, Match, Page, Position, Start};
 use chancery_audit_log::{LogName, SegmentName, Timestamp};
-use chancery_cluster::peer_keys::PeerKeys;
+use chancery_cluster::peer_channels::PeerChannels;
 use chancery_cluster::server::PeerServer;
 use chancery_cluster::state_handle::StateHandle;
-use chancery_transport::PeerTls;
 use tokio::sync::Semaphore;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::checkpoints::{message, of_members};
@@ -36,23 +32,18 @@ const TEXT_BYTES_MAX: usize = 4 << 10;
 pub struct Reader {
     changes: Changes,
     state: StateHandle,
-    keys: PeerKeys,
-    tls: PeerTls,
+    channels: PeerChannels,
     scans: Arc<Semaphore>,
-    /// By member, with the address that it connects to.
-    channels: Arc<Mutex<BTreeMap<u64, (String, Channel)>>>,
 }
 
 impl Reader {
-    /// Connects to the members that `keys` knows.
-    pub fn new(changes: Changes, state: StateHandle, keys: PeerKeys, tls: PeerTls) -> Self {
+    /// Calls the other members through `channels`.
+    pub fn new(changes: Changes, state: StateHandle, channels: PeerChannels) -> Self {
         Self {
             changes,
             state,
-            keys,
-            tls,
+            channels,
             scans: Arc::new(Semaphore::new(SCANS_MAX)),
-            channels: Arc::default(),
         }
     }
 
@@ -87,17 +78,12 @@ impl Reader {
             if node == consensus.me() {
                 return self.read_own(request).await;
             }
-            let target = Target {
-                cluster_id: consensus.cluster_id().to_owned(),
-                to: node,
-                from: consensus.me(),
-                ..Target::default()
-            };
+            let (channel, target) = self.channels.to(node)?;
             let request = api::ReadOwnEventsRequest {
                 target: Some(target),
                 page: Some(request),
             };
-            let mut client = AuditPeerClient::new(self.channel(node)?);
+            let mut client = AuditPeerClient::new(channel);
             let answer = client.read_own_events(request).await;
             answer.map(Response::into_inner).map_err(of_peer)
         };
@@ -122,15 +108,6 @@ impl Reader {
             page.map_err(|e| Status::unavailable(format!("cannot read the {log} log: {e}")))?;
         page.warnings.extend(obstacle);
         Ok(response(page))
-    }
-
-    fn channel(&self, node: u64) -> Result<Channel, Status> {
-        let unknown = || Status::not_found(format!("node {node} is not a member"));
-        let (address, pin) = self.keys.find(node).ok_or_else(unknown)?;
-        let mut channels = lock(&self.channels);
-        channels.retain(|node, (to, _)| self.keys.find(*node).is_some_and(|(now, _)| now == *to));
-        let connect = || (address.clone(), self.tls.bulk_channel(&address, pin));
-        Ok(channels.entry(node).or_insert_with(connect).1.clone())
     }
 }
 

@@ -170,6 +170,9 @@ pub enum CliError {
     /// Some items of a batch failed, and are printed already.
     #[error("{0}")]
     Batch(&'static str),
+    /// `plan` has printed differences. It has its own exit code, and no message.
+    #[error("there are differences")]
+    Differences,
     /// `healthcheck` failed.
     #[error("server is unhealthy: {0}")]
     Unhealthy(String),

@@ -19,7 +19,7 @@
 //!
 //! - Results go to standard output, everything else to standard error.
 //! - Called as `spire-server`, the program behaves like SPIRE's command where the two differ.
-//! - The exit code is 0 or 1, and 127 for an unknown noun, as with SPIRE.
+//! - The exit code is 0 or 1, and 127 for an unknown noun, as with SPIRE. Only `plan` also has 2.
 //! - A write that a node may have applied is never sent again.
 //! - No call takes longer than `session::CALL_DEADLINE`.
 //! - Warnings that a server sends with a response are always shown: old state, or a ban that is not
@@ -29,6 +29,7 @@ mod batch;
 mod bundle_file;
 mod channel;
 mod connect;
+mod connection;
 mod contexts;
 mod error;
 mod filter;
@@ -62,6 +63,8 @@ use std::path::Path;
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+pub use chancery_explain::shell_word;
+pub use connection::{Connection, ConnectionChannel};
 pub use error::CliError;
 pub use host::Host;
 pub use local_verb::{
@@ -70,12 +73,15 @@ pub use local_verb::{
 };
 pub use remote_cluster::RemoteCluster;
 pub use session::Format;
+pub use verbs::audit::{AuditEvent, TraceStep};
+pub use verbs::cluster::tree::in_tree_order;
+pub use verbs::console::Console;
 pub use verbs::dev::{Dev, DevKeys};
 pub use verbs::k8s::{K8sCreateSecret, K8sValidate};
 use verbs::{
-    agent, audit, backup, bundle, cluster, completion, context, debug, department, entry,
-    federation, healthcheck, hsm, issuance, k8s, localauthority, logger, login, man, migrate, mint,
-    oidc, role, server, signin, swarm, token, upstreamauthority, whoami,
+    agent, audit, backup, bundle, cluster, completion, console, context, debug, department, entry,
+    explain, federation, healthcheck, hsm, issuance, k8s, localauthority, logger, login, man,
+    migrate, mint, oidc, role, server, set, signin, swarm, token, upstreamauthority, whoami,
 };
 
 /// Runs one command line, program name first, with the process's streams and environment. Returns
@@ -113,6 +119,8 @@ pub fn read_as_every_input(bytes: &[u8]) {
 enum Exit {
     Success = 0,
     Failure = 1,
+    /// `plan` has found differences.
+    Differences = 2,
     /// The noun is missing or unknown. SPIRE returns this code, as shells do for an unknown
     /// command.
     UnknownNoun = 127,
@@ -156,6 +164,18 @@ enum Noun {
     /// Registration entries: which workload gets which identity
     #[command(subcommand, after_help = "Example:\n  chancery entry show")]
     Entry(entry::Verb),
+    /// Shows how the cluster differs from what files declare
+    Plan(set::Plan),
+    /// Changes the cluster to what files declare
+    Apply(set::Apply),
+    /// Writes entries, departments, role bindings, swarms and federation relationships as a file for `apply`
+    Export(set::Export),
+    /// Prints the JSON Schema of the files for `apply`, for editors
+    Schema(set::Schema),
+    /// Shows which identities a process gets from an agent, and why it does not get others
+    Explain(explain::Explain),
+    /// Serves read-only pages about clusters on this machine's loopback
+    Console(console::Flags),
     /// Join tokens
     #[command(
         subcommand,
@@ -351,6 +371,12 @@ fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<
         Noun::Run(verb) => LocalVerb::from(verb).run(host, run_local),
         Noun::Validate(verb) => LocalVerb::from(verb).run(host, run_local),
         Noun::Entry(verb) => verb.run(host),
+        Noun::Plan(verb) => verb.run(host),
+        Noun::Apply(verb) => verb.run(host),
+        Noun::Export(verb) => verb.run(host),
+        Noun::Schema(verb) => verb.run(host),
+        Noun::Explain(verb) => verb.run(host),
+        Noun::Console(flags) => LocalVerb::Console(flags.resolve(host)?).run(host, run_local),
         Noun::Token(verb) => verb.run(host),
         Noun::Agent(verb) => verb.run(host),
         Noun::Bundle(verb) => verb.run(host),
@@ -389,6 +415,7 @@ fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<
 fn report(host: &mut Host<'_>, result: Result<(), CliError>) -> Exit {
     match result {
         Ok(()) => Exit::Success,
+        Err(CliError::Differences) => Exit::Differences,
         // The reader closed the pipe, as `| head` does. That needs no message.
         Err(CliError::Output(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => {
             Exit::Failure

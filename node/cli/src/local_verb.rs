@@ -24,6 +24,8 @@ pub enum LocalVerb {
     ServerValidate(ServerFlags),
     /// `dev`
     Dev(crate::Dev),
+    /// `console`
+    Console(crate::Console),
     /// `cluster init`
     ClusterInit(ClusterInit),
     /// `cluster rejoin`

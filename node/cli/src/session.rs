@@ -13,7 +13,6 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::channel::Channel;
-use crate::connect;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::paint::Paint;
@@ -100,12 +99,7 @@ impl<'h, 'p> Session<'h, 'p> {
             .enable_all()
             .build()
             .map_err(CliError::Runtime)?;
-        let mut session = Session {
-            host,
-            format,
-            target,
-            notices: Vec::new(),
-        };
+        let mut session = Self::new(target, format, host);
         let result = runtime.block_on(verb(&mut session));
         // A name lookup that hangs must not keep the process alive.
         runtime.shutdown_background();
@@ -115,16 +109,23 @@ impl<'h, 'p> Session<'h, 'p> {
         }
     }
 
+    /// A session for a caller that has a runtime already.
+    pub(crate) fn new(target: Target, format: Format, host: &'h mut Host<'p>) -> Self {
+        Self {
+            host,
+            format,
+            target,
+            notices: Vec::new(),
+        }
+    }
+
     /// Connects to the server. Verbs check their flags first, so that an error in them does not
     /// need a server.
     ///
     /// # Errors
     /// [`CliError::Unreachable`], [`CliError::NoNode`].
     pub(crate) async fn channel(&self) -> Result<Channel, CliError> {
-        match &self.target {
-            Target::Socket(path) => connect::connect(path).await,
-            Target::Remote(remote) => remote.channel().await,
-        }
+        self.target.channel().await
     }
 
     /// Waits for a call and returns its response. Messages from its trailers go to standard error,
@@ -169,10 +170,7 @@ impl<'h, 'p> Session<'h, 'p> {
 
     /// The server of the last call, for messages: `unix:PATH` or `HOST:PORT`.
     pub(crate) fn server(&self) -> String {
-        match &self.target {
-            Target::Socket(path) => format!("unix:{}", path.display()),
-            Target::Remote(remote) => remote.network.server(),
-        }
+        self.target.server()
     }
 
     /// The path of the admin socket; `None` over the network.

@@ -61,6 +61,7 @@ pub(crate) enum Scope {
 }
 
 /// Where the calls of a verb go.
+#[derive(Clone)]
 pub(crate) enum Target {
     Socket(PathBuf),
     Remote(Remote),
@@ -246,6 +247,39 @@ impl TargetFlags {
             workload_socket: workload_socket.or(context.workload_socket),
             client_spiffe_id: self.client_spiffe_id.clone().or(context.client_spiffe_id),
             ..context
+        }
+    }
+}
+
+impl Target {
+    /// The cluster of a context, without any flag or variable.
+    ///
+    /// # Errors
+    /// The context cannot be read.
+    pub(crate) fn of_context(files: ContextFiles) -> Result<Self, CliError> {
+        let context = files.load()?;
+        let credentials = Credentials::of(&context, Some(&files));
+        let network = Network::new(context, credentials, Scope::Cluster, false);
+        let files = Some(files);
+        Ok(Self::Remote(Remote { network, files }))
+    }
+
+    /// Connects to the server.
+    ///
+    /// # Errors
+    /// [`CliError::Unreachable`], [`CliError::NoNode`].
+    pub(crate) async fn channel(&self) -> Result<Channel, CliError> {
+        match self {
+            Self::Socket(path) => connect::connect(path).await,
+            Self::Remote(remote) => remote.channel().await,
+        }
+    }
+
+    /// The server of the last call, for messages: `unix:PATH` or `HOST:PORT`.
+    pub(crate) fn server(&self) -> String {
+        match self {
+            Self::Socket(path) => format!("unix:{}", path.display()),
+            Self::Remote(remote) => remote.network.server(),
         }
     }
 }

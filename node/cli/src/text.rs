@@ -40,7 +40,8 @@ pub fn count(number: usize, one: &str, many: &str) -> String {
 }
 
 /// A SPIFFE ID as text; empty if it is missing.
-pub(crate) fn id(id: Option<&Spiffeid>) -> String {
+#[must_use]
+pub fn id(id: Option<&Spiffeid>) -> String {
     id.map_or_else(String::new, |id| {
         let id = format!("spiffe://{}{}", id.trust_domain, id.path);
         printable(&id).into_owned()
@@ -48,7 +49,8 @@ pub(crate) fn id(id: Option<&Spiffeid>) -> String {
 }
 
 /// A selector as text.
-pub(crate) fn selector(selector: &Selector) -> String {
+#[must_use]
+pub fn selector(selector: &Selector) -> String {
     let selector = format!("{}:{}", selector.r#type, selector.value);
     printable(&selector).into_owned()
 }
@@ -85,7 +87,8 @@ pub fn rfc3339(unix_s: i64) -> String {
 }
 
 /// A duration by its two largest units: `2 d 3 h`, `45 s`.
-pub(crate) fn duration(seconds: u64) -> String {
+#[must_use]
+pub fn duration(seconds: u64) -> String {
     const UNITS: [(u64, &str); 4] = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];
     let Some(first) = UNITS.iter().position(|(unit, _)| seconds >= *unit) else {
         return "0 s".to_owned();

@@ -20,6 +20,7 @@ pub mod left_behind;
 mod member_conditions;
 pub mod membership;
 mod network;
+pub mod peer_channels;
 pub mod peer_keys;
 pub mod peers;
 mod pieces;

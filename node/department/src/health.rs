@@ -39,7 +39,10 @@ pub fn own(
         None if ready < status.members.len() => HEALTH[1],
         None => HEALTH[0],
     };
+    let active = status.authorities.iter().filter(|a| a.status == "active");
     let own = ClusterReport {
+        outage_budget_seconds: Some(status.outage_budget_seconds),
+        next_expiry: active.map(|a| a.expires_at).min().unwrap_or(0),
         name: name.to_owned(),
         trust_domain: status.trust_domain,
         health: health.to_owned(),

@@ -9,7 +9,9 @@ use chancery_api::chancery::audit::v1 as audit;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_raft_store::Directory;
 use chancery_raft_store::apply::token_of_agent;
+use chancery_raft_store::command::SetObject;
 use chancery_raft_store::model::{Agent, Department, Entry, Right, Rights};
+use chancery_raft_store::view::Table;
 use serde_json::Value;
 
 /// Fields of audit events that say what an event is about.
@@ -54,6 +56,42 @@ impl Sight {
         self.has(|department| department.contains(path))
     }
 
+    /// Whether it may know of a set, an entry or a swarm with this name.
+    pub fn has_name(&self, name: &str) -> bool {
+        self.has(|department| department.has_name(name))
+    }
+
+    /// Whether it sees this object.
+    pub fn has_object(&self, object: &SetObject) -> bool {
+        match object {
+            SetObject::Department(department) => self.has_department(&department.name),
+            SetObject::Relationship(_) => self.is_whole(),
+            SetObject::Swarm(swarm) => self.has_path(&swarm.prefix),
+            SetObject::Binding(binding) => self.has_department(&binding.department),
+            SetObject::Entry(entry) => self.has_path(&entry.spiffe_path),
+        }
+    }
+
+    /// The name of an object's set for the caller: empty if it has none, `*` if that is another's.
+    pub fn set_of(&self, directory: &Directory, row_key: &[u8]) -> String {
+        match directory.sets().of(row_key) {
+            Some(name) if !self.has_name(name) => "*".to_owned(),
+            name => name.unwrap_or_default().to_owned(),
+        }
+    }
+
+    /// Number of the entries or agents that it sees.
+    pub fn count(&self, directory: &Directory, table: Table) -> usize {
+        let count = |of| directory.count(table, of).unwrap_or(0);
+        match &self.departments {
+            Some(own) => own
+                .iter()
+                .map(|department| count(Some(&**department)))
+                .sum(),
+            None => count(None),
+        }
+    }
+
     fn has(&self, is_it: impl Fn(&Department) -> bool) -> bool {
         let own = self.departments.as_ref();
         own.is_none_or(|own| own.iter().any(|department| is_it(department)))
@@ -61,13 +99,15 @@ impl Sight {
 
     /// The entry as the caller may see it: without an unused join token.
     pub fn entry<'a>(&self, state: &StateHandle, entry: &'a Entry) -> Cow<'a, Entry> {
-        let token = self
-            .hides_tokens
-            .then(|| token_of_agent(&entry.parent_path));
-        if !token
-            .flatten()
-            .is_some_and(|token| state.local().has_join_token(&token))
-        {
+        match self.hides_tokens {
+            true => self.entry_in(&state.local(), entry),
+            false => Cow::Borrowed(entry),
+        }
+    }
+
+    /// The same for a caller that holds the state already.
+    pub fn entry_in<'a>(&self, directory: &Directory, entry: &'a Entry) -> Cow<'a, Entry> {
+        if !self.hides_tokens || !has_unused_token(directory, entry) {
             return Cow::Borrowed(entry);
         }
         let mut hidden = entry.clone();
@@ -152,6 +192,11 @@ impl Sight {
             _ => is_own(&event),
         }
     }
+}
+
+/// Whether the parent of an entry has a join token that is still secret.
+pub fn has_unused_token(directory: &Directory, entry: &Entry) -> bool {
+    token_of_agent(&entry.parent_path).is_some_and(|token| directory.has_join_token(&token))
 }
 
 /// The key stream of a page token (a synthetic IV, as in RFC 5297).

@@ -7,7 +7,7 @@
 //! 1. `folder` locks the folder, and `settings` combines the flags with what the folder remembers.
 //! 2. `cluster` starts the root cluster, and then all departments at once.
 //! 3. `summary` prints how to use them.
-//! 4. `supervise` restarts processes that end, until a signal stops everything.
+//! 4. `supervise` restarts processes that end, until a signal stops everything. The console runs beside it.
 //!
 //! Invariants:
 //!
@@ -31,7 +31,8 @@ mod supervise;
 
 use anyhow::Context as _;
 use chancery_base::environment::Stopwatch;
-use chancery_server_cli::{Dev, DevKeys, Format, Host};
+use chancery_console::Server;
+use chancery_server_cli::{Connection, Dev, DevKeys, Format, Host};
 use futures::future::try_join_all;
 use rustix::fs::Mode;
 
@@ -100,12 +101,16 @@ async fn run_until_stopped(flags: &Dev, host: &mut Host<'_>) -> anyhow::Result<(
             return Ok(());
         };
         started?;
+        let console = Server::bind(clusters.iter().map(connection).collect(), 0).await?;
+        let address = console.address();
         host.out(&match flags.output {
-            Format::Pretty => summary::text(&setup, &clusters, uptime.elapsed()),
-            Format::Json => summary::json(&setup, &clusters, uptime.elapsed()),
+            Format::Pretty => summary::text(&setup, &clusters, &address, uptime.elapsed()),
+            Format::Json => summary::json(&setup, &clusters, &address, uptime.elapsed()),
         })?;
-        supervise::until_signal(&mut clusters, flags.restart_after, &mut signals, host).await;
-        anyhow::Ok(())
+        tokio::select! {
+            () = supervise::until_signal(&mut clusters, flags.restart_after, &mut signals, host) => anyhow::Ok(()),
+            never = console.serve() => match never {},
+        }
     };
     let result = result.await;
 
@@ -149,6 +154,14 @@ async fn start(
     .await?;
     let ports = clusters.iter().map(Cluster::ports).collect();
     Stored::new(&setup.settings, ports).save(setup.folders.state())
+}
+
+fn connection(cluster: &Cluster) -> Connection {
+    let layout = &cluster.layout;
+    let name = layout
+        .department
+        .map_or("root".to_owned(), |letter| format!("department {letter}"));
+    Connection::of_socket(&name, layout.admin_socket())
 }
 
 /// Writes a line to standard error. The cluster keeps running if that is closed.

@@ -33,7 +33,7 @@ pub(crate) fn starting(setup: &Setup) -> String {
 }
 
 /// `clusters` begins with the root.
-pub(crate) fn text(setup: &Setup, clusters: &[Cluster], took: Duration) -> String {
+pub(crate) fn text(setup: &Setup, clusters: &[Cluster], console: &str, took: Duration) -> String {
     let (settings, root) = (&setup.settings, &clusters[0]);
     let keys = match (settings.keys, &setup.programs.softhsm) {
         (DevKeys::Softhsm, _) => "in SoftHSM",
@@ -57,7 +57,8 @@ pub(crate) fn text(setup: &Setup, clusters: &[Cluster], took: Duration) -> Strin
          Agent         : {agent}\n\
          Your identity : {} (every process of user {})\n\
          CA keys       : {keys}\n\
-         Folder        : {folder}\n",
+         Folder        : {folder}\n\
+         Console       : {console}\n",
         took.as_secs_f64(),
         settings.trust_domain,
         nodes.join(", "),
@@ -78,7 +79,7 @@ pub(crate) fn text(setup: &Setup, clusters: &[Cluster], took: Duration) -> Strin
 }
 
 /// One line. `clusters` begins with the root, whose fields are at the top level.
-pub(crate) fn json(setup: &Setup, clusters: &[Cluster], took: Duration) -> String {
+pub(crate) fn json(setup: &Setup, clusters: &[Cluster], console: &str, took: Duration) -> String {
     let departments = clusters[1..].iter().map(|department| {
         let name = json!({"name": department.layout.department});
         merged(name, cluster_json(setup, department))
@@ -87,6 +88,7 @@ pub(crate) fn json(setup: &Setup, clusters: &[Cluster], took: Duration) -> Strin
         "pid": std::process::id(),
         "ready_ms": took.as_millis(),
         "dir": setup.folders.state(),
+        "console": console,
         "trust_domain": setup.settings.trust_domain,
         "keys": setup.settings.keys,
         "swarms": setup.settings.swarms,

@@ -91,14 +91,15 @@ pub(crate) fn id_of(cluster: &str, entry: &Entry) -> String {
 
 /// Whether the registrar of `cluster` created the entry with this ID.
 pub(crate) fn is_owned(cluster: &str, id: &str) -> bool {
-    let parts = id
-        .strip_prefix("k8s.")
-        .and_then(|rest| rest.rsplit_once('.'));
-    parts.is_some_and(|(name, digest)| {
-        name == cluster
-            && digest.len() == 2 * DIGEST_BYTES
-            && digest.bytes().all(|b| b.is_ascii_hexdigit())
-    })
+    cluster_of(id) == Some(cluster)
+}
+
+/// The Kubernetes cluster whose registrar creates entries with IDs like this one.
+pub fn cluster_of(id: &str) -> Option<&str> {
+    let (name, digest) = id.strip_prefix("k8s.")?.rsplit_once('.')?;
+    let is_digest =
+        digest.len() == 2 * DIGEST_BYTES && digest.bytes().all(|b| b.is_ascii_hexdigit());
+    is_digest.then_some(name)
 }
 
 /// A lifetime in seconds; 0 for the server's default.

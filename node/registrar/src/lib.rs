@@ -39,6 +39,7 @@ mod trust_domain;
 mod writer;
 
 pub use check::{Report, check_pod};
+pub use entry::cluster_of;
 pub use model::fuzz;
 pub use run::run;
 pub use settings::{RawSettings, Settings};

@@ -8,6 +8,7 @@ use chancery_api::chancery::cluster::v1::cluster_server::ClusterServer;
 use chancery_api::chancery::kubernetes::v1::kubernetes_server::KubernetesServer;
 use chancery_api::chancery::oidc::v1::oidc_server::OidcServer;
 use chancery_api::chancery::region::v1::region_server::RegionServer;
+use chancery_api::chancery::set::v1::sets_server::SetsServer;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
 use chancery_issuance::authority::{ManualRotation, UpstreamTasks};
 use chancery_sign_in::Verifier;
@@ -32,6 +33,7 @@ use crate::service::cluster::ClusterService;
 use crate::service::kubernetes::KubernetesService;
 use crate::service::oidc::OidcService;
 use crate::service::region::RegionService;
+use crate::service::set::SetsService;
 use crate::service::{self, gate::LocalGate};
 
 /// Services of the agent port and the admin socket, with the authorization in front of both.
@@ -71,6 +73,7 @@ impl Api {
             parts.swarms.clone(),
             parts.meter.clone(),
             parts.audit_reader.clone(),
+            parts.reports.clone(),
         )
         .with_attestors(with_plugin_attestors(parts, built_in))
         .with_upstream(upstream)
@@ -79,6 +82,10 @@ impl Api {
         let sign_ins = SignInsService::new(context.clone(), Arc::clone(&gate), verifier.clone());
         let services = Self::services(parts, &context)
             .with(SignInsServer::new(sign_ins))
+            .with(SetsServer::new(SetsService::new(
+                context.clone(),
+                verifier.clone(),
+            )))
             .with(RolesServer::new(RolesService::new(context, verifier)));
         Self {
             services: GateLayer::new(gate, parts.process.audit.clone()).layer(services),

@@ -91,4 +91,5 @@ pub(super) fn spawn_maintenance_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
         cluster.state.clone(),
     ));
     tasks.spawn(parts.health.clone().measure());
+    tasks.spawn(parts.reports.clone().run());
 }

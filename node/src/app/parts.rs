@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
-use chancery_audit::{Changes, Reader};
+use chancery_audit::{Changes, Reader, SelfCheck};
+use chancery_cluster::peer_channels::PeerChannels;
 use chancery_department::meter::Meter;
+use chancery_inspect::Reports;
 use chancery_issuance::upstream::Settings as Upstream;
 use chancery_plugin::Plugins;
 use chancery_web::bundle::BundleSource;
@@ -45,6 +47,8 @@ pub(super) struct Parts {
     /// Records applied changes in the audit log.
     pub(super) changes: Changes,
     pub(super) audit_reader: Reader,
+    /// What only each node knows, for people.
+    pub(super) reports: Reports,
 }
 
 impl Parts {
@@ -77,8 +81,17 @@ impl Parts {
         let (audit, trust_domain) = (process.audit.clone(), config.trust_domain.as_str());
         let changes = Changes::new(audit.clone(), cluster.journal.clone(), trust_domain);
         let (state, peer_keys) = (cluster.state.clone(), cluster.peer_keys.clone());
+        let channels =
+            PeerChannels::new(cluster.consensus.clone(), peer_keys, node.peer_tls.clone());
+        let audit_check = SelfCheck::new(audit.clone());
+        let reports = Reports::new(
+            state.clone(),
+            cluster.members.clone(),
+            channels.clone(),
+            audit_check,
+        );
         Self {
-            audit_reader: Reader::new(changes.clone(), state, peer_keys, node.peer_tls.clone()),
+            audit_reader: Reader::new(changes.clone(), state, channels),
             changes,
             meter: Meter::default(),
             swarms: Swarms::new(
@@ -111,7 +124,8 @@ impl Parts {
             ),
             plugins: plugins.clone(),
             agent_port,
-            watches: Watches::start(cluster.state.clone()),
+            watches: Watches::start(cluster.state.clone(), reports.contacts().clone()),
+            reports,
             config,
             process,
             host,

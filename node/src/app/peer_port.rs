@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use chancery_api::chancery::audit::v1::audit_peer_server::AuditPeerServer;
 use chancery_api::chancery::federation::v1::federation_leader_server::FederationLeaderServer;
+use chancery_api::chancery::inspect::v1::inspect_peer_server::InspectPeerServer;
 use chancery_api::chancery::peer::v1::agents_server::AgentsServer;
 use chancery_api::chancery::peer::v1::bootstrap_server::BootstrapServer;
 use chancery_api::chancery::peer::v1::control_server::ControlServer;
@@ -67,6 +68,7 @@ fn services(parts: &Parts) -> Services {
     let federation = LeaderService::new(peers.clone(), parts.federation.clone());
     let swarms = SwarmPeerService::new(peers.clone(), parts.swarms.clone());
     let audit = chancery_audit::PeerService::new(peers.clone(), parts.audit_reader.clone());
+    let reports = chancery_inspect::PeerService::new(peers.clone(), parts.reports.clone());
     let admission = Admission::new(
         parts.node.plan.clone(),
         cluster.consensus.clone(),
@@ -92,6 +94,7 @@ fn services(parts: &Parts) -> Services {
         )
         .with(SwarmPeerServer::new(swarms).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .with(AuditPeerServer::new(audit))
+        .with(InspectPeerServer::new(reports))
         .with(AgentsServer::new(agents).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .with(
             ControlServer::new(peers)

@@ -4,13 +4,14 @@
 use chancery_api::METHODS;
 
 /// Path prefixes of the implemented services.
-const SERVICES: [&str; 21] = [
+const SERVICES: [&str; 23] = [
     "/chancery.access.v1.",
     "/chancery.audit.v1.Audit/",
     "/chancery.backup.v1.",
     "/chancery.cluster.v1.",
     "/chancery.department.v1.",
     "/chancery.federation.v1.Federation/",
+    "/chancery.inspect.v1.Inspect/",
     "/chancery.keys.v1.",
     "/chancery.ledger.v1.",
     "/chancery.migrate.v1.",
@@ -18,6 +19,7 @@ const SERVICES: [&str; 21] = [
     "/chancery.kubernetes.v1.",
     "/chancery.oidc.v1.",
     "/chancery.region.v1.",
+    "/chancery.set.v1.",
     "/chancery.signing.v1.",
     "/chancery.swarm.v1.Minter/",
     "/chancery.swarm.v1.Revocations/",

@@ -24,6 +24,7 @@ pub fn run(verb: LocalVerb, host: &mut Host<'_>) -> anyhow::Result<()> {
         LocalVerb::ServerRun(flags) => server::run(flags, host),
         LocalVerb::ServerValidate(flags) => server::validate(flags, host),
         LocalVerb::Dev(flags) => chancery_dev::run(&flags, host),
+        LocalVerb::Console(verb) => chancery_console::run(verb, host),
         LocalVerb::ClusterInit(verb) => cluster::init(&verb, host),
         LocalVerb::ClusterRejoin(verb) => cluster::rejoin(&verb, host),
         LocalVerb::ClusterRecover(verb) => recover::run(&verb, host),

@@ -1,7 +1,7 @@
 //! `spire.api.server.agent.v1.Agent`: attestation, renewal, listing and removal of agents.
 
 mod attest;
-mod filter;
+pub(super) mod filter;
 mod renew;
 mod versions;
 

@@ -15,6 +15,7 @@ use chancery_api::spire::api::server::entry::v1::entry_server::Entry;
 use chancery_api::spire::api::types;
 use chancery_department::sight::Sight;
 use chancery_identity::id::TrustDomain;
+use chancery_identity::swarm::is_within;
 use chancery_raft_store::model::Entry as Record;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -25,6 +26,9 @@ use super::gate::CallAuthorization;
 use super::page::{self, PageRequest, RESPONSE_BYTES_MAX};
 use super::status::{self, Subject};
 use super::{Context, propagation, sight, watch};
+
+/// Metadata of `ListEntries`: lists only the entries with this SPIFFE path or one below it.
+const PATH_PREFIX: &str = "chancery-path-prefix";
 
 pub(super) struct EntryService {
     context: Context,
@@ -104,6 +108,10 @@ impl Entry for EntryService {
         request: Request<api::ListEntriesRequest>,
     ) -> Result<Response<api::ListEntriesResponse>, Status> {
         let sight = sight(&self.context, &request)?;
+        let prefix = request.metadata().get(PATH_PREFIX);
+        let prefix = prefix
+            .and_then(|value| value.to_str().ok())
+            .map(str::to_owned);
         let request = request.into_inner();
         let filter = match request.filter {
             Some(filter) => Filter::parse(self.trust_domain(), filter).map_err(status::logged)?,
@@ -119,7 +127,10 @@ impl Entry for EntryService {
         let freshness = self.context.state.linearizable().await;
         let mask = request.output_mask.as_ref();
         let convert = |e: &Arc<Record>| {
-            (sight.has_path(&e.spiffe_path) && filter.matches(e))
+            let is_below = prefix
+                .as_ref()
+                .is_none_or(|prefix| is_within(&e.spiffe_path, prefix));
+            (is_below && sight.has_path(&e.spiffe_path) && filter.matches(e))
                 .then(|| self.message(&sight, e, mask))
         };
         let page = pages

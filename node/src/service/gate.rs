@@ -13,6 +13,7 @@ use chancery_attest::signed_here::{own_cas, signed_here};
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_inspect::Contacts;
 use chancery_issuance::issue::BACKDATE_SECONDS;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Agent, Right, SignIn};
@@ -34,6 +35,7 @@ pub struct LocalGate {
     admin_ids: BTreeSet<SpiffeId>,
     limits: RateLimits,
     activator: Activator,
+    contacts: Contacts,
 }
 
 impl LocalGate {
@@ -47,6 +49,7 @@ impl LocalGate {
             admin_ids: admin_ids.into_iter().collect(),
             limits: context.limits.clone(),
             activator: Activator::start(context.state.clone()),
+            contacts: context.reports.contacts().clone(),
         }
     }
 
@@ -113,8 +116,11 @@ impl Gate for LocalGate {
             permit,
             activate_serial,
         } = admitted;
-        if let (Some(agent), Some(serial)) = (permit.agent(), activate_serial) {
-            self.activator.activate(agent, serial);
+        if let Some(agent) = permit.agent() {
+            self.contacts.note(agent.path());
+            if let Some(serial) = activate_serial {
+                self.activator.activate(agent, serial);
+            }
         }
         Ok(permit)
     }

@@ -23,6 +23,7 @@ pub mod entry;
 mod federation;
 pub mod fuzzing;
 pub mod gate;
+mod inspect;
 mod keys;
 pub mod kubernetes;
 mod ledger;
@@ -35,6 +36,7 @@ pub mod page;
 mod propagation;
 mod rebalance;
 pub mod region;
+pub mod set;
 mod status;
 mod svid;
 mod swarm;
@@ -51,6 +53,7 @@ use chancery_api::chancery::backup::v1::backup_server::BackupServer;
 use chancery_api::chancery::department::v1::departments_server::DepartmentsServer;
 use chancery_api::chancery::department::v1::estate_server::EstateServer;
 use chancery_api::chancery::federation::v1::federation_server::FederationServer;
+use chancery_api::chancery::inspect::v1::inspect_server::InspectServer;
 use chancery_api::chancery::keys::v1::keys_server::KeysServer;
 use chancery_api::chancery::ledger::v1::ledger_server::LedgerServer;
 use chancery_api::chancery::migrate::v1::migration_server::MigrationServer;
@@ -77,6 +80,7 @@ use chancery_cluster::status::Members;
 use chancery_department::meter::Meter;
 use chancery_department::sight::Sight;
 use chancery_identity::id::SpiffeId;
+use chancery_inspect::Reports;
 use chancery_issuance::authority::{Issuer, ManualRotation, ServerSvid, UpstreamTasks};
 use chancery_issuance::ledger::Ledger;
 use chancery_issuance::signing::SvidSigner;
@@ -107,6 +111,7 @@ pub struct Context {
     signer: SvidSigner,
     audit: Audit,
     audit_reader: Reader,
+    reports: Reports,
     manual_rotation: ManualRotation,
     members: Members,
     ledger: Ledger,
@@ -139,6 +144,7 @@ impl Context {
         swarms: Swarms,
         meter: Meter,
         audit_reader: Reader,
+        reports: Reports,
     ) -> Self {
         let audit = audit_reader.audit().clone();
         let agent_versions = AgentVersions::start(state.clone());
@@ -149,6 +155,7 @@ impl Context {
             signer: SvidSigner::new(state.clone(), issuer.clone(), ledger.clone(), audit.clone()),
             audit,
             audit_reader,
+            reports,
             state,
             issuer,
             manual_rotation,
@@ -279,6 +286,7 @@ fn of_context(context: &Context) -> Services {
             local_authority::LocalAuthorityService::new(context.clone()),
         ))
         .with(AuditServer::new(audit::AuditService(context.clone())))
+        .with(InspectServer::new(inspect::InspectService(context.clone())))
         .with(DepartmentsServer::new(department::DepartmentsService(
             context.clone(),
         )))

@@ -81,6 +81,9 @@ pub(super) fn refused(refusal: Refusal, subject: &str) -> Status {
             "{subject} may have at most {} enrolled nodes; remove those that are gone with `chancery agent evict`",
             Department::ENROLLED_MAX
         )),
+        Refusal::SetChanged => Status::aborted(format!(
+            "{subject} has changed since the plan was made; run the command again for a new plan"
+        )),
         Refusal::EstateBundle => Status::failed_precondition(
             "the trust domain belongs to the estate, which manages its bundle; use `chancery department` in the cluster that defines it",
         ),

@@ -182,7 +182,7 @@ fn draft(message: types::FederationRelationship) -> Result<RelationshipDraft, St
     })
 }
 
-fn new_draft(
+pub(super) fn new_draft(
     own: &TrustDomain,
     message: types::FederationRelationship,
 ) -> Result<RelationshipDraft, Status> {

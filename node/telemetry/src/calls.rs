@@ -7,6 +7,7 @@ use std::time::Duration;
 use metrics::{Counter, Histogram, counter, histogram};
 use tonic::Code;
 
+use super::activity::Counted;
 use super::{code_name, names, spire};
 
 /// Records finished calls. The meters of successful calls are looked up only once for each method,
@@ -21,12 +22,15 @@ struct Meters {
     count: Counter,
     seconds: Histogram,
     spire: Option<spire::Timed>,
+    activity: Option<Counted>,
 }
 
 impl Meters {
     fn of(method: &'static str, code: Code) -> Self {
+        let activity = Counted::of(method).filter(|_| code == Code::Ok);
         let code = code_name(code);
         Self {
+            activity,
             count: counter!(names::RPCS, "method" => method, "code" => code),
             seconds: histogram!(names::RPC_SECONDS, "method" => method, "code" => code),
             spire: spire::requests(method, code),
@@ -36,6 +40,9 @@ impl Meters {
     fn record(&self, elapsed: Duration) {
         self.count.increment(1);
         self.seconds.record(elapsed);
+        if let Some(activity) = self.activity {
+            activity.record(elapsed);
+        }
         if let Some(same) = &self.spire {
             same.record(elapsed);
         }

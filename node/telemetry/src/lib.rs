@@ -5,6 +5,7 @@
 //! blocks, and does nothing before [`install`]. Metrics that SPIRE has too are also recorded under
 //! its names ([`spire`]).
 
+pub mod activity;
 mod audit_tap;
 mod calls;
 pub mod departments;

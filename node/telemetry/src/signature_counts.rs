@@ -23,6 +23,18 @@ pub(super) fn counter(kind: &str, authority: &str, backend: &str, result: &str) 
     Counter::from_arc(all().series(labels))
 }
 
+/// The sum of the series of successful signatures.
+pub(super) fn total() -> u64 {
+    let all = all();
+    let succeeded = all
+        .0
+        .iter()
+        .filter(|(labels, _)| labels.ends_with("result=\"ok\""));
+    succeeded
+        .map(|(_, count)| count.load(Ordering::Relaxed))
+        .sum()
+}
+
 /// Appends the series to a page.
 pub(super) fn write(page: &mut String) {
     let (name, all) = (names::SIGNATURES, all());

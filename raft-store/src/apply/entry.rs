@@ -10,7 +10,7 @@ use crate::command::{
 };
 use crate::model::Entry;
 use crate::store::StoreError;
-use crate::view::Txn;
+use crate::view::{Table, Txn};
 
 /// Each entry succeeds or fails on its own, in order. An entry may be similar to an earlier one of
 /// the same batch.
@@ -35,6 +35,17 @@ pub(super) fn create_one(
     limits: &mut Confinement,
     draft: &Entry,
 ) -> Result<EntryResult, StoreError> {
+    create_in(txn, limits, draft, None)
+}
+
+/// An entry of `set` may be similar to another one of that set. So a renamed entry is created before
+/// the old one is deleted, and its workloads keep their identity.
+pub(super) fn create_in(
+    txn: &mut Txn<'_>,
+    limits: &mut Confinement,
+    draft: &Entry,
+    set: Option<&str>,
+) -> Result<EntryResult, StoreError> {
     if draft.id.is_empty() || draft.selectors.is_empty() {
         return Ok(refused(Refusal::Malformed));
     }
@@ -42,7 +53,13 @@ pub(super) fn create_one(
         return stopped(stop);
     }
     // Look for a similar entry first: controllers learn from it that they need not create one.
-    if let Some(existing) = txn.similar_entry(draft)? {
+    if let Some(existing) = txn.similar_entry(draft)?
+        && (set.is_none()
+            || txn
+                .set_of(&Table::Entries.key(existing.id.as_bytes()))?
+                .as_deref()
+                != set)
+    {
         return Ok(EntryResult {
             refusal: Refusal::AlreadyExists.into(),
             entry: Some(existing),
@@ -218,7 +235,7 @@ fn done(entry: Entry) -> EntryResult {
     }
 }
 
-fn stopped(stop: Stop) -> Result<EntryResult, StoreError> {
+pub(super) fn stopped(stop: Stop) -> Result<EntryResult, StoreError> {
     let (refusal, breach) = stop.refusal()?;
     Ok(EntryResult {
         breach,
@@ -226,7 +243,7 @@ fn stopped(stop: Stop) -> Result<EntryResult, StoreError> {
     })
 }
 
-fn refused(refusal: Refusal) -> EntryResult {
+pub(super) fn refused(refusal: Refusal) -> EntryResult {
     EntryResult {
         refusal: refusal.into(),
         ..EntryResult::default()

@@ -24,6 +24,7 @@ mod login;
 pub mod member;
 mod revocation;
 mod scope;
+mod set;
 mod swarm;
 mod upstream;
 
@@ -183,6 +184,13 @@ fn run(txn: &mut Txn<'_>, principal: Option<&Principal>, command: &Command) -> R
     if let Err(stop) = limits.check(txn, command) {
         return stop.outcome().map(Ok);
     }
+    let ruling = execute(txn, limits, command)?;
+    txn.update_sets()?;
+    Ok(ruling)
+}
+
+/// Runs a command that `limits` has allowed.
+fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ruling {
     match command {
         Command::Found(c) => member::found(txn, c),
         Command::AdmitMember(c) => member::admit(txn, c),
@@ -260,6 +268,7 @@ fn run(txn: &mut Txn<'_>, principal: Option<&Principal>, command: &Command) -> R
         Command::Unbind(c) => access::unbind(txn, c),
         Command::CreateSignIn(c) => access::sign_in(txn, c),
         Command::EndSignIns(c) => access::end_sign_ins(txn, c),
+        Command::ApplySet(c) => set::apply(txn, limits, c),
     }
 }
 

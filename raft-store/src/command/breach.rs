@@ -47,7 +47,7 @@ pub enum Rule {
     Agents = 9,
     /// No SPIFFE ID that has rights beyond the caller's.
     Privileged = 10,
-    /// Names of entries and swarms begin with the department's.
+    /// Names of entries, swarms and sets begin with the department's.
     Name = 11,
     /// A join token needs a SPIFFE ID.
     TokenAlias = 12,

@@ -26,7 +26,8 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 13: departments, role bindings, sign-ins and the estate.
 /// * 14: changes of the upstream's keys instead of its whole bundle; the limits of a root cluster
 ///   below an upstream CA without keys; CA certificates that downstream clusters have retired.
-pub const FEATURE_LEVEL: u32 = 14;
+/// * 15: sets.
+pub const FEATURE_LEVEL: u32 = 15;
 
 /// Feature level of swarms, WIT-SVIDs and WAGs.
 pub const SWARMS_LEVEL: u32 = 10;

@@ -2,7 +2,7 @@
 
 use prost::{Enumeration, Message};
 
-use super::{Breach, FederatedBundleResult, Grant, RelationshipResult, Revoked};
+use super::{Breach, FederatedBundleResult, Grant, RelationshipResult, Revoked, SetOutcome};
 use crate::model::{BundleAuthority, Entry};
 
 /// Why a command changed nothing. Replicated, so it is the same on every node.
@@ -96,6 +96,8 @@ pub enum Refusal {
     EstateBundle = 125,
     /// The department has enrolled nodes, and is not suspended.
     DepartmentAttached = 126,
+    /// The set has another revision than the command names.
+    SetChanged = 130,
 }
 
 /// Result of one item of a batch.
@@ -161,6 +163,9 @@ pub struct Outcome {
     /// With [`Refusal::Breach`]: the rule.
     #[prost(message, optional, tag = "120")]
     pub breach: Option<Breach>,
+    /// Result of the changes of a set.
+    #[prost(message, optional, tag = "130")]
+    pub set: Option<SetOutcome>,
 }
 
 impl Outcome {

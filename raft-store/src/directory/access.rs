@@ -26,6 +26,11 @@ impl Access {
         self.bindings.values()
     }
 
+    /// Binding by the key of its row.
+    pub(super) fn binding(&self, row_key: &[u8]) -> Option<&Binding> {
+        self.bindings.get(row_key)
+    }
+
     /// The rights of a caller with these subjects.
     pub fn rights<'a>(&self, subjects: impl IntoIterator<Item = &'a str>) -> Rights {
         if self.bindings.is_empty() {

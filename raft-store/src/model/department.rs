@@ -113,7 +113,7 @@ impl Department {
         path.strip_prefix(Self::SERVERS) == Some(&self.name) || self.contains(path)
     }
 
-    /// Whether the name of an entry or a swarm is reserved for it.
+    /// Whether the name of an entry, a swarm or a set is reserved for it.
     pub fn has_name(&self, name: &str) -> bool {
         let rest = name.strip_prefix(&self.name);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))

@@ -200,6 +200,10 @@ fn check_row(header: &Header, table: Table, key: &[u8], value: &[u8]) -> Result<
             crate::view::parent_key(&health.path, Some(&health.cluster_id)) == key
         }
         Table::Estate => message::<Estate>(table, value).map(|_| key == crate::view::ESTATE_KEY)?,
+        Table::Sets => message::<crate::model::Set>(table, value)?.name.as_bytes() == key,
+        Table::SetMembers => {
+            crate::command::SetObject::of_row_key(key).is_some() && str::from_utf8(value).is_ok()
+        }
         Table::UsedProofs => key.len() == 24 && value.is_empty(),
         Table::DeletedEntries => std::str::from_utf8(key).is_ok() && value.len() == 8,
         Table::EntrySequence | Table::AgentSequence => {

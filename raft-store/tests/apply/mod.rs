@@ -18,6 +18,7 @@ mod membership;
 mod pruning;
 mod retries;
 mod scope;
+mod sets;
 mod swarms;
 mod tokens;
 mod updates;

@@ -28,6 +28,8 @@ use chancery_transport::proxy::{HEADER_BYTES_MAX, Parsed, parse};
 pub const TARGETS: &[super::Target] = &[
     ("config", config),
     ("duration", duration),
+    ("manifest", manifest),
+    ("console_request", console_request),
     ("join_token", join_token),
     ("node_token", node_token),
     ("subject", subject),
@@ -49,6 +51,18 @@ pub const TARGETS: &[super::Target] = &[
     ("k8s_objects", k8s_objects),
     ("web_certificate", web_certificate),
 ];
+
+/// The `Host` header and the target of a request to the console, whose token is `t`.
+pub fn console_request(data: &[u8]) {
+    if chancery_console::read_as_request(data) {
+        assert!(data.windows(2).any(|pair| pair == b"/t"));
+    }
+}
+
+/// A file that declares a set.
+pub fn manifest(data: &[u8]) {
+    chancery_manifest::read_as_input(data);
+}
 
 /// Parsing a configuration file succeeds or returns readable errors, the same each time.
 pub fn config(data: &[u8]) {

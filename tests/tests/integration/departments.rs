@@ -1,10 +1,12 @@
 //! Departments, roles and sign-ins, through the command line of their users.
 
+mod console;
 mod issuer;
 mod limits;
 mod members;
 mod nested;
 mod real;
+mod sets;
 
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};

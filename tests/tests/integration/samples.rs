@@ -151,6 +151,16 @@ const LEVEL_14: Sample = Sample {
     ..LEVEL_10
 };
 
+/// Like [`LEVEL_12`], with feature level 15. Its entries, swarm, department and role binding are in a set.
+const LEVEL_15: Sample = Sample {
+    archive: "level-15.tar.gz",
+    peer: "127.0.0.1:19759",
+    cluster: "a3d05aef-4b5c-487d-99e0-738e8319a9c9",
+    applied: 22,
+    written: 1_798_402_251,
+    ..LEVEL_10
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -437,6 +447,12 @@ async fn server_run_level_14_data_and_backup_serve_all_entries() -> anyhow::Resu
     restores_all(&LEVEL_14).await
 }
 
+#[tokio::test]
+async fn server_run_level_15_data_and_backup_serve_all_entries() -> anyhow::Result<()> {
+    serves_all(&LEVEL_15).await?;
+    restores_all(&LEVEL_15).await
+}
+
 async fn restores_all(sample: &Sample) -> anyhow::Result<()> {
     let opened = Opened::unpack(sample)?;
     opened.restore()?;
@@ -564,6 +580,11 @@ async fn agent_run_level_14_state_keeps_identity() -> anyhow::Result<()> {
     agent_keeps_its_identity(&LEVEL_14).await
 }
 
+#[tokio::test]
+async fn agent_run_level_15_state_keeps_identity() -> anyhow::Result<()> {
+    agent_keeps_its_identity(&LEVEL_15).await
+}
+
 #[test]
 fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
     let mut archives = Vec::new();
@@ -580,6 +601,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_12.archive,
                 LEVEL_13.archive,
                 LEVEL_14.archive,
+                LEVEL_15.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,

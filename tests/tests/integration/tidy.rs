@@ -267,6 +267,8 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-server-cli",
             &[
+                "chancery-explain",
+                "chancery-manifest",
                 "chancery-config",
                 "chancery-http-client",
                 "chancery-sign-in",
@@ -278,10 +280,40 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-identity",
             ],
         ),
+        ("chancery-explain", &["chancery-api", "chancery-base"]),
+        (
+            "chancery-manifest",
+            &["chancery-api", "chancery-base", "chancery-identity"],
+        ),
+        (
+            "chancery-inspect",
+            &[
+                "chancery-api",
+                "chancery-audit",
+                "chancery-base",
+                "chancery-cluster",
+                "chancery-conditions",
+                "chancery-department",
+                "chancery-explain",
+                "chancery-raft-store",
+                "chancery-telemetry",
+            ],
+        ),
+        // Never the server's crates: it is a client with the user's rights.
+        (
+            "chancery-console",
+            &[
+                "chancery-api",
+                "chancery-base",
+                "chancery-conditions",
+                "chancery-server-cli",
+            ],
+        ),
         // Never the server's crates: it runs servers as processes.
         (
             "chancery-dev",
             &[
+                "chancery-console",
                 "chancery-api",
                 "chancery-base",
                 "chancery-client",
@@ -293,6 +325,8 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-node",
             &[
+                "chancery-console",
+                "chancery-inspect",
                 "chancery-department",
                 "chancery-sign-in",
                 "chancery-audit",
@@ -324,6 +358,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-agent",
             &[
+                "chancery-explain",
                 "chancery-plugin",
                 "chancery-kubernetes",
                 "chancery-api",
@@ -352,6 +387,8 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-tests",
             &[
+                "chancery-console",
+                "chancery-manifest",
                 "chancery-department",
                 "chancery-sign-in",
                 "chancery-template",

@@ -264,13 +264,9 @@ fn own_cgroups() -> String {
     std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default()
 }
 
-/// A selector for the log. Environment variables often contain passwords.
+/// A selector for the log.
 pub(super) fn without_secrets(selector: &Selector) -> String {
-    let text = selector.to_string();
-    match text.split_once('=') {
-        Some((name, _)) if name.starts_with("docker:env:") => format!("{name}=(hidden)"),
-        _ => text,
-    }
+    chancery_explain::without_secrets(&selector.to_string())
 }
 
 #[cfg(test)]

@@ -4,11 +4,12 @@
 //! only in that has no event.
 
 use chancery_audit_log::{fingerprint, join_token_name};
+use chancery_raft_store::command::SetObject;
 use chancery_raft_store::journal::RowChange;
 use chancery_raft_store::model::{
     Agent, AuditCheckpoint, Authority, AuthorityKind, BundleAuthority, BundleJwtKey, Child,
     Cluster, DownstreamCa, EndpointProfile, Entry, FederatedBundle, FederationRelationship,
-    JoinToken, KeyIntent, Member, NodeToken, Revocation, Selector, Swarm, TokenLogin,
+    JoinToken, KeyIntent, Member, NodeToken, Revocation, Selector, Set, Swarm, TokenLogin,
 };
 use chancery_raft_store::view::Table;
 use prost::Message;
@@ -64,6 +65,8 @@ impl Describer {
             Table::Estate => of("estate", row, |found| estate(&self.root, found)),
             Table::Bindings => of("role_binding", row, binding),
             Table::SignIns => of("sign_in", row, sign_in),
+            Table::Sets => of("set", row, set),
+            Table::SetMembers => set_member(row),
             Table::Meta => of("cluster", row, |found| {
                 cluster(found, command == "set_clock")
             }),
@@ -243,6 +246,26 @@ fn selectors(selectors: &[Selector]) -> Vec<String> {
 /// A variant of an enum in lower case.
 fn word(variant: impl std::fmt::Debug) -> String {
     format!("{variant:?}").to_lowercase()
+}
+
+fn set(set: Set) -> Named {
+    let value = json!({"objects": set.objects, "revision": set.revision});
+    (set.name, value)
+}
+
+/// An existing object that has joined a set.
+fn set_member(row: &RowChange) -> Option<Described> {
+    let object = SetObject::of_row_key(Table::of(&row.key)?.1)?;
+    let value = |set: &Option<Vec<u8>>| match set {
+        Some(name) => json!({"kind": object.kind(), "set": String::from_utf8_lossy(name)}),
+        None => Value::Null,
+    };
+    Some(Described {
+        object: "set_member",
+        name: object.name(),
+        before: value(&row.before),
+        after: value(&row.after),
+    })
 }
 
 fn join_token(token: JoinToken) -> Named {

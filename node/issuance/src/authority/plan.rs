@@ -41,9 +41,9 @@ pub(super) use self::lapse::{Lapse, lapse};
 pub use self::scope_change::{Left, left};
 pub(super) use self::thresholds::{LEARNING, PROVERS_SEEN_WITHIN, made_at, notice};
 use self::thresholds::{
-    PRESENT_WITHIN, activate_at, is_current, learned_at, patience, prepare_at, provers_seen_within,
-    takes_over_at,
+    PRESENT_WITHIN, is_current, learned_at, patience, provers_seen_within, takes_over_at,
 };
+pub use self::thresholds::{activate_at, prepare_at};
 
 /// A node that has just started waits this many seconds for the other members' status.
 const SETTLED_AFTER: i64 = 5;

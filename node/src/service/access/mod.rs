@@ -1,6 +1,6 @@
 //! `chancery.access.v1`: sign-ins and role bindings.
 
-mod roles;
+pub(super) mod roles;
 mod sign_ins;
 
 use chancery_identity::id::{SpiffeId, TrustDomain};
@@ -11,7 +11,11 @@ pub use self::roles::RolesService;
 pub use self::sign_ins::SignInsService;
 
 /// The subject that a request means. The provider may be left out if there is one for people.
-fn subject(trust_domain: &TrustDomain, settings: &Settings, text: &str) -> Result<String, Status> {
+pub(super) fn subject(
+    trust_domain: &TrustDomain,
+    settings: &Settings,
+    text: &str,
+) -> Result<String, Status> {
     let invalid = |why: &str| Status::invalid_argument(format!("invalid subject: {why}"));
     if text.starts_with("spiffe://") {
         let id =

@@ -21,25 +21,6 @@ impl RolesService {
         Self { context, verifier }
     }
 
-    fn record(&self, message: Option<&api::Binding>) -> Result<Binding, Status> {
-        let message = message.ok_or_else(|| Status::invalid_argument("binding is missing"))?;
-        let mut roles = Role::ALL.into_iter();
-        let role = roles
-            .find(|role| role.as_str() == message.role)
-            .ok_or_else(|| {
-                let names = Role::ALL.map(Role::as_str).join(", ");
-                Status::invalid_argument(format!("the role must be one of {names}"))
-            })?;
-        if !message.department.is_empty() {
-            department::check_name(&message.department)?;
-        }
-        Ok(Binding {
-            subject: message.subject.clone(),
-            role: role.into(),
-            department: message.department.clone(),
-        })
-    }
-
     fn subject(&self, text: &str) -> Result<String, Status> {
         super::subject(
             self.context.issuer.trust_domain(),
@@ -49,7 +30,27 @@ impl RolesService {
     }
 }
 
-pub(super) fn message(binding: &Binding) -> api::Binding {
+/// The record of a binding, with its subject as it was given.
+pub(in crate::service) fn record(message: Option<&api::Binding>) -> Result<Binding, Status> {
+    let message = message.ok_or_else(|| Status::invalid_argument("binding is missing"))?;
+    let mut roles = Role::ALL.into_iter();
+    let role = roles
+        .find(|role| role.as_str() == message.role)
+        .ok_or_else(|| {
+            let names = Role::ALL.map(Role::as_str).join(", ");
+            Status::invalid_argument(format!("the role must be one of {names}"))
+        })?;
+    if !message.department.is_empty() {
+        department::check_name(&message.department)?;
+    }
+    Ok(Binding {
+        subject: message.subject.clone(),
+        role: role.into(),
+        department: message.department.clone(),
+    })
+}
+
+pub(in crate::service) fn message(binding: &Binding) -> api::Binding {
     api::Binding {
         subject: binding.subject.clone(),
         role: binding.role().as_str().to_owned(),
@@ -64,7 +65,7 @@ impl Roles for RolesService {
         request: Request<api::BindRequest>,
     ) -> Result<Response<api::Binding>, Status> {
         let actor = permit(&request)?.actor();
-        let mut binding = self.record(request.get_ref().binding.as_ref())?;
+        let mut binding = record(request.get_ref().binding.as_ref())?;
         binding.subject = self.subject(&binding.subject)?;
         let outcome = self
             .context
@@ -82,7 +83,7 @@ impl Roles for RolesService {
         request: Request<api::UnbindRequest>,
     ) -> Result<Response<api::Binding>, Status> {
         let (actor, state) = (permit(&request)?.actor(), &self.context.state);
-        let mut binding = self.record(request.get_ref().binding.as_ref())?;
+        let mut binding = record(request.get_ref().binding.as_ref())?;
         // The provider of an existing binding may no longer be configured.
         let sight = sight(&self.context, &request)?;
         let exists = state

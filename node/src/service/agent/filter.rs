@@ -76,7 +76,7 @@ pub(super) fn of_count(filter: count_agents_request::Filter) -> list_agents_requ
 
 /// The message of an agent with the fields in `mask`; all fields without a mask. The ID is always
 /// set.
-pub(super) fn message(
+pub(in crate::service) fn message(
     trust_domain: &TrustDomain,
     agent: &Agent,
     mask: Option<&types::AgentMask>,

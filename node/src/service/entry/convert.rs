@@ -86,7 +86,10 @@ impl StoreError {
 
 /// Validates a new entry; generates a random ID if the request has none. Sequence number, revision
 /// number and creation time are set when the command is applied.
-pub(super) fn draft(trust_domain: &TrustDomain, message: types::Entry) -> Result<Entry, Status> {
+pub(in crate::service) fn draft(
+    trust_domain: &TrustDomain,
+    message: types::Entry,
+) -> Result<Entry, Status> {
     let mut entry = convert(trust_domain, message, EntryFields::ALL)?;
     if entry.id.is_empty() {
         entry.id = uuid_v4();

@@ -3,11 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use chancery_department::sight::Sight;
+use chancery_inspect::search;
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::Agent;
-
-/// Entries of an agent that are searched for its alias, which is created before the agent exists.
-const ALIAS_SEARCHED_MAX: usize = 16;
 
 /// Finds the names of holders in one state.
 pub(super) struct HolderNames<'a> {
@@ -45,18 +43,8 @@ impl<'a> HolderNames<'a> {
         if let Some(name) = self.downstream.get(path) {
             return name.clone();
         }
-        spiffe_id(self.directory, self.alias(path).unwrap_or(path))
-    }
-
-    fn alias(&self, path: &str) -> Option<&'a str> {
-        if !path.starts_with(Agent::JOIN_TOKEN_PATH) {
-            return None;
-        }
-        let trust_domain = &self.directory.cluster().trust_domain;
-        let entries = self.directory.entries_of_parent_after(path, 0);
-        let mut entries = entries.take(ALIAS_SEARCHED_MAX);
-        let alias = entries.find(|entry| entry.is_join_token_alias(trust_domain))?;
-        Some(&alias.spiffe_path)
+        let alias = search::name_of(self.directory, &Sight::default(), path);
+        spiffe_id(self.directory, alias.unwrap_or(path))
     }
 }
 

@@ -9,12 +9,15 @@ use chancery_department::sight::Sight;
 use chancery_identity::swarm::is_within;
 use chancery_raft_store::Actor;
 use chancery_raft_store::command::SetSwarm;
-use chancery_raft_store::model::{AuthorityKind, Swarm};
+use chancery_raft_store::model::Swarm;
 use chancery_raft_store::{Command, Refusal};
 use chancery_web::Document;
 use tonic::{Request, Response, Status};
 
-use super::{find, not_found, revocation_message, revoke, rights, template, wait_for_members};
+use super::{
+    default_prefix, find, not_found, record, revocation_message, revoke, rights, template,
+    wait_for_members,
+};
 use crate::service::actor;
 use crate::service::{Context, sight, status};
 
@@ -41,38 +44,6 @@ impl SwarmsService {
                 .ok_or_else(|| not_found(name))
         });
         Ok((swarm.map_err(|e| freshness.mark_error(e))?, freshness))
-    }
-
-    fn record(&self, template: api::Template) -> Result<Swarm, Status> {
-        let issuer = &self.context.issuer;
-        let mut issued = AuthorityKind::ALL.to_vec();
-        issued.retain(|kind| issuer.issues(*kind));
-        template::record(issuer.trust_domain(), &issued, template)
-    }
-
-    /// The prefix of a swarm without one: in the department that its name begins with, or in that of the
-    /// whole cluster.
-    fn default_prefix(&self, sight: &Sight, name: &str) -> String {
-        let directory = self.context.state.local();
-        let departments = directory.departments();
-        let mut seen = departments
-            .all()
-            .filter(|d| !d.is_isolated() && sight.has_department(&d.name));
-        let named = seen
-            .clone()
-            .find(|d| d.has_name(name) && (name != d.name || !sight.is_whole()));
-        // The error then says what the name must be.
-        let department = named
-            .or(seen.next().filter(|_| !sight.is_whole()))
-            .or(departments.own());
-        let above = department.map_or("", |department| &department.prefix);
-        match self.context.swarms.is_downstream {
-            true => format!(
-                "{above}{}",
-                template::downstream_prefix(&directory.cluster().id, name)
-            ),
-            false => format!("{above}/swarm/{name}"),
-        }
     }
 
     /// Names an entry that a new swarm's prefix would cover. `apply` refuses that too, but cannot name
@@ -168,9 +139,9 @@ impl Swarms for SwarmsService {
         let (caller, sight) = (actor(&request)?, sight(&self.context, &request)?);
         let mut template = request.into_inner().template.unwrap_or_default();
         if template.prefix.is_empty() {
-            template.prefix = self.default_prefix(&sight, &template.name);
+            template.prefix = default_prefix(&self.context, &sight, &template.name, &[]);
         }
-        let draft = self.record(template)?;
+        let draft = record(&self.context, template)?;
         if sight.has_path(&draft.prefix) {
             self.check_entries(&draft).await?;
         }
@@ -224,7 +195,7 @@ impl Swarms for SwarmsService {
         let draft = Swarm {
             instance: before.instance,
             revision: request.revision,
-            ..self.record(template)?
+            ..record(&self.context, template)?
         };
         self.write(&caller, "swarm_updated", Command::UpdateSwarm, draft)
             .await

@@ -8,16 +8,17 @@ mod minter;
 mod revoke;
 mod rights;
 mod sign;
-mod template;
+pub(super) mod template;
 mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_api::chancery::swarm::v1 as api;
+use chancery_department::sight::Sight;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::{Revocation, Swarm};
+use chancery_raft_store::model::{AuthorityKind, Department, Revocation, Swarm};
 use chancery_raft_store::quota::LEASE;
 use tonic::Status;
 
@@ -36,6 +37,45 @@ async fn wait_for_members(context: &Context) {
         .members
         .applied_everywhere(index, MEMBERS_WAIT, LEASE)
         .await;
+}
+
+/// The record of a template, for the kinds of credentials that this server issues.
+pub(super) fn record(context: &Context, template: api::Template) -> Result<Swarm, Status> {
+    let issuer = &context.issuer;
+    let mut issued = AuthorityKind::ALL.to_vec();
+    issued.retain(|kind| issuer.issues(*kind));
+    template::record(issuer.trust_domain(), &issued, template)
+}
+
+/// The prefix of a swarm without one: in the department that its name begins with, or in that of the
+/// whole cluster. `planned` are departments that are created with the swarm.
+pub(super) fn default_prefix(
+    context: &Context,
+    sight: &Sight,
+    name: &str,
+    planned: &[Arc<Department>],
+) -> String {
+    let directory = context.state.local();
+    let departments = directory.departments();
+    let mut seen = departments
+        .all()
+        .chain(planned)
+        .filter(|d| !d.is_isolated() && sight.has_department(&d.name));
+    let named = seen
+        .clone()
+        .find(|d| d.has_name(name) && (name != d.name || !sight.is_whole()));
+    // The error then says what the name must be.
+    let department = named
+        .or(seen.next().filter(|_| !sight.is_whole()))
+        .or(departments.own());
+    let above = department.map_or("", |department| &department.prefix);
+    match context.swarms.is_downstream {
+        true => format!(
+            "{above}{}",
+            template::downstream_prefix(&directory.cluster().id, name)
+        ),
+        false => format!("{above}/swarm/{name}"),
+    }
 }
 
 /// The swarm of this name.

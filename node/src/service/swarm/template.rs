@@ -50,7 +50,7 @@ pub(super) fn downstream_prefix(cluster_id: &str, name: &str) -> String {
 
 /// The record of a template, without instance and revision. `issued` are the kinds of credentials
 /// that this server issues.
-pub(super) fn record(
+pub(in crate::service) fn record(
     trust_domain: &TrustDomain,
     issued: &[AuthorityKind],
     template: api::Template,
@@ -107,7 +107,7 @@ pub(super) fn record(
 }
 
 /// The message of a template.
-pub(super) fn message(swarm: &Swarm) -> api::Template {
+pub(in crate::service) fn message(swarm: &Swarm) -> api::Template {
     api::Template {
         name: swarm.name.clone(),
         prefix: swarm.prefix.clone(),

@@ -8,7 +8,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use chancery_raft_store::model::{Entry, Selector};
+use chancery_inspect::{Contacts, OpenContact};
+use chancery_raft_store::directory::EntryOwners;
+use chancery_raft_store::model::Entry;
 use chancery_raft_store::{Change, ChangeKind, Directory};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::{Notify, watch};
@@ -78,6 +80,7 @@ type Streams = HashMap<String, Vec<Arc<Watcher>>>;
 pub struct Watches {
     state: StateHandle,
     streams: Arc<Mutex<Streams>>,
+    contacts: Contacts,
 }
 
 /// Number of agents that are authorized for some entries.
@@ -91,10 +94,11 @@ pub(crate) struct AgentCounts {
 
 impl Watches {
     /// Follows the change feed on the current runtime.
-    pub fn start(state: StateHandle) -> Self {
+    pub fn start(state: StateHandle, contacts: Contacts) -> Self {
         let watches = Self {
             state,
             streams: Arc::default(),
+            contacts,
         };
         tokio::spawn(watches.clone().run());
         watches
@@ -133,6 +137,7 @@ impl Watches {
         Some(OpenStream {
             watches: self.clone(),
             watcher,
+            _contact: self.contacts.open(agent_path),
         })
     }
 
@@ -231,6 +236,7 @@ impl Watches {
 pub(super) struct OpenStream {
     watches: Watches,
     pub(super) watcher: Arc<Watcher>,
+    _contact: OpenContact,
 }
 
 impl Drop for OpenStream {
@@ -303,49 +309,5 @@ impl FeedChanges {
             .filter_map(|id| directory.entry(id))
             .cloned();
         EntryOwners::of(directory, now.chain(self.before.iter().cloned()))
-    }
-}
-
-/// The agents that are authorized for one of some entries.
-#[derive(Default)]
-struct EntryOwners {
-    /// Agent paths.
-    paths: BTreeSet<String>,
-    /// Selectors of node aliases. An agent that has all selectors of one is included.
-    aliases: BTreeSet<Vec<Selector>>,
-}
-
-impl EntryOwners {
-    fn of(directory: &Directory, entries: impl Iterator<Item = Arc<Entry>>) -> Self {
-        let mut owners = Self::default();
-        let mut parents = BTreeSet::new();
-        for entry in entries {
-            // Entries with the same parent have the same owners.
-            let is_alias = entry.parent_path == chancery_raft_store::directory::SERVER_PATH;
-            if !is_alias && !parents.insert(entry.parent_path.clone()) {
-                continue;
-            }
-            let above = directory.above(&entry);
-            owners.paths.extend(above.paths);
-            for alias in above.aliases {
-                owners.aliases.insert(alias.selectors.clone());
-            }
-        }
-        owners
-    }
-
-    fn include(&self, directory: &Directory, agent_path: &str) -> bool {
-        if self.paths.contains(agent_path) {
-            return true;
-        }
-        if self.aliases.is_empty() {
-            return false;
-        }
-        let Some(agent) = directory.agent(agent_path) else {
-            return false;
-        };
-        let held: BTreeSet<&Selector> = agent.selectors.iter().collect();
-        let mut aliases = self.aliases.iter();
-        aliases.any(|selectors| selectors.iter().all(|selector| held.contains(selector)))
     }
 }

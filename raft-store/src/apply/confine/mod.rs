@@ -121,6 +121,12 @@ impl Confinement {
             _ => Ok(()),
         }
     }
+
+    /// Checks that the caller may change the set with this name.
+    pub(super) fn check_set(&self, name: &str) -> Verdict {
+        let member = self.member.as_ref();
+        member.map_or(Ok(()), |member| member.check_set(name))
+    }
 }
 
 impl Member {
@@ -170,6 +176,8 @@ impl Member {
             Command::CreateEntries(_) | Command::UpdateEntries(_) | Command::DeleteEntries(_) => {
                 allow(self.rights.somewhere(Right::Edit))
             }
+            // Its changes are checked one by one while it runs.
+            Command::ApplySet(c) => self.check_set(&c.set),
             Command::CreateJoinToken(c) => self.check_token(txn, c),
             Command::BanAgent(c) | Command::DeleteAgent(c) => {
                 let agent = txn.agent(&c.path)?.ok_or(Stop::NotFound)?;
@@ -192,6 +200,20 @@ impl Member {
                 }
             }
             _ => allow(false),
+        }
+    }
+
+    /// The name of a member's set is reserved for its department. Any other could show that another
+    /// department has a set of that name.
+    fn check_set(&self, name: &str) -> Verdict {
+        let all = self.departments.iter();
+        let mut own = all.filter(|d| self.rights.within(Right::Edit, &d.name));
+        if own.clone().any(|department| department.has_name(name)) {
+            return Ok(());
+        }
+        match own.next() {
+            Some(first) => Err(Breach::new(Rule::Name, &first.name, name, "").into()),
+            None => allow(false),
         }
     }
 

@@ -22,7 +22,7 @@ const VARIABLE_PARTS: &[&str] = &[
     r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}",
     r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d",
     r"after [\d.]+ ?[mµ]?s\b",
-    r"127\.0\.0\.1:\d+",
+    r"127\.0\.0\.1:\d+(/[0-9a-f]{32}/)?",
     r"(user |uid:|node |-USR1 |term )\d+",
     r#""(exp|iat)": ?[\d.]+"#,
 ];

@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod export;
+mod newest;
 mod pretty;
 mod search;
 mod source;
@@ -11,8 +12,12 @@ mod verify;
 
 use clap::Subcommand;
 
+pub use self::newest::AuditEvent;
+pub(crate) use self::newest::newest;
 use self::source::Place;
 pub(super) use self::source::Reading;
+pub use self::trace::TraceStep;
+pub(crate) use self::trace::steps;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::session::Session;

@@ -4,7 +4,7 @@ use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
 use chancery_api::spire::api::types::BundleMask;
 use chancery_audit_log::LogName;
-use chancery_audit_log::read::{Cursor, Filter, Match, Start};
+use chancery_audit_log::read::{Cursor, Filter, Match, Record, Start};
 use clap::Args;
 use num_bigint::BigUint;
 
@@ -62,7 +62,7 @@ pub(crate) struct Search {
     until: Option<Moment>,
     /// Searches only this log: admin, issuance, refusals or checkpoints; may be repeated
     #[arg(long = "log", value_name = "LOG", value_parser = log_name)]
-    logs: Vec<LogName>,
+    pub(super) logs: Vec<LogName>,
     /// Maximum number of events to show, the oldest first; 0 shows all
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     limit: usize,
@@ -72,12 +72,7 @@ pub(crate) struct Search {
 
 impl Search {
     pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let mut filter = self.filter(session.now_unix_s())?;
-        if let Some(name) = &self.department {
-            filter
-                .matches
-                .push(of_department(session, name.trim()).await?);
-        }
+        let filter = self.whole_filter(session).await?;
         let mut reading = self.place.open(session, Cursor::default()).await?;
         let logs = logs_or_default(&self.logs);
         reading.begin(session, logs, Start::Oldest, &filter).await?;
@@ -92,7 +87,7 @@ impl Search {
             if records.is_empty() {
                 break;
             }
-            records.retain(|record| !record.begins_segment() || self.event.is_some());
+            records.retain(|record| self.shows(record));
             let shown = records.iter().take(limit - count);
             let text: String = match session.is_json() {
                 true => shown.map(|record| record.line()).collect(),
@@ -109,6 +104,24 @@ impl Search {
             session.err("No events match.\n")?;
         }
         reading.check_answered()
+    }
+
+    /// The filter of all flags.
+    pub(super) async fn whole_filter(
+        &self,
+        session: &mut Session<'_, '_>,
+    ) -> Result<Filter, CliError> {
+        let mut filter = self.filter(session.now_unix_s())?;
+        if let Some(name) = &self.department {
+            filter
+                .matches
+                .push(of_department(session, name.trim()).await?);
+        }
+        Ok(filter)
+    }
+
+    pub(super) fn shows(&self, record: &Record) -> bool {
+        !record.begins_segment() || self.event.is_some()
     }
 
     fn filter(&self, now_unix_s: i64) -> Result<Filter, CliError> {

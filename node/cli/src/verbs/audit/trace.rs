@@ -68,26 +68,35 @@ impl Trace {
         let fingerprint = fingerprint_of(&bytes).map_err(CliError::Message)?;
         let reading = self.place.open(session, Cursor::default()).await?;
         let mut search = Searcher { session, reading };
-        let wanted = vec![Match::new(&["fingerprint"], &fingerprint)];
-        let events = search.events(LogName::Issuance, wanted, None).await?;
-        let Some(svid) = events.first().cloned() else {
-            search.reading.check_answered()?;
-            return Err(CliError::Message(format!(
-                "no node has an event for this credential (fingerprint {fingerprint}). Retention has deleted the \
-                 event, another cluster signed it, it is a server's own SVID, or it was changed"
-            )));
-        };
-        let mut chain = vec![Link {
-            link: "svid",
-            name: field(&svid, "id"),
-            in_force: Value::Null,
-            events,
-        }];
-        search.add_links(&svid, &mut chain).await?;
+        let chain = search
+            .chain(Match::new(&["fingerprint"], &fingerprint))
+            .await?;
         let (Searcher { session, reading }, chain) = (search, Chain { chain });
         session.print_struct(&chain, || chain.chain.iter().map(Link::pretty).collect())?;
         reading.check_answered()
     }
+}
+
+/// One step of a trace, for the console.
+#[derive(Clone, Debug)]
+pub struct TraceStep {
+    /// The kind of object, such as `Entry`.
+    pub title: String,
+    /// Which one.
+    pub name: String,
+    /// Its values, and what happened to it.
+    pub lines: Vec<String>,
+}
+
+/// The trace of the credential with this fingerprint, decimal serial number or `jti`.
+pub(crate) async fn steps(
+    session: &mut Session<'_, '_>,
+    credential: &str,
+) -> Result<Vec<TraceStep>, CliError> {
+    let reading = Reading::of_server(session, Cursor::default()).await?;
+    let wanted = Match::new(&["fingerprint", "serial", "jti"], credential);
+    let chain = Searcher { session, reading }.chain(wanted).await?;
+    Ok(chain.iter().map(Link::described).collect())
 }
 
 /// The fingerprint of the first certificate or token in a file.
@@ -115,6 +124,31 @@ struct Searcher<'s, 'h, 'p> {
 }
 
 impl Searcher<'_, '_, '_> {
+    /// The chain of the credential whose event meets this condition.
+    async fn chain(&mut self, wanted: Match) -> Result<Vec<Link>, CliError> {
+        let name = format!(
+            "{} {}",
+            wanted.fields.join(" or "),
+            wanted.values.join(" or ")
+        );
+        let events = self.events(LogName::Issuance, vec![wanted], None).await?;
+        let Some(svid) = events.first().cloned() else {
+            self.reading.check_answered()?;
+            return Err(CliError::Message(format!(
+                "no node has an event for this credential ({name}). Retention has deleted the \
+                 event, another cluster signed it, it is a server's own SVID, or it was changed"
+            )));
+        };
+        let mut chain = vec![Link {
+            link: "svid",
+            name: field(&svid, "id"),
+            in_force: Value::Null,
+            events,
+        }];
+        self.add_links(&svid, &mut chain).await?;
+        Ok(chain)
+    }
+
     async fn add_links(&mut self, svid: &Value, chain: &mut Vec<Link>) -> Result<(), CliError> {
         let agent = match field(svid, "event") {
             event if event.starts_with("workload_") => field(svid, "caller"),
@@ -234,11 +268,20 @@ fn time(event: &Value, name: &str) -> Option<Timestamp> {
 
 impl Link {
     fn pretty(&self) -> String {
+        let TraceStep { title, name, lines } = self.described();
+        let lines = [format!("{title:<12} {name}")].into_iter().chain(lines);
+        let lines: Vec<_> = lines
+            .map(|line| printable(line.trim_end()).into_owned())
+            .collect();
+        lines.join("\n             ") + "\n"
+    }
+
+    fn described(&self) -> TraceStep {
         let title = match self.link {
             "svid" => "SVID".to_owned(),
             link => link[..1].to_uppercase() + &link[1..].replace('_', " "),
         };
-        let mut lines = vec![format!("{title:<12} {}", self.name)];
+        let mut lines = Vec::new();
         let is_shown = |name: &str, value: &Value| {
             pretty::is_set(value) && value != &self.name && name != "fingerprint"
         };
@@ -251,11 +294,8 @@ impl Link {
                 "not in the logs: it is older than they are, or a node did not answer".to_owned(),
             );
         }
-        let lines: Vec<_> = lines
-            .iter()
-            .map(|line| printable(line.trim_end()))
-            .collect();
-        lines.join("\n             ") + "\n"
+        let name = self.name.clone();
+        TraceStep { title, name, lines }
     }
 }
 

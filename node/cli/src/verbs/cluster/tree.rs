@@ -92,7 +92,8 @@ pub(super) fn json(report: &ClusterReport) -> Value {
 
 /// Each report once, with its depth, and after that of its parent. A report whose parent is missing
 /// or part of a cycle begins a tree of its own.
-fn in_tree_order(reports: &[ClusterReport]) -> Vec<(usize, &ClusterReport)> {
+#[must_use]
+pub fn in_tree_order(reports: &[ClusterReport]) -> Vec<(usize, &ClusterReport)> {
     let mut left: Vec<_> = reports.iter().take(REPORTS_MAX).collect();
     let mut ordered = Vec::new();
     while !left.is_empty() {

@@ -7,6 +7,7 @@ mod parts;
 mod pretty;
 mod sorted;
 mod update;
+mod warnings;
 
 use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::server::entry::v1::{
@@ -14,10 +15,12 @@ use chancery_api::spire::api::server::entry::v1::{
     ListEntriesRequest, count_entries_request, list_entries_request,
 };
 use chancery_api::spire::api::types::Entry;
+use chancery_identity::swarm::is_within;
 use clap::{Args, Subcommand};
 
 pub(crate) use self::data::read_as_every_input;
 use self::sorted::Sorter;
+pub(crate) use self::warnings::SelectorWarnings;
 use crate::channel::Channel;
 use crate::error::CliError;
 use crate::host::Host;
@@ -48,6 +51,7 @@ pub(crate) enum Verb {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     chancery entry show -spiffeID spiffe://example.org/web\n  \
+    chancery entry show -spiffeIDPrefix spiffe://example.org/shop\n  \
     chancery entry show -selector unix:uid:1000 -output json")]
 pub(crate) struct Show {
     /// Entry ID of the one entry to show
@@ -58,6 +62,13 @@ pub(crate) struct Show {
         hide_default_value = true
     )]
     entry_id: String,
+    /// Entries with this SPIFFE ID, and with all below it
+    #[arg(
+        long = "spiffeIDPrefix",
+        value_name = "ID",
+        conflicts_with = "entry_id"
+    )]
+    prefix: Option<String>,
     #[command(flatten)]
     matching: Matching,
     #[command(flatten)]
@@ -176,6 +187,21 @@ async fn client(session: &Session<'_, '_>) -> Result<EntryClient<Channel>, CliEr
     Ok(EntryClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX))
 }
 
+/// Warns of selectors that can never match. The entries are sent all the same, as SPIRE does.
+fn warn_of_selectors(
+    entries: &Spool<Entry>,
+    session: &mut Session<'_, '_>,
+) -> Result<(), CliError> {
+    let mut warnings = SelectorWarnings::default();
+    for (number, entry) in (1..).zip(entries.iter()) {
+        warnings.check(&entry?, |warning| match entries.count() {
+            1 => warning,
+            _ => format!("entry {number}: {warning}"),
+        });
+    }
+    crate::input::warn(&warnings.finish(), session.host())
+}
+
 impl Matching {
     fn list_filter(&self) -> Result<list_entries_request::Filter, CliError> {
         Ok(list_entries_request::Filter {
@@ -272,13 +298,31 @@ impl Show {
         let mut client = client(session).await?;
         let (mut received, mut total) = (0, None);
         let mut page_token = String::new();
+        let prefix = self
+            .prefix
+            .as_deref()
+            .map(|text| text.trim().trim_end_matches(['/', '*']));
+        let prefix = prefix
+            .map(|text| filter::id("SPIFFE ID prefix", text))
+            .transpose()?;
+        // SPIRE's servers ignore the metadata, and return all entries.
+        let is_wanted = |entry: &Entry| match (&prefix, &entry.spiffe_id) {
+            (Some(prefix), Some(id)) => {
+                id.trust_domain == prefix.trust_domain && is_within(&id.path, &prefix.path)
+            }
+            (prefix, _) => prefix.is_none(),
+        };
         loop {
-            let call = client.list_entries(request(ListEntriesRequest {
+            let mut request = request(ListEntriesRequest {
                 filter: Some(filter.clone()),
                 output_mask: None,
                 page_size: PAGE_SIZE,
                 page_token,
-            }));
+            });
+            if let Some(path) = prefix.as_ref().and_then(|prefix| prefix.path.parse().ok()) {
+                request.metadata_mut().insert("chancery-path-prefix", path);
+            }
+            let call = client.list_entries(request);
             let page = session.call(call).await.map_err(|error| CliError::While {
                 doing: "error fetching entries".to_owned(),
                 source: Box::new(error),
@@ -286,12 +330,13 @@ impl Show {
             received += page.entries.len();
             page.entries
                 .into_iter()
+                .filter(is_wanted)
                 .try_for_each(|entry| sorter.push(entry))?;
             if page.next_page_token.is_empty() {
                 session.host().bar().erase();
                 return Ok(());
             }
-            if total.is_none() && session.host().bar().is_shown_for(received) {
+            if total.is_none() && prefix.is_none() && session.host().bar().is_shown_for(received) {
                 // Only the bar needs the total, so an error does not matter.
                 let counted = self.matching.count(session).await.unwrap_or_default();
                 total = Some(usize::try_from(counted.count).unwrap_or(0));

@@ -29,12 +29,12 @@ fn life(authority: &Authority) -> i64 {
 }
 
 /// From then on there must be a successor.
-pub(super) fn prepare_at(authority: &Authority) -> i64 {
+pub fn prepare_at(authority: &Authority) -> i64 {
     authority.expires_at - (life(authority) / 2).min(PREPARE_BEFORE_MAX)
 }
 
 /// From then on the successor must be active.
-pub(super) fn activate_at(authority: &Authority) -> i64 {
+pub fn activate_at(authority: &Authority) -> i64 {
     authority.expires_at - (life(authority) / 6).min(ACTIVATE_BEFORE_MAX)
 }
 

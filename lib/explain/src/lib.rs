@@ -1,0 +1,12 @@
+//! Why a process has an identity, or none.
+//!
+//! The agent and the server each know other reasons. Both rank their entries with [`Ranking`], and both
+//! command lines print the result with [`text`]. [`warnings`] finds selectors that can never match.
+
+mod ranking;
+mod report;
+mod selectors;
+
+pub use self::ranking::{Candidate, Obstacle, Ranking};
+pub use self::report::{shell_word, text};
+pub use self::selectors::{Subject, is_secret, warnings, without_secrets};

@@ -1,0 +1,188 @@
+//! Turns YAML into nodes with line numbers. The caller walks the outer levels event by event, so that
+//! only one object is in memory as nodes.
+
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use granit_parser::{Event, Parser, ScalarStyle, StrInput};
+
+const DEPTH_MAX: usize = 16;
+const KEYS_MAX: usize = 256;
+
+/// A value. Cheap to clone, so aliases cost nothing.
+#[derive(Clone, Debug)]
+pub(crate) struct Node {
+    pub(crate) line: u32,
+    pub(crate) content: Rc<Content>,
+}
+
+/// Every scalar is text: the field decides what it means.
+#[derive(Debug)]
+pub(crate) enum Content {
+    Null,
+    Text(String),
+    List(Vec<Node>),
+    Map(Vec<Pair>),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Pair {
+    pub(crate) key: String,
+    /// Of the key.
+    pub(crate) line: u32,
+    pub(crate) value: Node,
+}
+
+/// An error after which the rest of the text cannot be read.
+#[derive(Debug)]
+pub(crate) struct SyntaxError {
+    pub(crate) line: u32,
+    pub(crate) message: String,
+}
+
+/// An event with its line.
+pub(crate) type Token<'a> = (Event<'a>, u32);
+
+pub(crate) struct Tokens<'a> {
+    parser: Parser<'a, StrInput<'a>>,
+    anchors: HashMap<usize, Node>,
+}
+
+impl<'a> Tokens<'a> {
+    pub(crate) fn new(text: &'a str) -> Self {
+        Self {
+            parser: Parser::new_from_str(text),
+            anchors: HashMap::new(),
+        }
+    }
+
+    pub(crate) fn next(&mut self) -> Result<Token<'a>, SyntaxError> {
+        let line = |line: usize| u32::try_from(line).unwrap_or(u32::MAX);
+        loop {
+            match self.parser.next() {
+                None => return Ok((Event::StreamEnd, 0)),
+                Some(Ok((Event::Comment(..) | Event::Nothing, _))) => {}
+                Some(Ok((event, span))) => return Ok((event, line(span.start.line()))),
+                Some(Err(error)) => {
+                    let message = format!("this is not valid YAML or JSON: {}", error.info());
+                    return Err(syntax(line(error.marker().line()), message));
+                }
+            }
+        }
+    }
+
+    /// The next token of a list or a mapping; `None` at its end.
+    pub(crate) fn within(&mut self) -> Result<Option<Token<'a>>, SyntaxError> {
+        match self.next()? {
+            (Event::SequenceEnd | Event::MappingEnd | Event::StreamEnd, _) => Ok(None),
+            token => Ok(Some(token)),
+        }
+    }
+
+    /// The value that begins with `first`.
+    pub(crate) fn node(&mut self, first: Token<'a>) -> Result<Node, SyntaxError> {
+        self.node_at(first, 0)
+    }
+
+    /// The key that begins with `first`.
+    pub(crate) fn key(&mut self, first: Token<'a>) -> Result<String, SyntaxError> {
+        match first {
+            (Event::Scalar(text, ..), _) => Ok(text.into_owned()),
+            (_, line) => Err(syntax(line, "the name of a field must be plain text")),
+        }
+    }
+
+    fn node_at(&mut self, (event, line): Token<'a>, depth: usize) -> Result<Node, SyntaxError> {
+        if depth > DEPTH_MAX {
+            return Err(syntax(
+                line,
+                format!("values are nested more than {DEPTH_MAX} levels deep"),
+            ));
+        }
+        if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema()) {
+            return Err(syntax(
+                line,
+                format!(
+                    "the tag {} is not supported; put the value in quotes",
+                    tag.original()
+                ),
+            ));
+        }
+        let (content, anchor) = match event {
+            Event::Alias(anchor) => {
+                let node = self.anchors.get(&anchor).cloned();
+                return node
+                    .ok_or_else(|| syntax(line, "this alias refers to a value that contains it"));
+            }
+            Event::Scalar(text, ScalarStyle::Plain, anchor, _) if is_null(&text) => {
+                (Content::Null, anchor)
+            }
+            Event::Scalar(text, _, anchor, _) => (Content::Text(text.into_owned()), anchor),
+            Event::SequenceStart(_, anchor, _) => {
+                let mut items = Vec::new();
+                while let Some(token) = self.within()? {
+                    items.push(self.node_at(token, depth + 1)?);
+                }
+                (Content::List(items), anchor)
+            }
+            Event::MappingStart(_, anchor, _) => (Content::Map(self.pairs(depth)?), anchor),
+            _ => return Err(syntax(line, "a value is missing")),
+        };
+        let content = Rc::new(content);
+        let node = Node { line, content };
+        if anchor != 0 {
+            self.anchors.insert(anchor, node.clone());
+        }
+        Ok(node)
+    }
+
+    /// The pairs of a mapping, with those that `<<` merges into it.
+    fn pairs(&mut self, depth: usize) -> Result<Vec<Pair>, SyntaxError> {
+        let (mut pairs, mut merged) = (Vec::new(), Vec::new());
+        while let Some(token) = self.within()? {
+            let (line, key) = (token.1, self.key(token)?);
+            let value = self
+                .next()
+                .and_then(|first| self.node_at(first, depth + 1))?;
+            match (key.as_str(), &*value.content) {
+                ("<<", Content::List(others)) => {
+                    merged.extend(others.iter().take(KEYS_MAX).cloned())
+                }
+                ("<<", _) => merged.push(value),
+                _ => pairs.push(Pair { key, line, value }),
+            }
+            check_size(pairs.len().max(merged.len()), line)?;
+        }
+        for node in merged {
+            let Content::Map(others) = &*node.content else {
+                return Err(syntax(node.line, "`<<` can merge only mappings"));
+            };
+            for other in others {
+                if !pairs.iter().any(|pair| pair.key == other.key) {
+                    pairs.push(other.clone());
+                }
+            }
+            check_size(pairs.len(), node.line)?;
+        }
+        Ok(pairs)
+    }
+}
+
+fn check_size(keys: usize, line: u32) -> Result<(), SyntaxError> {
+    match keys > KEYS_MAX {
+        true => Err(syntax(
+            line,
+            format!("a mapping has more than {KEYS_MAX} fields"),
+        )),
+        false => Ok(()),
+    }
+}
+
+fn is_null(text: &str) -> bool {
+    matches!(text, "" | "~" | "null" | "Null" | "NULL")
+}
+
+pub(crate) fn syntax(line: u32, message: impl Into<String>) -> SyntaxError {
+    let message = message.into();
+    SyntaxError { line, message }
+}

@@ -1,0 +1,53 @@
+//! `explain`.
+
+use chancery_api::chancery::inspect::v1::GetExplanationRequest;
+use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
+use clap::Args;
+use tonic::Code;
+
+use crate::error::CliError;
+use crate::filter;
+use crate::host::Host;
+use crate::session::{Common, Session, request};
+
+/// `explain`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    chancery explain -agent spiffe://example.org/node -selector unix:uid:1000 -selector unix:gid:1000\n  \
+    chancery explain -agent spiffe://example.org/node -selector unix:uid:1000 -spiffeID spiffe://example.org/web\n\n\
+    On the agent's host, `chancery-agent explain -pid N` finds the selectors of a process.")]
+pub(crate) struct Explain {
+    /// SPIFFE ID of the agent, or the one that its join token was created for
+    #[arg(long, value_name = "ID")]
+    agent: String,
+    /// A selector of the process, type:value; may be repeated
+    #[arg(long, value_name = "SELECTOR", required = true)]
+    selector: Vec<String>,
+    /// The identity that you expect; considers only its entries
+    #[arg(long = "spiffeID", value_name = "ID")]
+    spiffe_id: Option<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Explain {
+    pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
+        filter::selectors(&self.selector)?;
+        Session::run(&self.common, host, async |session| {
+            let mut client = InspectClient::new(session.channel().await?);
+            let call = client.get_explanation(request(GetExplanationRequest {
+                agent_id: self.agent.clone(),
+                selectors: self.selector.clone(),
+                spiffe_id: self.spiffe_id.clone().unwrap_or_default(),
+            }));
+            let explanation = session.call(call).await.map_err(|error| match error {
+                CliError::Refused(status) if status.code() == Code::Unimplemented => {
+                    CliError::Flags("this server cannot explain; that needs Chancery 0.3 or later")
+                }
+                error => error,
+            })?;
+            let pretty = || Ok(chancery_explain::text(&explanation));
+            session.print("chancery.explain.v1.Explanation", &explanation, pretty)
+        })
+    }
+}

@@ -1,0 +1,117 @@
+//! `plan`, `apply`, `export` and `schema`: objects that files declare.
+
+mod apply;
+mod export;
+mod files;
+mod plan;
+mod print;
+mod steps;
+
+use std::path::PathBuf;
+
+use chancery_api::chancery::set::v1::sets_client::SetsClient;
+use chancery_api::chancery::set::v1::{Kind, ListObjectsRequest, ListObjectsResponse};
+use clap::Args;
+use tonic::Code;
+
+pub(crate) use self::apply::Apply;
+pub(crate) use self::export::Export;
+use crate::channel::Channel;
+use crate::error::CliError;
+use crate::host::Host;
+use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
+
+/// `plan`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    chancery plan identities/\n  \
+    chancery plan shop.yaml -prune -output json\n\n\
+    The exit code is 0 without differences, 2 with differences, and 1 after an error.")]
+pub(crate) struct Plan {
+    #[command(flatten)]
+    flags: PlanFlags,
+}
+
+/// The flags of `plan` and `apply`.
+#[derive(Debug, Args)]
+struct PlanFlags {
+    /// YAML or JSON files, or folders with such files; - reads standard input
+    #[arg(value_name = "PATH", required = true)]
+    paths: Vec<PathBuf>,
+    /// Deletes the objects of these sets that the files no longer declare
+    #[arg(long)]
+    prune: bool,
+    /// Takes objects that exist already into the set that declares them
+    #[arg(long)]
+    adopt: bool,
+    /// Prints every change, not only the first 50 of each action
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// `schema`.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  chancery schema > set.schema.json\n\n\
+    Then begin a YAML file with `# yaml-language-server: $schema=set.schema.json`.")]
+pub(crate) struct Schema {}
+
+impl Plan {
+    pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
+        let manifest = files::read(&self.flags.paths, host)?;
+        Session::run(&self.flags.common, host, async |session| {
+            let plans = plan::make(session, &manifest, &self.flags).await?;
+            print::plans(session, &plans, self.flags.all)?;
+            match plans.iter().all(|plan| plan.changes.is_empty()) {
+                true => Ok(()),
+                false => Err(CliError::Differences),
+            }
+        })
+    }
+}
+
+impl Schema {
+    pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
+        host.out(&chancery_manifest::schema())
+    }
+}
+
+async fn client(session: &Session<'_, '_>) -> Result<SetsClient<Channel>, CliError> {
+    let channel = session.channel().await?;
+    Ok(SetsClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX))
+}
+
+/// Explains the error of a server without sets.
+fn of_old_server(error: CliError) -> CliError {
+    match error {
+        CliError::Refused(status) if status.code() == Code::Unimplemented => {
+            CliError::Flags("this server has no sets; they need Chancery 0.3 or later")
+        }
+        error => error,
+    }
+}
+
+/// Calls `each` with every page of the objects of one kind in a set.
+async fn for_each_page(
+    session: &mut Session<'_, '_>,
+    (set, kind): (&str, Kind),
+    names_only: bool,
+    mut each: impl FnMut(&mut Session<'_, '_>, ListObjectsResponse) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let (mut client, mut after) = (client(session).await?, String::new());
+    loop {
+        let call = client.list_objects(request(ListObjectsRequest {
+            set: set.to_owned(),
+            kind: kind.into(),
+            names_only,
+            after,
+        }));
+        let page = session.call(call).await.map_err(of_old_server)?;
+        let Some(last) = page.names.last() else {
+            return Ok(());
+        };
+        after = last.clone();
+        each(session, page)?;
+    }
+}

@@ -1,0 +1,235 @@
+//! The elements that all pages are made of.
+
+use chancery_server_cli::text;
+use maud::{Markup, Render, html};
+
+use crate::context::{Context, Problem};
+use crate::pages::Page;
+
+/// The colour of a state. Text always says the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tone {
+    Good,
+    Plain,
+    Warning,
+    Bad,
+}
+
+impl Tone {
+    pub(crate) fn class(self) -> &'static str {
+        match self {
+            Self::Good => "good",
+            Self::Plain => "plain",
+            Self::Warning => "warning",
+            Self::Bad => "bad",
+        }
+    }
+
+    /// Of a cluster's health, or a condition's severity.
+    pub(crate) fn of(word: &str) -> Self {
+        match word {
+            "healthy" => Self::Good,
+            "critical" => Self::Bad,
+            _ => Self::Warning,
+        }
+    }
+}
+
+pub(crate) fn badge(tone: Tone, text: &str) -> Markup {
+    html! { span.badge.(tone.class()) { (text) } }
+}
+
+/// A part of a page, with a heading.
+pub(crate) fn section(title: &str, body: impl Render) -> Markup {
+    html! { section { h2 { (title) } (body) } }
+}
+
+/// A heading that begins with `#` is that of a column of numbers. Narrow screens show each row as a block.
+pub(crate) fn table<const N: usize>(
+    headings: [&str; N],
+    rows: impl IntoIterator<Item = [Markup; N]>,
+    if_empty: &str,
+) -> Markup {
+    let columns =
+        headings.map(|heading| (heading.starts_with('#'), heading.trim_start_matches('#')));
+    let mut rows = rows.into_iter().peekable();
+    if rows.peek().is_none() {
+        return empty(if_empty);
+    }
+    html! {
+        table {
+            thead { tr { @for (is_number, name) in columns { th.number[is_number] scope="col" { (name) } } } }
+            tbody {
+                @for row in rows {
+                    tr { @for ((is_number, name), cell) in columns.iter().zip(row) { td.number[*is_number] data-label=(name) { div { (cell) } } } }
+                }
+            }
+        }
+    }
+}
+
+/// Names with their values. Empty values are left out.
+pub(crate) fn facts<'a>(facts: impl IntoIterator<Item = (&'a str, Markup)>) -> Markup {
+    html! { dl.facts { @for (name, value) in facts { @if !value.0.is_empty() { dt { (name) } dd { (value) } } } } }
+}
+
+/// The figures at the top of a page: name, value and a remark.
+pub(crate) fn figures<const N: usize>(figures: [(&str, Markup, String); N]) -> Markup {
+    html! { dl.figures { @for (name, value, remark) in figures { div { dt { (name) } dd.value { (value) } dd.muted { (remark) } } } } }
+}
+
+/// Says why there is nothing, and what would change that.
+pub(crate) fn empty(text: &str) -> Markup {
+    html! { p.empty { (prose(text)) } }
+}
+
+pub(crate) fn loading() -> Markup {
+    empty("Loading…")
+}
+
+pub(crate) fn notice(tone: Tone, text: &str) -> Markup {
+    html! { p.notice.(tone.class()) { (prose(text)) } }
+}
+
+/// A part that can fail alone.
+pub(crate) fn or_notice(part: Result<Markup, Problem>) -> Markup {
+    part.unwrap_or_else(|problem| notice(Tone::Warning, problem.text()))
+}
+
+/// A sentence in which backticks enclose commands.
+pub(crate) fn prose(text: &str) -> Markup {
+    html! { @for (at, part) in text.split('`').enumerate() { @if at % 2 == 1 { code { (part) } } @else { (part) } } }
+}
+
+pub(crate) fn plain(value: impl Render) -> Markup {
+    value.render()
+}
+
+pub(crate) fn muted(value: impl Render) -> Markup {
+    html! { span.muted { (value) } }
+}
+
+/// A smaller line below a value; nothing if the text is empty.
+pub(crate) fn remark(text: &str) -> Markup {
+    html! { @if !text.is_empty() { small { (text) } } }
+}
+
+pub(crate) fn or_dash(text: &str) -> Markup {
+    if text.is_empty() {
+        muted("–")
+    } else {
+        plain(text)
+    }
+}
+
+/// Short values such as selectors.
+pub(crate) fn chips(values: impl IntoIterator<Item = impl Render>) -> Markup {
+    html! { @for value in values { code.chip { (value) } " " } }
+}
+
+/// A SPIFFE ID whose trust domain recedes.
+pub(crate) fn spiffe_id(id: &str) -> Markup {
+    let path_at = id
+        .strip_prefix("spiffe://")
+        .and_then(|rest| rest.find('/'))
+        .map_or(0, |at| at + "spiffe://".len());
+    let (domain, path) = id.split_at(path_at);
+    html! { span.id { span.muted { (domain) } wbr; (path) } }
+}
+
+/// `1,234,567`.
+pub(crate) fn number(number: u64) -> String {
+    let digits = number.to_string();
+    let groups = digits
+        .as_bytes()
+        .rchunks(3)
+        .rev()
+        .map(String::from_utf8_lossy);
+    groups.collect::<Vec<_>>().join(",")
+}
+
+/// `1 entry`, `2,000 entries`.
+pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {
+    format!("{} {}", number(count), if count == 1 { one } else { many })
+}
+
+pub(crate) fn duration(seconds: impl TryInto<u64>) -> String {
+    text::duration(seconds.try_into().unwrap_or(0))
+}
+
+/// `in 3 h`, with the date as its title; a dash for 0.
+pub(crate) fn moment(unix_s: i64, now: i64) -> Markup {
+    if unix_s == 0 {
+        return or_dash("");
+    }
+    let date = text::rfc3339(unix_s);
+    html! { time datetime=(date) title=(date) { (text::relative(unix_s, now)) } }
+}
+
+/// Use beside its quota.
+pub(crate) fn meter(used: u64, quota: u32) -> Markup {
+    let percent = (used.saturating_mul(100) / u64::from(quota.max(1))).min(100);
+    let tone = match percent {
+        0..80 => Tone::Good,
+        80..100 => Tone::Warning,
+        _ => Tone::Bad,
+    };
+    html! {
+        span.whole { (number(used)) span.muted { " of " (number(quota.into())) } }
+        svg.meter.(tone.class()) aria-hidden="true" { rect width={ (percent.max(used.min(1))) "%" } height="100%" {} }
+    }
+}
+
+/// A form with one field, `q`.
+pub(crate) fn search(context: &Context<'_>, page: Page, label: &str) -> Markup {
+    html! {
+        form.search role="search" action=(context.link(page, &[])) {
+            input #search type="search" name="q" value=(context.query.get("q")) aria-label=(label) placeholder=(label) spellcheck="false" autocomplete="off";
+            button { "Search" }
+        }
+    }
+}
+
+/// Links to the first page of a search and to the next one.
+pub(crate) fn pager(context: &Context<'_>, page: Page, next_token: &str) -> Markup {
+    let link = |token| context.link(page, &[("q", context.query.get("q")), ("page", token)]);
+    html! {
+        p.pager {
+            @if !context.query.get("page").is_empty() { a href=(link("")) { "First page" } }
+            @if !next_token.is_empty() { a rel="next" href=(link(next_token)) { "Next page" } }
+        }
+    }
+}
+
+/// The indentation of a row of a tree.
+pub(crate) fn branch(depth: usize, label: impl Render) -> Markup {
+    html! { div.branch { @for _ in 0..depth.min(16) { span.twig {} } div { (label) } } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn number_groups_thousands() {
+        assert_eq!(
+            [0, 999, 1_000, 12_345_678].map(number),
+            ["0", "999", "1,000", "12,345,678"]
+        );
+    }
+
+    #[test]
+    fn prose_markup_inside_and_outside_backticks_stays_text() {
+        assert_eq!(
+            prose("<b> `<i>` &").0,
+            "&lt;b&gt; <code>&lt;i&gt;</code> &amp;"
+        );
+    }
+
+    #[test]
+    fn meter_above_or_without_a_quota_is_full() {
+        for (used, quota) in [(u64::MAX, 1), (5, 0)] {
+            assert!(meter(used, quota).0.contains("width=\"100%\""));
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The audit logs: search, trace, and each node's verification of its own log.
+
+use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
+use chancery_api::chancery::inspect::v1::{GetAuditChecksRequest, NodeReport};
+use chancery_server_cli::{AuditEvent, text};
+use maud::{Markup, html};
+
+use super::{Content, Page};
+use crate::context::{Caller, Context, Problem};
+use crate::html::{self, Tone, badge, moment, number, or_dash, plain};
+
+const EVENTS_MAX: usize = 50;
+/// Flags of `audit search`, with label and example. No other parameter becomes a flag: `-dir` reads files.
+const FIELDS: [(&str, &str, &str); 4] = [
+    ("spiffeID", "SPIFFE ID", "spiffe://…"),
+    ("actor", "Actor", "uid:1000"),
+    ("event", "Event", "state_changed"),
+    ("since", "Since", "90m, 7d or a date"),
+];
+const LOGS: [(&str, &str); 3] = [
+    ("admin", "Changes"),
+    ("issuance", "Issuance"),
+    ("refusals", "Refusals"),
+];
+
+pub(super) async fn search(context: &Context<'_>, caller: &Caller) -> Content {
+    let log = LOGS
+        .into_iter()
+        .find(|(log, _)| *log == context.query.get("log"))
+        .unwrap_or(LOGS[0])
+        .0;
+    let flags = FIELDS.map(|(name, ..)| (name, context.query.get(name)));
+    let flags: Vec<_> = flags
+        .into_iter()
+        .filter(|flag| !flag.1.is_empty())
+        .chain([("log", log)])
+        .collect();
+    let checks = match caller.audits_all {
+        true => html::or_notice(checks(context).await),
+        false => {
+            html::empty("The result of verification needs the role auditor in all departments.")
+        }
+    };
+    let body = html! {
+        div.pair {
+            (html::section("Verification", checks))
+            (html::section("Trace a credential", trace_form(context)))
+        }
+        (html::section("Events", html! {
+            form.fields role="search" action=(context.link(Page::Audit, &[])) {
+                label { "Log" select name="log" { @for (name, title) in LOGS { option value=(name) selected[name == log] { (title) } } } }
+                @for (name, label, example) in FIELDS { label { (label) input name=(name) value=(context.query.get(name)) placeholder=(example) spellcheck="false"; } }
+                button { "Search" }
+            }
+            (events(context, &flags, "No event matches.").await)
+        }))
+    };
+    Content {
+        heading: None,
+        summary: format!("The newest {EVENTS_MAX} events of all nodes. Times are in UTC."),
+        body,
+        commands: vec![
+            context.command("audit search", &flags),
+            "chancery audit verify COPY-OF-THE-AUDIT-DIRECTORIES".to_owned(),
+        ],
+    }
+}
+
+pub(super) async fn trace(context: &Context<'_>) -> Content {
+    let credential = context.query.get("credential");
+    let steps = if credential.is_empty() {
+        html! {}
+    } else if context.wants_slow_parts() {
+        let trace = context
+            .connection()
+            .trace(credential)
+            .await
+            .map_err(Problem::Invalid);
+        html::or_notice(trace.map(|(steps, warnings)| {
+            html! {
+                @for warning in &warnings { (html::notice(Tone::Warning, warning)) }
+                ol.trace { @for step in &steps { li { p { b { (step.title) } " " (html::spiffe_id(&step.name)) } @for line in &step.lines { p.id.muted { (line) } } } } }
+            }
+        }))
+    } else {
+        html::loading()
+    };
+    Content {
+        heading: Some("Trace".to_owned()),
+        summary: "From a credential back to its agent, its entry and the authority that signed it."
+            .to_owned(),
+        body: html! { section { (trace_form(context)) (steps) } },
+        commands: vec![context.command("audit trace", &[("", "CERT-OR-TOKEN")])],
+    }
+}
+
+/// A table of the newest events that `audit search` finds with these flags.
+pub(super) async fn events(
+    context: &Context<'_>,
+    flags: &[(&str, &str)],
+    if_empty: &str,
+) -> Markup {
+    if !context.wants_slow_parts() {
+        return html::loading();
+    }
+    let row = |event: &AuditEvent| {
+        let credential = event.fields["fingerprint"].as_str();
+        let time = text::rfc3339(event.time);
+        [
+            html! { time datetime=(time) { (time.replace('T', " ").trim_end_matches('Z')) } },
+            plain(event.node),
+            html! {
+                span.id { (event.summary) }
+                @if let Some(credential) = credential { " " a.inline href=(context.link(Page::Trace, &[("credential", credential)])) { "Trace" } }
+            },
+        ]
+    };
+    let found = context
+        .connection()
+        .search_audit(flags, EVENTS_MAX)
+        .await
+        .map_err(Problem::Invalid);
+    html::or_notice(found.map(|(events, warnings)| {
+        html! {
+            @for warning in &warnings { (html::notice(Tone::Warning, warning)) }
+            (html::table(["Time", "#Node", "Event"], events.iter().map(row), if_empty))
+        }
+    }))
+}
+
+async fn checks(context: &Context<'_>) -> Result<Markup, Problem> {
+    let nodes = context
+        .call(async |channel| {
+            InspectClient::new(channel)
+                .get_audit_checks(GetAuditChecksRequest {})
+                .await
+        })
+        .await?
+        .nodes;
+    let row = |node: &NodeReport| {
+        let state = match &node.audit_check {
+            None => badge(Tone::Warning, "no answer"),
+            Some(check) if check.checked_at == 0 => badge(Tone::Plain, "verifying"),
+            Some(check) if check.problems.is_empty() => badge(Tone::Good, "intact"),
+            Some(check) => {
+                html! { (badge(Tone::Bad, "damaged")) @for problem in &check.problems { (html::remark(problem)) } }
+            }
+        };
+        let check = node
+            .audit_check
+            .as_ref()
+            .filter(|check| check.checked_at != 0);
+        let events = or_dash(&check.map(|check| number(check.events)).unwrap_or_default());
+        [
+            plain(format!("Node {}", node.node_id)),
+            state,
+            events,
+            moment(
+                check.map_or(0, |check| check.checked_at.min(context.now - 1)),
+                context.now,
+            ),
+        ]
+    };
+    Ok(html! {
+        (html::table(["Log of", "Result", "#Events", "#Verified"], nodes.iter().map(row), "No node answers."))
+        (html::empty("Each node verifies its own log. For a proof that does not trust the nodes, run `chancery audit verify` on a copy."))
+    })
+}
+
+/// The text area has no name, so the browser never sends it. The script sends its hash.
+fn trace_form(context: &Context<'_>) -> Markup {
+    html! {
+        form #trace .fields action=(context.link(Page::Trace, &[])) {
+            label.wide { "Certificate (PEM), token, serial number or jti" textarea rows="4" required spellcheck="false" autocomplete="off" {} }
+            input type="hidden" name="credential";
+            button { "Trace" }
+            small { "Only the hash of a certificate or token leaves this page." }
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The nodes of one cluster, and what they do.
+
+use chancery_api::chancery::cluster::v1::{Member, StatusResponse};
+use chancery_api::chancery::inspect::v1::NodeReport;
+use maud::{Markup, html};
+
+use super::{Content, health};
+use crate::chart;
+use crate::context::{Context, Problem};
+use crate::html::{self, Tone, badge, counted, moment, number, or_dash, plain, remark};
+
+pub(super) async fn nodes(context: &Context<'_>) -> Result<Content, Problem> {
+    let (status, activity) = tokio::join!(health::status(context), health::activity(context));
+    let status = status?;
+    let reports = activity
+        .as_ref()
+        .map_or(&[][..], |activity| &activity.nodes);
+    let table = members(&status, reports);
+    let charts = activity.map(|activity| {
+        html! {
+            div.charts {
+                (chart::lines("Signatures", "per second", &activity.nodes, true, |sample| Some(sample.signatures)))
+                (chart::lines("Attestations", "per second", &activity.nodes, true, |sample| Some(sample.attestations)))
+                (chart::lines("Latency of signing calls", "ms, 95th percentile", &activity.nodes, false, |sample| sample.latency_ms))
+            }
+        }
+    });
+    let body = html! {
+        (figures(&status, context.now))
+        div { @if !status.conditions.is_empty() {
+            (html::section("Conditions", html! { ul.conditions { @for c in &status.conditions { (health::condition("", c, context.now)) } } }))
+        } }
+        (html::section("Nodes", table))
+        (html::section("Activity", html::or_notice(charts)))
+    };
+    Ok(Content {
+        heading: Some(format!("Cluster {}", context.connection().name())),
+        summary: format!(
+            "Trust domain {}, feature level {}. Node {} answers.",
+            status.trust_domain, status.feature_level, status.node_id
+        ),
+        body,
+        commands: vec![context.command("cluster status", &[])],
+    })
+}
+
+fn figures(status: &StatusResponse, now: i64) -> Markup {
+    let health = health::of(status);
+    let leader = status
+        .members
+        .iter()
+        .find(|member| Some(&member.id) == status.leader.as_ref());
+    let leader = match leader {
+        Some(leader) if leader.reachable => plain(format!("Node {}", leader.id)),
+        Some(leader) => html! { span.bad { "Node " (leader.id) " does not answer" } },
+        None => html! { span.bad { "None" } },
+    };
+    let limit = status
+        .outage_parts
+        .first()
+        .map_or("", |part| match &*part.part {
+            "freshness" => "set by the limit for stale state",
+            "authority" => "until the authority expires",
+            "server_svid" => "until the server's SVID expires",
+            "intermediate" => "until the intermediate CA expires",
+            "upstream" => "until the upstream CA is needed",
+            other => other,
+        });
+    let upstream = status
+        .upstream
+        .as_ref()
+        .map_or("this cluster is a root CA".to_owned(), |upstream| {
+            format!("below an upstream CA ({})", upstream.kind)
+        });
+    html::figures([
+        (
+            "Health",
+            html! { span.capital.(Tone::of(health).class()) { (health) } },
+            format!(
+                "{} of {} nodes ready",
+                health::ready_nodes(status),
+                status.members.len()
+            ),
+        ),
+        ("Leader", leader, format!("term {}", status.term)),
+        (
+            "Outage budget",
+            plain(html::duration(status.outage_budget_seconds)),
+            limit.to_owned(),
+        ),
+        (
+            "Next expiry of an authority",
+            moment(health::next_expiry(status), now),
+            upstream,
+        ),
+    ])
+}
+
+fn members(status: &StatusResponse, reports: &[NodeReport]) -> Markup {
+    let newest = status
+        .members
+        .iter()
+        .map(|member| member.applied_index)
+        .max()
+        .unwrap_or(0);
+    let row = |member: &Member| {
+        let state = match (member.reachable, health::is_ready(member)) {
+            (false, _) => badge(Tone::Bad, "no answer"),
+            (_, false) => html! { (badge(Tone::Warning, "not ready")) (remark(&member.not_ready)) },
+            _ => html! { (badge(Tone::Good, "ready")) (remark(&member.shortfall)) },
+        };
+        let report = reports
+            .iter()
+            .find(|report| report.node_id.to_string() == member.id);
+        let lag = member
+            .reachable
+            .then(|| counted(newest - member.applied_index, "log entry", "log entries"));
+        [
+            html! { span.name.whole { "Node " (member.id) } },
+            state,
+            html! { @if member.role == "leader" { b { "leader" } } @else { (member.role) } },
+            html! { span.id { (member.api) } (remark(&member.region)) },
+            or_dash(&lag.unwrap_or_default()),
+            or_dash(
+                &report
+                    .map(|report| number(report.connected_agents))
+                    .unwrap_or_default(),
+            ),
+            or_dash(
+                &member
+                    .clock_skew_ms
+                    .map(|skew| format!("{skew} ms"))
+                    .unwrap_or_default(),
+            ),
+            or_dash(&member.key_backend),
+            or_dash(&member.version),
+        ]
+    };
+    let headings = [
+        "Node",
+        "State",
+        "Role",
+        "Address",
+        "#Replication lag",
+        "#Agent streams",
+        "#Clock skew",
+        "Keys",
+        "Version",
+    ];
+    html::table(
+        headings,
+        status.members.iter().map(row),
+        "This node has not joined a cluster yet.",
+    )
+}

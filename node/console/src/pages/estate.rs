@@ -1,0 +1,410 @@
+//! All clusters as a tree: those that the console calls, and those that report to them.
+
+use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
+use chancery_api::chancery::cluster::v1::{Child, ClusterReport, ListChildrenRequest};
+use chancery_server_cli::in_tree_order;
+use futures::future::join_all;
+use maud::{Markup, html};
+
+use super::{Content, Page, departments, health};
+use crate::context::{Context, Problem};
+use crate::html::{self, Tone, badge, counted, moment, muted, number, or_dash, plain, remark};
+
+const CONDITIONS_MAX: usize = 50;
+
+/// A cluster in the tree.
+#[derive(Clone, Default)]
+pub(super) struct Row {
+    depth: usize,
+    report: ClusterReport,
+    /// Its own page, if the console calls it.
+    link: Option<String>,
+    has_counts: bool,
+    /// Why its report is missing.
+    problem: Option<Problem>,
+}
+
+/// What one connection returned.
+#[derive(Default)]
+struct Answer {
+    /// Missing if the user sees only some departments.
+    own: Option<Row>,
+    has_parent: bool,
+    /// The rows below it.
+    below: Vec<Row>,
+}
+
+pub(super) async fn tree(context: &Context<'_>) -> Content {
+    let contexts: Vec<_> = context.all().collect();
+    let rows = joined(join_all(contexts.iter().map(answer)).await);
+
+    let reports = || rows.iter().map(|row| &row.report);
+    let mut conditions: Vec<_> = reports()
+        .flat_map(|report| report.conditions.iter().map(move |c| (name(report), c)))
+        .collect();
+    conditions.sort_by_key(|(_, condition)| condition.severity != "critical");
+    let problems: Vec<_> = rows
+        .iter()
+        .filter_map(|row| Some((name(&row.report), row.problem.as_ref()?)))
+        .collect();
+    let body = html! {
+        div { @if !rows.is_empty() { (totals(&rows, context.now)) } }
+        div { @for (name, problem) in &problems {
+            @let verb = if matches!(problem, Problem::Unavailable(_)) { " does not answer" } else { "" };
+            (html::notice(Tone::Bad, &format!("Cluster {name}{verb}: {}", problem.text())))
+        } }
+        (html::section("Clusters", table(&rows, context.now, "None of your departments has a cluster of its own. Their entries and agents are on the other pages.")))
+        (html::section("Conditions", html! {
+            @if conditions.is_empty() { (html::empty("No cluster reports a condition.")) }
+            ul.conditions { @for (cluster, condition) in conditions.iter().take(CONDITIONS_MAX) { (health::condition(cluster, condition, context.now)) } }
+            @if conditions.len() > CONDITIONS_MAX { (html::empty(&format!("And {} more.", conditions.len() - CONDITIONS_MAX))) }
+        }))
+    };
+    let commands = match context.cluster().known_caller() {
+        Some(caller) if !caller.views_all => vec![context.command("department list", &[])],
+        _ => vec![
+            context.command("cluster status", &[]),
+            context.command("cluster children", &[]),
+        ],
+    };
+    Content {
+        heading: None,
+        summary: "Every cluster that you may see, below the one that certifies it.".to_owned(),
+        body,
+        commands,
+    }
+}
+
+/// The rows of the reports of one downstream cluster, or of one department.
+pub(super) fn rows_of(reports: &[ClusterReport]) -> impl Iterator<Item = Row> {
+    let rows = in_tree_order(reports).into_iter();
+    rows.map(|(depth, report)| Row {
+        depth,
+        report: report.clone(),
+        has_counts: true,
+        ..Row::default()
+    })
+}
+
+pub(super) fn table(rows: &[Row], now: i64, if_empty: &str) -> Markup {
+    let row = |row: &Row| {
+        let report = &row.report;
+        let known = |count: u64| {
+            if row.has_counts {
+                plain(number(count))
+            } else {
+                or_dash("")
+            }
+        };
+        let label = html! {
+            @match &row.link { Some(link) => a.name href=(link) { (name(report)) }, None => span.name { (name(report)) } }
+            (remark(&report.trust_domain))
+        };
+        [
+            html::branch(row.depth, label),
+            html! { (badge(tone(row), &report.health)) @if report.suspended { " " (badge(Tone::Bad, "suspended")) } },
+            or_dash(&report.department),
+            match report.nodes {
+                0 => or_dash(""),
+                nodes => {
+                    html! { span.whole { (report.ready_nodes) (muted(format!(" of {nodes}"))) } }
+                }
+            },
+            known(report.entries),
+            known(report.agents),
+            html! { span.whole { (or_dash(&report.outage_budget_seconds.map(html::duration).unwrap_or_default())) } },
+            moment(report.next_expiry, now),
+            match (&row.link, report.nodes) {
+                (_, 0) => or_dash(""),
+                (Some(_), _) => muted("live"),
+                (None, _) => muted(moment(now - report.age_seconds.max(1), now)),
+            },
+        ]
+    };
+    let headings = [
+        "Cluster",
+        "Health",
+        "Department",
+        "#Ready nodes",
+        "#Entries",
+        "#Agents",
+        "#Outage budget",
+        "#Next expiry",
+        "#Reported",
+    ];
+    html::table(headings, rows.iter().map(row), if_empty)
+}
+
+async fn answer(context: &Context<'_>) -> Answer {
+    let own = Row {
+        report: ClusterReport {
+            name: context.connection().name().to_owned(),
+            ..ClusterReport::default()
+        },
+        link: Some(context.link(Page::Cluster, &[])),
+        ..Row::default()
+    };
+    try_answer(context, own.clone())
+        .await
+        .unwrap_or_else(|problem| {
+            let health = if matches!(problem, Problem::Unavailable(_)) {
+                "no answer"
+            } else {
+                "refused"
+            }
+            .to_owned();
+            let report = ClusterReport {
+                health,
+                ..own.report
+            };
+            Answer {
+                own: Some(Row {
+                    report,
+                    problem: Some(problem),
+                    ..own
+                }),
+                ..Answer::default()
+            }
+        })
+}
+
+async fn try_answer(context: &Context<'_>, own: Row) -> Result<Answer, Problem> {
+    if !context.caller().await?.views_all {
+        let departments = departments::all(context).await?.departments;
+        let usages = departments
+            .iter()
+            .filter_map(|department| department.usage.as_ref());
+        return Ok(Answer {
+            below: usages.flat_map(|usage| rows_of(&usage.clusters)).collect(),
+            ..Answer::default()
+        });
+    }
+
+    let children = context.call(async |channel| {
+        ClusterClient::new(channel)
+            .list_children(ListChildrenRequest {})
+            .await
+    });
+    let (status, activity, children) =
+        tokio::join!(health::status(context), health::activity(context), children);
+    let status = status?;
+    let counts = activity
+        .as_ref()
+        .map_or((0, 0), |activity| (activity.entries, activity.agents));
+    let report = ClusterReport {
+        health: health::of(&status).to_owned(),
+        nodes: status.members.len() as u32,
+        ready_nodes: health::ready_nodes(&status) as u32,
+        entries: counts.0,
+        agents: counts.1,
+        outage_budget_seconds: Some(status.outage_budget_seconds),
+        next_expiry: health::next_expiry(&status),
+        cluster_id: status.cluster_id,
+        trust_domain: status.trust_domain,
+        conditions: status.conditions,
+        ..own.report
+    };
+    let (mut children, problem) = children.map_or_else(
+        |problem| (Vec::new(), Some(problem)),
+        |list| (list.children, None),
+    );
+    children.sort_by(|a, b| child_name(a).cmp(child_name(b)));
+    Ok(Answer {
+        own: Some(Row {
+            report,
+            has_counts: activity.is_ok(),
+            problem,
+            ..own
+        }),
+        has_parent: status
+            .upstream
+            .is_some_and(|upstream| upstream.kind == "parent"),
+        below: children
+            .iter()
+            .flat_map(rows_of_child)
+            .map(|row| Row {
+                depth: row.depth + 1,
+                ..row
+            })
+            .collect(),
+    })
+}
+
+fn child_name(child: &Child) -> &str {
+    let reported = child.reports.first().map_or("", |report| &report.name);
+    [reported, &child.name, &child.spiffe_id]
+        .into_iter()
+        .find(|name| !name.is_empty())
+        .unwrap_or_default()
+}
+
+fn rows_of_child(child: &Child) -> Vec<Row> {
+    if !child.reports.is_empty() {
+        return rows_of(&child.reports).collect();
+    }
+    let report = ClusterReport {
+        cluster_id: child.cluster_id.clone(),
+        name: child_name(child).to_owned(),
+        health: "no report".to_owned(),
+        next_expiry: child.cas.first().map_or(0, |ca| ca.expires_at),
+        ..ClusterReport::default()
+    };
+    vec![Row {
+        report,
+        ..Row::default()
+    }]
+}
+
+/// One tree. A cluster that the console calls takes the place of its report.
+fn joined(mut answers: Vec<Answer>) -> Vec<Row> {
+    answers.sort_by_key(|answer| answer.has_parent);
+    let mut rows: Vec<Row> = Vec::new();
+    for answer in answers {
+        let id = answer.own.as_ref().map_or("", |own| &own.report.cluster_id);
+        let reported = rows
+            .iter_mut()
+            .find(|row| !id.is_empty() && row.report.cluster_id == id);
+        match (answer.own, reported) {
+            (Some(own), Some(row)) => {
+                let (department, suspended) = (
+                    std::mem::take(&mut row.report.department),
+                    row.report.suspended,
+                );
+                *row = Row {
+                    depth: row.depth,
+                    report: ClusterReport {
+                        department,
+                        suspended,
+                        ..own.report
+                    },
+                    ..own
+                };
+            }
+            (own, _) => rows.extend(own.into_iter().chain(answer.below)),
+        }
+    }
+    rows
+}
+
+fn totals(rows: &[Row], now: i64) -> Markup {
+    let reports = || rows.iter().map(|row| &row.report);
+    let sum = |count: fn(&ClusterReport) -> u64| reports().map(count).fold(0, u64::saturating_add);
+    let troubled = rows.iter().filter(|row| tone(row) >= Tone::Warning).count() as u64;
+    let worst = rows.iter().map(tone).max().unwrap_or(Tone::Good);
+    let state = match troubled {
+        0 => html! { span.good { "Healthy" } },
+        _ => {
+            html! { span.(worst.class()) { (counted(troubled, "needs attention", "need attention")) } }
+        }
+    };
+    let budget = reports()
+        .filter_map(|report| Some((report.outage_budget_seconds?, name(report))))
+        .min();
+    let expiry = reports()
+        .map(|report| (report.next_expiry, name(report)))
+        .filter(|expiry| expiry.0 != 0)
+        .min();
+    let (expires_at, expiring) = expiry.unwrap_or_default();
+    let nodes = format!(
+        "{} of {} nodes ready",
+        number(sum(|r| r.ready_nodes.into())),
+        number(sum(|r| r.nodes.into()))
+    );
+    html::figures([
+        (
+            "Estate",
+            state,
+            format!(
+                "{}, {nodes}",
+                counted(rows.len() as u64, "cluster", "clusters")
+            ),
+        ),
+        (
+            "Entries",
+            plain(number(sum(|report| report.entries))),
+            format!(
+                "on {}",
+                counted(sum(|report| report.agents), "agent", "agents")
+            ),
+        ),
+        (
+            "Shortest outage budget",
+            or_dash(
+                &budget
+                    .map(|budget| html::duration(budget.0))
+                    .unwrap_or_default(),
+            ),
+            budget.unwrap_or_default().1.to_owned(),
+        ),
+        (
+            "Next expiry of an authority",
+            moment(expires_at, now),
+            expiring.to_owned(),
+        ),
+    ])
+}
+
+fn tone(row: &Row) -> Tone {
+    match &*row.report.health {
+        "no answer" => Tone::Bad,
+        // SPIRE's servers never send one.
+        "no report" => Tone::Plain,
+        health => Tone::of(health),
+    }
+}
+
+fn name(report: &ClusterReport) -> &str {
+    [&report.name, &report.department, &report.cluster_id]
+        .into_iter()
+        .find(|name| !name.is_empty())
+        .map_or("", |name| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(id: &str, depth: usize, is_called: bool) -> Row {
+        let report = ClusterReport {
+            cluster_id: id.into(),
+            ..ClusterReport::default()
+        };
+        Row {
+            depth,
+            report,
+            link: is_called.then(String::new),
+            ..Row::default()
+        }
+    }
+
+    #[test]
+    fn joined_called_department_takes_the_place_of_its_report() {
+        let department = Answer {
+            own: Some(row("a", 0, true)),
+            has_parent: true,
+            below: vec![row("a1", 1, false)],
+        };
+        let below = vec![row("a", 1, false), row("a1", 2, false), row("b", 1, false)];
+        let root = Answer {
+            own: Some(row("root", 0, true)),
+            has_parent: false,
+            below,
+        };
+
+        let rows = joined(vec![department, root]);
+
+        let shape: Vec<_> = rows
+            .iter()
+            .map(|row| (&*row.report.cluster_id, row.depth, row.link.is_some()))
+            .collect();
+        assert_eq!(
+            shape,
+            [
+                ("root", 0, true),
+                ("a", 1, true),
+                ("a1", 2, false),
+                ("b", 1, false)
+            ]
+        );
+    }
+}

@@ -1,0 +1,190 @@
+//! The search over entries, and one SPIFFE ID.
+
+use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
+use chancery_api::chancery::inspect::v1::{EntryDetails, GetIdentityRequest, SearchRequest};
+use chancery_api::spire::api::types::Entry;
+use chancery_server_cli::text;
+use maud::{Markup, html};
+
+use super::{Content, Page, agents, audit};
+use crate::context::{Caller, Context, Problem};
+use crate::html::{self, Tone, badge, chips, counted, moment, or_dash, plain};
+
+pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
+    let request = search_request(context);
+    let found = context
+        .call(async |channel| InspectClient::new(channel).list_entries(request).await)
+        .await?;
+    let wanted = context.query.get("q");
+    let if_empty = match found.total {
+        0 => {
+            "There are no entries yet. Create one with `chancery entry create`, or many with `chancery apply`."
+        }
+        _ => {
+            "No entry contains this text in its ID, SPIFFE ID, parent, selectors, DNS names or hint."
+        }
+    };
+    let body = html! {
+        (html::search(context, Page::Identities, "SPIFFE ID, parent, selector, DNS name or hint"))
+        section { (table(context, &found.entries, if_empty)) }
+        (html::pager(context, Page::Identities, &found.next_page_token))
+    };
+    let prefix = if wanted.starts_with("spiffe://") {
+        wanted
+    } else {
+        ""
+    };
+    Ok(Content {
+        heading: None,
+        summary: counted(found.total, "registration entry", "registration entries"),
+        body,
+        commands: vec![context.command("entry show", &[("spiffeIDPrefix", prefix)])],
+    })
+}
+
+pub(super) async fn one(context: &Context<'_>, caller: &Caller) -> Result<Content, Problem> {
+    let id = context.query.get("id");
+    let request = GetIdentityRequest {
+        spiffe_id: id.to_owned(),
+    };
+    let found = context
+        .call(async |channel| InspectClient::new(channel).get_identity(request).await)
+        .await?;
+    let flags = [("spiffeID", id), ("log", "admin")];
+    let history = match caller.audits_some {
+        true => {
+            audit::events(
+                context,
+                &flags,
+                "The audit logs have no change of this identity.",
+            )
+            .await
+        }
+        false => html::empty("The history needs the role auditor or a higher one."),
+    };
+    let body = html! {
+        (html::section("Entries", html! {
+            @if found.entries.is_empty() { (html::empty("No entry that you may see has this SPIFFE ID.")) }
+            @for details in &found.entries { @if let Some(entry) = &details.entry { (facts(context, details, entry)) } }
+            (left_out(found.entries.len(), found.entry_count))
+        }))
+        (html::section("Agents that may request it", html! {
+            (agents::table(context, &found.agents, "No agent matches the parents of these entries, so no workload gets this identity."))
+            (left_out(found.agents.len(), found.agent_count))
+        }))
+        (html::section("History", history))
+        @if caller.audits_some { p.pager { a href=(context.link(Page::Audit, &[("spiffeID", id), ("log", "issuance"), ("since", "1h")])) { "SVIDs issued in the last hour" } } }
+    };
+    Ok(Content {
+        heading: Some(id.to_owned()),
+        summary: format!(
+            "{}, {}",
+            counted(found.entry_count, "entry", "entries"),
+            counted(found.agent_count, "agent", "agents")
+        ),
+        body,
+        commands: vec![
+            context.command("entry show", &flags[..1]),
+            context.command("audit search", &flags),
+        ],
+    })
+}
+
+pub(super) fn search_request(context: &Context<'_>) -> SearchRequest {
+    SearchRequest {
+        text: context.query.get("q").to_owned(),
+        page_token: context.query.get("page").to_owned(),
+    }
+}
+
+pub(super) fn table(context: &Context<'_>, entries: &[EntryDetails], if_empty: &str) -> Markup {
+    let row = |details: &EntryDetails| {
+        let entry = details.entry.as_ref()?;
+        Some([
+            html! { (link(context, &text::id(entry.spiffe_id.as_ref()))) " " (marks(entry, context.now)) (html::remark(&entry.hint)) },
+            parent(context, entry),
+            chips(entry.selectors.iter().map(text::selector)),
+            or_dash(&details.department),
+            or_dash(&details.set),
+        ])
+    };
+    html::table(
+        ["SPIFFE ID", "Parent", "Selectors", "Department", "Set"],
+        entries.iter().filter_map(row),
+        if_empty,
+    )
+}
+
+pub(super) fn link(context: &Context<'_>, id: &str) -> Markup {
+    html! { a href=(context.link(Page::Identity, &[("id", id)])) { (html::spiffe_id(id)) } }
+}
+
+/// Says so if a list is only the beginning.
+pub(super) fn left_out(shown: usize, all: u64) -> Markup {
+    html! { @if all > shown as u64 { (html::empty(&format!("These are the first {shown} of {}.", html::number(all)))) } }
+}
+
+fn parent(context: &Context<'_>, entry: &Entry) -> Markup {
+    let id = text::id(entry.parent_id.as_ref());
+    match entry.parent_id.as_ref().map_or("", |id| &id.path) {
+        "/spire/server" => html::muted("server (node alias)"),
+        path if path.starts_with("/spire/agent/") => agents::link(context, &id, &id),
+        _ => link(context, &id),
+    }
+}
+
+fn marks(entry: &Entry, now: i64) -> Markup {
+    let marks = [
+        (entry.admin, Tone::Warning, "admin"),
+        (entry.downstream, Tone::Plain, "downstream"),
+        (entry.store_svid, Tone::Plain, "stored"),
+        (
+            entry.expires_at != 0 && entry.expires_at <= now,
+            Tone::Bad,
+            "expired",
+        ),
+    ];
+    html! { @for (applies, tone, text) in marks { @if applies { (badge(tone, text)) " " } } }
+}
+
+fn facts(context: &Context<'_>, details: &EntryDetails, entry: &Entry) -> Markup {
+    let ttl = |seconds: i32| {
+        if seconds == 0 {
+            "default".to_owned()
+        } else {
+            html::duration(seconds)
+        }
+    };
+    html::facts([
+        (
+            "Entry ID",
+            html! { code { (entry.id) } " " (marks(entry, context.now)) },
+        ),
+        ("Parent", parent(context, entry)),
+        (
+            "Selectors",
+            chips(entry.selectors.iter().map(text::selector)),
+        ),
+        (
+            "Lifetime of SVIDs",
+            plain(format!(
+                "X.509 {}, JWT {}",
+                ttl(entry.x509_svid_ttl),
+                ttl(entry.jwt_svid_ttl)
+            )),
+        ),
+        ("DNS names", chips(&entry.dns_names)),
+        ("Federates with", chips(&entry.federates_with)),
+        ("Hint", plain(&entry.hint)),
+        ("Department", plain(&details.department)),
+        ("Set", plain(&details.set)),
+        (
+            "Expires",
+            html! { @if entry.expires_at != 0 { (moment(entry.expires_at, context.now)) } },
+        ),
+        (
+            "Created",
+            html! { (moment(entry.created_at, context.now)) (html::muted(format!(", revision {}", entry.revision_number))) },
+        ),
+    ])
+}

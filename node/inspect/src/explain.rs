@@ -1,0 +1,269 @@
+//! Why a process with some selectors gets an identity from an agent, or none.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use chancery_api::chancery::explain::v1::Explanation;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_department::sight::Sight;
+use chancery_explain::{Candidate, Obstacle, Ranking};
+use chancery_raft_store::Directory;
+use chancery_raft_store::command::{Breach, Rule};
+use chancery_raft_store::directory::SERVER_PATH;
+use chancery_raft_store::model::{Agent, Entry, Selector};
+use chancery_raft_store::view::Table;
+
+use crate::Reports;
+use crate::search::scan_entries;
+
+/// Entries of other agents that are compared.
+const ELSEWHERE_MAX: usize = 1_000;
+/// Entries that are compared while the state is locked.
+const CHUNK: usize = 256;
+/// Seconds without a call after which an agent is probably down. Stock agents call every 5 s.
+const SILENT_AFTER: u64 = 60;
+
+/// A process on an agent.
+pub struct Process {
+    /// The agent.
+    pub agent: Arc<Agent>,
+    /// Its selectors.
+    pub selectors: BTreeSet<Selector>,
+    /// Only entries with this SPIFFE path are considered.
+    pub path: Option<String>,
+}
+
+/// Compares the process with the agent's entries, and with those of other agents that have its
+/// selectors.
+pub async fn explain(
+    state: &StateHandle,
+    reports: &Reports,
+    sight: &Sight,
+    process: &Process,
+) -> Explanation {
+    let agent = &process.agent;
+    let report = reports.of_agents(vec![agent.path.clone()]).await;
+    let own = state.local().authorized_entries(&agent.path);
+    let own_ids: BTreeSet<_> = own.iter().map(|entry| entry.id.as_str()).collect();
+    let is_elsewhere = |entry: &Entry| {
+        entry.parent_path != SERVER_PATH
+            && sight.has_path(&entry.spiffe_path)
+            && !own_ids.contains(&*entry.id)
+    };
+    let elsewhere: Vec<_> = match &process.path {
+        Some(path) => {
+            let directory = state.local();
+            let named = directory
+                .entries_named(path)
+                .filter(|entry| is_elsewhere(entry));
+            named.take(ELSEWHERE_MAX).cloned().collect()
+        }
+        None => {
+            let is_wanted = |_: &Directory, entry: &Entry| {
+                entry
+                    .selectors
+                    .iter()
+                    .all(|s| process.selectors.contains(s))
+                    && is_elsewhere(entry)
+            };
+            scan_entries(state, 0, ELSEWHERE_MAX, is_wanted).await
+        }
+    };
+
+    let mut ranking = Ranking::new(process.selectors.iter().map(text));
+    let now = state.earlier_clock();
+    let facts = |directory| Facts {
+        directory,
+        sight,
+        agent,
+        throttled: &report.throttled_departments,
+        now,
+    };
+    for (entries, is_own) in [(&own, true), (&elsewhere, false)] {
+        for chunk in entries.chunks(CHUNK) {
+            facts(state.local()).rank(chunk, is_own, process.path.as_deref(), &mut ranking);
+            tokio::task::yield_now().await;
+        }
+    }
+
+    let mut explanation = ranking.finish();
+    let facts = facts(state.local());
+    explanation.agent_id = facts.id(&agent.path);
+    let contact = report.contacts.get(&agent.path);
+    match facts.of_agent() {
+        Some((_, why)) => explanation.notes.push(format!("No process gets an identity here: {why}.")),
+        None if contact.is_none_or(|contact| contact.age_seconds > SILENT_AFTER) => explanation.notes.push(
+            "The agent has not called a node in the last minute. Check it with `chancery-agent healthcheck`."
+                .to_owned(),
+        ),
+        None => {}
+    }
+    if explanation.matches.is_empty() {
+        explanation
+            .notes
+            .extend(facts.missing_entry(process.path.as_deref()));
+    }
+    explanation
+}
+
+struct Facts<'a> {
+    directory: std::sync::RwLockReadGuard<'a, Directory>,
+    sight: &'a Sight,
+    agent: &'a Agent,
+    throttled: &'a [String],
+    /// Unix seconds.
+    now: i64,
+}
+
+type Found = Option<(Obstacle, String)>;
+
+impl Facts<'_> {
+    fn rank(
+        &self,
+        entries: &[Arc<Entry>],
+        is_own: bool,
+        path: Option<&str>,
+        ranking: &mut Ranking,
+    ) {
+        let trust_domain = &self.directory.cluster().trust_domain;
+        for entry in entries {
+            if !self.sight.has_path(&entry.spiffe_path)
+                || path.is_some_and(|path| path != entry.spiffe_path)
+                || entry.is_join_token_alias(trust_domain)
+            {
+                continue;
+            }
+            let entry = self.sight.entry_in(&self.directory, entry);
+            ranking.add(Candidate {
+                entry_id: entry.id.clone(),
+                spiffe_id: self.id(&entry.spiffe_path),
+                selectors: entry.selectors.iter().map(text).collect(),
+                hint: entry.hint.clone(),
+                created_at: entry.created_at,
+                obstacle: match is_own {
+                    true => self.of_agent().or_else(|| self.of_entry(&entry)),
+                    false => Some((Obstacle::Parent, self.of_parent(&entry))),
+                },
+            });
+        }
+    }
+
+    fn of_agent(&self) -> Found {
+        let (obstacle, why) = match self.agent {
+            agent if agent.is_banned() => (
+                Obstacle::Ban,
+                "the agent is banned; after `chancery agent evict` it can attest again",
+            ),
+            agent
+                if agent.expires_at < self.now
+                    && agent.pending.iter().all(|p| p.expires_at < self.now) =>
+            {
+                (
+                    Obstacle::Expiry,
+                    "the agent's own SVID has expired, so it must attest again",
+                )
+            }
+            _ => return None,
+        };
+        Some((obstacle, why.to_owned()))
+    }
+
+    fn of_entry(&self, entry: &Entry) -> Found {
+        if entry.expires_at != 0 && entry.expires_at < self.now {
+            let ago = self.now.saturating_sub(entry.expires_at);
+            return Some((
+                Obstacle::Expiry,
+                format!("the entry expired {ago} s ago, and is about to be deleted"),
+            ));
+        }
+        if entry.store_svid {
+            return Some((
+                Obstacle::Store,
+                "its SVID goes to an SVID store, not to processes".to_owned(),
+            ));
+        }
+        let departments = self.directory.departments();
+        let own = departments.own();
+        if let Some(own) = own.filter(|own| !own.may_issue_entry(entry)) {
+            let breach = Breach::new(Rule::Prefix, &own.name, &entry.spiffe_path, &own.prefix);
+            return Some((Obstacle::Refusal, breach.to_string()));
+        }
+        let mut departments = departments
+            .of_path(&entry.spiffe_path)
+            .into_iter()
+            .chain(own);
+        departments.find_map(|department| {
+            let (name, limit) = (
+                &department.name,
+                department.limits.max_signatures_per_second,
+            );
+            let (obstacle, rule) = match department.suspended {
+                true => (Obstacle::Suspension, Rule::Suspended),
+                false if self.throttled.contains(name) => (Obstacle::Quota, Rule::Signatures),
+                false => return None,
+            };
+            let text = Breach::new(rule, name, "", limit).to_string();
+            Some((obstacle, text.replace("on this node", "on a node")))
+        })
+    }
+
+    fn of_parent(&self, entry: &Entry) -> String {
+        let parent = &entry.parent_path;
+        let named = self.directory.entries_named(parent).take(ELSEWHERE_MAX);
+        let aliases =
+            named.filter(|alias| alias.parent_path == SERVER_PATH && self.sight.has_path(parent));
+        let lacking = |alias: &Arc<Entry>| -> Vec<String> {
+            let wanted = alias.selectors.iter();
+            wanted
+                .filter(|s| !self.agent.selectors.contains(s))
+                .map(text)
+                .collect()
+        };
+        let parent = self.id(parent);
+        match aliases.map(lacking).min_by_key(Vec::len) {
+            Some(lacking) => format!(
+                "its parent {parent} is for agents with {}, which this agent lacks",
+                lacking.join(" and ")
+            ),
+            None => format!(
+                "its parent is {parent}, which is neither this agent nor one of its identities"
+            ),
+        }
+    }
+
+    /// Why the entry that the process needs may not exist.
+    fn missing_entry(&self, path: Option<&str>) -> Vec<String> {
+        let mut notes = Vec::new();
+        let departments = self.directory.departments();
+        let department = match path {
+            Some(path) => departments.of_path(path),
+            None => departments.get(&self.agent.department),
+        };
+        if let Some(department) = department.filter(|d| self.sight.has_department(&d.name)) {
+            let limit = department.limits.max_entries;
+            if self.directory.count(Table::Entries, Some(department)) >= Some(limit as usize) {
+                let breach = Breach::new(Rule::Entries, &department.name, "", limit);
+                notes.push(format!("No entry can be created: {breach}."));
+            }
+        }
+        let is_unknown = |path: &&str| {
+            !self.sight.has_path(path) || self.directory.entries_named(path).next().is_none()
+        };
+        notes.extend(path.filter(is_unknown).map(|path| {
+            format!(
+                "No entry has this SPIFFE ID. If one has expired or was deleted, `chancery audit search -log admin \
+                 -spiffeID {}` shows when.",
+                self.id(path)
+            )
+        }));
+        notes
+    }
+
+    fn id(&self, path: &str) -> String {
+        format!("spiffe://{}{path}", self.directory.cluster().trust_domain)
+    }
+}
+
+fn text(selector: &Selector) -> String {
+    format!("{}:{}", selector.kind, selector.value)
+}

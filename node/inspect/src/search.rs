@@ -1,0 +1,225 @@
+//! Finds entries and agents by a text. There is no index: a search reads them in order until its page is
+//! full.
+
+use std::sync::Arc;
+
+use chancery_cluster::state_handle::StateHandle;
+use chancery_department::sight::Sight;
+use chancery_raft_store::Directory;
+use chancery_raft_store::model::{Agent, Entry, Selector};
+use memchr::memmem::Finder;
+
+/// Results on a page.
+pub const PAGE_SIZE: usize = 50;
+/// Records that are read while the state is locked: about a millisecond.
+const CHUNK: usize = 8_192;
+/// Entries of an agent that are searched for the alias of its join token, which is created first.
+const ALIAS_SEARCHED_MAX: usize = 16;
+
+/// What to search for.
+pub struct Query<'a> {
+    text: &'a str,
+    finder: Finder<'a>,
+    /// If the text is the beginning of a SPIFFE ID: that of its path, or `None` in another trust domain.
+    path: Option<Option<&'a str>>,
+}
+
+impl<'a> Query<'a> {
+    /// `root` is `spiffe://` and the trust domain.
+    pub fn new(text: &'a str, root: &str) -> Self {
+        let text = text.trim().trim_end_matches('*');
+        let path = text
+            .strip_prefix(root)
+            .or(root.starts_with(text).then_some(""));
+        Self {
+            text,
+            finder: Finder::new(text),
+            path: text.starts_with("spiffe://").then_some(path),
+        }
+    }
+
+    fn is_in(&self, value: &str) -> bool {
+        value.len() >= self.text.len() && self.finder.find(value.as_bytes()).is_some()
+    }
+
+    fn finds_path(&self, path: &str) -> bool {
+        match self.path {
+            Some(prefix) => prefix.is_some_and(|prefix| path.starts_with(prefix)),
+            None => self.is_in(path),
+        }
+    }
+
+    fn finds_selector(&self, selector: &Selector) -> bool {
+        let after_type = self.text.strip_prefix(&selector.kind);
+        let value =
+            after_type.and_then(|rest| rest.strip_prefix(':').or(rest.is_empty().then_some("")));
+        value.is_some_and(|value| selector.value.starts_with(value)) || self.is_in(&selector.value)
+    }
+
+    fn finds_entry(&self, entry: &Entry) -> bool {
+        let texts = [&entry.id, &entry.parent_path, &entry.hint].into_iter();
+        self.finds_path(&entry.spiffe_path)
+            || self.path.is_none()
+                && (texts.chain(&entry.dns_names).any(|text| self.is_in(text))
+                    || entry.selectors.iter().any(|s| self.finds_selector(s)))
+    }
+
+    fn finds_agent(&self, directory: &Directory, sight: &Sight, agent: &Agent) -> bool {
+        self.finds_path(&agent.path)
+            || agent.selectors.iter().any(|s| self.finds_selector(s))
+            || name_of(directory, sight, &agent.path).is_some_and(|name| self.finds_path(name))
+    }
+}
+
+/// The entries after a sequence number that the query finds: a page, and one more if there is one.
+pub async fn entries(
+    state: &StateHandle,
+    sight: &Sight,
+    query: &Query<'_>,
+    after: u64,
+) -> Vec<Arc<Entry>> {
+    let is_found = |directory: &Directory, entry: &Entry| {
+        sight.has_path(&entry.spiffe_path)
+            && query.finds_entry(entry)
+            // Otherwise searches would reveal an unused join token, one character after the other.
+            && query.finds_entry(&sight.entry_in(directory, entry))
+    };
+    scan_entries(state, after, PAGE_SIZE + 1, is_found).await
+}
+
+/// The same for agents.
+pub async fn agents(
+    state: &StateHandle,
+    sight: &Sight,
+    query: &Query<'_>,
+    mut after: u64,
+) -> Vec<Arc<Agent>> {
+    let mut found = Vec::new();
+    loop {
+        let before = after;
+        {
+            let directory = state.local();
+            for agent in directory.agents_after(before).take(CHUNK) {
+                after = agent.sequence;
+                if sight.has_department(&agent.department)
+                    && query.finds_agent(&directory, sight, agent)
+                {
+                    found.push(Arc::clone(agent));
+                }
+                if found.len() > PAGE_SIZE {
+                    return found;
+                }
+            }
+        }
+        if after == before {
+            return found;
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// The first `limit` entries after a sequence number that are wanted. Writes and other calls continue
+/// meanwhile.
+pub async fn scan_entries(
+    state: &StateHandle,
+    mut after: u64,
+    limit: usize,
+    is_wanted: impl Fn(&Directory, &Entry) -> bool,
+) -> Vec<Arc<Entry>> {
+    let mut found = Vec::new();
+    loop {
+        let before = after;
+        {
+            let directory = state.local();
+            for entry in directory.entries_after(before).take(CHUNK) {
+                after = entry.sequence;
+                if is_wanted(&directory, entry) {
+                    found.push(Arc::clone(entry));
+                }
+                if found.len() == limit {
+                    return found;
+                }
+            }
+        }
+        if after == before {
+            return found;
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// The path of the SPIFFE ID that an agent's join token was created for.
+pub fn name_of<'a>(directory: &'a Directory, sight: &Sight, agent_path: &str) -> Option<&'a str> {
+    if !agent_path.starts_with(Agent::JOIN_TOKEN_PATH) {
+        return None;
+    }
+    let trust_domain = &directory.cluster().trust_domain;
+    let mut entries = directory
+        .entries_of_parent_after(agent_path, 0)
+        .take(ALIAS_SEARCHED_MAX);
+    let alias = entries.find(|entry| entry.is_join_token_alias(trust_domain))?;
+    Some(alias.spiffe_path.as_str()).filter(|path| sight.has_path(path))
+}
+
+/// The agent with this path, or the last one whose join token was created for it.
+pub fn agent<'a>(directory: &'a Directory, sight: &Sight, path: &str) -> Option<&'a Arc<Agent>> {
+    let trust_domain = &directory.cluster().trust_domain;
+    let seen = |path: &str| {
+        directory
+            .agent(path)
+            .filter(|a| sight.has_department(&a.department))
+    };
+    let aliases = directory
+        .entries_named(path)
+        .filter(|e| e.is_join_token_alias(trust_domain));
+    seen(path).or_else(|| aliases.filter_map(|alias| seen(&alias.parent_path)).last())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_entry_by_each_field_and_by_the_beginning_of_its_id() {
+        let entry = Entry {
+            id: "e-17".into(),
+            spiffe_path: "/shop/web".into(),
+            parent_path: "/hosts/a".into(),
+            selectors: vec![Selector {
+                kind: "unix".into(),
+                value: "uid:1000".into(),
+            }],
+            dns_names: vec!["www.example.org".into()],
+            hint: "outside".into(),
+            ..Entry::default()
+        };
+        let finds = |text| Query::new(text, "spiffe://example.org").finds_entry(&entry);
+        let whole = [
+            "",
+            " web ",
+            "e-17",
+            "hosts/a",
+            "unix",
+            "unix:uid:10",
+            "uid:1000",
+            "www",
+            "side",
+        ];
+        let beginnings = [
+            "spiffe://exam",
+            "spiffe://example.org/sh",
+            "spiffe://example.org/shop/*",
+        ];
+        for text in whole.into_iter().chain(beginnings) {
+            assert!(finds(text), "{text}");
+        }
+        for text in [
+            "db",
+            "unix:gid",
+            "spiffe://other.org/shop",
+            "spiffe://example.org/web",
+        ] {
+            assert!(!finds(text), "{text}");
+        }
+    }
+}

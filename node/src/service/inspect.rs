@@ -1,0 +1,337 @@
+//! `chancery.inspect.v1.Inspect`: searches and reports for people.
+
+use std::sync::Arc;
+
+use chancery_api::chancery::explain::v1::Explanation;
+use chancery_api::chancery::inspect::v1 as api;
+use chancery_api::chancery::inspect::v1::inspect_server::Inspect;
+use chancery_department::sight::Sight;
+use chancery_identity::id::SpiffeId;
+use chancery_identity::selector;
+use chancery_inspect::explain::{Process, explain};
+use chancery_inspect::search::{self, PAGE_SIZE, Query};
+use chancery_issuance::authority::plan;
+use chancery_raft_store::directory::EntryOwners;
+use chancery_raft_store::model::{
+    Agent, Authority, AuthorityKind, AuthorityStatus, Entry, Selector,
+};
+use chancery_raft_store::view::Table;
+use tonic::{Request, Response, Status};
+
+use super::batch::ResponseBudget;
+use super::{Context, agent, entry, permit, sight};
+
+const TEXT_BYTES_MAX: usize = 2_048;
+const SELECTORS_MAX: usize = 1_000;
+/// Entries in a response about one identity or agent.
+const ENTRIES_MAX: usize = 100;
+
+pub(super) struct InspectService(pub(super) Context);
+
+type Answer<T> = Result<Response<T>, Status>;
+
+impl InspectService {
+    fn root(&self) -> String {
+        self.0.issuer.trust_domain().id_string()
+    }
+
+    /// The path of a SPIFFE ID of this trust domain. A path stands for itself.
+    fn path(&self, text: &str) -> Result<String, Status> {
+        let (own, text) = (self.0.issuer.trust_domain(), text.trim());
+        let id = match text.starts_with('/') {
+            true => SpiffeId::new(own, text),
+            false => SpiffeId::parse(text).and_then(|id| id.require_member(own).map(|()| id)),
+        };
+        let id =
+            id.map_err(|error| Status::invalid_argument(format!("invalid SPIFFE ID: {error}")))?;
+        Ok(id.path().to_owned())
+    }
+
+    fn find_agent(&self, sight: &Sight, text: &str) -> Result<Arc<Agent>, Status> {
+        let path = self.path(text)?;
+        let agent = search::agent(&self.0.state.local(), sight, &path).cloned();
+        agent.ok_or_else(|| {
+            Status::not_found(
+                "agent not found: it has not attested, or was evicted; `chancery agent list` shows the agents",
+            )
+        })
+    }
+
+    /// As many as fit into a response.
+    fn entries(&self, sight: &Sight, entries: &[Arc<Entry>]) -> Vec<api::EntryDetails> {
+        let (directory, own) = (self.0.state.local(), self.0.issuer.trust_domain());
+        let mut budget = ResponseBudget::new();
+        let details = |found: &Arc<Entry>| {
+            let department = directory.departments().of_path(&found.spiffe_path);
+            budget.take(api::EntryDetails {
+                entry: Some(entry::convert::message(
+                    own,
+                    &sight.entry_in(&directory, found),
+                    None,
+                )),
+                set: sight.set_of(&directory, &Table::Entries.key(found.id.as_bytes())),
+                department: department.map(|d| d.name.clone()).unwrap_or_default(),
+            })
+        };
+        entries
+            .iter()
+            .take(ENTRIES_MAX)
+            .map_while(details)
+            .collect()
+    }
+
+    async fn agents(&self, sight: &Sight, agents: &[Arc<Agent>]) -> Vec<api::AgentDetails> {
+        let agents = &agents[..agents.len().min(PAGE_SIZE)];
+        let paths = agents.iter().map(|agent| agent.path.clone()).collect();
+        let contacts = self.0.reports.of_agents(paths).await.contacts;
+        let (directory, root) = (self.0.state.local(), self.root());
+        let details = |found: &Arc<Agent>| api::AgentDetails {
+            agent: Some(agent::filter::message(
+                self.0.issuer.trust_domain(),
+                found,
+                None,
+            )),
+            name: search::name_of(&directory, sight, &found.path)
+                .map_or_else(String::new, |path| format!("{root}{path}")),
+            department: found.department.clone(),
+            contact: contacts.get(&found.path).copied(),
+        };
+        agents.iter().map(details).collect()
+    }
+
+    async fn holdings(
+        &self,
+        sight: &Sight,
+        entries: &[Arc<Entry>],
+        agents: &[Arc<Agent>],
+    ) -> api::Holdings {
+        api::Holdings {
+            entries: self.entries(sight, entries),
+            entry_count: entries.len() as u64,
+            agents: self.agents(sight, agents).await,
+            agent_count: agents.len() as u64,
+        }
+    }
+}
+
+/// The sequence number after which a search begins.
+fn start(sight: &Sight, request: &api::SearchRequest) -> Result<u64, Status> {
+    if request.text.len() > TEXT_BYTES_MAX {
+        return Err(Status::invalid_argument(format!(
+            "the text is longer than {TEXT_BYTES_MAX} bytes"
+        )));
+    }
+    let token = sight.open_page_token(&request.page_token);
+    let after = token.and_then(|token| {
+        if token.is_empty() {
+            Some(0)
+        } else {
+            token.parse().ok()
+        }
+    });
+    after.ok_or_else(|| Status::invalid_argument("the page token is not that of an earlier page"))
+}
+
+/// The token of the page after the first `shown` of the records that were found.
+fn next_page<T>(sight: &Sight, found: &[T], shown: usize, sequence: fn(&T) -> u64) -> String {
+    let last = found[..shown].last().filter(|_| shown < found.len());
+    last.map_or_else(String::new, |last| {
+        sight.seal_page_token(sequence(last).to_string())
+    })
+}
+
+fn authority(authority: &Authority) -> Option<api::AuthorityDetails> {
+    let status = match authority.status() {
+        AuthorityStatus::Revoked | AuthorityStatus::Unspecified => return None,
+        _ if authority.tainted => "tainted",
+        AuthorityStatus::Prepared => "prepared",
+        AuthorityStatus::Active => "active",
+        AuthorityStatus::Old => "old",
+    };
+    Some(api::AuthorityDetails {
+        kind: authority.kind().as_str().to_owned(),
+        authority_id: authority.id.clone(),
+        status: status.to_owned(),
+        issued_at: authority.issued_at,
+        successor_prepared_at: plan::prepare_at(authority),
+        successor_active_at: plan::activate_at(authority),
+        expires_at: authority.expires_at,
+        backend: authority.backend.clone(),
+        key_type: authority.key_type.clone(),
+        key_label: authority.key_label.clone(),
+        token_serials: authority.token_serials.clone(),
+        node_id: authority.node_id,
+    })
+}
+
+#[tonic::async_trait]
+impl Inspect for InspectService {
+    async fn list_entries(
+        &self,
+        request: Request<api::SearchRequest>,
+    ) -> Answer<api::ListEntriesResponse> {
+        let (sight, state) = (sight(&self.0, &request)?, &self.0.state);
+        let after = start(&sight, request.get_ref())?;
+        let freshness = state.linearizable().await;
+        let query = Query::new(&request.get_ref().text, &self.root());
+        let found = search::entries(state, &sight, &query, after).await;
+        let entries = self.entries(&sight, &found[..found.len().min(PAGE_SIZE)]);
+        let total = sight.count(&state.local(), Table::Entries) as u64;
+        Ok(freshness.mark(Response::new(api::ListEntriesResponse {
+            next_page_token: next_page(&sight, &found, entries.len(), |entry| entry.sequence),
+            entries,
+            total,
+        })))
+    }
+
+    async fn list_agents(
+        &self,
+        request: Request<api::SearchRequest>,
+    ) -> Answer<api::ListAgentsResponse> {
+        let (sight, state) = (sight(&self.0, &request)?, &self.0.state);
+        let after = start(&sight, request.get_ref())?;
+        let freshness = state.linearizable().await;
+        let query = Query::new(&request.get_ref().text, &self.root());
+        let found = search::agents(state, &sight, &query, after).await;
+        let agents = self.agents(&sight, &found).await;
+        let total = sight.count(&state.local(), Table::Agents) as u64;
+        Ok(freshness.mark(Response::new(api::ListAgentsResponse {
+            next_page_token: next_page(&sight, &found, agents.len(), |agent| agent.sequence),
+            agents,
+            total,
+        })))
+    }
+
+    async fn get_identity(
+        &self,
+        request: Request<api::GetIdentityRequest>,
+    ) -> Answer<api::Holdings> {
+        let (sight, path) = (
+            sight(&self.0, &request)?,
+            self.path(&request.get_ref().spiffe_id)?,
+        );
+        let freshness = self.0.state.linearizable().await;
+        let (entries, agents): (Vec<_>, Vec<_>) = {
+            let directory = self.0.state.local();
+            let named = directory
+                .entries_named(&path)
+                .filter(|_| sight.has_path(&path));
+            let entries: Vec<_> = named.cloned().collect();
+            let agents = EntryOwners::of(&directory, entries.iter().cloned()).agents(&directory);
+            let seen = agents
+                .into_iter()
+                .filter(|agent| sight.has_department(&agent.department));
+            (entries, seen.cloned().collect())
+        };
+        Ok(freshness.mark(Response::new(
+            self.holdings(&sight, &entries, &agents).await,
+        )))
+    }
+
+    async fn get_agent(&self, request: Request<api::GetAgentRequest>) -> Answer<api::Holdings> {
+        let sight = sight(&self.0, &request)?;
+        let freshness = self.0.state.linearizable().await;
+        let agent = self.find_agent(&sight, &request.get_ref().agent_id);
+        let agent = agent.map_err(|status| freshness.mark_error(status))?;
+        let mut entries = self.0.state.local().authorized_entries(&agent.path);
+        entries.retain(|entry| sight.has_path(&entry.spiffe_path));
+        Ok(freshness.mark(Response::new(
+            self.holdings(&sight, &entries, &[agent]).await,
+        )))
+    }
+
+    async fn get_explanation(
+        &self,
+        request: Request<api::GetExplanationRequest>,
+    ) -> Answer<Explanation> {
+        let (sight, request) = (sight(&self.0, &request)?, request.into_inner());
+        if request.selectors.len() > SELECTORS_MAX {
+            return Err(Status::invalid_argument(format!(
+                "there are more than {SELECTORS_MAX} selectors"
+            )));
+        }
+        let parse = |text: &String| match selector::Selector::parse(text) {
+            Ok(parsed) => Ok(Selector {
+                kind: parsed.kind().to_owned(),
+                value: parsed.value().to_owned(),
+            }),
+            Err(error) => Err(Status::invalid_argument(format!(
+                "invalid selector: {error}"
+            ))),
+        };
+        let selectors = request
+            .selectors
+            .iter()
+            .map(parse)
+            .collect::<Result<_, _>>()?;
+        let wanted = Some(&request.spiffe_id).filter(|id| !id.is_empty());
+        let path = wanted.map(|id| self.path(id)).transpose()?;
+        let freshness = self.0.state.linearizable().await;
+        let agent = self.find_agent(&sight, &request.agent_id);
+        let process = Process {
+            agent: agent.map_err(|status| freshness.mark_error(status))?,
+            selectors,
+            path,
+        };
+        let explanation = explain(&self.0.state, &self.0.reports, &sight, &process).await;
+        Ok(freshness.mark(Response::new(explanation)))
+    }
+
+    async fn get_activity(
+        &self,
+        request: Request<api::GetActivityRequest>,
+    ) -> Answer<api::GetActivityResponse> {
+        permit(&request)?;
+        let wanted = api::GetOwnReportRequest {
+            with_activity: true,
+            ..api::GetOwnReportRequest::default()
+        };
+        let nodes = self.0.reports.of_members(&wanted).await;
+        let directory = self.0.state.local();
+        Ok(Response::new(api::GetActivityResponse {
+            nodes,
+            entries: directory.entry_count() as u64,
+            agents: directory.agent_count() as u64,
+        }))
+    }
+
+    async fn list_authorities(
+        &self,
+        request: Request<api::ListAuthoritiesRequest>,
+    ) -> Answer<api::ListAuthoritiesResponse> {
+        permit(&request)?;
+        let freshness = self.0.state.linearizable().await;
+        let directory = self.0.state.local();
+        let all = AuthorityKind::ALL
+            .into_iter()
+            .flat_map(|kind| directory.authorities(kind));
+        let authorities = all.filter_map(|found| authority(&found)).collect();
+        Ok(freshness.mark(Response::new(api::ListAuthoritiesResponse { authorities })))
+    }
+
+    async fn get_audit_checks(
+        &self,
+        request: Request<api::GetAuditChecksRequest>,
+    ) -> Answer<api::GetAuditChecksResponse> {
+        permit(&request)?;
+        let wanted = api::GetOwnReportRequest {
+            with_audit_check: true,
+            ..api::GetOwnReportRequest::default()
+        };
+        let reports = self.0.reports.of_members(&wanted).await;
+        let report = |node_id| {
+            let found = reports.iter().find(|report| report.node_id == node_id);
+            api::NodeReport {
+                node_id,
+                audit_check: found.and_then(|report| report.audit_check.clone()),
+                ..api::NodeReport::default()
+            }
+        };
+        let directory = self.0.state.local();
+        let nodes = directory
+            .members()
+            .map(|member| report(member.node_id))
+            .collect();
+        Ok(Response::new(api::GetAuditChecksResponse { nodes }))
+    }
+}

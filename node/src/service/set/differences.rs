@@ -1,0 +1,193 @@
+//! Compares objects with those that exist, and finds the agents that would see a change.
+
+use std::sync::Arc;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use chancery_api::chancery::set::v1 as api;
+use chancery_raft_store::Directory;
+use chancery_raft_store::command::{Breach, Rule, SetObject};
+use chancery_raft_store::directory::EntryOwners;
+use chancery_raft_store::model::Entry;
+use tonic::Status;
+
+use super::Call;
+use super::objects::{manager, problem, row_key};
+use crate::service::batch::ResponseBudget;
+
+const OBJECTS_MAX: usize = 5_000;
+/// Objects after which other calls get their turn.
+const YIELD_EVERY: usize = 256;
+
+/// A difference, with the old and the new version of an entry that changes.
+type Compared = (api::Difference, Vec<Arc<Entry>>);
+
+impl Call<'_> {
+    pub(super) async fn differences(
+        &self,
+        request: api::GetDifferencesRequest,
+    ) -> Result<api::GetDifferencesResponse, Status> {
+        if request.wanted.len() + request.unwanted.len() > OBJECTS_MAX {
+            return Err(Status::invalid_argument(format!(
+                "there are more than {OBJECTS_MAX} objects"
+            )));
+        }
+        let state = &self.context.state;
+        // Read first: a change during the comparison must make `ApplyChanges` fail.
+        let revision = state.local().sets().revision(&request.set);
+        let (mut differences, mut changed, mut planned) = (Vec::new(), Vec::new(), Vec::new());
+        let mut budget = ResponseBudget::new();
+        let wanted = request.wanted.into_iter().map(Ok);
+        for item in wanted.chain(request.unwanted.into_iter().map(Err)) {
+            let (difference, entries) = match item {
+                Ok(object) => {
+                    let compared = self
+                        .record(object, &mut planned)
+                        .and_then(|wanted| self.compare(wanted));
+                    compared.unwrap_or_else(|problem| {
+                        let problem = Some(problem);
+                        (
+                            api::Difference {
+                                problem,
+                                ..api::Difference::default()
+                            },
+                            Vec::new(),
+                        )
+                    })
+                }
+                Err(name) => self.unwanted(name)?,
+            };
+            let Some(difference) = budget.take(difference) else {
+                break;
+            };
+            differences.push(difference);
+            changed.extend(entries);
+            if differences.len() % YIELD_EVERY == 0 {
+                tokio::task::yield_now().await;
+            }
+        }
+
+        let directory = state.local();
+        let agents = EntryOwners::of(&directory, changed.into_iter()).agents(&directory);
+        let seen = agents
+            .iter()
+            .filter(|agent| self.sight.has_department(&agent.department));
+        Ok(api::GetDifferencesResponse {
+            revision,
+            differences,
+            agents: seen.map(|agent| hash(&agent.path)).collect(),
+        })
+    }
+
+    fn compare(&self, wanted: SetObject) -> Result<Compared, api::Problem> {
+        let (directory, row_key) = (self.context.state.local(), wanted.row_key());
+        let stored = self.stored(&directory, &row_key);
+        self.check_object(&directory, &wanted, stored.as_ref())?;
+        let mut difference = api::Difference {
+            name: wanted.name(),
+            exists: stored.is_some(),
+            set: stored
+                .as_ref()
+                .map(|_| self.sight.set_of(&directory, &row_key))
+                .unwrap_or_default(),
+            ..api::Difference::default()
+        };
+        if stored
+            .as_ref()
+            .is_some_and(|stored| !wanted.differs_from(stored))
+        {
+            return Ok((difference, Vec::new()));
+        }
+        difference.current = stored.as_ref().map(|stored| self.shown(&directory, stored));
+        difference.wanted = Some(self.message(&wanted));
+        Ok((difference, entries(stored.into_iter().chain([wanted]))))
+    }
+
+    fn unwanted(&self, name: api::Name) -> Result<Compared, Status> {
+        let (directory, row_key) = (
+            self.context.state.local(),
+            row_key(name.kind(), &name.name)?,
+        );
+        let stored = self.stored(&directory, &row_key);
+        let difference = api::Difference {
+            name: name.name,
+            exists: stored.is_some(),
+            set: stored
+                .as_ref()
+                .map(|_| self.sight.set_of(&directory, &row_key))
+                .unwrap_or_default(),
+            current: stored.as_ref().map(|stored| self.shown(&directory, stored)),
+            ..api::Difference::default()
+        };
+        Ok((difference, entries(stored.into_iter())))
+    }
+
+    /// The rules that `apply` does not have, or cannot explain. `stored` is what the caller sees.
+    pub(super) fn check_object(
+        &self,
+        directory: &Directory,
+        wanted: &SetObject,
+        stored: Option<&SetObject>,
+    ) -> Result<(), api::Problem> {
+        if let Some(field) = stored.and_then(|stored| wanted.fixed_difference(stored)) {
+            let text = format!(
+                "it differs from that of the existing {}, and can never change",
+                wanted.kind()
+            );
+            return Err(problem(field, text));
+        }
+        for object in stored.into_iter().chain([wanted]) {
+            if let SetObject::Entry(entry) = object
+                && let Some(manager) = manager(directory, entry)
+            {
+                return Err(problem(
+                    "name",
+                    format!("such entries belong to {manager}, so a set cannot have them"),
+                ));
+            }
+        }
+        match (wanted, stored) {
+            // Any other ID could show that another department has an entry with that ID.
+            (SetObject::Entry(entry), None) if !self.sight.is_whole() => {
+                let department = directory.departments().of_path(&entry.spiffe_path);
+                match department.filter(|d| self.sight.has_department(&d.name)) {
+                    Some(own) if own.has_name(&entry.id) => Ok(()),
+                    Some(own) => Err(problem(
+                        "name",
+                        Breach::new(Rule::Name, &own.name, &entry.id, ""),
+                    )),
+                    None => Err(problem(
+                        "spiffe_id",
+                        Breach::new(Rule::Prefix, "", &entry.spiffe_path, ""),
+                    )),
+                }
+            }
+            (SetObject::Swarm(swarm), None) if self.sight.has_path(&swarm.prefix) => directory
+                .entry_within(&swarm.prefix)
+                .map_or(Ok(()), |entry| {
+                    let text = format!(
+                        "{} covers the SPIFFE ID of entry {}; choose another prefix",
+                        swarm.prefix, entry.id
+                    );
+                    Err(problem("prefix", text))
+                }),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn entries(objects: impl Iterator<Item = SetObject>) -> Vec<Arc<Entry>> {
+    let entry = |object| match object {
+        SetObject::Entry(entry) => Some(Arc::new(entry)),
+        _ => None,
+    };
+    objects.filter_map(entry).collect()
+}
+
+/// The same on every node, so that a client can count the agents of several responses.
+fn hash(agent_path: &str) -> u64 {
+    let digest = digest(&SHA256, agent_path.as_bytes());
+    digest
+        .as_ref()
+        .first_chunk()
+        .map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}

@@ -1,0 +1,119 @@
+//! Lists the objects of a set, or of no set.
+
+use chancery_api::chancery::set::v1::{self as api, Kind};
+use chancery_department::sight::has_unused_token;
+use chancery_inspect::search::scan_entries;
+use chancery_raft_store::Directory;
+use chancery_raft_store::command::SetObject;
+use chancery_raft_store::model::Entry;
+use chancery_raft_store::view::Table;
+use tonic::Status;
+
+use super::Call;
+use super::objects::{manager, row_key, table_of};
+use crate::service::batch::ResponseBudget;
+
+const PAGE_SIZE: usize = 5_000;
+
+impl Call<'_> {
+    pub(super) async fn list(
+        &self,
+        request: &api::ListObjectsRequest,
+    ) -> Result<api::ListObjectsResponse, Status> {
+        let (kind, set) = (request.kind(), request.set.as_str());
+        let table = table_of(kind)?;
+        let after = match request.after.as_str() {
+            "" => table.key(&[]),
+            name => row_key(kind, name)?,
+        };
+        let loose_entries = match (set, kind) {
+            ("", Kind::Entry) => self.entries_without_set(&request.after).await?,
+            _ => Vec::new(),
+        };
+
+        let directory = self.context.state.local();
+        let loose = match (set, kind) {
+            ("", Kind::Entry) => loose_entries,
+            ("", _) => without_set(&directory, table, &after),
+            _ => Vec::new(),
+        };
+        let members = directory.sets().members_after(set, &after);
+        let members = members.take_while(|key| key.first() == after.first());
+        let keys = members.chain(loose.iter().map(Vec::as_slice));
+        let mut response = api::ListObjectsResponse {
+            revision: directory.sets().revision(set),
+            ..api::ListObjectsResponse::default()
+        };
+        let mut budget = ResponseBudget::new();
+        for object in keys
+            .filter_map(|key| self.stored(&directory, key))
+            .take(PAGE_SIZE)
+        {
+            let Some(name) = budget.take(object.name()) else {
+                break;
+            };
+            if !request.names_only {
+                let Some(message) = budget.take(self.shown(&directory, &object)) else {
+                    break;
+                };
+                response.objects.push(message);
+            }
+            response.names.push(name);
+        }
+        Ok(response)
+    }
+
+    /// Row keys, in the order in which the entries were created.
+    async fn entries_without_set(&self, after: &str) -> Result<Vec<Vec<u8>>, Status> {
+        let state = &self.context.state;
+        let row_key = |entry: &Entry| Table::Entries.key(entry.id.as_bytes());
+        let last = self.stored(&state.local(), &Table::Entries.key(after.as_bytes()));
+        let after = match last {
+            Some(SetObject::Entry(last)) => last.sequence,
+            _ if after.is_empty() => 0,
+            _ => {
+                return Err(Status::aborted(
+                    "an entry was deleted while the entries were listed; try again",
+                ));
+            }
+        };
+        let is_wanted = |directory: &Directory, entry: &Entry| {
+            self.sight.has_path(&entry.spiffe_path)
+                && directory.sets().of(&row_key(entry)).is_none()
+                && manager(directory, entry).is_none()
+                && !has_unused_token(directory, entry)
+        };
+        let entries = scan_entries(state, after, PAGE_SIZE, is_wanted).await;
+        Ok(entries.iter().map(|entry| row_key(entry)).collect())
+    }
+}
+
+/// The sorted row keys after `after`, of a table with few rows.
+fn without_set(directory: &Directory, table: Table, after: &[u8]) -> Vec<Vec<u8>> {
+    let key = |name: &str| table.key(name.as_bytes());
+    let mut keys: Vec<_> = match table {
+        Table::Departments => directory
+            .departments()
+            .all()
+            .map(|d| key(&d.name))
+            .collect(),
+        Table::Swarms => directory
+            .swarms()
+            .all()
+            .map(|swarm| key(&swarm.name))
+            .collect(),
+        Table::Bindings => directory
+            .access()
+            .bindings()
+            .map(|b| table.key(&b.row_key()))
+            .collect(),
+        _ => directory
+            .federation()
+            .relationships_after(0)
+            .map(|r| key(&r.trust_domain))
+            .collect(),
+    };
+    keys.retain(|key| key.as_slice() > after && directory.sets().of(key).is_none());
+    keys.sort_unstable();
+    keys
+}

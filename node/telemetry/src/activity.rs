@@ -1,0 +1,63 @@
+//! Totals of this process since its start, from which the console's charts are made.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::signature_counts;
+
+/// Bucket `n` counts the calls that took less than 2ⁿ µs, and at least half of that.
+pub const BUCKETS: usize = 26;
+
+static ATTESTATIONS: AtomicU64 = AtomicU64::new(0);
+static LATENCIES: [AtomicU64; BUCKETS] = [const { AtomicU64::new(0) }; BUCKETS];
+
+/// What this process has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// Signatures. It falls when the series of an old authority is dropped.
+    pub signatures: u64,
+    /// Successful attestations.
+    pub attestations: u64,
+    /// Successful calls for SVIDs, by their duration; see [`BUCKETS`].
+    pub latencies: [u64; BUCKETS],
+}
+
+/// The totals now.
+pub fn totals() -> Totals {
+    Totals {
+        signatures: signature_counts::total(),
+        attestations: ATTESTATIONS.load(Ordering::Relaxed),
+        latencies: LATENCIES
+            .each_ref()
+            .map(|count| count.load(Ordering::Relaxed)),
+    }
+}
+
+/// A method whose successful calls are counted.
+#[derive(Clone, Copy)]
+pub(super) enum Counted {
+    Attestation,
+    Svids,
+}
+
+impl Counted {
+    pub(super) fn of(method: &str) -> Option<Self> {
+        match method.rsplit('/').next()? {
+            "AttestAgent" => Some(Self::Attestation),
+            "BatchNewX509SVID" | "BatchSignX509SVID" | "BatchNewWITSVID" | "NewJWTSVID"
+            | "RenewAgent" | "MintX509SVID" | "MintJWTSVID" | "MintWITSVID" | "Mint" | "Renew" => {
+                Some(Self::Svids)
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) fn record(self, elapsed: Duration) {
+        let bits = u128::BITS - elapsed.as_micros().leading_zeros();
+        let count = match self {
+            Self::Attestation => &ATTESTATIONS,
+            Self::Svids => &LATENCIES[(bits as usize).min(BUCKETS - 1)],
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,231 @@
+//! `chancery console` in Chromium.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context as _, ensure};
+use chancery_tests::agent::Agent;
+use chancery_tests::cluster::{Cluster, Options, root, text};
+use serde_json::Value;
+
+use super::Terminal;
+use super::issuer::Issuer;
+
+const MARKUP: &str = "<img/src=x/onerror=alert(1)><i>";
+
+/// It is killed on drop.
+struct Console {
+    child: Child,
+    url: String,
+}
+
+impl Console {
+    fn start(mut command: Command) -> anyhow::Result<Self> {
+        let mut child = command
+            .args(["console", "-output", "json"])
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let stdout = child.stdout.take().context("stdout");
+        let mut console = Self {
+            child,
+            url: String::new(),
+        };
+        let line = BufReader::new(stdout?)
+            .lines()
+            .next()
+            .context("no address")??;
+        console.url = serde_json::from_str::<Value>(&line)?["url"]
+            .as_str()
+            .context("url")?
+            .to_owned();
+        Ok(console)
+    }
+
+    /// Runs a command of `console.js`, and returns what it prints.
+    fn browse(&self, command: &str, argument: &str) -> anyhow::Result<String> {
+        let mut shell = Command::new("sh");
+        let script =
+            r#"PATH="$(scripts/node):$PATH" exec node/cli/tests/provider/run console "$@""#;
+        let output = shell
+            .current_dir(root())
+            .args(["-c", script, "sh", command, &self.url, argument])
+            .output()?;
+        ensure!(output.status.success(), "{}", text(&output));
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
+    /// The whole response. `TOKEN` in the request line stands for the token.
+    fn request(&self, line: &str, host: &str) -> anyhow::Result<String> {
+        let parts: Vec<_> = self.url.split('/').collect();
+        let (mut stream, mut response) = (TcpStream::connect(parts[2])?, String::new());
+        let line = line.replace("TOKEN", parts[3]);
+        stream.write_all(
+            format!("{line} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes(),
+        )?;
+        stream.read_to_string(&mut response)?;
+        Ok(response)
+    }
+}
+
+impl Drop for Console {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Departments `a` and `secret`, each with an agent, an entry, a swarm and a role.
+async fn estate(issuer: &Issuer) -> anyhow::Result<Cluster> {
+    let extra = &issuer.config(&["viewer"]);
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        extra,
+        ..Options::default()
+    })?;
+    for name in ["a", "secret"] {
+        cluster.ok(&format!("department create {name}"))?;
+        cluster.register(&format!("-parentID @/{name}/host -spiffeID @/{name}/web -hint {MARKUP} -selector unix:user:{MARKUP}"))?;
+        let token = cluster.join_token(&format!("@/{name}/host"))?;
+        Agent::attest(&cluster.nodes()[0].api, &cluster.trust()?, &token, None).await?;
+        cluster.ok(&format!(
+            "swarm create {name}.bots -kind x509 -scope {MARKUP}"
+        ))?;
+        let folder = cluster.dir().join(format!("{name}-agents"));
+        cluster.ok(&format!(
+            "swarm mint {name}.bots -task survey -kind x509 -write {}",
+            folder.display()
+        ))?;
+        cluster.ok(&format!(
+            "role bind viewer -spiffeID @/{name}/web -department {name}"
+        ))?;
+    }
+    Ok(cluster)
+}
+
+#[tokio::test]
+async fn browser_every_page_is_accessible_and_shows_markup_as_text() -> anyhow::Result<()> {
+    let cluster = estate(&Issuer::start()?).await?;
+    cluster.ok(&format!(
+        "x509 mint -spiffeID @/traced -write {}",
+        cluster.dir().join("a-agents").display()
+    ))?;
+    let console = Console::start(cluster.command()?)?;
+
+    let pages = console.browse("pages", "")?;
+    let trace = console.browse(
+        "trace",
+        &cluster.dir().join("a-agents/svid.pem").to_string_lossy(),
+    )?;
+
+    let kinds = "estate cluster authorities identities identity agents agent departments department swarms swarm swarm-task federation audit";
+    for kind in kinds.split(' ') {
+        ensure!(
+            pages.contains(&format!("== {kind}\n")),
+            "no page {kind}: {pages}"
+        );
+    }
+    ensure!(
+        pages.contains(&format!("unix:user:{MARKUP}")) && pages.contains("/secret/web"),
+        "{pages}"
+    );
+    ensure!(trace.contains("/traced"), "{trace}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn browser_killed_leader_appears_without_a_reload() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&Options {
+        nodes: 3,
+        keys: "memory",
+        ..Options::default()
+    })?;
+    let leader = cluster.leader(&cluster.nodes()[0]).await?;
+    let follower = cluster
+        .nodes()
+        .iter()
+        .find(|node| node.id != leader)
+        .context("a follower")?;
+    let mut command = cluster.command()?;
+    command.env("SPIRE_SERVER_PRIVATE_SOCKET", &follower.admin_socket);
+
+    let shown = Console::start(command)?.browse("kill", &cluster.node(&leader)?.pid.to_string())?;
+
+    ensure!(shown.starts_with("shown after"), "{shown}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn browser_viewer_of_a_department_sees_nothing_of_another() -> anyhow::Result<()> {
+    let issuer = Issuer::start()?;
+    let cluster = estate(&issuer).await?;
+    let viewer = issuer.job(&cluster, "viewer", "viewer -department a")?;
+    let console = Console::start(viewer.command()?)?;
+
+    let pages = console.browse("pages", "")?;
+
+    ensure!(
+        pages.contains("/a/web") && pages.contains("a.bots") && !pages.contains("secret"),
+        "{pages}"
+    );
+    let refusals = cluster.ok("audit search -log refusals -actor job:viewer")?;
+    ensure!(
+        refusals.is_empty(),
+        "the console made forbidden calls: {refusals}"
+    );
+    for page in [
+        "cluster",
+        "authorities",
+        "federation",
+        "audit?full=1",
+        "department?name=secret",
+        "swarm?name=secret.bots",
+        "agent?id=spiffe://example.org/secret/host",
+    ] {
+        let response = console.request(&format!("GET /TOKEN/1/{page}"), "localhost")?;
+        ensure!(response.starts_with("HTTP/1.1 40"), "{page}: {response}");
+    }
+    for page in [
+        "identities?q=secret",
+        "identity?id=spiffe://example.org/secret/web&full=1",
+    ] {
+        let response = console.request(&format!("GET /TOKEN/1/{page}"), "localhost")?;
+        ensure!(
+            response.contains("No entry") && !response.contains("onerror"),
+            "{page}: {response}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn console_needs_token_and_host_and_reports_a_missing_server() -> anyhow::Result<()> {
+    let folder = tempfile::tempdir()?;
+    let mut command = Command::new(chancery_tests::cluster::bin_dir()?.join("chancery"));
+    command.env(
+        "SPIRE_SERVER_PRIVATE_SOCKET",
+        folder.path().join("none.sock"),
+    );
+    let console = Console::start(command)?;
+
+    for (line, host, status, text) in [
+        ("GET /", "localhost", 403, "token"),
+        ("GET /TOKEN/", "example.org", 421, "127.0.0.1"),
+        ("POST /TOKEN/", "localhost", 405, "read-only"),
+        ("GET /TOKEN/", "localhost", 200, "does not answer"),
+        ("GET /TOKEN/1/agents", "localhost", 502, "does not answer"),
+    ] {
+        let response = console.request(line, host)?;
+        ensure!(
+            response.starts_with(&format!("HTTP/1.1 {status}")) && response.contains(text),
+            "{line}: {response}"
+        );
+        ensure!(
+            response.contains("content-security-policy: default-src 'none'"),
+            "{response}"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,207 @@
+//! `plan`, `apply` and `export`.
+
+use anyhow::ensure;
+use chancery_tests::agent::Agent;
+use chancery_tests::cluster::{Cluster, Options, text};
+use serde_json::Value;
+
+use super::Terminal;
+use super::issuer::Issuer;
+
+const SHOP: &str = "set: shop
+departments:
+  - {name: shop}
+federations:
+  - {trust_domain: other.test, bundle_endpoint_url: 'https://127.0.0.1:1', bundle_endpoint_profile: https_web}
+swarms:
+  - {name: shop.bots, kinds: [x509]}
+role_bindings:
+  - {role: viewer, subject: spiffe://example.org/shop/web, department: shop}
+entries:
+  - for_each: [web, db]
+    name: shop.${each}
+    spiffe_id: /shop/${each}
+    parent_id: /shop/host
+    selectors: ['unix:user:${each}']
+";
+
+fn start(nodes: usize, extra: &str) -> anyhow::Result<Cluster> {
+    Cluster::start(&Options {
+        nodes,
+        keys: "memory",
+        extra,
+        ..Options::default()
+    })
+}
+
+/// Returns its path.
+fn file(cluster: &Cluster, text: &str) -> anyhow::Result<String> {
+    let path = cluster.dir().join("set.yaml");
+    std::fs::write(&path, text)?;
+    Ok(path.display().to_string())
+}
+
+fn entry(cluster: &Cluster, id: &str) -> anyhow::Result<Value> {
+    Ok(cluster.value(&format!("entry show -entryID {id}"))?["entries"][0].take())
+}
+
+#[tokio::test]
+async fn apply_changes_only_what_differs_and_prunes_only_its_set() -> anyhow::Result<()> {
+    let cluster = start(3, "")?;
+    let other = cluster.register("-parentID @/host -spiffeID @/other")?;
+    let path = file(&cluster, SHOP)?;
+    let plan = cluster.run(&format!("plan {path}"))?;
+    ensure!(plan.status.code() == Some(2), "{}", text(&plan));
+    cluster.refused(&format!("apply {path}"), "-yes")?;
+
+    cluster.ok(&format!("apply {path} -yes"))?;
+    cluster.ok(&format!("plan {path} -prune"))?;
+    let token = cluster.join_token("@/shop/host")?;
+    Agent::attest(&cluster.nodes()[0].api, &cluster.trust()?, &token, None).await?;
+    let web = entry(&cluster, "shop.web")?;
+
+    file(
+        &cluster,
+        &SHOP
+            .replace("[web, db]", "[web]")
+            .replace("kinds: [x509]", "kinds: [x509], rate: 7"),
+    )?;
+    let plan = text(&cluster.run(&format!("plan {path} -prune"))?);
+    ensure!(
+        ["shop.db", "rate", "1 agent"]
+            .iter()
+            .all(|part| plan.contains(part))
+            && !plan.contains("shop.web"),
+        "{plan}"
+    );
+    cluster.ok(&format!("apply {path} -yes"))?;
+    entry(&cluster, "shop.db")?;
+    cluster.ok(&format!("apply {path} -yes -prune"))?;
+
+    ensure!(entry(&cluster, "shop.db").is_err() && entry(&cluster, "shop.web")? == web);
+    entry(&cluster, &other)?;
+    let events = cluster.ok("audit search -log admin")?;
+    ensure!(
+        events.contains("set shop created") && events.contains("entry shop.db deleted"),
+        "{events}"
+    );
+    Ok(())
+}
+
+#[test]
+fn apply_with_one_refused_object_changes_nothing() -> anyhow::Result<()> {
+    let cluster = start(1, "")?;
+    let refused =
+        "{name: x, spiffe_id: /x, parent_id: /h, selectors: ['a:b'], federates_with: [none.test]}";
+    let path = file(&cluster, &format!("{SHOP}  - {refused}\n"))?;
+
+    cluster.refused(&format!("apply {path} -yes"), "set.yaml:16")?;
+
+    ensure!(cluster.value("entry count")?["count"] == 0);
+    ensure!(!cluster.ok("department list")?.contains("shop"));
+    Ok(())
+}
+
+#[test]
+fn export_then_adopt_changes_no_object() -> anyhow::Result<()> {
+    let cluster = start(1, "")?;
+    cluster.ok("department create a -dnsSuffix a.test")?;
+    cluster.ok("swarm create a.bots -kind x509")?;
+    cluster.ok("role bind editor -spiffeID @/ci -department a")?;
+    cluster.register(
+        "-parentID @/a/host -spiffeID @/a/web -dns web.a.test -hint null -x509SVIDTTL 90",
+    )?;
+    let before = cluster.value("entry show")?;
+
+    let path = file(&cluster, &cluster.ok("export -as all")?)?;
+    cluster.ok(&format!("apply {path} -adopt -yes"))?;
+
+    ensure!(cluster.value("entry show")? == before);
+    cluster.ok(&format!("plan {path} -prune"))?;
+    ensure!(cluster.ok("export -set all")? == std::fs::read_to_string(&path)?);
+    Ok(())
+}
+
+#[test]
+fn apply_of_several_commands_can_be_repeated() -> anyhow::Result<()> {
+    let cluster = start(1, "")?;
+    let entries = |count: usize| {
+        let numbers: Vec<_> = (0..count).collect();
+        let item = "name: e${each}\n    spiffe_id: /e${each}\n    parent_id: /host\n    selectors: ['unix:uid:${each}']";
+        file(
+            &cluster,
+            &format!("set: many\nentries:\n  - for_each: {numbers:?}\n    {item}\n"),
+        )
+    };
+    // What an interrupted run leaves.
+    cluster.ok(&format!("apply {} -yes", entries(700)?))?;
+
+    cluster.ok(&format!("apply {} -yes", entries(3_000)?))?;
+    ensure!(cluster.value("entry count")?["count"] == 3_000);
+    cluster.ok(&format!("apply {} -yes -prune", entries(1)?))?;
+    ensure!(cluster.value("entry count")?["count"] == 1);
+    Ok(())
+}
+
+#[test]
+fn apply_by_an_editor_stays_in_its_department() -> anyhow::Result<()> {
+    let issuer = Issuer::start()?;
+    let cluster = start(1, &issuer.config(&["editor", "viewer"]))?;
+    let set = |set: &str, name: &str, path: &str| {
+        let item = format!(
+            "{{name: {name}, spiffe_id: {path}/web, parent_id: {path}/host, selectors: ['unix:uid:1']}}"
+        );
+        file(&cluster, &format!("set: {set}\nentries:\n  - {item}\n"))
+    };
+    cluster.ok("department create a")?;
+    cluster.ok("department create secret")?;
+    cluster.ok(&format!(
+        "apply {} -yes",
+        set("secret", "theirs", "/secret")?
+    ))?;
+    let before = entry(&cluster, "theirs")?;
+    let editor = issuer.job(&cluster, "editor", "editor -department a")?;
+    let viewer = issuer.job(&cluster, "viewer", "viewer -department a")?;
+
+    for (name, id, path) in [
+        ("a", "a.new", "/secret"),
+        ("a", "a.new", "/free"),
+        ("secret", "a.new", "/a"),
+        ("a", "theirs", "/a"),
+    ] {
+        let output = editor.run(&format!(
+            "apply {} -yes -adopt -prune",
+            set(name, id, path)?
+        ))?;
+        let said = text(&output);
+        ensure!(
+            output.status.code() == Some(1),
+            "{name} {id} {path}: {said}"
+        );
+        ensure!(path == "/secret" || !said.contains("/secret/"), "{said}");
+    }
+    let own = set("a.web", "a.own", "/a")?;
+    let plan = viewer.run(&format!("plan {own}"))?;
+    ensure!(plan.status.code() == Some(2), "{}", text(&plan));
+    ensure!(viewer.run(&format!("apply {own} -yes"))?.status.code() == Some(1));
+    editor.ok(&format!("apply {own} -yes"))?;
+
+    ensure!(entry(&cluster, "theirs")? == before && cluster.value("entry count")?["count"] == 2);
+    let exported = editor.ok("export")?;
+    ensure!(
+        exported.contains("/a/web") && !exported.contains("secret"),
+        "{exported}"
+    );
+    let escalation = file(
+        &cluster,
+        "set: a\nrole_bindings:\n  - {role: administrator, subject: 'job:editor', department: a}\n",
+    )?;
+    ensure!(
+        editor
+            .run(&format!("apply {escalation} -yes"))?
+            .status
+            .code()
+            == Some(1)
+    );
+    Ok(())
+}
