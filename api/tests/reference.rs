@@ -149,6 +149,11 @@ impl Page {
     }
 
     fn type_of(&mut self, field: &FieldDescriptor) -> String {
+        if let (true, Kind::Message(entry)) = (field.is_map(), field.kind()) {
+            let key = self.type_of(&entry.map_entry_key_field());
+            let value = self.type_of(&entry.map_entry_value_field());
+            return format!("map from {key} to {value}");
+        }
         let mut named = |name: &str| {
             if !is_own(name) {
                 return format!("`{name}`");

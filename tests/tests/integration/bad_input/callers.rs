@@ -53,16 +53,18 @@ const AGENTS: [&str; 11] = [
 const MINTER: &str = "/chancery.swarm.v1.Minter/";
 
 /// Services on the agent port.
-const ON_THE_NETWORK: [&str; 21] = [
+const ON_THE_NETWORK: [&str; 23] = [
     "/chancery.access.v1.",
     "/chancery.department.v1.",
     "/chancery.audit.v1.Audit/",
     "/chancery.cluster.v1.Cluster/",
     "/chancery.federation.v1.Federation/",
+    "/chancery.inspect.v1.Inspect/",
     "/chancery.ledger.v1.Ledger/",
     "/chancery.migrate.v1.Migration/",
     "/chancery.nested.v1.Nested/",
     "/chancery.region.v1.Region/",
+    "/chancery.set.v1.Sets/",
     "/chancery.signing.v1.Signing/",
     MINTER,
     "/chancery.swarm.v1.Revocations/",
