@@ -111,8 +111,9 @@ cluster-bench: setup ## benchmark three nodes of `make dist` and the machine's l
 
 compare: ## processor time beside stock SPIRE's, into docs/capacity.md (SPIRE_BIN_DIR=folder with its programs)
 	@[ -n "$(SPIRE_BIN_DIR)" ] || { echo "error: set SPIRE_BIN_DIR to the folder with spire-server and spire-agent" >&2; exit 1; }
-	@$(MAKE) --no-print-directory setup build
-	@$$(scripts/bin-dir)/chancery-figures spire --spire "$(abspath $(SPIRE_BIN_DIR))" $(ARGS)
+	@$(MAKE) --no-print-directory setup
+	@scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED) --bin chancery-figures
+	@$$(scripts/bin-dir dist)/chancery-figures spire --spire "$(abspath $(SPIRE_BIN_DIR))" $(ARGS)
 
 token-rate: setup ## signing rate of the nodes compared with that of their PKCS#11 token, at three token speeds
 	@scripts/progress $(CARGO) build --release --bins --lib -p chancery-node -p chancery-tests -p chancery-pkcs11-shim

@@ -59,7 +59,7 @@ async fn main() -> anyhow::Result<()> {
             let command = format!(
                 "make compare SPIRE_BIN_DIR=DIR ARGS='--seconds {seconds} --rounds {rounds}'"
             );
-            let settings = Settings::now(&command, "`make build`", &std::env::temp_dir());
+            let settings = Settings::now(&command, "`make dist`", &std::env::temp_dir());
             (
                 "spire",
                 format!(
