@@ -1,4 +1,5 @@
 // `oidc-provider` with the public client `chancery` and three accounts. Any password works.
+// backchannel.js adds the confidential client `supervisor`, which gets users' access tokens.
 //
 // GET /ci/token?audience=AUD&NAME=VALUE… returns {"value": TOKEN} as GitHub Actions does: a token
 // of this issuer for a CI job, with the other parameters as its claims.
@@ -8,6 +9,8 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 
 import Provider from "oidc-provider";
+
+import * as backchannel from "./backchannel.js";
 
 const GROUPS = new Map([
   ["alice", ["team-a"]],
@@ -36,11 +39,12 @@ const provider = new Provider(issuer, {
       grant_types: ["authorization_code", "urn:ietf:params:oauth:grant-type:device_code"],
       response_types: ["code"],
     },
+    backchannel.client,
   ],
   claims: { openid: ["sub", "groups"], email: ["email", "email_verified"] },
   conformIdTokenClaims: false,
   cookies: { keys: [randomUUID()] },
-  features: { deviceFlow: { enabled: true } },
+  features: { deviceFlow: { enabled: true }, ...backchannel.features },
   jwks: { keys: [{ ...privateKey.export({ format: "jwk" }), kid }] },
   findAccount: (_, name) =>
     GROUPS.has(name)
@@ -50,6 +54,7 @@ const provider = new Provider(issuer, {
         }
       : undefined,
 });
+provider.use(backchannel.devices(provider, [...GROUPS.keys()]));
 
 function jobToken({ audience, ...claims }) {
   const iat = Math.floor(Date.now() / 1000);
