@@ -1,6 +1,6 @@
 """The steps and checks of `make demo-swarm`. scripts/demo-swarm starts the cluster and the tool server, then this.
 
-    demo.py DIR ISSUER TOOLS
+    demo.py DIR ISSUER TOOLS MCP_SERVER
 """
 
 import asyncio
@@ -18,14 +18,12 @@ from urllib.parse import urlsplit
 
 import aiohttp
 import jwt
-from grpclib.const import Status
-from grpclib.exceptions import GRPCError
+from chancery_sdk import Agent, ChanceryError, Minter, PermissionDeniedError
+from chancery_sdk.mcp import AgentAuth
+from mcp import Client
+from mcp.types import TextContent
 
-from agent import Agent
-from protos import swarm
-from supervisor import Supervisor
 from tool_client import ToolClient
-from workload_api import X509Source
 
 SWARM = "research"
 PREFIX = f"spiffe://example.org/swarm/{SWARM}"
@@ -44,20 +42,21 @@ class Failed(Exception):
 
 
 class Demo:
-    def __init__(self, folder: Path, issuer: str, tools: str, session: aiohttp.ClientSession, source: X509Source) -> None:
+    def __init__(self, folder: Path, issuer: str, tools: str, mcp_url: str, session: aiohttp.ClientSession) -> None:
         self.folder = folder
         self.issuer = issuer
+        self.mcp_url = mcp_url
         self.session = session
         self.nodes: list[Record] = json.loads((folder / "cluster/cluster.json").read_text())["nodes"]
         self.living = list(self.nodes)
-        kinds = [swarm.KIND_X509, swarm.KIND_WIT, swarm.KIND_WAG]
-        self.supervisor = Supervisor([node["api"] for node in self.nodes], source, SWARM, kinds)
-        self.tools = ToolClient(session, tools, "spiffe://example.org/tools", source)
+        self.supervisor = Minter(SWARM, servers=[node["api"] for node in self.nodes], spiffe_id=SUPERVISOR)
+        self.tools = ToolClient(session, tools, "spiffe://example.org/tools", self.supervisor.source)
         self.agents: list[Agent] = []
         self.parents: dict[str, str] = {}
 
     async def run(self) -> None:
         await self.tool_event("listening")
+        await self.call_for_user()
         await self.mint_and_kill()
         await self.call_tools()
         await self.delegate()
@@ -90,7 +89,7 @@ class Demo:
         check(len({agent.spiffe_id for agent in self.agents}) == 1000, "there are not 1,000 different IDs")
         check(Counter(map(task_of, self.agents)) == dict.fromkeys(TASKS, 100), "a task does not have 100 agents")
         check(seconds <= MINT_SECONDS, f"minting took {seconds:.1f} s, more than {MINT_SECONDS} s")
-        retries = self.supervisor.nodes.retries + self.supervisor.nodes_for_agents.retries
+        retries = self.supervisor.retries
         check(retries["failover"] > 0, "no call failed over")
         generations = Counter(agent.spiffe_id.removeprefix(PREFIX).count("/") - 1 for agent in self.agents)
         print(f"1,000 agents in {seconds:.1f} s, each with its own key, X.509-SVID, WIT-SVID and WAG")
@@ -103,13 +102,13 @@ class Demo:
         """10 agents, each with 3 children that may only read, each with 2 children."""
 
         async def branch(parent: Agent, counts: list[int]) -> None:
-            children = await parent.delegate(counts[0], ["read"]) if counts else []
+            children = await parent.delegate(counts[0], scopes=["read"]) if counts else []
             self.parents.update({child.spiffe_id: parent.spiffe_id for child in children})
             self.agents.append(parent)
             for child in children:
                 await branch(child, counts[1:])
 
-        for agent in await self.supervisor.mint(task, 10):
+        for agent in await self.supervisor.mint(task, 10, kinds=["x509", "wit", "wag"]):
             self.parents[agent.spiffe_id] = SUPERVISOR
             await branch(agent, [3, 2])
 
@@ -134,14 +133,14 @@ class Demo:
         answer = await self.tools.call_with_proof(child, "/publish")
         check(answer == (403, "needs the scope write"), f"the child's call of /publish: {answer}")
         print(f"the parent may publish; its child may search, but not publish: {answer[1]}")
-        print("the child mints a child that may write:", await denied(child.delegate(1, ["write"])))
+        print("the child mints a child that may write:", await denied(child.delegate(1, scopes=["write"])))
         print("the grandchild mints a fourth generation:", await denied(grandchild.delegate(1)))
 
     async def verify_grants(self) -> None:
         step(f"PyJWT knows only the issuer {self.issuer}/swarms/{SWARM} and verifies the WAGs")
-        grants = [agent.identity.wag for agent in self.agents]
+        grants = [agent.wag for agent in self.agents]
         altered = grants[0].rpartition(".")[0] + "." + grants[1].rpartition(".")[2]
-        *answers, of_altered, of_wit = await self.pyjwt([*grants, altered, self.agents[0].identity.wit])
+        *answers, of_altered, of_wit = await self.pyjwt([*grants, altered, self.agents[0].wit])
         for agent, answer in zip(self.agents, answers, strict=True):
             scopes = ["read", "write"] if self.parents[agent.spiffe_id] == SUPERVISOR else ["read"]
             check(answer.split() == ["ok", agent.spiffe_id, *scopes], f"PyJWT answered {answer}")
@@ -151,7 +150,7 @@ class Demo:
     async def revoke(self) -> None:
         step(f"the supervisor revokes {REVOKED}")
         started = time.time()
-        await self.supervisor.revoke(REVOKED, "demo")
+        await self.supervisor.revoke(task=REVOKED, reason="demo")
         returned = time.time()
         event = await self.tool_event("revocation")
         check(event["id"] == f"{PREFIX}/{REVOKED}", f"the tool server received {event}")
@@ -169,13 +168,13 @@ class Demo:
         revoked, other = self.family(REVOKED)[0], self.family(TASKS[0])[0]
         print("a revoked agent renews:", await denied(revoked.renew()))
         print("a revoked agent mints a child:", await denied(revoked.delegate(1)))
-        before = other.identity.wit
+        before = other.wit
         await other.renew()
-        check(other.identity.wit != before and await self.call_both_ways(other) == "accepted", "a renewal failed")
+        check(other.wit != before and await self.call_both_ways(other) == "accepted", "a renewal failed")
         print("an agent of another task renews, and its new credentials work")
-        [answer] = await self.pyjwt([revoked.identity.wag])
+        [answer] = await self.pyjwt([revoked.wag])
         check(answer.startswith("ok"), f"PyJWT answered {answer}")
-        left = revoked.identity.expires_at - time.time()
+        left = revoked.expires_at - time.time()
         print(f"PyJWT checks only signatures: it accepts a revoked agent's WAG until it expires in {left:.0f} s")
 
     async def show_tree(self) -> None:
@@ -211,7 +210,7 @@ class Demo:
         agent = self.family(REVOKED)[2]
         call = next(call for call in calls if (call["id"], call["kind"]) == (agent.spiffe_id, "wit"))
         line = by_credential["wit", call["credential"]]
-        check(line["authority"] == jwt.get_unverified_header(agent.identity.wit)["kid"], "another key signed the WIT-SVID")
+        check(line["authority"] == jwt.get_unverified_header(agent.wit)["kid"], "another key signed the WIT-SVID")
         key = by_authority["wit", line["authority"]]
         print(f"tool log   {call['path']} {call['status']}, jti {call['credential']}")
         print(f"audit log  agent     {line['id']}")
@@ -220,13 +219,36 @@ class Demo:
         print(f"hsm keys   {key['label']}, ID {key['id']}")
         print(f"all {len(calls):,} calls in the tool's log can be traced like this")
 
+    async def call_for_user(self) -> None:
+        step("an agent calls an MCP server on behalf of alice, whose token comes from an OpenID Connect provider")
+        await eventually("the MCP server", self.mcp_server_answers)
+        [parent] = await self.supervisor.mint("for-a-user", user_token=(self.folder / "alice.token").read_text())
+        [child] = await parent.delegate(scopes=["read"])
+        async with Client(self.mcp_url, auth=AgentAuth(child, self.mcp_url)) as client:
+            [answer] = (await client.call_tool("search", {"text": "tides"})).content
+        text = answer.text if isinstance(answer, TextContent) else ""
+        check(text == "searched for 'tides' on behalf of alice", f"the MCP server answered {answer}")
+        [call] = records(self.folder / "mcp.log")
+        check((call["agent"], call["user"]) == (child.spiffe_id, "alice"), f"the MCP server logged {call}")
+        print(f"the tool answered: {text}")
+        trace = await self.chancery("audit", "trace", "-jti", call["jti"])
+        print(f"$ chancery audit trace -jti {call['jti']}", trace.rstrip(), sep="\n")
+        for expected in (child.spiffe_id, parent.spiffe_id, "for-a-user", "alice"):
+            check(expected in trace.replace(",", " ").replace('"', " ").split(), f"the trace does not name {expected}")
+
+    async def mcp_server_answers(self) -> bool:
+        with suppress(aiohttp.ClientConnectionError):
+            async with self.session.get(self.mcp_url) as response:
+                return response.status == 401
+        return False
+
     def family(self, task: str) -> tuple[Agent, Agent, Agent]:
         """An agent of the task, a child and a grandchild. `start_task` adds them in this order."""
         parent, child, grandchild, *_ = (agent for agent in self.agents if task_of(agent) == task)
         return parent, child, grandchild
 
     async def introspect(self, agent: Agent) -> Record:
-        async with self.session.post(f"{self.issuer}/introspect", data={"token": agent.identity.wag}) as response:
+        async with self.session.post(f"{self.issuer}/introspect", data={"token": agent.wag}) as response:
             check(response.status == 200, f"/introspect answered {response.status}")
             return dict(await response.json())
 
@@ -298,8 +320,7 @@ async def eventually(what: str, find: Callable[[], Awaitable[T | None]]) -> T:
 async def denied(call: Awaitable[object]) -> str:
     try:
         await call
-    except GRPCError as error:
-        check(error.status is Status.PERMISSION_DENIED, f"expected PERMISSION_DENIED: {error.status.name}: {error.message}")
+    except PermissionDeniedError as error:
         return f"denied ({error.message})"
     raise Failed("a call succeeded that must be denied")
 
@@ -330,23 +351,21 @@ def check(condition: bool, problem: str) -> None:
         raise Failed(problem)
 
 
-async def main(folder: str, issuer: str, tools: str) -> None:
-    source = X509Source(SUPERVISOR)
-    await source.start()
+async def main(folder: str, issuer: str, tools: str, mcp_url: str) -> None:
     balancer = await balance(urlsplit(issuer).port or 443)
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=30)) as session:
-        demo = Demo(Path(folder), issuer, tools, session, source)
+        demo = Demo(Path(folder), issuer, tools, mcp_url, session)
         try:
-            await demo.run()
+            async with demo.supervisor:
+                await demo.run()
         finally:
-            demo.supervisor.close()
             balancer.close()
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 4:
+    if len(sys.argv) != 5:
         sys.exit("run `make demo-swarm`")
     try:
         asyncio.run(main(*sys.argv[1:]))
-    except (Failed, GRPCError, OSError, aiohttp.ClientError) as failure:
+    except (Failed, ChanceryError, OSError, aiohttp.ClientError) as failure:
         sys.exit(f"\ndemo-swarm: FAILED: {failure}")

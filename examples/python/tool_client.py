@@ -1,10 +1,7 @@
 """Calls a tool server as an agent, in either of two ways. Both return the HTTP status and the text of the answer."""
 
 import aiohttp
-
-import spiffe_tls
-from agent import Agent
-from workload_api import X509Source
+from chancery_sdk import Agent, X509Source, tls
 
 
 class ToolClient:
@@ -19,15 +16,15 @@ class ToolClient:
 
     async def call_with_certificate(self, agent: Agent, path: str) -> tuple[int, str]:
         """Mutual TLS: the connection proves the identity, so agents cannot share one."""
-        tls = spiffe_tls.client_context(self._source.roots, self._server_id, agent.svid)
-        async with self._session.get(self._origin + path, ssl=tls, headers={"Connection": "close"}) as response:
+        context = tls.client_context(self._source.roots, self._server_id, agent.svid)
+        async with self._session.get(self._origin + path, ssl=context, headers={"Connection": "close"}) as response:
             return response.status, (await response.text()).strip()
 
     async def call_with_proof(self, agent: Agent, path: str) -> tuple[int, str]:
         """WIT-SVID and proof token: the request proves the identity, so all agents share the connections."""
         if self._roots != self._source.roots:
             self._roots = self._source.roots
-            self._shared_tls = spiffe_tls.client_context(self._roots, self._server_id)
+            self._shared_tls = tls.client_context(self._roots, self._server_id)
         url = self._origin + path
         async with self._session.get(url, ssl=self._shared_tls, headers=agent.headers(url)) as response:
             return response.status, (await response.text()).strip()

@@ -1,0 +1,58 @@
+"""Identities and OAuth access tokens for AI agents, from a Chancery cluster. The manual is docs/python.md.
+
+`chancery_sdk.mcp` has the parts for the official MCP SDK. It needs the extra `mcp`.
+"""
+
+from . import tls
+from ._options import Kind, MintOptions
+from .access_tokens import AccessTokenVerifier, Caller
+from .agent import Agent
+from .asgi import AuthMiddleware
+from .errors import (
+    CallError,
+    CannotVerifyError,
+    ChanceryError,
+    ConfigurationError,
+    ExpiredError,
+    InsufficientScopeError,
+    InvalidTokenError,
+    LimitReachedError,
+    PermissionDeniedError,
+    RevokedError,
+    UnauthenticatedError,
+    UnavailableError,
+    UnsupportedError,
+    VerificationError,
+)
+from .minter import Minter
+from .revocations import Revocations
+from .wit import WitVerifier
+from .x509_source import X509Source
+
+__all__ = [
+    "AccessTokenVerifier",
+    "Agent",
+    "AuthMiddleware",
+    "CallError",
+    "Caller",
+    "CannotVerifyError",
+    "ChanceryError",
+    "ConfigurationError",
+    "ExpiredError",
+    "InsufficientScopeError",
+    "InvalidTokenError",
+    "Kind",
+    "LimitReachedError",
+    "MintOptions",
+    "Minter",
+    "PermissionDeniedError",
+    "Revocations",
+    "RevokedError",
+    "UnauthenticatedError",
+    "UnavailableError",
+    "UnsupportedError",
+    "VerificationError",
+    "WitVerifier",
+    "X509Source",
+    "tls",
+]

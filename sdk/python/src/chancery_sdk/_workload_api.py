@@ -1,0 +1,98 @@
+"""Streams of the Workload API, the Unix socket of `chancery-agent`."""
+
+import asyncio
+import logging
+import os
+from abc import ABC, abstractmethod
+from contextlib import aclosing, closing
+from typing import Generic, Self
+
+from google.protobuf.message import Message
+
+from ._grpc import Connection, Response, unavailable
+from .errors import ConfigurationError
+
+_FIRST_PAUSE_SECONDS = 0.05
+_MAX_PAUSE_SECONDS = 1.0
+_log = logging.getLogger("chancery_sdk")
+
+
+class Watcher(ABC, Generic[Response]):
+    """Follows one stream in a background task, and opens it again when it ends."""
+
+    def __init__(self, method: str, request: Message, response_type: type[Response], socket: str | None) -> None:
+        self._method = method
+        self._request = request
+        self._response_type = response_type
+        self._socket = socket
+        self._task: asyncio.Task[None] | None = None
+        self._ready = asyncio.Event()
+        self._problem = "chancery-agent has not answered"
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self.wait_ready()
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def start(self) -> None:
+        """Starts the background task, unless it runs."""
+        if self._task is None:
+            self._task = asyncio.create_task(self._follow(socket_path(self._socket)))
+
+    async def wait_ready(self, timeout: float = 30) -> None:
+        """Starts the background task and waits for its first result. Raises `UnavailableError` after the timeout."""
+        self.start()
+        try:
+            async with asyncio.timeout(timeout):
+                await self._ready.wait()
+        except TimeoutError:
+            raise unavailable(f"{self._method}: {self._problem}") from None
+
+    async def close(self) -> None:
+        """Stops the background task."""
+        task, self._task = self._task, None
+        if task:
+            task.cancel()
+            await asyncio.wait([task])
+        self._ready = asyncio.Event()
+
+    @abstractmethod
+    def _apply(self, message: Response) -> None:
+        """Handles a message, and sets `_ready` when there is a result."""
+
+    def _on_disconnect(self) -> None:
+        """Runs when the stream has ended."""
+
+    async def _follow(self, path: str) -> None:
+        pause = _FIRST_PAUSE_SECONDS
+        while True:
+            problem = "the stream ended"
+            try:
+                with closing(await Connection.open_unix(path)) as connection:
+                    stream = connection.stream(self._method, self._request, self._response_type, [("workload.spiffe.io", "true")])
+                    async with aclosing(stream):
+                        async for message in stream:
+                            self._apply(message)
+                            pause = _FIRST_PAUSE_SECONDS
+            except Exception as error:  # noqa: BLE001 - The task must outlast a bad message or a failed callback.
+                problem = str(error)
+            finally:
+                self._on_disconnect()
+            if problem != self._problem or pause == _FIRST_PAUSE_SECONDS:
+                _log.warning("%s: %s; trying again", self._method, problem)
+            self._problem = problem
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _MAX_PAUSE_SECONDS)
+
+
+def socket_path(address: str | None) -> str:
+    address = address or os.environ.get("SPIFFE_ENDPOINT_SOCKET", "")
+    if not address.startswith("unix:/"):
+        raise ConfigurationError("set SPIFFE_ENDPOINT_SOCKET to the agent's socket, for example unix:///run/chancery-agent/api.sock")
+    return address.removeprefix("unix:").removeprefix("//")

@@ -1,0 +1,76 @@
+"""The errors of this library. No message contains a token or a key."""
+
+from collections.abc import Iterable
+
+
+class ChanceryError(Exception):
+    """The base of all errors of this library."""
+
+
+class ConfigurationError(ChanceryError, ValueError):
+    """An argument or an environment variable is missing or not valid."""
+
+
+class UnsupportedError(ChanceryError):
+    """The server ignored a part of the request, because its version is too old."""
+
+
+class ExpiredError(ChanceryError):
+    """The agent's credentials have expired. `__cause__` is the error of the last renewal, if one failed."""
+
+
+class CallError(ChanceryError):
+    """A call to a node or to `chancery-agent` failed. `code` is the name of the gRPC status."""
+
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(code, message)
+        self.code = code
+        self.message = message
+
+    def __str__(self) -> str:
+        return f"{self.code}: {self.message}"
+
+
+class PermissionDeniedError(CallError):
+    """The caller is not a minter, asks for more rights than it has, or is revoked."""
+
+
+class UnauthenticatedError(CallError):
+    """The agent's proof or the user's token is not valid."""
+
+
+class LimitReachedError(CallError):
+    """A limit of the swarm is reached. `retry_after` is in seconds, or None if the node advises against a retry."""
+
+    retry_after: float | None = None
+
+
+class UnavailableError(CallError):
+    """The connection failed, the call timed out, or the node cannot serve it now."""
+
+
+class VerificationError(ChanceryError):
+    """A server must refuse the request."""
+
+
+class InvalidTokenError(VerificationError):
+    """The credential is not valid here. The HTTP status is 401."""
+
+
+class RevokedError(InvalidTokenError):
+    """The agent, an ancestor, its task, its user or its swarm is revoked."""
+
+
+class InsufficientScopeError(VerificationError):
+    """The token lacks a scope. `scopes` has all that the request needs. The HTTP status is 403."""
+
+    def __init__(self, scopes: Iterable[str]) -> None:
+        self.scopes = tuple(scopes)
+        super().__init__(self.scopes)
+
+    def __str__(self) -> str:
+        return f"the request needs the scope {' '.join(self.scopes)}"
+
+
+class CannotVerifyError(VerificationError):
+    """The verifier lacks current revocations or keys. The HTTP status is 503."""

@@ -1,0 +1,133 @@
+"""Verifies the callers of an MCP server."""
+
+import json
+from collections.abc import Mapping, MutableMapping, Sequence
+from typing import Any
+
+from mcp.server.auth.middleware.auth_context import AuthContextMiddleware
+from mcp.server.auth.middleware.bearer_auth import AuthenticatedUser
+from mcp.server.auth.provider import AccessToken
+from mcp.server.mcpserver import Context
+
+from .._options import string_list
+from ..access_tokens import AccessTokenVerifier, Caller
+from ..asgi import CALLER_KEY, App, AuthMiddleware, Receive, Scope, Send, send_json
+from ..errors import ConfigurationError, InsufficientScopeError, VerificationError
+
+
+class McpAuthMiddleware(AuthMiddleware):
+    """`AuthMiddleware` for `MCPServer.streamable_http_app()`. `tool_scopes` has further scopes by the name of a tool.
+
+    To find the tool it reads the request's body, which may have `max_body_bytes`.
+    """
+
+    def __init__(
+        self,
+        app: App,
+        verifier: AccessTokenVerifier,
+        *,
+        scopes: Sequence[str] = (),
+        tool_scopes: Mapping[str, Sequence[str]] | None = None,
+        max_body_bytes: int = 4 << 20,
+    ) -> None:
+        super().__init__(app, verifier, scopes=scopes)
+        self._app_with_context = AuthContextMiddleware(app)
+        self._tool_scopes = {tool: string_list("tool_scopes", needed) for tool, needed in (tool_scopes or {}).items()}
+        self._max_body_bytes = max_body_bytes
+
+    async def _forward(self, scope: Scope, receive: Receive, send: Send, caller: Caller, token: str) -> None:
+        # With this the SDK ties a session to the agent that opened it, and `get_access_token` works.
+        scope["user"] = AuthenticatedUser(_access_token(token, caller, self._verifier.resource))
+        if self._tool_scopes and scope.get("method") == "POST":
+            try:
+                body = await _read_body(receive, self._max_body_bytes)
+                caller.require([*self._scopes, *(name for tool in called_tools(body) for name in self._tool_scopes.get(tool, []))])
+            except InsufficientScopeError as error:
+                return await self._refuse(scope, send, error)
+            except ValueError as error:
+                return await send_json(send, 400, {"error": "invalid_request", "error_description": str(error)})
+            receive = _replay(body, receive)
+        await self._app_with_context(scope, receive, send)
+
+
+class McpTokenVerifier:
+    """A `TokenVerifier` for `MCPServer(token_verifier=…)`. The SDK answers each refusal with 401, also in an outage."""
+
+    def __init__(self, verifier: AccessTokenVerifier) -> None:
+        self._verifier = verifier
+
+    async def verify_token(self, token: str) -> AccessToken | None:
+        try:
+            return _access_token(token, await self._verifier.verify(token), self._verifier.resource)
+        except VerificationError:
+            return None
+
+
+def caller_of(context: Context[Any, Any]) -> Caller:
+    """Returns the agent that has called a tool behind `McpAuthMiddleware`."""
+    caller = getattr(context.request_context.request, "scope", {}).get(CALLER_KEY)
+    if not isinstance(caller, Caller):
+        raise ConfigurationError("the request has no caller; wrap the application in McpAuthMiddleware")
+    return caller
+
+
+def called_tools(body: bytes) -> list[str]:
+    """Returns the tools that a JSON-RPC message or batch calls. Raises `ValueError` if that is not certain."""
+    try:
+        document = json.loads(body, object_pairs_hook=_without_duplicates)
+        messages = document if isinstance(document, list) else [document]
+        tools = [message["params"]["name"] for message in messages if message.get("method") == "tools/call"]
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        raise ValueError("the body is not a JSON-RPC message") from None
+    if not all(isinstance(tool, str) for tool in tools):
+        raise ValueError("the name of the tool is not a string")
+    return tools
+
+
+def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Another parser may choose the other value of a repeated name."""
+    members = dict(pairs)
+    if len(members) != len(pairs):
+        raise ValueError("a name is repeated")
+    return members
+
+
+class _HiddenToken(AccessToken):
+    def __repr__(self) -> str:
+        return f"AccessToken(client_id={self.client_id!r})"
+
+    __str__ = __repr__
+
+
+def _access_token(token: str, caller: Caller, resource: str) -> AccessToken:
+    return _HiddenToken(
+        token=token,
+        client_id=caller.spiffe_id,
+        scopes=list(caller.scopes),
+        expires_at=caller.expires_at,
+        resource=resource,
+        subject=caller.user or caller.spiffe_id,
+        claims=dict(caller.claims),
+    )
+
+
+async def _read_body(receive: Receive, limit: int) -> bytes:
+    body = bytearray()
+    while True:
+        message = await receive()
+        body += message.get("body", b"")
+        if len(body) > limit:
+            raise ValueError(f"the body has more than {limit} bytes")
+        if message["type"] != "http.request":
+            raise ValueError("the client has disconnected")
+        if not message.get("more_body"):
+            return bytes(body)
+
+
+def _replay(body: bytes, receive: Receive) -> Receive:
+    pending: list[MutableMapping[str, Any]] = [{"type": "http.request", "body": body, "more_body": False}]
+
+    async def replay() -> MutableMapping[str, Any]:
+        return pending.pop() if pending else await receive()
+
+    return replay

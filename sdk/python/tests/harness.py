@@ -1,0 +1,105 @@
+"""Starts clusters, the identity provider and the example programs, and waits for conditions."""
+
+import asyncio
+import itertools
+import json
+import os
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+ROOT = Path(__file__).resolve().parents[3]
+EXAMPLES = ROOT / "examples/python"
+PROVIDER = str(ROOT / "node/cli/tests/provider/run")
+USER_AUDIENCE = "https://agents.example.org"
+LIMIT_SECONDS = 30
+_swarm_numbers = itertools.count()
+
+
+class Cluster:
+    """A running `chancery dev -swarms`."""
+
+    def __init__(self, summary: dict[str, Any]) -> None:
+        self.summary = summary
+        self.env: dict[str, str] = summary["env"]
+
+    def cli(self, *args: str) -> str:
+        return run("chancery", *args, env=os.environ | self.env)
+
+    def create_swarm(self, *flags: str) -> str:
+        name = f"s{next(_swarm_numbers)}"
+        self.cli("swarm", "create", name, "-minter", self.summary["spiffe_id"], "-lifetime", "1h", "-depth", "3", *flags)
+        return name
+
+    def issuer(self, swarm: str) -> str:
+        return f"{self.summary['issuer']}/oauth/{swarm}"
+
+
+@contextmanager
+def dev_cluster(nodes: int) -> Iterator[Cluster]:
+    with started("chancery", "dev", "-swarms", "-nodes", str(nodes), "-keys", "disk", "-restartAfter", "0s", "-output", "json") as dev:
+        yield Cluster(json.loads(dev.stdout.readline()))
+
+
+@contextmanager
+def started(*command: str, **options: Any) -> Iterator[Any]:
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, **options) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+            try:
+                process.wait(LIMIT_SECONDS)
+            finally:
+                process.kill()
+
+
+@contextmanager
+def example_server(program: str, port: int, *args: str, **options: Any) -> Iterator[Any]:
+    with started(*example(program), *args, **options) as process:
+        deadline = time.monotonic() + LIMIT_SECONDS
+        while not _accepts(port):
+            assert process.poll() is None and time.monotonic() < deadline, f"{program} did not start"
+            time.sleep(0.05)
+        yield process
+
+
+def example(program: str) -> list[str]:
+    return [sys.executable, str(EXAMPLES / program)]
+
+
+def run(*command: str, **options: Any) -> str:
+    result = subprocess.run(command, capture_output=True, text=True, check=False, **({"timeout": LIMIT_SECONDS} | options))
+    assert result.returncode == 0, f"{command}: {result.stdout}{result.stderr}"
+    return result.stdout
+
+
+def user_token(provider: str, user: str, scope: str) -> str:
+    return run(PROVIDER, "token", provider, user, scope).strip()
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+def pid_of(process: dict[str, str]) -> int:
+    return int(Path(process["pid_file"]).read_text())
+
+
+async def eventually(what: str, condition: Callable[[], Any]) -> None:
+    """Waits until the condition, which may be asynchronous, is true."""
+    deadline = time.monotonic() + LIMIT_SECONDS
+    while not (await result if asyncio.iscoroutine(result := condition()) else result):
+        assert time.monotonic() < deadline, f"waited {LIMIT_SECONDS} s for {what}"
+        await asyncio.sleep(0.01)
+
+
+def _accepts(port: int) -> bool:
+    with socket.socket() as client:
+        return client.connect_ex(("127.0.0.1", port)) == 0

@@ -1,0 +1,45 @@
+import socket
+import ssl
+import threading
+from contextlib import suppress
+
+import pytest
+from certificates import self_signed
+
+from chancery_sdk import tls
+
+TOOLS = "spiffe://example.org/tools"
+AGENT = "spiffe://example.org/swarm/s/t/a"
+
+
+def echo(server_id, client_id=None, accept=None, handshake_first=True):
+    """A blocking client that expects `TOOLS` sends to a server with this ID, and returns the answer."""
+    server_svid, client_svid = self_signed(server_id), client_id and self_signed(client_id)
+    roots = server_svid.chain[0] + (client_svid.chain[0] if client_svid else b"")
+    near, far = socket.socketpair()
+    near.settimeout(30)
+
+    def serve():
+        with suppress(OSError), tls.server_context(roots, server_svid, accept).wrap_socket(far, server_side=True) as server:
+            server.sendall(server.recv(16))
+
+    threading.Thread(target=serve, daemon=True).start()
+    with tls.client_context(roots, TOOLS, client_svid).wrap_socket(near, do_handshake_on_connect=handshake_first) as client:
+        client.sendall(b"secret")
+        return client.recv(16)
+
+
+@pytest.mark.parametrize("handshake_first", [True, False])
+def test_client_context_other_server_id_raises(handshake_first):
+    assert echo(TOOLS, handshake_first=handshake_first) == b"secret"
+    with pytest.raises(ssl.SSLCertVerificationError, match="the server is"):
+        echo(AGENT, handshake_first=handshake_first)
+
+
+@pytest.mark.parametrize("client_id", [None, TOOLS])
+def test_server_context_other_client_gets_no_answer(client_id):
+    assert echo(TOOLS, AGENT, AGENT.__eq__) == b"secret"
+    answer = b""
+    with suppress(OSError):
+        answer = echo(TOOLS, client_id, AGENT.__eq__)
+    assert answer == b""
