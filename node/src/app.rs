@@ -263,13 +263,13 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
 
     // Agents and administrators: last, because their calls need all of the above.
     serve_status(&parts, ports.status, &stop_api, &mut tasks);
-    serve_web(&parts, ports.web, &stop_api, &mut tasks)?;
     let api = Api::new(
         &parts,
         upstream,
         attestor_files,
         verifier(&parts, &mut tasks)?,
     );
+    serve_web(&parts, ports.web, api.minter(), &stop_api, &mut tasks)?;
     let admin = api.serve_admins(admin_port);
     log_admin_api(&parts, &mut tasks);
     let agents = api.serve_agents(&parts, ports.agents, stop_api.clone(), &mut tasks);

@@ -54,8 +54,8 @@ pub use self::keys::AdoptKeys;
 pub use self::ledger::{HolderNote, NoteHolders, PruneHolders, Renewal, ReportRenewals};
 pub use self::login::{ClaimLogin, LoginEnd, SettleLogin};
 pub use self::membership::{
-    AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken, FEATURE_LEVEL, Found,
-    RaiseFeatureLevel, RemoveMember, SWARMS_LEVEL, SetClock, VoterClock,
+    ACCESS_TOKENS_LEVEL, AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken,
+    FEATURE_LEVEL, Found, RaiseFeatureLevel, RemoveMember, SWARMS_LEVEL, SetClock, VoterClock,
 };
 pub use self::nested::{KeyChanges, NoteChild, PruneChildren, RetireChild, SyncUpstream};
 pub use self::outcome::{EntryResult, Outcome, Refusal};
@@ -456,6 +456,7 @@ impl Command {
     /// older member would stop at it.
     pub fn feature_level(&self) -> u32 {
         match self {
+            _ if self.has_access_tokens_or_users() => ACCESS_TOKENS_LEVEL,
             Self::SyncUpstream(command) if command.key_changes.is_some() => {
                 KeyChanges::FEATURE_LEVEL
             }
@@ -535,6 +536,21 @@ impl Command {
             }
             // Proposed only after every member has reported that it knows the level.
             _ => 0,
+        }
+    }
+
+    /// Whether an older command would bring a record about access tokens or users into the state.
+    fn has_access_tokens_or_users(&self) -> bool {
+        let is_new = |swarm: &crate::model::Swarm| {
+            swarm.users.is_some() || swarm.allows(AuthorityKind::Access)
+        };
+        match self {
+            Self::CreateSwarm(c) | Self::UpdateSwarm(c) => c.swarm.as_ref().is_some_and(is_new),
+            Self::ApplySet(c) => c.changes.iter().any(
+                |change| matches!(&change.object, Some(SetObject::Swarm(swarm)) if is_new(swarm)),
+            ),
+            Self::BeginKey(c) => c.slot.split('/').next() == Some(AuthorityKind::Access.as_str()),
+            _ => false,
         }
     }
 

@@ -37,4 +37,4 @@ pub use self::entry::{Entry, Selector};
 pub use self::login::{LoginAttempt, LoginRefused, TokenLogin};
 pub use self::nested::{BundleBounds, Child, UpstreamSeen};
 pub use self::set::Set;
-pub use self::swarm::{Revocation, Share, Swarm, SwarmQuota};
+pub use self::swarm::{Revocation, Share, Swarm, SwarmQuota, SwarmUsers};

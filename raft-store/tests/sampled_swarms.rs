@@ -30,6 +30,7 @@ pub(crate) fn swarm() -> Swarm {
         resources: vec!["https://tools.example".into()],
         scopes: vec!["read".into(), "write".into()],
         require_bound_proofs: false,
+        users: None,
     }
 }
 
@@ -86,6 +87,15 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
     };
     let strict = Swarm {
         require_bound_proofs: true,
+        ..swarm()
+    };
+    let with_users = Swarm {
+        kinds: vec![AuthorityKind::Access.into()],
+        users: Some(chancery_raft_store::model::SwarmUsers {
+            issuer: "https://id.example.org".into(),
+            audience: "agents".into(),
+            scopes: vec!["publish".into()],
+        }),
         ..swarm()
     };
     let inherited = SwarmQuota {
@@ -148,6 +158,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         ("record-revocation-withdrawn", message(withdrawn)),
         ("record-revocation-by-minter", message(of_minter)),
         ("record-swarm-with-bound-proofs", message(strict)),
+        ("record-swarm-with-users", message(with_users)),
         ("record-swarm-quota-with-last-end", message(inherited)),
         ("record-entry-with-wit-ttl", message(entry)),
         ("record-federated-bundle-with-wit", message(bundle)),

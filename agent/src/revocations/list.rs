@@ -7,7 +7,7 @@ use chancery_api::chancery::swarm::v1::{Revocation, Withdrawal};
 use chancery_conditions::catalogue::revocations::REVOCATIONS_DROPPED;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::jwt_svid::LEEWAY_SECONDS;
-use chancery_identity::swarm::ancestors;
+use chancery_identity::swarm::revoked_with;
 
 /// Twice as many as a cluster keeps.
 const REVOCATIONS_MAX: usize = 200_000;
@@ -96,7 +96,7 @@ impl RevocationList {
 
     /// Whether tokens of this SPIFFE ID must be refused.
     pub(super) fn is_revoked(&self, id: &str, now: i64) -> bool {
-        let positions = ancestors(id).filter_map(|id| self.positions.get(id));
+        let positions = revoked_with(id).filter_map(|id| self.positions.get(&*id));
         let mut found = positions.filter_map(|position| self.by_position.get(position));
         found.any(|record| matches!(record, Record::Revoked(r) if applies(r.until, now)))
     }

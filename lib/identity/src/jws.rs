@@ -72,6 +72,24 @@ pub(crate) fn signing_input(header: &str, claims: &impl Serialize) -> String {
     [header, &encode(claims)].join(".")
 }
 
+/// [`signing_input`], after the claims were read back and compared.
+pub(crate) fn checked_input<C>(header: &str, claims: &C) -> Result<String, TokenError>
+where
+    C: Serialize + DeserializeOwned + PartialEq,
+{
+    let input = signing_input(header, claims);
+    match claims_of_input::<C>(&input)? == *claims {
+        true => Ok(input),
+        false => Err(TokenError::Claims),
+    }
+}
+
+/// Fails with the name of the first claim that is marked as wrong.
+pub(crate) fn check_claims(checks: &[(&'static str, bool)]) -> Result<(), TokenError> {
+    let wrong = checks.iter().find(|(_, is_wrong)| *is_wrong);
+    wrong.map_or(Ok(()), |(name, _)| Err(TokenError::Claim(name)))
+}
+
 /// Reads the claims of bytes to sign, as a receiver will.
 pub(crate) fn claims_of_input<C: DeserializeOwned>(input: &str) -> Result<C, TokenError> {
     let (_, claims) = input.split_once('.').ok_or(TokenError::Malformed)?;

@@ -14,12 +14,14 @@
 //! | [`x509_svid`] | X509-SVID and RFC 5280: profiles, chains |
 //! | [`jwt_svid`] | JWT-SVID and RFC 7515, 7519 |
 //! | [`wit_svid`], [`wpt`], [`wag`] | one draft each: WIT-SVIDs, their proof tokens, and grants for OAuth |
+//! | [`access_token`] | OAuth access tokens |
 //! | [`jws`], [`private_jwk`] | what these tokens share, and their private keys |
 //! | [`swarm`] | IDs and rights of the identities of swarms |
 //! | [`pki`] | certificates and chains of other CAs by RFC 5280, checked as in Go |
 //! | [`bundle`] | SPIFFE Trust Domain and Bundle, RFC 7517 |
 //! | [`pem`], [`text`] | files as people save them |
 
+pub mod access_token;
 pub mod bundle;
 mod certificate;
 pub mod csr;

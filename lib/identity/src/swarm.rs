@@ -1,7 +1,11 @@
 //! Identities of swarms: their SPIFFE IDs, and the rights that their WIT-SVIDs carry.
 //!
-//! The path of an identity is `<prefix>/<task>/<agent>[/<child>…]`.
+//! The path of an identity is `<prefix>/<task>/<agent>[/<child>…]`. If it acts for a user, the segment
+//! `user-<hash>` follows the task, so that every kind of credential shows whose revocation applies.
 
+use std::borrow::Cow;
+
+use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 /// Most identities in one call.
@@ -21,6 +25,12 @@ pub const MINT_METHOD: &str = "/chancery.swarm.v1.Minter/Mint";
 
 /// Path of the method `Renew`.
 pub const RENEW_METHOD: &str = "/chancery.swarm.v1.Minter/Renew";
+
+/// Longest `sub` claim of a user.
+pub const USER_BYTES_MAX: usize = 256;
+
+/// Start of the path segment of a user.
+const USER_MARK: &str = "user-";
 
 /// Lower-case base32 (RFC 4648 §6).
 const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
@@ -50,6 +60,19 @@ pub struct Membership {
     pub scopes: Vec<String>,
 }
 
+/// The claim `chancery_user`: the person for whom an identity acts. The values are those of the
+/// user's own token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct User {
+    /// The identity provider.
+    pub iss: String,
+    /// The user's name there.
+    pub sub: String,
+    /// The ID of the user's token, if it had one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jti: Option<String>,
+}
+
 /// The place of an identity in its swarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lineage<'a> {
@@ -65,7 +88,8 @@ impl<'a> Lineage<'a> {
     pub fn of(prefix: &str, path: &'a str) -> Option<Self> {
         let below = path.strip_prefix(prefix)?.strip_prefix('/')?;
         let (task, agents) = below.split_once('/')?;
-        let mut agents = agents.split('/');
+        let user = agents.split_once('/').filter(|(first, _)| is_user(first));
+        let mut agents = user.map_or(agents, |(_, rest)| rest).split('/');
         let generation =
             agents.try_fold(0, |count, agent| is_segment(agent).then_some(count + 1))?;
         is_task(task).then_some(Self { task, generation })
@@ -80,6 +104,21 @@ pub fn segment(random: [u8; 16]) -> String {
     digits
         .map(|digit| char::from(ALPHABET[digit as usize]))
         .collect()
+}
+
+/// The path segment of the user with this `sub` claim in the swarm with this prefix.
+#[must_use]
+pub fn user_segment(prefix: &str, sub: &str) -> String {
+    let hash = digest(&SHA256, format!("{prefix} {sub}").as_bytes());
+    let mut first = [0; 16];
+    first.copy_from_slice(&hash.as_ref()[..16]);
+    format!("{USER_MARK}{}", segment(first))
+}
+
+/// Whether a path segment has the form of [`user_segment`].
+#[must_use]
+pub fn is_user(segment: &str) -> bool {
+    segment.strip_prefix(USER_MARK).is_some_and(is_segment)
 }
 
 /// Whether the text can name a task: one path segment of a SPIFFE ID.
@@ -105,6 +144,54 @@ pub fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(path), move |path| Some(&path[..parent(path)?]))
 }
 
+/// All paths whose revocation revokes `path`: its [`ancestors`], and `<prefix>/user-<hash>` if it acts
+/// for a user. Works for whole IDs too.
+pub fn revoked_with(path: &str) -> impl Iterator<Item = Cow<'_, str>> {
+    let user = ancestors(path).find_map(|path| {
+        let (task, user) = path.rsplit_once('/').filter(|(_, last)| is_user(last))?;
+        Some(format!("{}/{user}", task.rsplit_once('/')?.0))
+    });
+    ancestors(path).map(Cow::from).chain(user.map(Cow::from))
+}
+
 fn is_segment(text: &str) -> bool {
     text.len() == SEGMENT_CHARS && text.bytes().all(|c| ALPHABET.contains(&c))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn user_segment_known_user_never_changes() {
+        // Revocations in stored state name users by it.
+        assert_eq!(
+            user_segment("/swarm/s", "alice"),
+            "user-qkuuqwca4wbmytl2losg436l6d"
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn revoked_with_agent_of_user_has_task_and_user(task in "[a-z0-9-]{1,40}", sub in ".{1,40}", random: [u8; 16]) {
+            let (user, agent) = (user_segment("/swarm/s", &sub), segment(random));
+            let path = format!("/swarm/s/{task}/{user}/{agent}/{agent}");
+            let lineage = Lineage { task: &task, generation: 2 };
+            prop_assert_eq!(Lineage::of("/swarm/s", &path), Some(lineage));
+            let no_agent = format!("/swarm/s/{task}/{user}");
+            prop_assert_eq!(Lineage::of("/swarm/s", &no_agent), None);
+            let paths: Vec<_> = revoked_with(&path).collect();
+            for revoked in [format!("/swarm/s/{task}"), format!("/swarm/s/{user}")] {
+                prop_assert!(paths.contains(&revoked.into()));
+            }
+            prop_assert_ne!(user, user_segment("/swarm/t", &sub));
+        }
+
+        #[test]
+        fn revoked_with_path_without_user_is_its_ancestors(path in "(/[a-z-]{0,8}){0,6}") {
+            prop_assert!(revoked_with(&path).eq(ancestors(&path)));
+        }
+    }
 }

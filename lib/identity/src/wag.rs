@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jws::{self, TokenError, Unverified};
 use crate::key::PublicKey;
+use crate::swarm::{Membership, User};
 
 /// `typ` of the header (§5.1).
 pub const TYPE: &str = "oauth-wag+jwt";
@@ -39,21 +40,53 @@ impl Claims {
     /// # Errors
     /// [`TokenError`]: a receiver would not accept these claims.
     pub fn signing_input(&self, header: &str) -> Result<String, TokenError> {
-        let checks = [
+        self.check()?;
+        jws::checked_input(header, self)
+    }
+
+    fn check(&self) -> Result<(), TokenError> {
+        jws::check_claims(&[
             ("aud", self.aud.is_empty()),
             ("exp", self.exp <= self.iat),
             ("iss", self.iss.is_empty()),
             ("jti", self.jti.is_empty()),
             ("sub", self.sub.is_empty()),
-        ];
-        if let Some((name, _)) = checks.into_iter().find(|(_, is_wrong)| *is_wrong) {
-            return Err(TokenError::Claim(name));
-        }
-        let input = jws::signing_input(header, self);
-        match jws::claims_of_input::<Self>(&input)? == *self {
-            true => Ok(input),
-            false => Err(TokenError::Claims),
-        }
+        ])
+    }
+}
+
+/// A grant for the token endpoint of its own swarm. It has all that a node needs to exchange it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnGrant {
+    /// The claims of every grant.
+    #[serde(flatten)]
+    pub claims: Claims,
+    /// As in the agent's WIT-SVID.
+    pub chancery_swarm: Membership,
+    /// The same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chancery_user: Option<User>,
+}
+
+impl OwnGrant {
+    /// As [`Claims::signing_input`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn signing_input(&self, header: &str) -> Result<String, TokenError> {
+        self.claims.check()?;
+        jws::checked_input(header, self)
+    }
+
+    /// As [`validate`].
+    ///
+    /// # Errors
+    /// The same; [`TokenError::Claims`] for a grant to another authorization server.
+    pub fn validate(token: &Unverified<'_>, key: &PublicKey, now: i64) -> Result<Self, TokenError> {
+        let grant: Self = token.verify(TYPE, key)?;
+        (now < grant.claims.exp)
+            .then_some(grant)
+            .ok_or(TokenError::Expired)
     }
 }
 

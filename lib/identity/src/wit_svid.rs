@@ -12,7 +12,7 @@ use crate::id::{SpiffeId, TrustDomain};
 use crate::jws::{self, TokenError, Unverified};
 use crate::jwt_svid::JwtAlgorithm;
 use crate::key::{KeyKind, PublicKey};
-use crate::swarm::Membership;
+use crate::swarm::{Membership, User};
 
 /// `typ` of the header (WIT-SVID §2).
 pub const TYPE: &str = "wit+jwt";
@@ -108,12 +108,25 @@ impl Claims {
     /// # Errors
     /// [`TokenError`]: a receiver would not get these claims.
     pub fn signing_input(&self, header: &str) -> Result<String, TokenError> {
+        self.signing_input_with_user(header, None)
+    }
+
+    /// [`Self::signing_input`] with the claim `chancery_user`.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn signing_input_with_user(
+        &self,
+        header: &str,
+        user: Option<&User>,
+    ) -> Result<String, TokenError> {
         if self.expires_at <= self.issued_at {
             return Err(TokenError::Claim("exp"));
         }
         let form = ClaimsForm {
             aud: None,
             chancery_swarm: self.swarm.clone(),
+            chancery_user: user.cloned(),
             cnf: self.confirmation.form(),
             exp: self.expires_at,
             iat: self.issued_at,
@@ -121,11 +134,7 @@ impl Claims {
             jti: self.token_id.clone(),
             sub: self.subject.to_string(),
         };
-        let input = jws::signing_input(header, &form);
-        match jws::claims_of_input::<ClaimsForm>(&input)? == form {
-            true => Ok(input),
-            false => Err(TokenError::Claims),
-        }
+        jws::checked_input(header, &form)
     }
 
     /// The `cnf` claim as JSON.
@@ -146,6 +155,19 @@ pub fn validate(
     trust_domain: &TrustDomain,
     now: i64,
 ) -> Result<Claims, TokenError> {
+    validate_with_user(token, key, trust_domain, now).map(|(claims, _)| claims)
+}
+
+/// [`validate`], and the claim `chancery_user`.
+///
+/// # Errors
+/// The same.
+pub fn validate_with_user(
+    token: &Unverified<'_>,
+    key: &PublicKey,
+    trust_domain: &TrustDomain,
+    now: i64,
+) -> Result<(Claims, Option<User>), TokenError> {
     let form: ClaimsForm = token.verify(TYPE, key)?;
     if form.aud.is_some() {
         return Err(TokenError::Claim("aud"));
@@ -158,7 +180,7 @@ pub fn validate(
     let jwk = &form.cnf.jwk;
     let confirmation = jwk.public_key();
     let confirmation = confirmation.and_then(|key| Confirmation::new(key, jwk.algorithm()).ok());
-    Ok(Claims {
+    let claims = Claims {
         subject: subject.ok_or(TokenError::Claim("sub"))?,
         confirmation: confirmation.ok_or(TokenError::Claim("cnf"))?,
         issued_at: form.iat,
@@ -166,7 +188,8 @@ pub fn validate(
         issuer: form.iss,
         token_id: form.jti,
         swarm: form.chancery_swarm,
-    })
+    };
+    Ok((claims, form.chancery_user))
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -176,6 +199,8 @@ struct ClaimsForm {
     aud: Option<IgnoredAny>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     chancery_swarm: Option<Membership>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    chancery_user: Option<User>,
     cnf: ConfirmationForm,
     exp: i64,
     #[serde(default)]

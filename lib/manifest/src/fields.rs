@@ -15,7 +15,7 @@ pub const KINDS: [Kind; 5] = [
     Kind::Entry,
 ];
 
-pub(crate) const CREDENTIALS: [&str; 4] = ["x509", "jwt", "wit", "wag"];
+pub(crate) const CREDENTIALS: [&str; 5] = ["x509", "jwt", "wit", "wag", "access"];
 const ROLES: [&str; 5] = ["viewer", "auditor", "editor", "responder", "administrator"];
 
 /// A field of an object.
@@ -106,6 +106,9 @@ const SWARM: &[Field] = &[
     optional("resources", List(Any), "Allowed resources."),
     optional("scopes", List(Any), "Allowed scopes."),
     optional("require_bound_proofs", Flag, "Agents must bind their proof tokens to the request."),
+    optional("user_issuer", Text(Any), "URL of the identity provider whose users its agents can act for."),
+    optional("user_audience", Text(Any), "The aud claim that the tokens of users must have."),
+    optional("user_scopes", List(Any), "Scopes that only identities with a user's token get."),
 ];
 
 #[rustfmt::skip]

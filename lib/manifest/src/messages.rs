@@ -4,7 +4,7 @@ use chancery_api::chancery::access::v1::Binding;
 use chancery_api::chancery::department::v1::{Department, Limits};
 use chancery_api::chancery::set::v1::object::Object as Message;
 use chancery_api::chancery::set::v1::{Kind, Object};
-use chancery_api::chancery::swarm::v1::Template;
+use chancery_api::chancery::swarm::v1::{Template, Users};
 use chancery_api::spire::api::types::entry::AdditionalAttributes;
 use chancery_api::spire::api::types::federation_relationship::BundleEndpointProfile;
 use chancery_api::spire::api::types::{
@@ -149,6 +149,12 @@ pub(crate) fn message(
             resources: v.list("resources"),
             scopes: v.list("scopes"),
             require_bound_proofs: Some(v.flag("require_bound_proofs")),
+            users: Some(Users {
+                issuer: v.text("user_issuer"),
+                audience: v.text("user_audience"),
+                scopes: v.list("user_scopes"),
+            })
+            .filter(|users| *users != Users::default()),
         })),
         Kind::RoleBinding => Some(Message::RoleBinding(Binding {
             subject: v.text("subject"),
@@ -316,6 +322,7 @@ pub(crate) fn values(object: &Object) -> (Kind, Values) {
             (Kind::Federation, all)
         }
         Some(Message::Swarm(s)) => {
+            let users = s.users.clone().unwrap_or_default();
             let kinds = (1..)
                 .zip(CREDENTIALS)
                 .filter(|(number, _)| s.kinds.contains(number));
@@ -339,6 +346,9 @@ pub(crate) fn values(object: &Object) -> (Kind, Values) {
                     "require_bound_proofs",
                     Value::Flag(s.require_bound_proofs()),
                 ),
+                ("user_issuer", text(&users.issuer)),
+                ("user_audience", text(&users.audience)),
+                ("user_scopes", list(&users.scopes)),
             ];
             (Kind::Swarm, all)
         }

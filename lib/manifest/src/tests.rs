@@ -49,6 +49,10 @@ swarms:
     scopes:
       - c
     require_bound_proofs: true
+    user_issuer: https://id.example.org
+    user_audience: agents
+    user_scopes:
+      - publish
 
 role_bindings:
   - role: viewer

@@ -147,6 +147,7 @@ pub fn leader_transferred(actor: &Actor, leader: u64) {
 /// A template was set; `event` is `swarm_created` or `swarm_updated`.
 pub fn swarm_template(event: &'static str, actor: &Actor, swarm: &Swarm) {
     let kinds: Vec<_> = swarm.kinds().map(AuthorityKind::as_str).collect();
+    let users = swarm.users.clone().unwrap_or_default();
     record!(
         INFO,
         actor,
@@ -164,6 +165,9 @@ pub fn swarm_template(event: &'static str, actor: &Actor, swarm: &Swarm) {
         resources = swarm.resources.join(" "),
         scopes = swarm.scopes.join(" "),
         require_bound_proofs = swarm.require_bound_proofs,
+        user_issuer = users.issuer,
+        user_audience = users.audience,
+        user_scopes = users.scopes.join(" "),
     );
 }
 
@@ -172,14 +176,21 @@ pub fn swarm_deleted(actor: &Actor, swarm: &str) {
     record!(WARN, actor, "swarm_deleted", swarm,);
 }
 
-/// An agent, a task or a swarm was revoked.
-pub fn swarm_revoked(actor: &Actor, swarm: &str, revocation: &api::Revocation, reason: &str) {
+/// An agent, a task, a user or a swarm was revoked. `user` is empty unless it was a user.
+pub fn swarm_revoked(
+    actor: &Actor,
+    swarm: &str,
+    revocation: &api::Revocation,
+    user: &str,
+    reason: &str,
+) {
     record!(
         WARN,
         actor,
         "swarm_revoked",
         swarm,
         id = revocation.id,
+        user,
         reason,
         until = revocation.until,
     );

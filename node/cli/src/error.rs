@@ -195,6 +195,9 @@ fn remedy(status: &tonic::Status) -> &'static str {
             "\nTo use WIT-SVIDs, set issuance.enable_wit_svids on every node"
         }
         "WAG functionality is disabled" => "\nTo use WAGs, set issuance.enable_wags on every node",
+        "access token functionality is disabled" => {
+            "\nTo use access tokens, set issuance.enable_access_tokens on every node"
+        }
         _ => "",
     }
 }

@@ -73,7 +73,7 @@ pub(crate) fn write_certificates(setup: &Setup, departments: &[Cluster]) -> anyh
 }
 
 /// With rcgen's default validity, which does not end.
-fn parameters(name: &str, usage: KeyUsagePurpose) -> CertificateParams {
+pub(crate) fn parameters(name: &str, usage: KeyUsagePurpose) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, name);

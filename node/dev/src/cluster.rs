@@ -109,7 +109,7 @@ impl Cluster {
             let text = config::node(setup, self, node, parent);
             write(&node.process.files.config, &text)?;
         }
-        self.start_nodes().await?;
+        self.start_nodes(setup).await?;
 
         let socket = self.layout.admin_socket();
         let bundle = self.repeat("read the trust bundle", async || {
@@ -204,7 +204,7 @@ impl Cluster {
         completed.with_context(|| format!("{name} did not finish within {STEP_LIMIT:?}"))?
     }
 
-    async fn start_nodes(&mut self) -> anyhow::Result<()> {
+    async fn start_nodes(&mut self, setup: &Setup) -> anyhow::Result<()> {
         let (first, count, is_new) = (self.layout.node(1).socket, self.nodes.len(), self.is_new);
         for index in 0..count {
             self.nodes[index].process.start()?;
@@ -223,6 +223,9 @@ impl Cluster {
             let socket = self.layout.node(id).socket;
             let ready = self.repeat("get all nodes ready", async || {
                 let status = admin::status(&socket).await?;
+                if setup.settings.swarms {
+                    check_token_authorities(&status, id)?;
+                }
                 check_ready(&status, count, is_new).map(|()| status.leader)
             });
             leader = ready.await?;
@@ -303,6 +306,21 @@ fn check_ready(status: &StatusResponse, count: usize, is_new: bool) -> anyhow::R
         }
         let is_promoted = !is_new || member.role != "learner";
         ensure!(is_promoted, "node {id} is not a voter yet");
+    }
+    Ok(())
+}
+
+/// A node is ready with its X.509 authority, and those for tokens follow.
+fn check_token_authorities(status: &StatusResponse, node: u8) -> anyhow::Result<()> {
+    for kind in ["jwt", "wit", "wag", "access"] {
+        let mut own = status
+            .authorities
+            .iter()
+            .filter(|a| a.node_id.is_empty() || a.node_id == node.to_string());
+        ensure!(
+            own.any(|a| a.kind == kind && a.status == "active"),
+            "node {node} has no {kind} authority yet"
+        );
     }
     Ok(())
 }

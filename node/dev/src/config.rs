@@ -5,10 +5,10 @@ use std::path::Path;
 use chancery_server_cli::DevKeys;
 use toml::{Table, toml};
 
-use crate::Setup;
 use crate::attestation::{self, AGENT_PATH_TEMPLATE, Credential};
 use crate::cluster::{Cluster, Node};
 use crate::ports::address;
+use crate::{Setup, issuer};
 
 const HEAD: &str = "# Written by `chancery dev` at each start. Not for production.\n\n";
 
@@ -32,6 +32,18 @@ pub(crate) fn node(
         peers = peers
         secret_file = (text(&cluster.layout.cluster_secret()))
     });
+    if setup.settings.swarms {
+        file.extend(toml! {
+            [oidc]
+            address = (host_port(node.ports.oidc))
+            introspection = true
+            token_endpoint = true
+
+            [oidc.serving_cert_file]
+            cert_file_path = (text(&issuer::file(setup, "cert.pem")))
+            key_file_path = (text(&issuer::file(setup, "key.pem")))
+        });
+    }
     if let (Some(parent), Some(department)) = (parent, cluster.layout.department) {
         let credential = Credential::node(department, node.id);
         file.extend(toml! {
@@ -118,12 +130,11 @@ fn issuance(setup: &Setup, cluster: &Cluster) -> Table {
     // A folder that is not used for some days keeps its trust bundle.
     let mut section = toml! { ca_ttl = "8760h" };
     if setup.settings.swarms {
-        let department = cluster.layout.department.map(|name| format!("{name}."));
-        let (department, domain) = (department.unwrap_or_default(), &setup.settings.trust_domain);
         section.extend(toml! {
             enable_wit_svids = true
             enable_wags = true
-            jwt_issuer = (format!("https://oidc.{department}{domain}"))
+            enable_access_tokens = true
+            jwt_issuer = (issuer::url(cluster))
         });
     }
     section
@@ -148,7 +159,7 @@ fn keys(setup: &Setup, cluster: &Cluster, node: &Node) -> Table {
     }
 }
 
-fn servers(cluster: &Cluster) -> Vec<String> {
+pub(crate) fn servers(cluster: &Cluster) -> Vec<String> {
     let nodes = cluster.nodes.iter();
     nodes.map(|node| host_port(node.ports.api)).collect()
 }

@@ -7,7 +7,7 @@
 //! 1. `folder` locks the folder, and `settings` combines the flags with what the folder remembers.
 //! 2. `cluster` starts the root cluster, and then all departments at once.
 //! 3. `summary` prints how to use them.
-//! 4. `supervise` restarts processes that end, until a signal stops everything. The console runs beside it.
+//! 4. `supervise` restarts processes that end, until a signal stops everything. The console and `issuer` run beside it.
 //!
 //! Invariants:
 //!
@@ -20,6 +20,7 @@ mod attestation;
 mod cluster;
 mod config;
 mod folder;
+mod issuer;
 mod layout;
 mod ports;
 mod process;
@@ -35,6 +36,7 @@ use chancery_console::Server;
 use chancery_server_cli::{Connection, Dev, DevKeys, Format, Host};
 use futures::future::try_join_all;
 use rustix::fs::Mode;
+use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
 use crate::folder::Folders;
@@ -103,6 +105,10 @@ async fn run_until_stopped(flags: &Dev, host: &mut Host<'_>) -> anyhow::Result<(
         started?;
         let console = Server::bind(clusters.iter().map(connection).collect(), 0).await?;
         let address = console.address();
+        let mut issuers = JoinSet::new();
+        for cluster in clusters.iter().filter(|_| setup.settings.swarms) {
+            issuers.spawn(issuer::bind(cluster).await?);
+        }
         host.out(&match flags.output {
             Format::Pretty => summary::text(&setup, &clusters, &address, uptime.elapsed()),
             Format::Json => summary::json(&setup, &clusters, &address, uptime.elapsed()),
@@ -135,6 +141,9 @@ async fn start(
 ) -> anyhow::Result<()> {
     let (root, departments) = clusters.split_first_mut().context("no cluster")?;
     attestation::write_certificates(setup, departments)?;
+    if setup.settings.swarms {
+        issuer::write_certificate(setup)?;
+    }
     match root.create_token(setup).await {
         Err(error) if flags.keys.is_none() => {
             let warning = "warning: SoftHSM cannot be used, so the CA keys are on disk";

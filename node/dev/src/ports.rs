@@ -20,6 +20,12 @@ pub(crate) struct NodePorts {
     pub(crate) peer: u16,
     /// Metrics and health checks.
     pub(crate) http: u16,
+    /// OIDC discovery and the token endpoint.
+    #[serde(default)]
+    pub(crate) oidc: u16,
+    /// Of the first node: the port in the issuer's URL, which leads to `oidc` of any running node.
+    #[serde(default)]
+    pub(crate) issuer: u16,
 }
 
 pub(crate) fn address(port: u16) -> SocketAddr {
@@ -44,6 +50,12 @@ impl Ports {
                 api: self.reserve_port(wanted.api)?,
                 peer: self.reserve_port(wanted.peer)?,
                 http: self.reserve_port(wanted.http)?,
+                oidc: self.reserve_port(wanted.oidc)?,
+                issuer: if index == 0 {
+                    self.reserve_port(wanted.issuer)?
+                } else {
+                    0
+                },
             })
         };
         let reserved: io::Result<_> = (0..usize::from(nodes)).map(reserve_node).collect();

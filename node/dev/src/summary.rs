@@ -7,13 +7,13 @@ use chancery_base::printable;
 use chancery_server_cli::DevKeys;
 use serde_json::{Value, json};
 
-use crate::Setup;
 use crate::attestation::Credential;
 use crate::cluster::Cluster;
 use crate::folder::Folders;
 use crate::ports::address;
 use crate::process::Process;
 use crate::programs::typed;
+use crate::{Setup, config, issuer};
 
 const NO_AGENT: &str = "warning: chancery-agent is neither beside this program nor in PATH, so workloads \
     cannot get SVIDs. Install the package chancery-agent, or build it with `cargo install`, and start again.";
@@ -70,7 +70,7 @@ pub(crate) fn text(setup: &Setup, clusters: &[Cluster], console: &str, took: Dur
             None => "\nIn another terminal, run:\n\n".to_owned(),
             Some(name) => format!("\nOr, to use department {name}:\n\n"),
         };
-        for (name, value) in variables(cluster) {
+        for (name, value) in variables(setup, cluster) {
             text += &format!("  export {name}={value}\n");
         }
     }
@@ -123,12 +123,22 @@ pub(crate) fn shell_word(path: &Path) -> String {
 }
 
 /// Their values need no quotes.
-fn variables(cluster: &Cluster) -> Vec<(&'static str, String)> {
+fn variables(setup: &Setup, cluster: &Cluster) -> Vec<(&'static str, String)> {
     let admin = cluster.layout.admin_socket().display().to_string();
     let mut variables = vec![("SPIRE_SERVER_PRIVATE_SOCKET", admin)];
     if let Some(agent) = &cluster.agent {
         let socket = format!("unix://{}", agent.files.socket.display());
         variables.push(("SPIFFE_ENDPOINT_SOCKET", socket));
+    }
+    if setup.settings.swarms {
+        variables.extend([
+            ("CHANCERY_SERVERS", config::servers(cluster).join(",")),
+            ("CHANCERY_ISSUER", issuer::url(cluster)),
+            (
+                "CHANCERY_ISSUER_CA_FILE",
+                issuer::file(setup, "ca.pem").display().to_string(),
+            ),
+        ]);
     }
     variables
 }
@@ -171,11 +181,13 @@ fn cluster_json(setup: &Setup, cluster: &Cluster) -> Value {
         merged(json!({"id": id}), process_json(agent))
     });
     json!({
-        "env": Value::from_iter(variables(cluster)),
+        "env": Value::from_iter(variables(setup, cluster)),
         "spiffe_id": setup.settings.spiffe_id(&cluster.layout.user_path()),
         "bundle": cluster.layout.bundle(),
         "nodes": nodes.collect::<Vec<_>>(),
         "agent": agent,
+        "issuer": setup.settings.swarms.then(|| issuer::url(cluster)),
+        "issuer_ca": setup.settings.swarms.then(|| issuer::file(setup, "ca.pem")),
     })
 }
 

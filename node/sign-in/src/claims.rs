@@ -179,7 +179,7 @@ fn check_exact(claims: &Claims, expected: &BTreeMap<String, String>) -> Result<(
     Ok(())
 }
 
-fn is_spiffe_id(text: &str) -> bool {
+pub(crate) fn is_spiffe_id(text: &str) -> bool {
     let scheme = text.get(.."spiffe://".len());
     scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("spiffe://"))
 }
@@ -188,7 +188,11 @@ fn is_name(text: &str, bytes_max: usize) -> bool {
     (1..=bytes_max).contains(&text.len()) && printable(text) == text
 }
 
-fn name<'a>(claims: &'a Claims, claim: &str, bytes_max: usize) -> Result<&'a str, String> {
+pub(crate) fn name<'a>(
+    claims: &'a Claims,
+    claim: &str,
+    bytes_max: usize,
+) -> Result<&'a str, String> {
     Some(text(claims, claim)?)
         .filter(|name| is_name(name, bytes_max))
         .ok_or_else(|| {
@@ -198,13 +202,13 @@ fn name<'a>(claims: &'a Claims, claim: &str, bytes_max: usize) -> Result<&'a str
         })
 }
 
-fn text<'a>(claims: &'a Claims, claim: &str) -> Result<&'a str, String> {
+pub(crate) fn text<'a>(claims: &'a Claims, claim: &str) -> Result<&'a str, String> {
     let text = claims.get(claim).and_then(Value::as_str);
     text.ok_or_else(|| format!("the `{claim}` claim is missing or not a string"))
 }
 
 /// A string or a list of strings; empty if the claim is missing.
-fn texts<'a>(claims: &'a Claims, claim: &str) -> Result<Vec<&'a str>, String> {
+pub(crate) fn texts<'a>(claims: &'a Claims, claim: &str) -> Result<Vec<&'a str>, String> {
     let texts = match claims.get(claim) {
         None | Some(Value::Null) => Some(Vec::new()),
         Some(Value::Array(items)) => items.iter().map(Value::as_str).collect(),
@@ -214,7 +218,7 @@ fn texts<'a>(claims: &'a Claims, claim: &str) -> Result<Vec<&'a str>, String> {
 }
 
 /// RFC 7519 §2 allows fractions of a second.
-fn time(claims: &Claims, claim: &str) -> Result<i64, String> {
+pub(crate) fn time(claims: &Claims, claim: &str) -> Result<i64, String> {
     let seconds = claims.get(claim).and_then(Value::as_f64);
     let seconds = seconds.map(|seconds| seconds as i64);
     seconds.ok_or_else(|| format!("the `{claim}` claim is missing or not a number"))

@@ -116,7 +116,11 @@ pub fn parse_url(text: &str, allows_http: bool) -> Result<Url, String> {
     }
 }
 
-pub(crate) fn parse_issuer(issuer: &str) -> Result<Url, String> {
+/// Parses the URL of an issuer.
+///
+/// # Errors
+/// What is wrong.
+pub fn parse_issuer(issuer: &str) -> Result<Url, String> {
     let url = parse_url(issuer, true).map_err(|why| format!("the issuer {why}"))?;
     if url.query().is_some() || url.fragment().is_some() {
         return Err("the issuer must not have a query or a fragment".into());

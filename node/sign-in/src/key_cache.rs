@@ -49,15 +49,17 @@ impl KeyCache {
         }
     }
 
-    /// The keys that may have signed `token`; none if the provider has no such key.
+    /// The keys that may have signed `token`; none if the provider has no such key. Keys that are
+    /// older than `refresh_after` are fetched first.
     ///
     /// # Errors
     /// No such key is known, and the last fetch failed.
     pub(crate) async fn keys_for(
         self: &Arc<Self>,
         token: &Token<'_>,
+        refresh_after: Duration,
     ) -> Result<Vec<PublicKey>, String> {
-        let keys = self.cached(token, REFRESH_AFTER);
+        let keys = self.cached(token, refresh_after);
         if !keys.is_empty() {
             return Ok(keys);
         }
@@ -86,6 +88,13 @@ impl KeyCache {
         });
         // The task fails only while the runtime shuts down.
         let _ = fetch.await;
+    }
+
+    /// Whether the keys are missing or old, or the last fetch failed.
+    pub(crate) fn is_due(&self) -> bool {
+        let state = self.state();
+        let is_old = |(_, at): &(KeySet, Duration)| self.age(*at) >= REFRESH_AFTER;
+        state.failure.is_some() || state.keys.as_ref().is_none_or(is_old)
     }
 
     /// Why the last fetch failed, if it did.

@@ -1,16 +1,18 @@
-//! Verifies the OpenID Connect tokens with which people and CI jobs sign in.
+//! Verifies the OpenID Connect tokens with which people and CI jobs sign in, and the access tokens of
+//! users for whom the agents of swarms act.
 //!
 //! | module | what it does |
 //! | --- | --- |
 //! | `settings` | `[sign_in]` in the server's configuration |
 //! | `verifier` | [`Verifier`]: finds the provider and its key, and verifies a token |
+//! | `users` | [`UserTokens`]: verifies a user's access token |
 //! | `token` | the signature of a token |
 //! | `claims` | the rules for claims, as a pure function |
 //! | `key_set` | parses a provider's keys (JWKS) |
 //! | `key_cache` | keeps the keys, and limits how often they are fetched |
 //! | [`discovery`] | a provider's discovery document; `chancery login` uses it too |
 //!
-//! The verifier does not remember tokens. The replicated state makes sure that each works once.
+//! The verifier does not remember tokens. The replicated state makes sure that each sign-in token works once.
 
 mod claims;
 pub mod discovery;
@@ -20,10 +22,12 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod token;
+mod users;
 mod verifier;
 
 pub use claims::{GROUPS_MAX, SUBJECT_BYTES_MAX};
 pub use settings::{Kind, Provider, Settings};
+pub use users::{UserToken, UserTokens, Wanted};
 pub use verifier::{Verified, Verifier, VerifyError};
 
 /// Parses `bytes` as a token, as its claims, as a key set and as a discovery document, for the fuzz
@@ -39,6 +43,12 @@ pub fn read_as_every_input(bytes: &[u8]) {
     let Ok(claims) = serde_json::from_slice(bytes) else {
         return;
     };
+    let wanted = Wanted {
+        issuer: ISSUER,
+        audience: "chancery",
+        minter: "local",
+    };
+    let _ = users::check(&wanted, &claims, 1_800_000_000);
     let people = Kind::People {
         username_claim: "email".into(),
         groups_claim: "groups".into(),

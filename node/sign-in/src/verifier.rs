@@ -9,7 +9,7 @@ use chancery_base::printable;
 use chancery_identity::jws::TokenError;
 use tokio::task::JoinSet;
 
-use crate::key_cache::KeyCache;
+use crate::key_cache::{KeyCache, REFRESH_AFTER};
 use crate::settings::Settings;
 use crate::token::Token;
 use crate::{claims, discovery};
@@ -118,7 +118,7 @@ impl Verifier {
         if !provider.is_for_jobs() && !typ.is_empty() && !typ.eq_ignore_ascii_case("JWT") {
             return Err(TokenError::Type("that of an ID token").into());
         }
-        let keys = cache.keys_for(&token).await;
+        let keys = cache.keys_for(&token, REFRESH_AFTER).await;
         let claims = token.verify(&keys.map_err(VerifyError::Unavailable)?)?;
         let accepted =
             claims::check(provider, &claims, key_sha256, now_unix).map_err(VerifyError::Refused)?;

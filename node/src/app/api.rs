@@ -39,6 +39,7 @@ use crate::service::{self, gate::LocalGate};
 /// Services of the agent port and the admin socket, with the authorization in front of both.
 pub(super) struct Api {
     services: GateService<Services>,
+    context: service::Context,
 }
 
 impl Api {
@@ -86,10 +87,19 @@ impl Api {
                 context.clone(),
                 verifier.clone(),
             )))
-            .with(RolesServer::new(RolesService::new(context, verifier)));
+            .with(RolesServer::new(RolesService::new(
+                context.clone(),
+                verifier,
+            )));
         Self {
+            context,
             services: GateLayer::new(gate, parts.process.audit.clone()).layer(services),
         }
+    }
+
+    /// What issues the access tokens of the token endpoint.
+    pub(super) fn minter(&self) -> service::MinterService {
+        service::MinterService::new(self.context.clone())
     }
 
     pub(super) fn serve_admins(&self, port: AdminPort) -> JoinHandle<()> {

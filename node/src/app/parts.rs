@@ -11,7 +11,7 @@ use chancery_plugin::Plugins;
 use chancery_web::bundle::BundleSource;
 use chancery_web::federation::{Federation, MemberLink};
 use chancery_web::key_set::KeySet;
-use chancery_web::swarms::SwarmIssuers;
+use chancery_web::swarms::{Offers, SwarmIssuers};
 
 use super::Process;
 use super::ca_keys::KeyBackend;
@@ -71,8 +71,12 @@ impl Parts {
             tls: node.peer_tls.clone(),
         };
         let jwt_issuer = config.issuance.jwt_issuer.as_deref();
-        let issuers =
-            SwarmIssuers::new(cluster.state.clone(), jwt_issuer, config.web.introspection);
+        let offers = Offers {
+            introspection: config.web.introspection.clone(),
+            access_tokens: config.issuance.enable_access_tokens,
+            token_endpoint: config.web.token_endpoint.is_some(),
+        };
+        let issuers = SwarmIssuers::new(cluster.state.clone(), jwt_issuer, offers);
         // An UpstreamAuthority plugin may lead to other servers of the trust domain too.
         let is_downstream = matches!(
             config.upstream,
@@ -99,6 +103,7 @@ impl Parts {
                 members.clone(),
                 issuers,
                 is_downstream,
+                config.issuance.user_issuer_ca_file.clone(),
             ),
             oidc_keys: KeySet::new(
                 cluster.state.clone(),

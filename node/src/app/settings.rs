@@ -77,6 +77,7 @@ fn issued_kinds(config: &Config) -> Vec<AuthorityKind> {
         (AuthorityKind::Jwt, !issuance.disable_jwt_svids),
         (AuthorityKind::Wit, issuance.enable_wit_svids),
         (AuthorityKind::Wag, issuance.enable_wags),
+        (AuthorityKind::Access, issuance.enable_access_tokens),
     ];
     let enabled = kinds.into_iter().filter(|(_, is_enabled)| *is_enabled);
     enabled.map(|(kind, _)| kind).collect()

@@ -1,10 +1,11 @@
-//! The public HTTPS endpoints: the trust bundle and OIDC discovery. And the client of other trust
+//! The public HTTPS endpoints: the trust bundle, OIDC discovery and the token endpoint. And the client of other trust
 //! domains' bundle endpoints.
 
 use std::sync::Arc;
 
 use anyhow::Context as _;
 use chancery_base::errors::chain;
+use chancery_oauth::TokenEndpoint;
 use chancery_transport::ListenError;
 use chancery_web::acme::{AcmeStore, Keeper, Members};
 use chancery_web::bundle::{BundleSite, BundleSource};
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::parts::Parts;
 use super::ports::bind_error;
 use crate::config::{Config, OidcListener, ServingCertificate};
+use crate::service::MinterService;
 
 /// Folder below the data directory with certificates from an ACME server.
 const FOLDER: &str = "acme";
@@ -67,6 +69,7 @@ pub(super) fn acme_store(config: &Config) -> anyhow::Result<AcmeStore> {
 pub(super) fn serve_web(
     parts: &Parts,
     ports: WebPorts,
+    minter: MinterService,
     stop: &CancellationToken,
     tasks: &mut JoinSet<()>,
 ) -> anyhow::Result<()> {
@@ -122,7 +125,12 @@ pub(super) fn serve_web(
         };
         let site = OidcSite::new(oidc.discovery.clone(), parts.oidc_keys.clone())
             .with_swarms(parts.swarms.issuers.clone());
-        spawn("oidc", port, certificate, Arc::new(site)).context("[oidc]")?;
+        let (state, issuers) = (cluster.state.clone(), parts.swarms.issuers.clone());
+        let site: Arc<dyn Site> = match config.web.token_endpoint {
+            Some(limits) => Arc::new(TokenEndpoint::new(site, state, issuers, limits, minter)),
+            None => Arc::new(site),
+        };
+        spawn("oidc", port, certificate, site).context("[oidc]")?;
     }
     Ok(())
 }

@@ -21,8 +21,7 @@ impl CallDeadline {
         Self(Instant::now() + grpc_timeout(headers).unwrap_or(DEFAULT).min(MAX))
     }
 
-    /// A deadline after `left`, for tests.
-    #[cfg(test)]
+    /// A deadline after `left`, for a request that is not a gRPC call.
     pub(crate) fn in_time(left: Duration) -> Self {
         Self(Instant::now() + left)
     }

@@ -4,7 +4,7 @@
 use chancery_api::METHODS;
 
 /// Path prefixes of the implemented services.
-const SERVICES: [&str; 23] = [
+const SERVICES: [&str; 24] = [
     "/chancery.access.v1.",
     "/chancery.audit.v1.Audit/",
     "/chancery.backup.v1.",
@@ -21,6 +21,7 @@ const SERVICES: [&str; 23] = [
     "/chancery.region.v1.",
     "/chancery.set.v1.",
     "/chancery.signing.v1.",
+    "/chancery.swarm.v1.AccessTokenAuthority/",
     "/chancery.swarm.v1.Minter/",
     "/chancery.swarm.v1.Revocations/",
     "/chancery.swarm.v1.Swarms/",

@@ -221,6 +221,10 @@ pub struct Issuance {
     pub wit_issuer: Option<String>,
     /// Whether WAGs are issued. Then `jwt_issuer` is an HTTPS URL.
     pub enable_wags: bool,
+    /// The same for access tokens.
+    pub enable_access_tokens: bool,
+    /// CA certificates of the swarms' identity providers; the system's if `None`.
+    pub user_issuer_ca_file: Option<PathBuf>,
     /// Subject of a new authority.
     pub ca_subject: CaSubject,
 }

@@ -89,6 +89,14 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
         problem,
         prevents: Prevents::Nothing,
     }));
+    if let Err(why) =
+        chancery_sign_in::discovery::http_client(config.issuance.user_issuer_ca_file.as_deref())
+    {
+        findings.push(Finding {
+            problem: Problem::new("issuance.user_issuer_ca_file", why),
+            prevents: Prevents::Start,
+        });
+    }
     findings.extend(
         config
             .sign_in

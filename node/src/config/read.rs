@@ -143,6 +143,9 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
         let issuer = issuance.jwt_issuer.as_deref();
         web::check(raw.federation, raw.oidc, trust_domain.as_ref(), issuer, &others, &mut file.problems)
     });
+    if web.as_ref().is_some_and(|web| web.token_endpoint.is_some()) && !(issuance.enable_wags && issuance.enable_access_tokens) {
+        file.report("oidc.token_endpoint", "exchanges WAGs for access tokens; set issuance.enable_wags and issuance.enable_access_tokens");
+    }
     Some(Config {
         trust_domain: trust_domain?,
         data_dir: data_dir?,
@@ -289,6 +292,10 @@ fn issuance(
         "`iss` claim of WIT-SVIDs. Those of a swarm have the swarm's issuer.");
     let enable_wags = file.or("issuance.enable_wags", boolean(), "false",
         "Issues Workload Authorization Grants for [swarms](swarms.md), with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Experimental: the draft may change. Must be the same on every node.");
+    let enable_access_tokens = file.or("issuance.enable_access_tokens", boolean(), "false",
+        "Issues [OAuth access tokens](access-tokens.md) for swarms, with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Must be the same on every node.");
+    let user_issuer_ca_file = file.optional("issuance.user_issuer_ca_file", path(), "the system's CAs",
+        "PEM file with the CA certificates of the [identity providers of swarms](access-tokens.md#the-identity-provider). Restart the server after a change.");
     let ca_subject = ca_subject(file);
     let mode = mode.map(|mode| match &*mode {
         "intermediate" => IssuanceMode::Intermediate,
@@ -321,9 +328,11 @@ fn issuance(
                 format_duration(ca_ttl)
             ));
         }
-        if enable_wags && jwt_issuer.as_deref().is_none_or(|url: &str| Discovery::new(url, None).is_err()) {
-            file.report("issuance.enable_wags",
-                "needs issuance.jwt_issuer; set that to the HTTPS URL at which authorization servers find the keys, like \"https://oidc.example.org\"");
+        for (key, is_enabled) in [("issuance.enable_wags", enable_wags), ("issuance.enable_access_tokens", enable_access_tokens)] {
+            if is_enabled && jwt_issuer.as_deref().is_none_or(|url: &str| Discovery::new(url, None).is_err()) {
+                file.report(key,
+                    "needs issuance.jwt_issuer; set that to the HTTPS URL at which verifiers find the keys, like \"https://oidc.example.org\"");
+            }
         }
         let in_token = keys.is_some_and(Keys::can_share);
         if authority_scope == Some(AuthorityScope::Shared) && keys.is_some() && !in_token {
@@ -349,6 +358,8 @@ fn issuance(
             wit_key_type: wit_key_type.unwrap_or(ca_key_type),
             wit_issuer,
             enable_wags,
+            enable_access_tokens,
+            user_issuer_ca_file,
             ca_subject,
         }
     }

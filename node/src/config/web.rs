@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_oauth::Limits;
 use chancery_web::acme::AcmeSettings;
 use chancery_web::federation::relationship::endpoint;
 use chancery_web::federation::{Profile, Relationship, Settings, check_web_roots};
@@ -18,6 +19,8 @@ use super::raw::RawDuration;
 
 const BUNDLE: &str = "federation.bundle_endpoint";
 const OIDC: &str = "oidc";
+const TOKEN_RATE_PER_SOURCE: u32 = 1_000;
+const TOKEN_RATE_PER_AGENT: u32 = 20;
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 const FILE_SYNC_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -72,8 +75,10 @@ pub struct Web {
     pub jwks_uri: Option<String>,
     /// Whether the key set has only this cluster's keys.
     pub own_keys_only: bool,
-    /// Whether the OIDC endpoint answers token introspection.
-    pub introspection: bool,
+    /// Who may call token introspection, if it is served; anybody if the list is empty.
+    pub introspection: Option<Vec<SpiffeId>>,
+    /// The rate limits of the token endpoint, if it is served.
+    pub token_endpoint: Option<Limits>,
     /// Other trust domains.
     pub federation: Settings,
 }
@@ -122,6 +127,10 @@ pub(super) struct RawOidc {
     jwks_uri: Option<String>,
     own_keys_only: Option<bool>,
     introspection: Option<bool>,
+    introspection_callers: Option<Vec<String>>,
+    token_endpoint: Option<bool>,
+    token_rate_per_source: Option<u32>,
+    token_rate_per_agent: Option<u32>,
     #[serde(default)]
     acme: RawAcme,
     #[serde(default)]
@@ -195,9 +204,46 @@ pub(super) fn check(
         bundle: bundle_endpoint(federation.bundle_endpoint, problems),
         jwks_uri: oidc.jwks_uri.clone(),
         own_keys_only: oidc.own_keys_only.unwrap_or(false),
-        introspection: oidc.introspection.unwrap_or(false),
+        introspection: introspection(&oidc, own, problems),
+        token_endpoint: token_endpoint(&oidc, problems),
         oidc: discovery(oidc, jwt_issuer, problems),
     }
+}
+
+fn introspection(
+    raw: &RawOidc,
+    own: Option<&TrustDomain>,
+    problems: &mut Vec<Problem>,
+) -> Option<Vec<SpiffeId>> {
+    let mut report = |why: String| problems.push(Problem::new("oidc.introspection_callers", why));
+    if raw
+        .introspection_callers
+        .as_ref()
+        .is_some_and(Vec::is_empty)
+    {
+        report("is empty; name at least one SPIFFE ID, or remove the key to allow anybody".into());
+    }
+    let mut callers = Vec::new();
+    for text in raw.introspection_callers.iter().flatten() {
+        match SpiffeId::parse(text) {
+            Ok(id) if own.is_none_or(|own| id.is_member_of(own)) => callers.push(id),
+            Ok(_) => report(format!("{text:?} is not in this trust domain")),
+            Err(error) => report(format!("{text:?}: {error}")),
+        }
+    }
+    (raw.introspection == Some(true)).then_some(callers)
+}
+
+fn token_endpoint(raw: &RawOidc, problems: &mut Vec<Problem>) -> Option<Limits> {
+    raw.token_endpoint.filter(|is_enabled| *is_enabled)?;
+    if raw.address.is_none() && raw.listen_socket_path.is_none() {
+        let why = "needs a listener; set oidc.address or oidc.listen_socket_path";
+        problems.push(Problem::new("oidc.token_endpoint", why));
+    }
+    Some(Limits {
+        per_source: raw.token_rate_per_source.unwrap_or(TOKEN_RATE_PER_SOURCE),
+        per_agent: raw.token_rate_per_agent.unwrap_or(TOKEN_RATE_PER_AGENT),
+    })
 }
 
 fn federates_with(

@@ -38,7 +38,9 @@ impl Ledger for LedgerService {
         let request = request.into_inner();
         let kind = AuthorityKind::from_name(&request.kind).ok_or_else(|| {
             let kind = &request.kind;
-            Status::invalid_argument(format!("kind {kind:?} is not x509, jwt, wit or wag"))
+            Status::invalid_argument(format!(
+                "kind {kind:?} is not x509, jwt, wit, wag or access"
+            ))
         })?;
         let names = usize::try_from(request.names).unwrap_or(usize::MAX);
         if names > NAMES_MAX {

@@ -59,6 +59,7 @@ use chancery_api::chancery::ledger::v1::ledger_server::LedgerServer;
 use chancery_api::chancery::migrate::v1::migration_server::MigrationServer;
 use chancery_api::chancery::nested::v1::nested_server::NestedServer;
 use chancery_api::chancery::signing::v1::signing_server::SigningServer;
+use chancery_api::chancery::swarm::v1::access_token_authority_server::AccessTokenAuthorityServer;
 use chancery_api::chancery::swarm::v1::minter_server::MinterServer;
 use chancery_api::chancery::swarm::v1::revocations_server::RevocationsServer;
 use chancery_api::chancery::swarm::v1::swarms_server::SwarmsServer;
@@ -97,6 +98,7 @@ use self::bundle::own::OwnBundleCache;
 use self::nested::ChildClusters;
 pub use self::nested::estate::bundles as estate_bundles;
 use self::rebalance::Rebalance;
+pub use self::swarm::MinterService;
 use self::watch::Watches;
 use crate::authz::{CallDeadline, Permit};
 use crate::pacing::{Lane, Pacing, Slots};
@@ -283,6 +285,9 @@ fn of_context(context: &Context) -> Services {
             context.clone(),
         )))
         .with(WagAuthorityServer::new(
+            local_authority::LocalAuthorityService::new(context.clone()),
+        ))
+        .with(AccessTokenAuthorityServer::new(
             local_authority::LocalAuthorityService::new(context.clone()),
         ))
         .with(AuditServer::new(audit::AuditService(context.clone())))

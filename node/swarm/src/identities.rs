@@ -30,6 +30,8 @@ pub struct MintCall {
     pub instance: u64,
     /// SPIFFE ID of the caller.
     pub minter: String,
+    /// The user for whom they act; empty without one.
+    pub user: String,
     /// Unix seconds.
     pub minted_at: i64,
     /// Unix seconds.
@@ -114,6 +116,7 @@ impl Identities {
                 minted_at: call.minted_at,
                 ends_at: call.end,
                 revoked: false,
+                user: call.user.clone(),
             });
         let left_out = known.left_out.get(&swarm.instance);
         let is_incomplete = has_restarted || left_out.is_some_and(|until| *until >= now);

@@ -7,6 +7,7 @@
 //! | `peers` | the same lists of the other members |
 //! | `proofs` | checks the WIT-SVID and proof token of a calling agent |
 //! | `single_use` | the leader's check that a proof token is used once in the whole cluster |
+//! | `users` | keeps the keys of the users' identity providers current |
 //! | `conditions` | reports entries below a prefix, and used-up limits of revocations |
 
 mod conditions;
@@ -15,11 +16,14 @@ mod peers;
 mod proofs;
 mod quotas;
 mod single_use;
+mod users;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use chancery_cluster::state_handle::StateHandle;
 use chancery_raft_store::ChangeKind;
+use chancery_sign_in::UserTokens;
 use chancery_web::federation::MemberLink;
 use chancery_web::swarms::SwarmIssuers;
 use tokio::sync::broadcast::error::RecvError;
@@ -36,7 +40,7 @@ use self::single_use::SingleUse;
 #[derive(Clone)]
 pub struct Swarms {
     state: StateHandle,
-    /// The issuers of WIT-SVIDs and WAGs.
+    /// The issuers of WIT-SVIDs, WAGs and access tokens.
     pub issuers: SwarmIssuers,
     /// This node's shares of the templates' limits.
     pub quotas: Quotas,
@@ -46,6 +50,8 @@ pub struct Swarms {
     pub peers: Peers,
     /// Checks the credentials of calling agents.
     pub proofs: Arc<Proofs>,
+    /// Checks the tokens of users.
+    pub user_tokens: Arc<UserTokens>,
     /// Changes when there may be a new revocation or withdrawal.
     pub revoked: watch::Sender<()>,
     /// When this node began to record identities.
@@ -61,13 +67,16 @@ impl Swarms {
         members: MemberLink,
         issuers: SwarmIssuers,
         is_downstream: bool,
+        user_issuer_ca_file: Option<PathBuf>,
     ) -> Self {
+        let clock = Arc::clone(state.consensus().clock());
         let quotas = Quotas::new(state.clone());
         let identities = Identities::new(state.clone(), quotas.holder());
         let single_use = SingleUse::new(state.clone(), members.clone());
         Self {
             proofs: Arc::new(Proofs::new(state.clone(), single_use)),
             peers: Peers::new(state.clone(), members, identities.clone()),
+            user_tokens: Arc::new(UserTokens::new(user_issuer_ca_file, clock)),
             state,
             issuers,
             quotas,
@@ -85,6 +94,7 @@ impl Swarms {
             self.identities.run(),
             self.proofs.single_use.run(),
             conditions::run(&self.state),
+            users::run(&self.state, &self.user_tokens),
             self.follow_revocations()
         );
     }

@@ -12,7 +12,7 @@ use chancery_api::chancery::swarm::v1 as api;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::jws::{TokenError, Unverified};
-use chancery_identity::swarm::Membership;
+use chancery_identity::swarm::{Membership, User};
 use chancery_identity::wit_svid::{self, Confirmation};
 use chancery_identity::wpt;
 use chancery_raft_store::command::UseProof;
@@ -26,18 +26,18 @@ use super::single_use::{SingleUse, used_before};
 const SEEN_MAX: usize = 200_000;
 
 /// An agent that has proved its identity.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Member {
     /// Its SPIFFE ID.
     pub id: SpiffeId,
-    /// The key that its WIT-SVID is bound to.
-    pub confirmation: Confirmation,
     /// Its swarm, lineage and rights.
     pub membership: Membership,
-    /// Lifetime of its WIT-SVID in seconds.
+    /// The user for whom it acts.
+    pub user: Option<User>,
+    /// Longest lifetime in seconds of the credentials that it gets.
     pub ttl: i64,
-    /// Its proof is bound to the request.
-    pub is_bound: bool,
+    /// It sent a proof token that is not bound to the request.
+    pub has_unbound_proof: bool,
 }
 
 /// The request that a proof came with.
@@ -72,7 +72,7 @@ impl Proofs {
         }
     }
 
-    /// Checks both tokens. Whether the agent is revoked is not checked.
+    /// Checks both tokens, and also returns the agent's key. Whether the agent is revoked is not checked.
     ///
     /// # Errors
     /// UNAUTHENTICATED; UNAVAILABLE if the leader must confirm the proof and cannot.
@@ -81,7 +81,7 @@ impl Proofs {
         trust_domain: &TrustDomain,
         proof: &api::Proof,
         request: &ProvedRequest<'_>,
-    ) -> Result<Member, Status> {
+    ) -> Result<(Member, Confirmation), Status> {
         let state = &self.state;
         let invalid = |why: &dyn std::fmt::Display| {
             Status::unauthenticated(format!("invalid WIT-SVID: {why}"))
@@ -90,7 +90,8 @@ impl Proofs {
         let wit = Unverified::parse(&proof.wit).map_err(|e| invalid(&e))?;
         let key = own_key(&state.local(), AuthorityKind::Wit, wit.kid());
         let (key, is_tainted) = key.ok_or_else(|| invalid(&TokenError::UnknownKey))?;
-        let claims = wit_svid::validate(&wit, &key, trust_domain, now).map_err(|e| invalid(&e))?;
+        let (claims, user) =
+            wit_svid::validate_with_user(&wit, &key, trust_domain, now).map_err(|e| invalid(&e))?;
         // A stolen key must not get its forgeries signed again by the next authority.
         if is_tainted {
             return Err(invalid(&"its authority is tainted; mint a new identity"));
@@ -128,13 +129,14 @@ impl Proofs {
                 .check(UseProof { digest, expires_at })
                 .await?;
         }
-        Ok(Member {
+        let member = Member {
             id: claims.subject,
-            confirmation,
+            user,
             membership,
             ttl: claims.expires_at.saturating_sub(claims.issued_at),
-            is_bound,
-        })
+            has_unbound_proof: !is_bound,
+        };
+        Ok((member, confirmation))
     }
 
     fn is_new(&self, digest: [u8; 16], expires_at: i64, now: i64) -> bool {

@@ -105,7 +105,7 @@ pub fn signing_refused(class: &'static str) {
     counter!(names::SIGNING_REFUSED, "class" => class).increment(1);
 }
 
-/// Counts identities of a swarm; `how` is `minted` or `renewed`.
+/// Counts identities of a swarm; `how` is `minted`, `renewed` or `exchanged`.
 pub fn swarm_identities(swarm: &str, how: &'static str, count: u64) {
     counter!(names::SWARM_IDENTITIES, "swarm" => swarm.to_owned(), "how" => how).increment(count);
 }
@@ -113,6 +113,11 @@ pub fn swarm_identities(swarm: &str, how: &'static str, count: u64) {
 /// Counts a call that was refused at a limit of a swarm, `live` or `rate`.
 pub fn swarm_refused(swarm: &str, limit: &'static str) {
     counter!(names::SWARM_REFUSED, "swarm" => swarm.to_owned(), "limit" => limit).increment(1);
+}
+
+/// Counts a request to the token endpoint; `result` is `ok` or the OAuth error.
+pub fn token_request(result: &'static str) {
+    counter!(names::TOKEN_REQUESTS, "result" => result).increment(1);
 }
 
 /// Counts events of an audit log that were `written`, `lost` or `suppressed` by the rate limit.

@@ -77,6 +77,8 @@ pub const SIGNING_REFUSED: &str = "chancery_signing_refused_total";
 pub const SWARM_IDENTITIES: &str = "chancery_swarm_identities_total";
 /// Calls refused at a limit of a swarm.
 pub const SWARM_REFUSED: &str = "chancery_swarm_refused_total";
+/// Requests to the token endpoint.
+pub const TOKEN_REQUESTS: &str = "chancery_token_requests_total";
 /// Audit events.
 pub const AUDIT_EVENTS: &str = "chancery_audit_events_total";
 /// Disk space of an audit log.
@@ -400,12 +402,17 @@ pub const DECLARED: &[Metric] = &[
     counter(
         SWARM_IDENTITIES,
         &["swarm", "how"],
-        "Identities of a swarm that this node has minted or renewed",
+        "Identities of a swarm that this node has minted or renewed, and grants that it has exchanged",
     ),
     counter(
         SWARM_REFUSED,
         &["swarm", "limit"],
         "Calls refused because a swarm would exceed its limit (live or rate)",
+    ),
+    counter(
+        TOKEN_REQUESTS,
+        &["result"],
+        "Requests to the token endpoint (result ok, or the OAuth error)",
     ),
     counter(
         AUDIT_EVENTS,
@@ -422,7 +429,7 @@ pub const DECLARED: &[Metric] = &[
         AUTHORITY_SECONDS,
         Unit::Seconds,
         &["kind"],
-        "Time until the active authority of this node expires (kind x509, jwt, wit or wag); 0 if there is none",
+        "Time until the active authority of this node expires (kind x509, jwt, wit, wag or access); 0 if there is none",
     ),
     gauge(
         AUTHORITY_OVERDUE,

@@ -48,7 +48,7 @@ impl Meters {
 }
 
 impl Signatures {
-    /// Records a signature of `kind` (`x509`, `x509_ca`, `jwt`, `wit` or `wag`) by `backend`, or a failed one.
+    /// Records a signature of `kind` (`x509`, `x509_ca`, `jwt`, `wit`, `wag` or `access`) by `backend`, or a failed one.
     pub fn made(
         &self,
         kind: &'static str,

@@ -1,47 +1,103 @@
 //! Token introspection (RFC 7662) for the tokens of swarms, answered from this node's state.
 //!
-//! Callers are not authenticated. Tokens cannot be guessed, and an answer has only what the token
-//! itself says, and whether it is revoked.
+//! Callers are authenticated only if the configuration names some. Tokens cannot be guessed, and an
+//! answer has only what the token itself says, and whether it is revoked.
 
 use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::jws::Unverified;
 use chancery_identity::key::PublicKey;
-use chancery_identity::swarm::Lineage;
-use chancery_identity::{wag, wit_svid};
+use chancery_identity::swarm::{Lineage, is_within};
+use chancery_identity::{access_token, wag, wit_svid};
 use chancery_raft_store::model::AuthorityKind;
 use chancery_raft_store::quota::LEASE;
 use http::StatusCode;
+use http::header::WWW_AUTHENTICATE;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::site::{Answer, Form};
 use crate::swarms::own_key;
 
 /// Path of the endpoint, below the issuer of JWT-SVIDs.
 pub(crate) const PATH: &str = "/introspect";
 
-/// Answers the form of a request (§2.1).
-pub(crate) fn answer(state: &StateHandle, form: &[u8]) -> (StatusCode, Value) {
-    let error =
-        |status, code: &str, why: &str| (status, json!({"error": code, "error_description": why}));
-    let Some(token) = token_of(form) else {
-        let why = "the form must have exactly one field `token`";
-        return error(StatusCode::BAD_REQUEST, "invalid_request", why);
-    };
-    // A revocation returns after this time at the latest, so an older state may lack one.
-    if state.age().is_none_or(|age| age >= LEASE) || state.ensure_still_fresh().is_err() {
-        let why = "this node has no quorum, or its clock or state is wrong; try another node";
-        return error(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "temporarily_unavailable",
-            why,
-        );
+/// The endpoint.
+pub(crate) struct Introspection {
+    pub(crate) state: StateHandle,
+    pub(crate) url: String,
+    /// These IDs and those below them may call it; anybody if it is empty.
+    pub(crate) callers: Vec<SpiffeId>,
+}
+
+impl Introspection {
+    /// Answers a request (§2.1).
+    pub(crate) fn answer(&self, form: &Form<'_>) -> Answer {
+        let state = &self.state;
+        // A revocation returns after this time at the latest, so an older state may lack one.
+        if state.age().is_none_or(|age| age >= LEASE) || state.ensure_still_fresh().is_err() {
+            let why = "this node has no quorum, or its clock or state is wrong; try another node";
+            return Answer::error(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "temporarily_unavailable",
+                why,
+            );
+        }
+        if !self.callers.is_empty()
+            && form
+                .authorization
+                .and_then(|header| self.caller(header))
+                .is_none()
+        {
+            let why = format!(
+                "send `Authorization: Bearer` with a JWT-SVID for the audience {}; \
+                 its SPIFFE ID must be in oidc.introspection_callers",
+                self.url
+            );
+            return Answer {
+                header: Some((WWW_AUTHENTICATE, "Bearer error=\"invalid_token\"")),
+                ..Answer::error(StatusCode::UNAUTHORIZED, "invalid_token", &why)
+            };
+        }
+        let Some(token) = token_of(form.body) else {
+            let why = "the form must have exactly one field `token`";
+            return Answer::error(StatusCode::BAD_REQUEST, "invalid_request", why);
+        };
+        Answer::ok(active(state, &token).unwrap_or_else(|| json!({"active": false})))
     }
-    let inactive = || json!({"active": false});
-    (
-        StatusCode::OK,
-        active(state, &token).unwrap_or_else(inactive),
-    )
+
+    /// The allowed caller whose JWT-SVID of this cluster is in the header `Authorization`.
+    fn caller(&self, header: &str) -> Option<SpiffeId> {
+        let (scheme, token) = header.split_once(' ')?;
+        let token = Unverified::parse(token.trim())
+            .ok()
+            .filter(|_| scheme.eq_ignore_ascii_case("bearer"))?;
+        let (key, _) = own_key(&self.state.local(), AuthorityKind::Jwt, token.kid())?;
+        let now = self
+            .state
+            .consensus()
+            .clock()
+            .now_unix_ms()
+            .div_euclid(1000);
+        let claims = of_jwt(&token, &key, now)?;
+        let audiences = claims["aud"]
+            .as_array()
+            .map_or(std::slice::from_ref(&claims["aud"]), Vec::as_slice);
+        let id = SpiffeId::parse(claims["sub"].as_str()?).ok()?;
+        let reached = self.state.earlier_clock();
+        let is_allowed = audiences.iter().any(|audience| *audience == self.url)
+            && self
+                .callers
+                .iter()
+                .any(|caller| is_within(id.as_str(), caller.as_str()))
+            && self
+                .state
+                .local()
+                .swarms()
+                .revocation_of(id.path(), reached)
+                .is_none();
+        is_allowed.then_some(id)
+    }
 }
 
 /// The field `token` of a form, without the line ending of a file that it was read from.
@@ -57,6 +113,7 @@ fn active(state: &StateHandle, token: &str) -> Option<Value> {
     let kind = match token.typ() {
         wit_svid::TYPE => AuthorityKind::Wit,
         wag::TYPE => AuthorityKind::Wag,
+        access_token::TYPE => AuthorityKind::Access,
         _ => AuthorityKind::Jwt,
     };
     let (key, trust_domain) = {
@@ -69,10 +126,13 @@ fn active(state: &StateHandle, token: &str) -> Option<Value> {
     let mut answer = match kind {
         AuthorityKind::Wit => of_wit(&token, &key, &trust_domain, now)?,
         AuthorityKind::Wag => json!(wag::validate(&token, &key, now).ok()?),
+        AuthorityKind::Access => json!(access_token::validate(&token, &key, now).ok()?),
         _ => of_jwt(&token, &key, now)?,
     };
 
-    let id = SpiffeId::parse(answer["sub"].as_str()?).ok()?;
+    // The subject of an access token may be a user.
+    let agent = answer.get("client_id").unwrap_or(&answer["sub"]);
+    let id = SpiffeId::parse(agent.as_str()?).ok()?;
     let reached = state.earlier_clock();
     let directory = state.local();
     let swarm = directory.swarms().of_path(id.path())?;

@@ -3,6 +3,7 @@
 //!
 //! Anybody may connect, and receives only public keys. A request starts no work: it is answered
 //! from a [`Document`] that exists already. Only introspection, if it is enabled, verifies a signature.
+//! The token endpoint is in the crate `chancery-oauth`.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -28,7 +29,7 @@ pub mod site;
 pub mod swarms;
 
 pub use listener::{Port, PortError};
-pub use site::{Document, Found, Site};
+pub use site::{Answer, Document, Form, Found, Site};
 
 /// Parses `bytes` as a certificate with its key, as what a member passes on, and as the answer of a
 /// bundle endpoint, for the fuzz target.

@@ -214,7 +214,7 @@ async fn run(
             }
         };
         let slot = (connections.len() < limits.connections)
-            .then(|| sources.enter(from, limits.per_source))
+            .then(|| sources.enter(from.map(|from| source(from.ip())), limits.per_source))
             .flatten();
         let Some(slot) = slot else {
             tracing::debug!(
@@ -240,9 +240,9 @@ async fn run(
                         let _ = stream.shutdown().await;
                         return;
                     }
-                    serve_connection(stream, site, limits).await;
+                    serve_connection(stream, site, from, limits).await;
                 }
-                (Stream::Unix(stream), _) => serve_connection(stream, site, limits).await,
+                (Stream::Unix(stream), _) => serve_connection(stream, site, from, limits).await,
                 // A TCP port always has TLS.
                 (Stream::Tcp(_), None) => {}
             }
@@ -259,13 +259,15 @@ enum Stream {
 async fn accept(
     port: &Port,
     descriptors: &Descriptors,
-) -> io::Result<Option<(Stream, Option<IpAddr>)>> {
+) -> io::Result<Option<(Stream, Option<SocketAddr>)>> {
     Ok(match port {
         Port::Tcp(listener) => {
             let (stream, from) = listener.accept().await?;
+            // Without it an answer is only slower.
+            let _ = stream.set_nodelay(true);
             descriptors
                 .admit(&stream, Rank::Anybody)
-                .then_some((Stream::Tcp(stream), Some(source(from.ip()))))
+                .then_some((Stream::Tcp(stream), Some(from)))
         }
         Port::Unix(listener) => {
             let (stream, _) = listener.accept().await?;
@@ -280,6 +282,7 @@ async fn accept(
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     site: Arc<dyn Site>,
+    from: Option<SocketAddr>,
     limits: Limits,
 ) {
     let (requests, used_up) = (AtomicU32::new(0), Notify::new());
@@ -288,7 +291,7 @@ async fn serve_connection(
             used_up.notify_one();
         }
         let site = Arc::clone(&site);
-        async move { Ok::<_, Infallible>(respond(&*site, request, limits.head).await) }
+        async move { Ok::<_, Infallible>(respond(&*site, request, from, limits.head).await) }
     });
     let mut server = auto::Builder::new(TokioExecutor::new());
     server
@@ -375,6 +378,7 @@ mod tests {
 
     struct Hello;
 
+    #[tonic::async_trait]
     impl Site for Hello {
         fn find(&self, _: &str) -> Found {
             Found::Document(Document::new("\"hello\"".to_owned(), 0))
@@ -384,8 +388,8 @@ mod tests {
             path == "/form"
         }
 
-        fn submit(&self, form: &[u8]) -> Option<(http::StatusCode, serde_json::Value)> {
-            Some((http::StatusCode::OK, form.len().into()))
+        async fn submit(&self, form: &crate::Form<'_>) -> Option<crate::Answer> {
+            Some(crate::Answer::ok(form.body.len().into()))
         }
     }
 

@@ -1,18 +1,20 @@
 //! OIDC discovery (OpenID Connect Discovery 1.0 §4): the keys that verify JWT-SVIDs, for services
 //! that accept OIDC tokens but do not know SPIFFE.
 
+use http::Uri;
 use http::uri::Scheme;
-use http::{StatusCode, Uri};
 use serde::Serialize;
 
 use crate::bundle::BundleDocument;
 use crate::introspection;
 use crate::key_set::KeySet;
-use crate::site::{Document, Found, Site};
+use crate::site::{Answer, Document, Form, Found, Site};
 use crate::swarms::SwarmIssuers;
 
 /// Path of the discovery document, below the issuer.
 pub const CONFIGURATION_PATH: &str = "/.well-known/openid-configuration";
+/// Path of the metadata of an authorization server (RFC 8414 §3).
+pub const METADATA_PATH: &str = "/.well-known/oauth-authorization-server";
 /// Path of the key set, below the issuer.
 pub const KEYS_PATH: &str = "/keys";
 
@@ -134,7 +136,7 @@ impl OidcSite {
     }
 
     /// What a path may be below the issuer.
-    fn pages<'a>(&self, path: &'a str) -> [&'a str; 2] {
+    pub fn pages<'a>(&self, path: &'a str) -> [&'a str; 2] {
         [
             path.strip_prefix(&*self.discovery.path).unwrap_or(path),
             path,
@@ -142,19 +144,23 @@ impl OidcSite {
     }
 }
 
+#[tonic::async_trait]
 impl Site for OidcSite {
     fn takes_form(&self, path: &str) -> bool {
-        let state = self.swarms.as_ref().and_then(SwarmIssuers::introspection);
-        state.is_some() && self.pages(path).contains(&introspection::PATH)
+        let endpoint = self.swarms.as_ref().and_then(SwarmIssuers::introspection);
+        endpoint.is_some() && self.pages(path).contains(&introspection::PATH)
     }
 
-    fn submit(&self, form: &[u8]) -> Option<(StatusCode, serde_json::Value)> {
-        let state = self.swarms.as_ref()?.introspection()?;
-        Some(introspection::answer(state, form))
+    async fn submit(&self, form: &Form<'_>) -> Option<Answer> {
+        Some(self.swarms.as_ref()?.introspection()?.answer(form))
     }
 
     fn find(&self, path: &str) -> Found {
         let pages = self.pages(path);
+        // RFC 8414 §3.1 puts the well-known part before the issuer's path.
+        if let (Some(swarms), Some(issuer)) = (&self.swarms, path.strip_prefix(METADATA_PATH)) {
+            return swarms.find(&format!("{}{METADATA_PATH}", self.pages(issuer)[0]));
+        }
         let is = |page: &str| pages.contains(&page);
         if is(CONFIGURATION_PATH) {
             return Found::Document(self.configuration.clone());

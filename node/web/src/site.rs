@@ -1,14 +1,16 @@
 //! What an endpoint serves, and its HTTP answers.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use chancery_http2::pages::{discard, for_method};
 use http::header::{
-    ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH,
+    ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, ETAG,
+    IF_NONE_MATCH,
 };
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 
@@ -16,6 +18,7 @@ use hyper::body::Incoming;
 const FORM_BYTES_MAX: usize = 16 << 10;
 
 /// The documents of an endpoint, by path.
+#[tonic::async_trait]
 pub trait Site: Send + Sync + 'static {
     /// The document at `path`.
     fn find(&self, path: &str) -> Found;
@@ -26,8 +29,57 @@ pub trait Site: Send + Sync + 'static {
     }
 
     /// The answer to a posted form; `None` if the site takes none.
-    fn submit(&self, _form: &[u8]) -> Option<(StatusCode, serde_json::Value)> {
+    async fn submit(&self, _form: &Form<'_>) -> Option<Answer> {
         None
+    }
+}
+
+/// A posted form.
+pub struct Form<'a> {
+    /// Path of the request.
+    pub path: &'a str,
+    /// Its fields, URL-encoded.
+    pub body: &'a [u8],
+    /// The header `Authorization`.
+    pub authorization: Option<&'a str>,
+    /// The client; `None` on a Unix socket.
+    pub from: Option<SocketAddr>,
+}
+
+/// The answer to a form.
+pub struct Answer {
+    /// Its status.
+    pub status: StatusCode,
+    /// Its body.
+    pub json: serde_json::Value,
+    /// An additional header.
+    pub header: Option<(HeaderName, &'static str)>,
+}
+
+impl Answer {
+    /// A successful answer.
+    pub fn ok(json: serde_json::Value) -> Self {
+        Self {
+            status: StatusCode::OK,
+            json,
+            header: None,
+        }
+    }
+
+    /// An OAuth error. `why` is reduced to the characters that RFC 6749 §5.2 allows.
+    pub fn error(status: StatusCode, code: &str, why: &str) -> Self {
+        let allowed = |c: char| match c {
+            '"' => '\'',
+            ' '..='~' if c != '\\' => c,
+            _ => '?',
+        };
+        let why: String = why.chars().map(allowed).collect();
+        let json = serde_json::json!({"error": code, "error_description": why});
+        Self {
+            status,
+            json,
+            header: None,
+        }
     }
 }
 
@@ -40,6 +92,8 @@ pub enum Found {
     Missing,
     /// There is none yet, and why.
     Unavailable(&'static str),
+    /// The page refuses every request, and why.
+    Refused(&'static str),
 }
 
 /// A JSON document. Cheap to clone.
@@ -80,9 +134,10 @@ impl Document {
 pub(crate) async fn respond(
     site: &dyn Site,
     mut request: Request<Incoming>,
+    from: Option<SocketAddr>,
     limit: Duration,
 ) -> Response<Full<Bytes>> {
-    let response = route(site, &mut request, limit).await;
+    let response = route(site, &mut request, from, limit).await;
     let response = for_method(request.method(), response);
     discard(request.into_body()).await;
     response
@@ -91,6 +146,7 @@ pub(crate) async fn respond(
 async fn route(
     site: &dyn Site,
     request: &mut Request<Incoming>,
+    from: Option<SocketAddr>,
     limit: Duration,
 ) -> Response<Full<Bytes>> {
     if !site.takes_form(request.uri().path()) {
@@ -118,7 +174,19 @@ async fn route(
             );
         }
     };
-    let Some((status, json)) = site.submit(&form) else {
+    let authorization = request.headers().get(AUTHORIZATION);
+    let form = Form {
+        path: request.uri().path(),
+        body: &form,
+        authorization: authorization.and_then(|value| value.to_str().ok()),
+        from,
+    };
+    let Some(Answer {
+        status,
+        json,
+        header,
+    }) = site.submit(&form).await
+    else {
         return refuse(StatusCode::NOT_FOUND, "no such page");
     };
     let mut response = Response::new(Full::new(json.to_string().into()));
@@ -126,6 +194,7 @@ async fn route(
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.extend(header.map(|(name, value)| (name, HeaderValue::from_static(value))));
     response
 }
 
@@ -141,6 +210,7 @@ pub(crate) fn answer<B>(site: &dyn Site, request: &Request<B>) -> Response<Full<
         Found::Document(document) => document,
         Found::Missing => return refuse(StatusCode::NOT_FOUND, "no such page"),
         Found::Unavailable(why) => return refuse(StatusCode::SERVICE_UNAVAILABLE, why),
+        Found::Refused(why) => return refuse(StatusCode::BAD_REQUEST, why),
     };
     let is_known = knows(request.headers(), &document.tag);
     let body = if is_known {

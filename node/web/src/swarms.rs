@@ -1,4 +1,5 @@
-//! The issuer of each swarm: its URL, its discovery document and its keys.
+//! The issuers of each swarm: their URLs, discovery documents and keys. One issues WIT-SVIDs and WAGs,
+//! the other access tokens. They share no key, because many verifiers ignore a token's type.
 //!
 //! A swarm has an issuer of its own, so that an authorization server can trust one swarm and not
 //! another. The key sets have only this cluster's authorities, not those of other clusters of the
@@ -8,13 +9,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::bundle::{JwtAuthority, oidc_jwks};
+use chancery_identity::id::SpiffeId;
 use chancery_identity::key::PublicKey;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
 use serde_json::json;
 
-use crate::introspection;
-use crate::oidc::{CONFIGURATION_MAX_AGE, CONFIGURATION_PATH, Discovery, KEYS_MAX_AGE, KEYS_PATH};
+use crate::introspection::{self, Introspection};
+use crate::oidc::{
+    CONFIGURATION_MAX_AGE, CONFIGURATION_PATH, Discovery, KEYS_MAX_AGE, KEYS_PATH, METADATA_PATH,
+};
 use crate::site::{Document, Found};
 
 /// Path of the swarms' issuers, below the issuer of JWT-SVIDs.
@@ -24,13 +28,39 @@ const SWARMS_PATH: &str = "/swarms/";
 /// WIT-SVID must never pass as a bearer token.
 const WIT_KEYS_PATH: &str = "/wit-keys";
 
+/// Path of the issuers of access tokens, below the issuer of JWT-SVIDs.
+const OAUTH_PATH: &str = "/oauth/";
+
+/// Path of the token endpoint, below the issuer of a swarm's access tokens.
+pub const TOKEN_PATH: &str = "/token";
+
+/// Path of a page that refuses every request. Some clients require an authorization endpoint.
+const AUTHORIZE_PATH: &str = "/authorize";
+
+/// The only `grant_type` of the token endpoint (RFC 7523 §2.1).
+pub const GRANT_TYPE: &str = "urn:ietf:params:oauth:grant-type:jwt-bearer";
+
+/// What the issuers offer.
+#[derive(Clone, Debug, Default)]
+pub struct Offers {
+    /// Introspection, for these SPIFFE IDs and those below them; for anybody if the list is empty.
+    pub introspection: Option<Vec<SpiffeId>>,
+    /// Access tokens.
+    pub access_tokens: bool,
+    /// The token endpoint.
+    pub token_endpoint: bool,
+}
+
 /// The issuers of all swarms. Cheap to clone.
 #[derive(Clone)]
 pub struct SwarmIssuers {
     state: StateHandle,
     /// The issuer of JWT-SVIDs without a final slash, if it is an HTTPS URL.
     base: Option<Arc<str>>,
-    has_introspection: bool,
+    introspection: Option<Arc<Introspection>>,
+    has_access_tokens: bool,
+    has_token_endpoint: bool,
+    access_keys: CachedKeys,
     wag_keys: CachedKeys,
     wit_keys: CachedKeys,
 }
@@ -40,12 +70,23 @@ type CachedKeys = Arc<Mutex<Option<(Vec<Arc<Authority>>, Document)>>>;
 
 impl SwarmIssuers {
     /// Issuers below `jwt_issuer`. Swarms have none unless that is an HTTPS URL.
-    pub fn new(state: StateHandle, jwt_issuer: Option<&str>, has_introspection: bool) -> Self {
+    pub fn new(state: StateHandle, jwt_issuer: Option<&str>, offers: Offers) -> Self {
         let base = jwt_issuer.filter(|issuer| Discovery::new(issuer, None).is_ok());
+        let base = base.map(|issuer| issuer.trim_end_matches('/'));
+        let introspection = base
+            .zip(offers.introspection)
+            .map(|(base, callers)| Introspection {
+                state: state.clone(),
+                url: format!("{base}{}", introspection::PATH),
+                callers,
+            });
         Self {
             state,
-            base: base.map(|issuer| issuer.trim_end_matches('/').into()),
-            has_introspection,
+            base: base.map(Arc::from),
+            introspection: introspection.map(Arc::new),
+            has_access_tokens: offers.access_tokens,
+            has_token_endpoint: offers.token_endpoint,
+            access_keys: CachedKeys::default(),
             wag_keys: CachedKeys::default(),
             wit_keys: CachedKeys::default(),
         }
@@ -63,7 +104,7 @@ impl SwarmIssuers {
 
     /// The discovery document of a swarm.
     pub fn configuration(&self, swarm: &str) -> Option<String> {
-        let (base, issuer) = (self.base.as_ref()?, self.issuer(swarm)?);
+        let issuer = self.issuer(swarm)?;
         let mut document = json!({
             "jwks_uri": format!("{issuer}{KEYS_PATH}"),
             "wit_jwks_uri": format!("{issuer}{WIT_KEYS_PATH}"),
@@ -74,10 +115,50 @@ impl SwarmIssuers {
             "subject_types_supported": ["public"],
             "id_token_signing_alg_values_supported": ["RS256", "ES256", "ES384"],
         });
-        if self.has_introspection {
-            document["introspection_endpoint"] = format!("{base}{}", introspection::PATH).into();
+        if let Some(introspection) = &self.introspection {
+            document["introspection_endpoint"] = introspection.url.clone().into();
         }
         Some(format!("{document:#}"))
+    }
+
+    /// The `iss` claim of a swarm's access tokens, if this server issues them.
+    pub fn access_issuer(&self, swarm: &str) -> Option<String> {
+        let base = self.base.as_ref().filter(|_| self.has_access_tokens)?;
+        Some(format!("{base}{OAUTH_PATH}{swarm}"))
+    }
+
+    /// The metadata of that issuer (RFC 8414 §2).
+    pub fn access_metadata(&self, swarm: &str) -> Option<String> {
+        let issuer = self.access_issuer(swarm)?;
+        let mut document = json!({
+            "issuer": issuer,
+            "jwks_uri": format!("{issuer}{KEYS_PATH}"),
+            "authorization_endpoint": format!("{issuer}{AUTHORIZE_PATH}"),
+            "response_types_supported": ["none"],
+            "grant_types_supported": [],
+        });
+        if self.has_token_endpoint {
+            document["token_endpoint"] = format!("{issuer}{TOKEN_PATH}").into();
+            document["token_endpoint_auth_methods_supported"] = json!(["none"]);
+            document["grant_types_supported"] = json!([GRANT_TYPE]);
+            document["authorization_grant_profiles_supported"] =
+                json!(["urn:ietf:params:oauth:grant-profile:wag"]);
+        }
+        if let Some(introspection) = &self.introspection {
+            let method = if introspection.callers.is_empty() {
+                "none"
+            } else {
+                "Bearer"
+            };
+            document["introspection_endpoint"] = introspection.url.clone().into();
+            document["introspection_endpoint_auth_methods_supported"] = json!([method]);
+        }
+        Some(format!("{document:#}"))
+    }
+
+    /// The key set that verifies access tokens.
+    pub fn access_keys(&self) -> Document {
+        self.keys(AuthorityKind::Access, &self.access_keys)
     }
 
     /// The key set that verifies WAGs.
@@ -90,25 +171,35 @@ impl SwarmIssuers {
         self.keys(AuthorityKind::Wit, &self.wit_keys)
     }
 
-    /// The state that introspection answers from, if it is enabled.
-    pub(crate) fn introspection(&self) -> Option<&StateHandle> {
-        self.has_introspection.then_some(&self.state)
+    /// The introspection endpoint, if it is enabled.
+    pub(crate) fn introspection(&self) -> Option<&Introspection> {
+        self.introspection.as_deref()
     }
 
     /// The document at a path below the issuer of JWT-SVIDs.
     pub(crate) fn find(&self, path: &str) -> Found {
-        let below = path.strip_prefix(SWARMS_PATH).unwrap_or_default();
-        let (swarm, page) = below.split_at(below.find('/').unwrap_or(0));
-        if self.state.local().swarms().get(swarm).is_none() {
+        let Some((section, swarm, page)) = split(path) else {
+            return Found::Missing;
+        };
+        if self.state.local().swarms().get(swarm).is_none()
+            || (section == OAUTH_PATH && !self.has_access_tokens)
+        {
             return Found::Missing;
         }
-        let document = match page {
-            CONFIGURATION_PATH => {
-                let configuration = self.configuration(swarm);
-                configuration.map(|json| Document::new(json, CONFIGURATION_MAX_AGE))
+        let cached = |json| Document::new(json, CONFIGURATION_MAX_AGE);
+        let document = match (section, page) {
+            (SWARMS_PATH, CONFIGURATION_PATH) => self.configuration(swarm).map(cached),
+            (SWARMS_PATH, KEYS_PATH) => Some(self.wag_keys()),
+            (SWARMS_PATH, WIT_KEYS_PATH) => Some(self.wit_keys()),
+            (OAUTH_PATH, CONFIGURATION_PATH | METADATA_PATH) => {
+                self.access_metadata(swarm).map(cached)
             }
-            KEYS_PATH => Some(self.wag_keys()),
-            WIT_KEYS_PATH => Some(self.wit_keys()),
+            (OAUTH_PATH, KEYS_PATH) => Some(self.access_keys()),
+            (OAUTH_PATH, AUTHORIZE_PATH) => {
+                return Found::Refused(
+                    "nobody logs in here; agents exchange a WAG at the token endpoint",
+                );
+            }
             _ => None,
         };
         document.map_or(Found::Missing, Found::Document)
@@ -131,6 +222,26 @@ impl SwarmIssuers {
         *cached = Some((authorities, document.clone()));
         document
     }
+}
+
+/// The swarm whose token endpoint has this path below the issuer of JWT-SVIDs.
+pub fn of_token_endpoint(path: &str) -> Option<&str> {
+    let (section, swarm, page) = split(path)?;
+    ((section, page) == (OAUTH_PATH, TOKEN_PATH)).then_some(swarm)
+}
+
+/// Whether the `aud` claim of a WAG names this issuer of access tokens, or its token endpoint.
+pub fn names_issuer(audience: &str, issuer: &str) -> bool {
+    matches!(audience.strip_prefix(issuer), Some("" | TOKEN_PATH))
+}
+
+/// The section, the swarm and the page of a path below the issuer of JWT-SVIDs.
+fn split(path: &str) -> Option<(&'static str, &str, &str)> {
+    [SWARMS_PATH, OAUTH_PATH].into_iter().find_map(|section| {
+        let below = path.strip_prefix(section)?;
+        let (swarm, page) = below.split_at(below.find('/')?);
+        Some((section, swarm, page))
+    })
 }
 
 /// The key of an authority of this cluster that is not revoked, and whether it is tainted.

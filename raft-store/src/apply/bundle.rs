@@ -89,7 +89,9 @@ fn adopt(txn: &mut Txn<'_>, draft: &BundleAuthority) -> Result<(), StoreError> {
 pub(super) fn kind_of(draft: &BundleAuthority) -> Option<AuthorityKind> {
     let kind = match AuthorityKind::try_from(draft.kind) {
         Ok(kind @ (AuthorityKind::X509 | AuthorityKind::Jwt | AuthorityKind::Wit)) => kind,
-        Ok(AuthorityKind::Unspecified | AuthorityKind::Wag) | Err(_) => return None,
+        Ok(AuthorityKind::Unspecified | AuthorityKind::Wag | AuthorityKind::Access) | Err(_) => {
+            return None;
+        }
     };
     let named = !draft.id.is_empty() && draft.id.len() <= BundleAuthority::ID_BYTES_MAX;
     (named && !draft.der.is_empty()).then_some(kind)

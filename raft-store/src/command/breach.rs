@@ -67,6 +67,8 @@ pub enum Rule {
     Signatures = 19,
     /// The largest entry.
     Size = 20,
+    /// Only an administrator of the cluster adds an identity provider for users.
+    UserIssuer = 21,
 }
 
 impl Breach {
@@ -137,6 +139,9 @@ impl fmt::Display for Breach {
                 "a join token of a department needs a SPIFFE ID below its prefix; pass -spiffeID".to_owned()
             }
             Rule::Minter => format!("minter {value} is not below {limit}, the prefix of department {name}"),
+            Rule::UserIssuer => format!(
+                "no swarm of department {name} has the identity provider {value}; ask an administrator of the cluster to set it"
+            ),
             Rule::Size => format!("an entry of department {name} may have at most {limit} bytes; use fewer selectors or DNS names"),
             Rule::Swarms => format!("department {name} has reached its limit of {limit} swarms"),
             Rule::Suspended => format!(

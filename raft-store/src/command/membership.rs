@@ -27,7 +27,11 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 14: changes of the upstream's keys instead of its whole bundle; the limits of a root cluster
 ///   below an upstream CA without keys; CA certificates that downstream clusters have retired.
 /// * 15: sets.
-pub const FEATURE_LEVEL: u32 = 15;
+/// * 16: authorities for access tokens; swarms whose agents act for users.
+pub const FEATURE_LEVEL: u32 = 16;
+
+/// Feature level of access tokens, and of swarms whose agents act for users.
+pub const ACCESS_TOKENS_LEVEL: u32 = 16;
 
 /// Feature level of swarms, WIT-SVIDs and WAGs.
 pub const SWARMS_LEVEL: u32 = 10;

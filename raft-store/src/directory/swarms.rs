@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use chancery_identity::swarm::ancestors;
+use chancery_identity::swarm::{ancestors, revoked_with};
 
 use super::{text, value_of};
 use crate::command::UseProof;
@@ -48,7 +48,7 @@ impl Swarms {
 
     /// A revocation that applies to this path at the Unix second `now`.
     pub fn revocation_of(&self, path: &str, now: i64) -> Option<&Arc<Revocation>> {
-        let mut latest = ancestors(path).filter_map(|path| self.revoked.get(path)?.last());
+        let mut latest = revoked_with(path).filter_map(|path| self.revoked.get(&*path)?.last());
         let (_, sequence) = latest.find(|(until, _)| *until >= now)?;
         self.revocations.get(sequence)
     }

@@ -114,7 +114,7 @@ impl Unrecorded {
         match kind {
             AuthorityKind::Jwt => self.lifetimes.jwt_svid,
             // Until the authority expires.
-            AuthorityKind::Wit | AuthorityKind::Wag => i32::MAX.into(),
+            AuthorityKind::Wit | AuthorityKind::Wag | AuthorityKind::Access => i32::MAX.into(),
             AuthorityKind::X509 | AuthorityKind::Unspecified if self.has_downstream_entry => {
                 let ca = self.recorded_ca.unwrap_or(self.lifetimes.ca);
                 self.lifetimes.x509_svid.max(ca)

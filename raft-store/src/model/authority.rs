@@ -18,11 +18,13 @@ pub enum AuthorityKind {
     Wit = 3,
     /// Workload Authorization Grants. Its keys are not in the trust bundle. Since feature level 10.
     Wag = 4,
+    /// OAuth access tokens. Its keys are not in the trust bundle. Since feature level 16.
+    Access = 5,
 }
 
 impl AuthorityKind {
     /// Every kind.
-    pub const ALL: [Self; 4] = [Self::X509, Self::Jwt, Self::Wit, Self::Wag];
+    pub const ALL: [Self; 5] = [Self::X509, Self::Jwt, Self::Wit, Self::Wag, Self::Access];
 
     /// The kinds whose keys are in trust bundles next to the roots.
     pub const BUNDLE_KEYS: [Self; 2] = [Self::Jwt, Self::Wit];
@@ -34,6 +36,7 @@ impl AuthorityKind {
             Self::Jwt => "jwt",
             Self::Wit => "wit",
             Self::Wag => "wag",
+            Self::Access => "access",
         }
     }
 
@@ -49,12 +52,22 @@ impl AuthorityKind {
             Self::Jwt => "JWT",
             Self::Wit => "WIT",
             Self::Wag => "WAG",
+            Self::Access => "access token",
         }
     }
 
     /// Whether it signs tokens. Such an authority is a key without a certificate.
     pub fn signs_tokens(self) -> bool {
-        matches!(self, Self::Jwt | Self::Wit | Self::Wag)
+        matches!(self, Self::Jwt | Self::Wit | Self::Wag | Self::Access)
+    }
+
+    /// The feature level from which a cluster can have such authorities.
+    pub fn feature_level(self) -> u32 {
+        match self {
+            Self::Unspecified | Self::X509 | Self::Jwt => 0,
+            Self::Wit | Self::Wag => crate::command::SWARMS_LEVEL,
+            Self::Access => crate::command::ACCESS_TOKENS_LEVEL,
+        }
     }
 }
 
@@ -157,7 +170,7 @@ impl Authority {
     pub fn is_in_bundle(&self) -> bool {
         self.status() != AuthorityStatus::Revoked
             && !self.has_upstream_root()
-            && self.kind() != AuthorityKind::Wag
+            && !matches!(self.kind(), AuthorityKind::Wag | AuthorityKind::Access)
     }
 }
 

@@ -58,6 +58,23 @@ pub struct Swarm {
     /// Agents must bind their proof tokens to the request. Since feature level 11.
     #[prost(bool, tag = "17")]
     pub require_bound_proofs: bool,
+    /// The users for whom its agents can act. Since feature level 16.
+    #[prost(message, optional, tag = "18")]
+    pub users: Option<SwarmUsers>,
+}
+
+/// The identity provider of a swarm's users.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SwarmUsers {
+    /// `iss` claim of their tokens.
+    #[prost(string, tag = "1")]
+    pub issuer: String,
+    /// `aud` claim of their tokens.
+    #[prost(string, tag = "2")]
+    pub audience: String,
+    /// Scopes that only identities with a user's token get.
+    #[prost(string, repeated, tag = "3")]
+    pub scopes: Vec<String>,
 }
 
 impl Swarm {
@@ -66,6 +83,16 @@ impl Swarm {
 
     /// Longest `lifetime` of any template, in seconds.
     pub const LIFETIME_MAX: u32 = 7 * 24 * 3_600;
+
+    /// Whether its identities may have credentials of this kind.
+    pub fn allows(&self, kind: AuthorityKind) -> bool {
+        self.kinds.contains(&kind.into())
+    }
+
+    /// The identity provider of its users.
+    pub fn user_issuer(&self) -> Option<&str> {
+        self.users.as_ref().map(|users| users.issuer.as_str())
+    }
 }
 
 /// How a swarm's limits are divided among the nodes; see [`crate::quota`].

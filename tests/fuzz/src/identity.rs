@@ -18,7 +18,7 @@ use chancery_identity::jws::{self, Unverified};
 use chancery_identity::jwt_svid::{self, JwtAlgorithm};
 use chancery_identity::key::{KeyError, PublicKey, SignatureAlgorithm};
 use chancery_identity::selector::{Selector, SelectorSet};
-use chancery_identity::{dns, swarm, wag, wit_svid, wpt, x509_svid};
+use chancery_identity::{access_token, dns, swarm, wag, wit_svid, wpt, x509_svid};
 use chancery_identity::{pem as pem_file, pki};
 
 use x509_svid::{Expected, IssuerFacts, Profile, Purpose};
@@ -297,7 +297,13 @@ pub fn jwt_svid(data: &[u8]) {
 /// Claims signed with the known key, so that they reach the claims parser.
 pub fn jwt_claims(data: &[u8]) {
     let claims = URL_SAFE_NO_PAD.encode(data);
-    for typ in ["JWT", wit_svid::TYPE, wpt::TYPE, wag::TYPE] {
+    for typ in [
+        "JWT",
+        wit_svid::TYPE,
+        wpt::TYPE,
+        wag::TYPE,
+        access_token::TYPE,
+    ] {
         let input = format!("{}.{claims}", jws::header(typ, JwtAlgorithm::Es256, KEY_ID));
         let signature = SIGNER
             .sign(&SystemRandom::new(), input.as_bytes())
@@ -308,7 +314,7 @@ pub fn jwt_claims(data: &[u8]) {
     }
 }
 
-/// As a WIT-SVID, a proof token and a WAG. It is at most one of them.
+/// As a WIT-SVID, a proof token, a WAG and an access token. It is at most one of them.
 fn validate_typed(token: &str) {
     let Ok(parsed) = Unverified::parse(token) else {
         return;
@@ -317,11 +323,19 @@ fn validate_typed(token: &str) {
     let wit = wit_svid::validate(&parsed, &KEY, &trust_domain(), NOW);
     let is_proof = wpt::validate(token, "", &confirmation, AUDIENCE, NOW).is_ok();
     let is_grant = wag::validate(&parsed, &KEY, NOW).is_ok();
-    assert!(u8::from(wit.is_ok()) + u8::from(is_proof) + u8::from(is_grant) <= 1);
+    assert!(is_grant || wag::OwnGrant::validate(&parsed, &KEY, NOW).is_err());
+    let is_access = access_token::validate(&parsed, &KEY, NOW).is_ok();
+    assert!(
+        [wit.is_ok(), is_proof, is_grant, is_access]
+            .map(u8::from)
+            .iter()
+            .sum::<u8>()
+            <= 1
+    );
     if let Ok(wit) = wit {
         assert!(wit.subject.is_member_of(&trust_domain()) && wit.expires_at > NOW);
         if swarm::Lineage::of("/s", wit.subject.path()).is_some() {
-            assert!(swarm::ancestors(wit.subject.path()).any(|path| path == "/s"));
+            assert!(swarm::revoked_with(wit.subject.path()).any(|path| path == "/s"));
         }
     }
 }

@@ -165,6 +165,7 @@ pub fn department(data: &[u8]) {
 /// Certificates of the HTTPS endpoints: from files, and from other members.
 pub fn web_certificate(data: &[u8]) {
     chancery_web::read_as_every_input(data);
+    chancery_oauth::read_as_every_input(data);
 }
 
 /// The subject of a CSR: what parses can be written and read back.

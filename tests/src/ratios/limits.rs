@@ -10,7 +10,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use aws_lc_rs::rand::SystemRandom;
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _,
+    ParsedPublicKey,
+};
 use chancery_identity::csr::Csr;
 use rcgen::{CertificateParams, IsCa, Issuer, KeyPair};
 use rustix::time::{ClockId, clock_gettime};
@@ -75,6 +78,18 @@ pub(super) fn signatures() -> anyhow::Result<f64> {
         let (pair, random) = (pair()?, SystemRandom::new());
         Ok(Box::new(move || {
             std::hint::black_box(pair.sign(&random, &MESSAGE)?);
+            Ok(None)
+        }))
+    })
+}
+
+/// One bare P-256 verification and one signature.
+pub(super) fn verified_and_signed() -> anyhow::Result<f64> {
+    each_second(|| {
+        let (pair, random) = (pair()?, SystemRandom::new());
+        let key = ParsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, pair.public_key())?;
+        Ok(Box::new(move || {
+            key.verify_sig(&MESSAGE, pair.sign(&random, &MESSAGE)?.as_ref())?;
             Ok(None)
         }))
     })

@@ -5,12 +5,13 @@
 //! | --- | --- |
 //! | `limits` | the limits of the machine |
 //! | `loads` | runs `chancery-load` against a cluster |
-//! | `signing`, `registry`, `fleet`, `million` | the rows |
+//! | `signing`, `registry`, `fleet`, `million`, `oauth` | the rows |
 
 mod fleet;
 mod limits;
 mod loads;
 mod million;
+mod oauth;
 mod registry;
 mod signing;
 
@@ -52,6 +53,8 @@ pub enum Part {
     Fleet,
     /// A million entries
     Million,
+    /// The token endpoint
+    Oauth,
 }
 
 /// Measured figures. `Display` writes them with their targets.
@@ -107,6 +110,10 @@ pub async fn table(only: &[Part], seconds: u64) -> anyhow::Result<Table> {
         let loads = match part {
             Part::Signing => Loads::start_apart(seconds)?,
             Part::Fleet => Loads::start_capped(seconds)?,
+            Part::Oauth => {
+                table.push(oauth::row(seconds).await?);
+                continue;
+            }
             _ => Loads::start(keys, seconds)?,
         };
         let rows = match part {
@@ -116,6 +123,7 @@ pub async fn table(only: &[Part], seconds: u64) -> anyhow::Result<Table> {
             Part::Registry => registry::rows(loads).await?,
             Part::Fleet => fleet::rows(&loads).await?,
             Part::Million => million::rows(loads).await?,
+            Part::Oauth => Vec::new(),
         };
         table.extend(rows);
     }

@@ -1,7 +1,7 @@
 //! Departments, roles and sign-ins, through the command line of their users.
 
 mod console;
-mod issuer;
+pub(crate) mod issuer;
 mod limits;
 mod members;
 mod nested;

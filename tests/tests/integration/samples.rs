@@ -161,6 +161,16 @@ const LEVEL_15: Sample = Sample {
     ..LEVEL_10
 };
 
+/// Like [`LEVEL_15`], with feature level 16. Its swarm has access tokens, users, and a revoked user.
+const LEVEL_16: Sample = Sample {
+    archive: "level-16.tar.gz",
+    peer: "127.0.0.1:19761",
+    cluster: "5390cff9-c439-44bf-8a9a-ba25f5f6bae8",
+    applied: 28,
+    written: 1_798_423_360,
+    ..LEVEL_10
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -453,6 +463,22 @@ async fn server_run_level_15_data_and_backup_serve_all_entries() -> anyhow::Resu
     restores_all(&LEVEL_15).await
 }
 
+#[tokio::test]
+async fn server_run_level_16_data_and_backup_keep_users() -> anyhow::Result<()> {
+    serves_all(&LEVEL_16).await?;
+    restores_all(&LEVEL_16).await?;
+    let opened = Opened::unpack(&LEVEL_16)?;
+    let (_server, _) = opened.serve().await?;
+    let swarm = opened.cli(&["swarm", "show", "research"])?;
+    ensure!(
+        swarm["template"]["users"]["scopes"][0] == "publish",
+        "{swarm}"
+    );
+    opened
+        .cli(&["swarm", "unrevoke", "research", "-user", "alice"])
+        .map(drop)
+}
+
 async fn restores_all(sample: &Sample) -> anyhow::Result<()> {
     let opened = Opened::unpack(sample)?;
     opened.restore()?;
@@ -585,6 +611,11 @@ async fn agent_run_level_15_state_keeps_identity() -> anyhow::Result<()> {
     agent_keeps_its_identity(&LEVEL_15).await
 }
 
+#[tokio::test]
+async fn agent_run_level_16_state_keeps_identity() -> anyhow::Result<()> {
+    agent_keeps_its_identity(&LEVEL_16).await
+}
+
 #[test]
 fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
     let mut archives = Vec::new();
@@ -602,6 +633,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_13.archive,
                 LEVEL_14.archive,
                 LEVEL_15.archive,
+                LEVEL_16.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,

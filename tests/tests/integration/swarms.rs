@@ -1,10 +1,12 @@
 //! Swarms on real nodes, through their gRPC and HTTP APIs.
 
+mod access_tokens;
 mod credentials;
 mod examples;
 mod failures;
 mod nested;
 mod proofs;
+mod users;
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -38,10 +40,22 @@ struct Scene {
 
 impl Scene {
     async fn start(keys: &str, change: impl FnOnce(&mut api::Template)) -> anyhow::Result<Self> {
+        Self::start_with(keys, None, change).await
+    }
+
+    /// With `oidc`, further keys of that section, it also has access tokens and the token endpoint.
+    async fn start_with(
+        keys: &str,
+        oidc: Option<&str>,
+        change: impl FnOnce(&mut api::Template),
+    ) -> anyhow::Result<Self> {
+        let (access, more) = (oidc.is_some(), oidc.unwrap_or_default());
+        let kinds = &["jwt", "wit", "wag", "access"][..3 + usize::from(access)];
         let sockets = tempfile::tempdir()?;
         let extra = format!(
             "\n[issuance]\nenable_wit_svids = true\nenable_wags = true\njwt_issuer = \"{ISSUER}\"\n\
-             [oidc]\nlisten_socket_path = \"{}/@NODE@\"\nintrospection = true\n",
+             enable_access_tokens = {access}\n\
+             [oidc]\nlisten_socket_path = \"{}/@NODE@\"\nintrospection = true\ntoken_endpoint = {access}\n{more}\n",
             sockets.path().display()
         );
         let cluster = Cluster::start(&Options {
@@ -70,7 +84,7 @@ impl Scene {
         for (node, kind) in cluster
             .nodes()
             .iter()
-            .flat_map(|n| ["jwt", "wit", "wag"].map(|k| (n, k)))
+            .flat_map(|n| kinds.iter().map(move |k| (n, *k)))
         {
             let show = || async {
                 cluster
@@ -95,10 +109,22 @@ impl Scene {
 
     /// A request to the OIDC endpoint of the node at this position: POST with a form, otherwise GET.
     fn http(&self, at: usize, path: &str, form: Option<&str>) -> anyhow::Result<(u16, Value)> {
+        self.http_with(at, path, "", form)
+    }
+
+    /// `headers` are whole lines.
+    fn http_with(
+        &self,
+        at: usize,
+        path: &str,
+        headers: &str,
+        form: Option<&str>,
+    ) -> anyhow::Result<(u16, Value)> {
         let mut stream = UnixStream::connect(self.sockets.path().join((at + 1).to_string()))?;
         let (method, form) = form.map_or(("GET", ""), |form| ("POST", form));
         let length = form.len();
-        let head = format!("host: oidc.test\r\nconnection: close\r\ncontent-length: {length}");
+        let head =
+            format!("{headers}host: oidc.test\r\nconnection: close\r\ncontent-length: {length}");
         stream.write_all(format!("{method} {path} HTTP/1.1\r\n{head}\r\n\r\n{form}").as_bytes())?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer)?;

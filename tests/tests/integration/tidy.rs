@@ -218,8 +218,21 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
             ],
         ),
         (
+            "chancery-oauth",
+            &[
+                "chancery-cluster",
+                "chancery-identity",
+                "chancery-raft-store",
+                "chancery-swarm",
+                "chancery-telemetry",
+                "chancery-transport",
+                "chancery-web",
+            ],
+        ),
+        (
             "chancery-swarm",
             &[
+                "chancery-sign-in",
                 "chancery-api",
                 "chancery-base",
                 "chancery-cluster",
@@ -306,6 +319,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-api",
                 "chancery-base",
                 "chancery-conditions",
+                "chancery-identity",
                 "chancery-server-cli",
             ],
         ),
@@ -332,6 +346,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-audit",
                 "chancery-dev",
                 "chancery-housekeeping",
+                "chancery-oauth",
                 "chancery-swarm",
                 "chancery-template",
                 "chancery-plugin",

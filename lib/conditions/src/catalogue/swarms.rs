@@ -17,4 +17,12 @@ kinds! {
         meaning: "The cluster or a minter has reached its limit of revocations, and cannot revoke more tasks or agents.",
         remedy: "Withdraw revocations that are not needed with `chancery swarm unrevoke`, or wait until some end. `chancery swarm revoke -all` always works.",
         runbook: "swarms.md#limits-of-revocations";
+    USER_ISSUER_FAILING: "user_issuer_failing", Warning,
+        meaning: "This node cannot fetch the keys of a swarm's identity provider. An hour after the last success it mints nothing for that provider's users.",
+        remedy: "Check the swarm's `-userIssuer`, the network path to it, and `issuance.user_issuer_ca_file`.",
+        runbook: "access-tokens.md#the-identity-provider";
+    TOKEN_REQUESTS_LIMITED: "token_requests_limited", Warning,
+        meaning: "The token endpoint has refused requests at a rate limit in the last minute.",
+        remedy: "Make clients keep their access tokens until they expire, or raise the limit that the cause names.",
+        runbook: "access-tokens.md#limits";
 }

@@ -195,6 +195,9 @@ impl Describer {
             "resources": swarm.resources,
             "scopes": swarm.scopes,
             "require_bound_proofs": swarm.require_bound_proofs,
+            "user_issuer": swarm.users.as_ref().map(|users| &users.issuer),
+            "user_audience": swarm.users.as_ref().map(|users| &users.audience),
+            "user_scopes": swarm.users.as_ref().map(|users| &users.scopes),
             "revoked": swarm.revoked,
             "revision": swarm.revision,
         });

@@ -36,6 +36,7 @@ pub(super) fn template() -> Template {
         resources: vec!["https://tools.example".into()],
         scopes: vec!["read".into(), "write".into()],
         require_bound_proofs: None,
+        users: None,
     }
 }
 
@@ -284,6 +285,7 @@ fn swarm_jwks_prints_or_writes_the_key_sets() {
         configuration: "{}".into(),
         keys: r#"{"keys":[{"kid":"wag"}]}"#.into(),
         wit_keys: r#"{"keys":[]}"#.into(),
+        ..GetDiscoveryResponse::default()
     };
     let server = FakeServer::start([(); 3].map(|()| Answer::ok(DISCOVERY, &found)));
     let outcome = server.run("swarm jwks research");

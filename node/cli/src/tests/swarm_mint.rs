@@ -43,9 +43,16 @@ fn identity(number: u8) -> Identity {
     }
 }
 
+fn response(identities: Vec<Identity>) -> MintResponse {
+    MintResponse {
+        identities,
+        ..MintResponse::default()
+    }
+}
+
 fn minted(numbers: Range<u8>) -> Answer {
     let identities = numbers.map(identity).collect();
-    Answer::ok(MINT, &MintResponse { identities })
+    Answer::ok(MINT, &response(identities))
 }
 
 fn get(template: Template) -> Answer {
@@ -163,6 +170,7 @@ fn swarm_mint_flags_narrow_the_rights() {
         scopes: Some(Names::default()),
         depth: 2,
         token_audience: "b".into(),
+        ..MintRequest::default()
     };
     assert_eq!(server.request::<MintRequest>(1), expected);
 }
@@ -207,7 +215,7 @@ fn swarm_mint_write_creates_a_private_folder_for_each_identity() {
     let server = FakeServer::start([
         get(template()),
         Answer::ok(BUNDLE, &bundle),
-        Answer::ok(MINT, &MintResponse { identities }),
+        Answer::ok(MINT, &response(identities)),
     ]);
     let home = tempfile::tempdir().unwrap();
     let parent = home.path().join("agents");
@@ -240,8 +248,8 @@ fn swarm_mint_invalid_response_writes_nothing() {
         ..identity(0)
     };
     for identities in [vec![], vec![outside]] {
-        let response = Answer::ok(MINT, &MintResponse { identities });
-        let server = FakeServer::start([get(template()), response]);
+        let answer = Answer::ok(MINT, &response(identities));
+        let server = FakeServer::start([get(template()), answer]);
         let home = tempfile::tempdir().unwrap();
         let line = "swarm mint research -task t -kind wit -write";
         let outcome = server.run(&format!("{line} {}", home.path().display()));
@@ -277,7 +285,7 @@ fn swarm_renew_replaces_the_tokens_and_continues_after_a_failure() {
         wit: "new".into(),
         ..identity(0)
     }];
-    let server = FakeServer::start([Answer::ok(RENEW, &MintResponse { identities })]);
+    let server = FakeServer::start([Answer::ok(RENEW, &response(identities))]);
     let outcome = server.run(&format!("swarm renew /nonexistent {}", folder.display()));
     assert!(outcome.out.contains("Renewed 1 identity\n"));
     assert!(outcome.err.starts_with("Failed to renew /nonexistent: "));

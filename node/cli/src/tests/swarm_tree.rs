@@ -33,6 +33,7 @@ fn live(minter: &str, task: &str, lineage: &str) -> LiveIdentity {
         minted_at: NOW,
         ends_at: NOW + 60,
         revoked: task == "two",
+        user: String::new(),
     }
 }
 

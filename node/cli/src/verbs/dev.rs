@@ -30,7 +30,7 @@ pub struct Dev {
     /// Adds this many nested clusters, each with an agent; at most 8
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..=i64::from(Dev::DEPARTMENTS_MAX)))]
     pub departments: Option<u8>,
-    /// Turns on what swarms use: WIT-SVIDs, proof tokens, WAGs and revocations
+    /// Turns on what swarms use: WIT-SVIDs, proof tokens, WAGs, access tokens and revocations
     #[arg(long)]
     pub swarms: bool,
     /// Name of the trust domain; by default example.org

@@ -47,6 +47,13 @@ pub(crate) enum Kind {
         after_help = "Example:\n  chancery localauthority wag show"
     )]
     Wag(Verb),
+    /// Authorities that sign the OAuth access tokens of swarms
+    #[command(
+        subcommand,
+        mut_subcommands = with_examples(&WORDS_ACCESS),
+        after_help = "Example:\n  chancery localauthority access show"
+    )]
+    Access(Verb),
     /// Shows or sets whether nodes share authorities or have their own
     ///
     /// shared: all nodes sign with the same keys, in a token that each of them can use. per-node:
@@ -160,7 +167,11 @@ impl Kind {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
         let common = match &self {
             Kind::Migrate(verb) => &verb.common,
-            Kind::X509(verb) | Kind::Jwt(verb) | Kind::Wit(verb) | Kind::Wag(verb) => match verb {
+            Kind::X509(verb)
+            | Kind::Jwt(verb)
+            | Kind::Wit(verb)
+            | Kind::Wag(verb)
+            | Kind::Access(verb) => match verb {
                 Verb::Show(verb) | Verb::Prepare(verb) => &verb.common,
                 Verb::Activate(verb) | Verb::Taint(verb) => &verb.common,
                 Verb::Revoke(verb) => &verb.one.common,
@@ -172,6 +183,7 @@ impl Kind {
             Kind::Jwt(verb) => calls::jwt(verb, session, &WORDS_JWT).await,
             Kind::Wit(verb) => calls::wit(verb, session, &WORDS_WIT).await,
             Kind::Wag(verb) => calls::wag(verb, session, &WORDS_WAG).await,
+            Kind::Access(verb) => calls::access(verb, session, &WORDS_ACCESS).await,
         })
     }
 }
@@ -225,6 +237,13 @@ const WORDS_WAG: Words = Words {
     prose: "WAG",
     credentials: "WAGs",
     ..WORDS_WIT
+};
+
+const WORDS_ACCESS: Words = Words {
+    kind: "access",
+    prose: "access token",
+    credentials: "access tokens",
+    ..WORDS_WAG
 };
 
 /// Prints the response to a change. `did` is `Prepare`, `Activate`, `Taint` or `Revoke`.

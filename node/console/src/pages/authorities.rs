@@ -11,11 +11,12 @@ use super::Content;
 use crate::context::{Context, Problem};
 use crate::html::{self, Tone, badge, counted, moment, muted, remark};
 
-const KINDS: [(&str, &str); 4] = [
+const KINDS: [(&str, &str); 5] = [
     ("x509", "X.509"),
     ("jwt", "JWT"),
     ("wit", "WIT"),
     ("wag", "WAG"),
+    ("access", "Access token"),
 ];
 const NAMES_MAX: u32 = 20;
 

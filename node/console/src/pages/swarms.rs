@@ -7,6 +7,7 @@ use chancery_api::chancery::swarm::v1::{
     GetSwarmRequest, ListIdentitiesRequest, ListSwarmsRequest, LiveIdentity, Revocation, Swarm,
     Template,
 };
+use chancery_identity::swarm::is_user;
 use futures::future::join_all;
 use maud::{Markup, html};
 
@@ -93,9 +94,11 @@ pub(super) async fn one(context: &Context<'_>) -> Result<Content, Problem> {
         }
     });
     let concerns = |revocation: &&Revocation| {
-        task.is_empty() || [Some(task), None].contains(&below(&template, &revocation.id).next())
+        let first = below(&template, &revocation.id).next();
+        task.is_empty() || first.is_none_or(|first| first == task || is_user(first))
     };
     let revocations: Vec<_> = swarm.revocations.iter().filter(concerns).collect();
+    let users = template.users.clone().unwrap_or_default();
     let revocation = |r: &&Revocation| {
         [
             html::spiffe_id(&r.id),
@@ -122,6 +125,9 @@ pub(super) async fn one(context: &Context<'_>) -> Result<Content, Problem> {
             ("Resources", chips(&template.resources)),
             ("Scopes", chips(&template.scopes)),
             ("Issuer", plain(&swarm.issuer)),
+            ("Issuer of access tokens", plain(&swarm.access_issuer)),
+            ("Identity provider", plain(&users.issuer)),
+            ("Scopes that need a user", chips(&users.scopes)),
         ])))
     };
     Ok(Content {
@@ -209,9 +215,13 @@ fn tasks(context: &Context<'_>, template: &Template, identities: &[LiveIdentity]
 fn tree(template: &Template, identities: &[LiveIdentity], now: i64) -> Markup {
     let row = |identity: &LiveIdentity| {
         let depth = below(template, &identity.spiffe_id)
+            .skip(1)
+            .filter(|segment| !is_user(segment))
             .count()
-            .saturating_sub(2);
-        let label = html! { code title=(identity.spiffe_id) { (identity.spiffe_id.rsplit('/').next().unwrap_or_default()) } };
+            .saturating_sub(1);
+        let label = html! { code title=(identity.spiffe_id) { (identity.spiffe_id.rsplit('/').next().unwrap_or_default()) }
+            @if depth == 0 && !identity.user.is_empty() { " for " (identity.user) }
+        };
         [
             html::branch(depth, label),
             state(identity.revoked),

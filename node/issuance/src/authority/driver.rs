@@ -15,7 +15,7 @@ use chancery_identity::id::TrustDomain;
 use chancery_raft_store::ChangeKind;
 use chancery_raft_store::command::{
     AbandonKey, AuthorityName, BeginKey, Command, PruneAuthorities, RecordServerSvid, Refusal,
-    RetireAuthorities, SWARMS_LEVEL,
+    RetireAuthorities,
 };
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityScope, AuthorityStatus};
 
@@ -42,7 +42,7 @@ const INTERVAL_NOT_READY: Duration = Duration::from_millis(100);
 pub struct AuthoritySettings {
     /// Key type of new X.509 authorities.
     pub key_type: KeyType,
-    /// Key type of new JWT and WAG authorities.
+    /// Key type of new authorities for JWT-SVIDs, WAGs and access tokens.
     pub jwt_key_type: KeyType,
     /// Key type of new WIT authorities.
     pub wit_key_type: KeyType,
@@ -286,9 +286,7 @@ impl Driver {
         let slots =
             AuthorityKind::ALL.map(|kind| [None, Some(me)].map(|node| plan::slot(kind, node)));
         let mut kinds = self.settings.kinds.clone();
-        if directory.cluster().feature_level < SWARMS_LEVEL {
-            kinds.retain(|kind| !matches!(kind, AuthorityKind::Wit | AuthorityKind::Wag));
-        }
+        kinds.retain(|kind| directory.cluster().feature_level >= kind.feature_level());
         let input = PlanInput {
             me,
             leader: consensus.is_leader(),

@@ -9,7 +9,10 @@ use chancery_telemetry::rfc3339;
 pub fn pruned_authority(pruned: &BundleAuthority) {
     let (id, expiration) = (pruned.id.as_str(), pruned.expires_at);
     match pruned.kind() {
-        kind @ (AuthorityKind::Jwt | AuthorityKind::Wit | AuthorityKind::Wag) => tracing::info!(
+        kind @ (AuthorityKind::Jwt
+        | AuthorityKind::Wit
+        | AuthorityKind::Wag
+        | AuthorityKind::Access) => tracing::info!(
             kid = id,
             expiration,
             "Pruning {} signing key due to expiration",

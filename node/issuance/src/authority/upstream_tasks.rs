@@ -134,7 +134,10 @@ impl UpstreamTasks {
         match kind {
             AuthorityKind::Jwt => self.upstream().publish_jwt_key(key).await,
             AuthorityKind::Wit => self.upstream().publish_wit_key(key).await,
-            AuthorityKind::Wag | AuthorityKind::X509 | AuthorityKind::Unspecified => Ok(()),
+            AuthorityKind::Wag
+            | AuthorityKind::Access
+            | AuthorityKind::X509
+            | AuthorityKind::Unspecified => Ok(()),
         }
     }
 

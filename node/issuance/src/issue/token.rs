@@ -1,4 +1,4 @@
-//! WIT-SVIDs and WAGs: tokens whose header names their type.
+//! WIT-SVIDs, WAGs and access tokens: tokens whose header names their type.
 
 use std::sync::Arc;
 

@@ -40,6 +40,7 @@ pub(super) fn issued(actor: &Actor, signed: &[Signed]) -> Events {
                     issued_at = call.term.now,
                     expires_at = facts.expires_at,
                     ends_at = call.membership.end,
+                    user = call.user.as_ref().map(|user| user.sub.as_str()),
                 ),
                 (basis, Credential::Certificate(svid)) => log_certificate(name, actor, basis, svid),
                 (basis, Credential::Token(token)) => log_token(name, actor, basis, token),
@@ -179,6 +180,18 @@ fn add_fields(event: &mut Event<'_>, actor: &Actor, signed: &Signed, facts: &Fac
             event
                 .field("issued_at", call.term.now)
                 .field("ends_at", membership.end);
+            if let Some(user) = &call.user {
+                event
+                    .field("user", &user.sub)
+                    .field("user_issuer", &user.iss)
+                    .optional("user_token", user.jti.as_ref());
+            }
+            if let Some(grant) = &call.grant {
+                event.field("grant", grant).field("address", &actor.address);
+            }
+            if facts.kind == AuthorityKind::Access {
+                event.field("scopes", &membership.scopes);
+            }
         }
     }
     let audience = signed.token().map(|token| &token.audience);

@@ -16,9 +16,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use chancery_audit::Audit;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_identity::access_token;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::key::PublicKey;
-use chancery_identity::swarm::Membership;
+use chancery_identity::swarm::{Membership, User};
 use chancery_identity::wit_svid::Confirmation;
 use chancery_raft_store::Actor;
 use chancery_raft_store::model::Entry;
@@ -106,14 +107,22 @@ pub struct Description {
 /// What the identities of one call to a swarm have in common.
 #[derive(Debug)]
 pub struct SwarmCall {
-    /// `minted` or `renewed`.
+    /// `minted`, `renewed` or `exchanged`.
     pub how: &'static str,
     /// Their task.
     pub task: String,
     /// Their rights.
     pub membership: Membership,
+    /// The user for whom they act.
+    pub user: Option<User>,
+    /// 1 if a minter created them, 2 for children, and so on.
+    pub generation: u32,
+    /// The `jti` of the WAG that is exchanged.
+    pub grant: Option<String>,
     /// The `iss` claim of the swarm.
     pub issuer: Option<String>,
+    /// The `iss` claim of its access tokens.
+    pub access_issuer: Option<String>,
     /// Lifetime of their credentials.
     pub term: Term,
 }
@@ -237,19 +246,53 @@ impl Signing<'_> {
         key: Confirmation,
     ) -> Token {
         let (issuer, membership) = (call.issuer.as_deref(), &call.membership);
-        let svid = self
-            .issuer()
-            .sign_swarm_wit(id, key, issuer, membership, call.term);
+        let svid = self.issuer().sign_swarm_wit(
+            id,
+            key,
+            issuer,
+            membership,
+            call.user.as_ref(),
+            call.term,
+        );
         Ok(self.token(svid.await?, Basis::Swarm(Arc::clone(call))))
     }
 
+    /// Signs its access token for a resource.
+    pub async fn swarm_access_token(
+        &self,
+        call: &Arc<SwarmCall>,
+        id: &SpiffeId,
+        resource: &str,
+    ) -> Token {
+        // The configuration has one if access tokens are enabled. An empty one is not signed.
+        let issuer = call.access_issuer.as_deref().unwrap_or_default();
+        let mut claims =
+            access_token::Claims::new(issuer, id.as_str(), resource, &call.membership.scopes);
+        if let Some(user) = &call.user {
+            claims.act_for(user, call.generation);
+        }
+        let token = self
+            .issuer()
+            .sign_access_token(id, claims, call.term)
+            .await?;
+        Ok(self.token(token, Basis::Swarm(Arc::clone(call))))
+    }
+
     /// Signs its WAG.
-    pub async fn swarm_wag(&self, call: &Arc<SwarmCall>, id: &SpiffeId, audience: &str) -> Token {
+    pub async fn swarm_wag(
+        &self,
+        call: &Arc<SwarmCall>,
+        id: &SpiffeId,
+        audience: &str,
+        is_for_own_issuer: bool,
+    ) -> Token {
         let request = WagRequest {
             // The configuration has one if WAGs are enabled. An empty one is not signed.
             issuer: call.issuer.as_deref().unwrap_or_default(),
             audience,
             membership: &call.membership,
+            user: call.user.as_ref(),
+            is_for_own_issuer,
         };
         let wag = self.issuer().sign_wag(id, request, call.term).await?;
         Ok(self.token(wag, Basis::Swarm(Arc::clone(call))))

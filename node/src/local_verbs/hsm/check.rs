@@ -47,7 +47,8 @@ pub(in crate::local_verbs) fn check(verb: &HsmCheck, host: &mut Host<'_>) -> any
 /// The types of the keys that the server creates, each with the first setting that names it.
 fn configured_types(config: &Config) -> Vec<(KeyType, &'static str)> {
     let issuance = &config.issuance;
-    let has_jwt_keys = !issuance.disable_jwt_svids || issuance.enable_wags;
+    let has_jwt_keys =
+        !issuance.disable_jwt_svids || issuance.enable_wags || issuance.enable_access_tokens;
     let mut types: Vec<(KeyType, &str)> = Vec::new();
     for (is_used, of, setting) in [
         (true, issuance.ca_key_type, "issuance.ca_key_type"),

@@ -1,5 +1,7 @@
-//! The steps for WIT authorities, and `chancery.swarm.v1.WagAuthority`, which has the same messages.
+//! The steps for WIT authorities, and the services for the authorities of WAGs and access tokens, which
+//! have the same messages.
 
+use chancery_api::chancery::swarm::v1::access_token_authority_server::AccessTokenAuthority;
 use chancery_api::chancery::swarm::v1::wag_authority_server::WagAuthority;
 use chancery_api::spire::api::server::localauthority::v1 as api;
 use chancery_raft_store::model::AuthorityKind;
@@ -89,40 +91,47 @@ impl LocalAuthorityService {
     }
 }
 
-#[tonic::async_trait]
-impl WagAuthority for LocalAuthorityService {
-    async fn get_state(
-        &self,
-        request: Request<api::GetWitAuthorityStateRequest>,
-    ) -> Result<Response<api::GetWitAuthorityStateResponse>, Status> {
-        self.state_key(AuthorityKind::Wag, request).await
-    }
+macro_rules! steps {
+    ($service:ident, $kind:expr) => {
+        #[tonic::async_trait]
+        impl $service for LocalAuthorityService {
+            async fn get_state(
+                &self,
+                request: Request<api::GetWitAuthorityStateRequest>,
+            ) -> Result<Response<api::GetWitAuthorityStateResponse>, Status> {
+                self.state_key($kind, request).await
+            }
 
-    async fn prepare(
-        &self,
-        request: Request<api::PrepareWitAuthorityRequest>,
-    ) -> Result<Response<api::PrepareWitAuthorityResponse>, Status> {
-        self.prepare_key(AuthorityKind::Wag, request).await
-    }
+            async fn prepare(
+                &self,
+                request: Request<api::PrepareWitAuthorityRequest>,
+            ) -> Result<Response<api::PrepareWitAuthorityResponse>, Status> {
+                self.prepare_key($kind, request).await
+            }
 
-    async fn activate(
-        &self,
-        request: Request<api::ActivateWitAuthorityRequest>,
-    ) -> Result<Response<api::ActivateWitAuthorityResponse>, Status> {
-        self.activate_key(AuthorityKind::Wag, request).await
-    }
+            async fn activate(
+                &self,
+                request: Request<api::ActivateWitAuthorityRequest>,
+            ) -> Result<Response<api::ActivateWitAuthorityResponse>, Status> {
+                self.activate_key($kind, request).await
+            }
 
-    async fn taint(
-        &self,
-        request: Request<api::TaintWitAuthorityRequest>,
-    ) -> Result<Response<api::TaintWitAuthorityResponse>, Status> {
-        self.taint_key(AuthorityKind::Wag, request).await
-    }
+            async fn taint(
+                &self,
+                request: Request<api::TaintWitAuthorityRequest>,
+            ) -> Result<Response<api::TaintWitAuthorityResponse>, Status> {
+                self.taint_key($kind, request).await
+            }
 
-    async fn revoke(
-        &self,
-        request: Request<api::RevokeWitAuthorityRequest>,
-    ) -> Result<Response<api::RevokeWitAuthorityResponse>, Status> {
-        self.revoke_key(AuthorityKind::Wag, request).await
-    }
+            async fn revoke(
+                &self,
+                request: Request<api::RevokeWitAuthorityRequest>,
+            ) -> Result<Response<api::RevokeWitAuthorityResponse>, Status> {
+                self.revoke_key($kind, request).await
+            }
+        }
+    };
 }
+
+steps!(WagAuthority, AuthorityKind::Wag);
+steps!(AccessTokenAuthority, AuthorityKind::Access);

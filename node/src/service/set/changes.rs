@@ -217,6 +217,7 @@ fn explained(command: &ApplySet, refused: &RefusedChange) -> (Status, api::Probl
                 (Rule::DnsName, _) => "dns_names",
                 (Rule::Federation, _) => "federates_with",
                 (Rule::Minter, _) => "minters",
+                (Rule::UserIssuer, _) => "user_issuer",
                 (Rule::Flag, _) => &breach.value,
                 _ => "",
             };

@@ -97,6 +97,12 @@ impl SwarmsService {
             created_at: swarm.created_at,
             revoked: swarm.revoked,
             issuer: issuer.unwrap_or_default(),
+            access_issuer: self
+                .context
+                .swarms
+                .issuers
+                .access_issuer(&swarm.name)
+                .unwrap_or_default(),
             quotas: Vec::new(),
             revocations: Vec::new(),
         }
@@ -188,10 +194,11 @@ impl Swarms for SwarmsService {
             return Err(Status::invalid_argument(text));
         }
         template.prefix.clone_from(&before.prefix);
-        // An older client drops the field, which must not turn the requirement off.
+        // An older client drops these fields, which must not remove their restrictions.
         template
             .require_bound_proofs
             .get_or_insert(before.require_bound_proofs);
+        template.users = template.users.or(template::message(&before).users);
         let draft = Swarm {
             instance: before.instance,
             revision: request.revision,
@@ -254,7 +261,14 @@ impl Swarms for SwarmsService {
         let (swarm, freshness) = self.read(&sight, &request.get_ref().swarm).await?;
         let issuers = &self.context.swarms.issuers;
         let text = |keys: Document| String::from_utf8_lossy(keys.body()).into_owned();
+        let access_issuer = issuers.access_issuer(&swarm.name);
         Ok(freshness.mark(Response::new(api::GetDiscoveryResponse {
+            access_metadata: issuers.access_metadata(&swarm.name).unwrap_or_default(),
+            access_keys: access_issuer
+                .as_ref()
+                .map(|_| text(issuers.access_keys()))
+                .unwrap_or_default(),
+            access_issuer: access_issuer.unwrap_or_default(),
             issuer: issuers.issuer(&swarm.name).unwrap_or_default(),
             configuration: issuers.configuration(&swarm.name).unwrap_or_default(),
             keys: text(issuers.wag_keys()),

@@ -2,6 +2,9 @@
 //!
 //! The authorization table admits every caller, because the swarm's template says who may mint.
 
+mod exchange;
+mod user;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -10,6 +13,7 @@ use chancery_api::chancery::swarm::v1::minter_server::Minter;
 use chancery_base::environment;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::swarm::{BATCH_MAX, LOCAL_MINTER, MINT_METHOD, RENEW_METHOD, segment};
+use chancery_identity::wit_svid::Confirmation;
 use chancery_identity::wpt::request_hash;
 use chancery_issuance::signing::{Holder, Signing};
 use chancery_raft_store::model::Swarm;
@@ -20,14 +24,15 @@ use chancery_transport::Caller;
 use prost::Message as _;
 use tonic::{Code, Request, Response, Status};
 
-use super::rights::{self, Creator, Plan};
+use super::rights::{self, Creator, Plan, Server};
 use super::sign::{self, Key};
 use super::{find, revoke, template};
 use crate::authz::CallDeadline;
 use crate::service::{Context, deadline, gate, permit};
 use chancery_swarm::{Member, MintCall, ProvedRequest};
 
-pub(in crate::service) struct MinterService {
+/// Mints, renews and exchanges credentials.
+pub struct MinterService {
     context: Context,
 }
 
@@ -37,7 +42,7 @@ enum Principal {
     Local,
     /// With an X.509-SVID that this cluster signed.
     Workload(SpiffeId),
-    /// With a WIT-SVID of a swarm and a proof token.
+    /// With a WIT-SVID of a swarm and a proof token, or with a WAG at the token endpoint.
     Agent(Box<Member>),
 }
 
@@ -91,16 +96,17 @@ impl Minter for MinterService {
         let caller = match proof {
             Some(proof) => {
                 let hash = request_hash(MINT_METHOD, &asked.encode_to_vec());
-                self.agent(&proof, hash, &asked.kinds).await?
+                self.agent(&proof, hash, &asked.kinds).await?.0
             }
             None => self.minter(&request)?,
         };
+        let actor = caller.actor(&request)?;
+        let token = self.user_token(&caller, &actor, asked).await?;
         let creator = match &caller {
             Principal::Agent(parent) => Creator::Parent(parent),
-            minter => Creator::Minter(minter.name()),
+            minter => Creator::Minter(minter.name(), token.as_ref()),
         };
-        let plan = |swarm: &Swarm, now| rights::mint(swarm, creator, asked, now);
-        let actor = caller.actor(&request)?;
+        let plan = |swarm: &Swarm, server: Server<'_>| rights::mint(swarm, creator, asked, server);
         let signing = self.context.signer.begin(&actor).await?;
         let approved = self.approve(&caller, &actor, &asked.swarm, plan).await?;
 
@@ -117,10 +123,11 @@ impl Minter for MinterService {
             &caller,
             approved,
             identities,
-            true,
+            "minted",
             deadline(&request)?,
         )
         .await
+        .map(Response::new)
     }
 
     async fn renew(
@@ -129,18 +136,19 @@ impl Minter for MinterService {
     ) -> Result<Response<api::MintResponse>, Status> {
         permit(&request)?;
         let (proof, asked) = (request.get_mut().proof.take(), request.get_ref());
-        let caller = match proof {
+        let (caller, confirmation) = match proof {
             Some(proof) => {
                 let hash = request_hash(RENEW_METHOD, &asked.encode_to_vec());
-                self.agent(&proof, hash, &asked.kinds).await?
+                let (caller, confirmation) = self.agent(&proof, hash, &asked.kinds).await?;
+                (caller, Some(confirmation))
             }
-            None => self.minter(&request)?,
+            None => (self.minter(&request)?, None),
         };
-        let Principal::Agent(member) = &caller else {
+        let (Principal::Agent(member), Some(confirmation)) = (&caller, confirmation) else {
             let text = "proof is missing: only an agent itself can renew its credentials";
             return Err(Status::unauthenticated(text));
         };
-        let plan = |swarm: &Swarm, now| rights::renew(swarm, member, asked, now);
+        let plan = |swarm: &Swarm, server: Server<'_>| rights::renew(swarm, member, asked, server);
         let actor = caller.actor(&request)?;
         let signing = self.context.signer.begin(&actor).await?;
         let approved = self
@@ -149,7 +157,7 @@ impl Minter for MinterService {
 
         let kinds = &approved.plan.credentials.kinds;
         let key = match asked.public_key.as_slice() {
-            [] => Key::of(&member.confirmation, kinds),
+            [] => Key::of(&confirmation, kinds),
             der => Key::parse(der, kinds)
                 .map_err(|why| Status::invalid_argument(format!("public_key: {why}")))?,
         };
@@ -159,10 +167,11 @@ impl Minter for MinterService {
             &caller,
             approved,
             identities,
-            false,
+            "renewed",
             deadline(&request)?,
         )
         .await
+        .map(Response::new)
     }
 
     async fn revoke(
@@ -187,21 +196,25 @@ impl Minter for MinterService {
 }
 
 impl MinterService {
-    pub(in crate::service) fn new(context: Context) -> Self {
+    /// The service of a node.
+    pub fn new(context: Context) -> Self {
         Self { context }
     }
 
-    /// The agent that a proof authenticates, for the request with this hash.
+    /// The agent that a proof authenticates, for the request with this hash, and its key.
     async fn agent(
         &self,
         proof: &api::Proof,
         hash: String,
         kinds: &[i32],
-    ) -> Result<Principal, Status> {
+    ) -> Result<(Principal, Confirmation), Status> {
         let Context { swarms, issuer, .. } = &self.context;
         let request = ProvedRequest { hash, kinds };
-        let member = swarms.proofs.check(issuer.trust_domain(), proof, &request);
-        Ok(Principal::Agent(Box::new(member.await?)))
+        let (member, key) = swarms
+            .proofs
+            .check(issuer.trust_domain(), proof, &request)
+            .await?;
+        Ok((Principal::Agent(Box::new(member)), key))
     }
 
     /// The caller that the connection authenticates.
@@ -233,13 +246,25 @@ impl MinterService {
         caller: &Principal,
         actor: &Actor,
         swarm: &str,
-        plan: impl Fn(&Swarm, i64) -> Result<Plan, Status>,
+        plan: impl Fn(&Swarm, Server<'_>) -> Result<Plan, Status>,
     ) -> Result<Approved, Status> {
-        let Context { state, issuer, .. } = &self.context;
+        let Context {
+            state,
+            issuer,
+            swarms,
+            ..
+        } = &self.context;
+        let access_issuer = swarms.issuers.access_issuer(swarm);
         let approved = self.decide(actor, swarm, |directory, swarm| {
             let now = state.consensus().clock().now_unix_ms().div_euclid(1000);
             self.check_caller(directory, swarm, caller)?;
-            let plan = plan(swarm, now)?;
+            let plan = plan(
+                swarm,
+                Server {
+                    now,
+                    access_issuer: access_issuer.as_deref(),
+                },
+            )?;
             self.check_not_revoked(directory, swarm, &plan.path)?;
             let swarm = Arc::clone(swarm);
             Ok(Approved { swarm, plan, now })
@@ -287,7 +312,7 @@ impl MinterService {
         caller: &Principal,
     ) -> Result<(), Status> {
         if swarm.require_bound_proofs
-            && matches!(caller, Principal::Agent(member) if !member.is_bound)
+            && matches!(caller, Principal::Agent(member) if member.has_unbound_proof)
         {
             return Err(Status::permission_denied(format!(
                 "swarm {:?} requires proof tokens that are bound to the request; upgrade the client, \
@@ -328,8 +353,10 @@ impl MinterService {
         let Some(revocation) = directory.swarms().revocation_of(path, now) else {
             return Ok(());
         };
+        let is_user = !chancery_identity::swarm::is_within(path, &revocation.path);
         Err(Status::permission_denied(format!(
-            "spiffe://{}{} is revoked until {}",
+            "{}spiffe://{}{} is revoked until {}",
+            if is_user { "the user " } else { "" },
             self.context.issuer.trust_domain(),
             revocation.path,
             rfc3339(revocation.until)
@@ -343,10 +370,10 @@ impl MinterService {
         caller: &Principal,
         Approved { swarm, plan, now }: Approved,
         identities: Vec<(SpiffeId, Key)>,
-        are_new: bool,
+        how: &'static str,
         deadline: CallDeadline,
-    ) -> Result<Response<api::MintResponse>, Status> {
-        let context = &self.context;
+    ) -> Result<api::MintResponse, Status> {
+        let (context, are_new) = (&self.context, how == "minted");
         let (count, end) = (identities.len() as u32, plan.membership.end);
         let demand = Demand {
             permits: count,
@@ -356,7 +383,6 @@ impl MinterService {
         context.take_signatures(&plan.path, count * plan.credentials.kinds.len() as u32)?;
         let taken = context.swarms.quotas.take(&swarm, demand).await?;
 
-        let how = if are_new { "minted" } else { "renewed" };
         let signed = sign::all(context, &signing, &plan, how, identities, now, deadline).await?;
         let is_still_approved = || {
             let directory = context.state.local();
@@ -374,10 +400,12 @@ impl MinterService {
         let mut released = signing.finish_if(holder, is_still_approved).await?;
 
         chancery_telemetry::swarm_identities(&swarm.name, how, count.into());
+        let user = plan.user.map(|user| user.sub).unwrap_or_default();
         if are_new {
             let call = MintCall {
                 instance: swarm.instance,
                 minter: plan.membership.minter,
+                user: user.clone(),
                 minted_at: now,
                 end,
             };
@@ -387,9 +415,12 @@ impl MinterService {
         let identities = signed
             .into_iter()
             .map(|signed| signed.into_message(&mut released, end));
-        Ok(Response::new(api::MintResponse {
+        Ok(api::MintResponse {
             identities: identities.collect::<Result<_, _>>()?,
-        }))
+            scopes: plan.membership.scopes,
+            resources: plan.membership.resources,
+            user,
+        })
     }
 }
 

@@ -23,7 +23,7 @@ use chancery_raft_store::quota::LEASE;
 use tonic::Status;
 
 pub(super) use self::admin::SwarmsService;
-pub(super) use self::minter::MinterService;
+pub use self::minter::MinterService;
 pub(super) use self::watch::RevocationsService;
 use super::Context;
 

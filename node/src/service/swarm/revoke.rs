@@ -1,4 +1,4 @@
-//! Revokes agents, tasks and swarms: one log entry, and a wait until no node mints for them. Also
+//! Revokes agents, tasks, users and swarms: one log entry, and a wait until no node mints for them. Also
 //! withdraws revocations.
 
 use std::time::Duration;
@@ -7,7 +7,7 @@ use chancery_api::chancery::swarm::v1 as api;
 use chancery_audit::events;
 use chancery_department::sight::Sight;
 use chancery_identity::id::SpiffeId;
-use chancery_identity::swarm::Lineage;
+use chancery_identity::swarm::{Lineage, USER_BYTES_MAX, user_segment};
 use chancery_raft_store::command::{
     DeleteSwarm, Lease, RevokeInSwarm, Revoked, WithdrawRevocation,
 };
@@ -38,11 +38,23 @@ pub(super) async fn revoke(
     let command = Command::RevokeInSwarm(RevokeInSwarm {
         name: swarm.name.clone(),
         instance: swarm.instance,
-        path: path(context, swarm, (&request.task, &request.agent, request.all))?,
+        path: path(
+            context,
+            swarm,
+            (&request.task, &request.agent, &request.user, request.all),
+        )?,
         minter: minter.map(SpiffeId::to_string).unwrap_or_default(),
     });
     let revoked = write(context, caller, &swarm.name, command).await?;
-    Ok(finish(context, caller, &swarm.name, &request.reason, revoked).await)
+    Ok(finish(
+        context,
+        caller,
+        &swarm.name,
+        &request.user,
+        &request.reason,
+        revoked,
+    )
+    .await)
 }
 
 /// Deletes a swarm, which revokes its live identities.
@@ -54,7 +66,7 @@ pub(super) async fn delete(
     let command = Command::DeleteSwarm(DeleteSwarm { name: name.into() });
     let revoked = write(context, caller, name, command).await?;
     events::swarm_deleted(caller, name);
-    Ok(finish(context, caller, name, "the swarm was deleted", revoked).await)
+    Ok(finish(context, caller, name, "", "the swarm was deleted", revoked).await)
 }
 
 /// Withdraws the revocation that the request names: in `swarm`, or without one by its ID.
@@ -67,16 +79,16 @@ pub(super) async fn withdraw(
 ) -> Result<Response<api::UnrevokeResponse>, Status> {
     check_reason(&request.reason)?;
     let trust_domain = context.issuer.trust_domain();
-    let target = (&*request.task, &*request.agent, request.all);
+    let target = (&*request.task, &*request.agent, &*request.user, request.all);
     let path = match swarm {
         Some(swarm) => path(context, swarm, target)?,
         None => {
-            let is_alone = target == ("", "", false) && request.swarm.is_empty();
+            let is_alone = target == ("", "", "", false) && request.swarm.is_empty();
             let id = SpiffeId::parse(&request.id).ok();
             let id = id.filter(|id| is_alone && id.is_member_of(trust_domain));
             id.map(|id| id.path().to_owned()).ok_or_else(|| {
                 Status::invalid_argument(format!(
-                    "id must be a SPIFFE ID of {trust_domain}, and come without swarm, task, agent and all"
+                    "id must be a SPIFFE ID of {trust_domain}, and come without swarm, task, agent, user and all"
                 ))
             })?
         }
@@ -119,15 +131,30 @@ fn check_reason(reason: &str) -> Result<(), Status> {
     }
 }
 
-/// The path that the fields `task`, `agent` and `all` of a request name.
-fn path(context: &Context, swarm: &Swarm, target: (&str, &str, bool)) -> Result<String, Status> {
+/// The path that the fields `task`, `agent`, `user` and `all` of a request name.
+fn path(
+    context: &Context,
+    swarm: &Swarm,
+    target: (&str, &str, &str, bool),
+) -> Result<String, Status> {
     match target {
-        ("", "", true) => Ok(swarm.prefix.clone()),
-        (task, "", false) if !task.is_empty() => {
+        ("", "", "", true) => Ok(swarm.prefix.clone()),
+        // A swarm that no longer has an identity provider may still have agents of its users.
+        ("", "", user, false) if !user.is_empty() => match user.len() <= USER_BYTES_MAX {
+            true => Ok(format!(
+                "{}/{}",
+                swarm.prefix,
+                user_segment(&swarm.prefix, user)
+            )),
+            false => Err(Status::invalid_argument(format!(
+                "user is longer than {USER_BYTES_MAX} bytes; give the `sub` claim of the user's tokens"
+            ))),
+        },
+        (task, "", "", false) if !task.is_empty() => {
             rights::check_task(task)?;
             Ok(format!("{}/{task}", swarm.prefix))
         }
-        ("", agent, false) if !agent.is_empty() => {
+        ("", agent, "", false) if !agent.is_empty() => {
             let trust_domain = context.issuer.trust_domain();
             let is_agent = |id: &SpiffeId| {
                 id.is_member_of(trust_domain) && Lineage::of(&swarm.prefix, id.path()).is_some()
@@ -141,7 +168,7 @@ fn path(context: &Context, swarm: &Swarm, target: (&str, &str, bool)) -> Result<
             })
         }
         _ => Err(Status::invalid_argument(
-            "name exactly one of task, agent and all",
+            "name exactly one of task, agent, user and all",
         )),
     }
 }
@@ -163,12 +190,13 @@ async fn finish(
     context: &Context,
     caller: &Actor,
     swarm: &str,
+    user: &str,
     reason: &str,
     Revoked { revocation, leases }: Revoked,
 ) -> Response<api::RevokeResponse> {
     let revocation = revocation.map(|r| revocation_message(context.issuer.trust_domain(), &r));
     if let Some(revocation) = &revocation {
-        events::swarm_revoked(caller, swarm, revocation, reason);
+        events::swarm_revoked(caller, swarm, revocation, user, reason);
     }
     Response::new(api::RevokeResponse {
         revocation,

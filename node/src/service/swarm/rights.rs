@@ -1,12 +1,19 @@
 //! What new or renewed identities get. An agent never gets more rights than the template allows,
-//! and a child never more than its parent has. Pure functions.
+//! a child never more than its parent has, and an agent of a user never more than the user's token
+//! has. Pure functions.
+
+mod credentials;
 
 use chancery_api::chancery::swarm::v1 as api;
-use chancery_identity::swarm::{Lineage, Membership, TASK_CHARS_MAX, is_task};
+use chancery_identity::swarm::{
+    Lineage, Membership, TASK_CHARS_MAX, User, is_task, is_within, user_segment,
+};
+use chancery_oauth::{Grant, Refusal, TokenRequest, find_resource};
 use chancery_raft_store::model::{AuthorityKind, Swarm};
+use chancery_sign_in::UserToken;
 use tonic::Status;
 
-use super::template;
+use self::credentials::{Asked, Credentials, check_kinds, credentials};
 use chancery_swarm::Member;
 
 /// Characters of a caller's text that an error repeats.
@@ -15,65 +22,51 @@ const QUOTED_MAX: usize = 100;
 /// Who asks for new identities.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Creator<'a> {
-    /// A minter of the swarm, by its SPIFFE ID, or the admin socket.
-    Minter(&'a str),
+    /// A minter of the swarm, by its SPIFFE ID, or the admin socket. It may have a user's token.
+    Minter(&'a str, Option<&'a UserToken>),
     /// An agent of the swarm.
     Parent(&'a Member),
+}
+
+/// What a plan depends on, besides the template and the request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Server<'a> {
+    /// Unix seconds.
+    pub(super) now: i64,
+    /// The issuer of the swarm's access tokens, if this server issues them.
+    pub(super) access_issuer: Option<&'a str>,
 }
 
 /// What all identities of a call get.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
-    /// Path of their task or parent; for a renewal, that of the identity itself.
+    /// Path of their task, user or parent; for a renewal, that of the identity itself.
     pub(super) path: String,
     pub(super) task: String,
+    /// [`Lineage::generation`].
+    pub(super) generation: u32,
     pub(super) membership: Membership,
+    pub(super) user: Option<User>,
     pub(super) credentials: Credentials,
 }
 
-/// The credentials to sign for each identity.
-#[derive(Clone, Debug)]
-pub(super) struct Credentials {
-    pub(super) kinds: Vec<AuthorityKind>,
-    /// Seconds.
-    pub(super) ttl: i64,
-    /// `aud` claim of JWT-SVIDs and WAGs; empty without them.
-    pub(super) audience: String,
-}
-
-/// The plan for new identities at the Unix second `now`.
+/// The plan for new identities.
 pub(super) fn mint(
     swarm: &Swarm,
     creator: Creator<'_>,
     request: &api::MintRequest,
-    now: i64,
+    server: Server<'_>,
 ) -> Result<Plan, Status> {
-    let (path, task, most) = match creator {
-        Creator::Minter(minter) => {
-            check_task(&request.task)?;
-            let path = format!("{}/{}", swarm.prefix, request.task);
-            (path, request.task.as_str(), of_template(swarm, minter, now))
-        }
-        Creator::Parent(parent) => {
-            let (task, own) = of_member(swarm, parent, now)?;
-            if !request.task.is_empty() && request.task != task {
-                let text = "children have the task of their parent; leave task empty";
-                return Err(Status::permission_denied(text));
-            }
-            if own.depth <= 1 {
-                let text =
-                    "this agent may not have children; raise the depth of its swarm or parent";
-                return Err(Status::permission_denied(text));
-            }
-            let depth = own.depth - 1;
-            (
-                parent.id.path().to_owned(),
-                task,
-                Membership { depth, ..own },
-            )
-        }
+    let now = server.now;
+    let (mut plan, ttl) = match creator {
+        Creator::Minter(minter, token) => (
+            of_task(swarm, minter, token, &request.task, now)?,
+            swarm.ttl.into(),
+        ),
+        Creator::Parent(parent) => (of_child(swarm, parent, &request.task, now)?, parent.ttl),
     };
-    let mut membership = Membership {
+    let most = plan.membership;
+    plan.membership = Membership {
         end: now + at_most(request.lifetime, most.end - now),
         depth: match request.depth {
             0 => most.depth,
@@ -82,43 +75,79 @@ pub(super) fn mint(
         },
         audiences: part("audience", most.audiences, &request.audiences)?,
         resources: part("resource", most.resources, &request.resources)?,
-        scopes: part("scope", most.scopes, &request.scopes)?,
+        scopes: part("scope", most.scopes, &request.scopes)
+            .map_err(|error| explain_reserved(swarm, plan.user.is_some(), request, error))?,
         ..most
     };
-    let ttl = match creator {
-        Creator::Minter(_) => at_most(request.ttl, swarm.ttl.into()),
-        Creator::Parent(parent) => at_most(request.ttl, parent.ttl),
-    };
-    let asked = (&*request.kinds, ttl, &*request.token_audience);
-    let credentials = credentials(swarm, &membership, asked, now)?;
-    if !credentials.kinds.contains(&AuthorityKind::Wit) {
-        // It cannot be renewed, so it need not count as live for longer.
-        membership.end = now + credentials.ttl;
+    if let Creator::Minter(_, Some(token)) = creator {
+        limit_to_token(&mut plan.membership, token, now)?;
     }
-    Ok(Plan {
-        path,
-        task: task.to_owned(),
-        membership,
-        credentials,
-    })
+    let asked = Asked {
+        kinds: &request.kinds,
+        ttl: at_most(request.ttl, ttl),
+        audience: &request.token_audience,
+        resource: &request.token_resource,
+    };
+    plan.credentials = credentials(swarm, &plan.membership, &asked, server)?;
+    if !plan.credentials.kinds.contains(&AuthorityKind::Wit) {
+        // It cannot be renewed, so it need not count as live for longer.
+        plan.membership.end = now + plan.credentials.ttl;
+    }
+    Ok(plan)
 }
 
-/// The plan for new credentials of an agent at the Unix second `now`.
+/// The plan for new credentials of an agent.
 pub(super) fn renew(
     swarm: &Swarm,
     member: &Member,
     request: &api::RenewRequest,
-    now: i64,
+    server: Server<'_>,
 ) -> Result<Plan, Status> {
-    let (task, membership) = of_member(swarm, member, now)?;
-    let ttl = at_most(request.ttl, member.ttl);
-    let asked = (&*request.kinds, ttl, &*request.token_audience);
+    let plan = of_member(swarm, member, server.now)?;
+    let asked = Asked {
+        kinds: &request.kinds,
+        ttl: at_most(request.ttl, member.ttl),
+        audience: &request.token_audience,
+        resource: &request.token_resource,
+    };
     Ok(Plan {
-        path: member.id.path().to_owned(),
-        task: task.to_owned(),
-        credentials: credentials(swarm, &membership, asked, now)?,
-        membership,
+        credentials: credentials(swarm, &plan.membership, &asked, server)?,
+        ..plan
     })
+}
+
+/// The plan for the access token of a grant, before [`narrow`].
+pub(super) fn exchange(swarm: &Swarm, grant: &Grant, now: i64) -> Result<Plan, Status> {
+    let plan = of_member(swarm, &grant.member, now)?;
+    check_kinds(swarm, &plan.membership, &[AuthorityKind::Access])?;
+    let ttl = grant.expires_at.min(plan.membership.end) - now;
+    if ttl <= 0 {
+        return Err(Status::permission_denied("the WAG has expired"));
+    }
+    let credentials = Credentials {
+        kinds: vec![AuthorityKind::Access],
+        ttl: ttl.min(swarm.ttl.into()),
+        grant: Some(grant.id.clone()),
+        ..Credentials::default()
+    };
+    Ok(Plan {
+        credentials,
+        ..plan
+    })
+}
+
+/// Limits the plan of [`exchange`] to the requested resource and scopes.
+pub(super) fn narrow(plan: &mut Plan, request: &TokenRequest) -> Result<(), Refusal> {
+    let text = |what, value: &str| not_allowed(what, value).message().to_owned();
+    let resource = find_resource(&plan.membership.resources, &request.resource);
+    let resource = resource.ok_or_else(|| Refusal::Target(text("resource", &request.resource)))?;
+    plan.credentials.resource.clone_from(resource);
+    let scopes = &mut plan.membership.scopes;
+    if let Some(other) = request.scopes.iter().find(|scope| !scopes.contains(scope)) {
+        return Err(Refusal::Scope(text("scope", other)));
+    }
+    scopes.retain(|scope| request.scopes.is_empty() || request.scopes.contains(scope));
+    Ok(())
 }
 
 /// Checks the name of a task.
@@ -130,8 +159,13 @@ pub(super) fn check_task(task: &str) -> Result<(), Status> {
     })
 }
 
-/// The most that an agent of the first generation gets.
-fn of_template(swarm: &Swarm, minter: &str, now: i64) -> Membership {
+/// The most that the template allows to an agent of the first generation.
+fn of_template(swarm: &Swarm, minter: &str, has_user: bool, now: i64) -> Membership {
+    let reserved = reserved_scopes(swarm);
+    let open = swarm
+        .scopes
+        .iter()
+        .filter(|scope| !reserved.contains(scope));
     Membership {
         name: swarm.name.clone(),
         instance: swarm.instance,
@@ -140,98 +174,142 @@ fn of_template(swarm: &Swarm, minter: &str, now: i64) -> Membership {
         depth: swarm.depth,
         audiences: swarm.audiences.clone(),
         resources: swarm.resources.clone(),
-        scopes: swarm.scopes.clone(),
+        scopes: open
+            .chain(reserved.iter().filter(|_| has_user))
+            .cloned()
+            .collect(),
     }
 }
 
-/// The task of an agent, and those of its rights that the template still allows.
-fn of_member<'a>(
+/// The most that a minter's new agents get, before [`limit_to_token`].
+fn of_task(
     swarm: &Swarm,
-    member: &'a Member,
+    minter: &str,
+    token: Option<&UserToken>,
+    task: &str,
     now: i64,
-) -> Result<(&'a str, Membership), Status> {
-    let own = &member.membership;
-    let lineage = Lineage::of(&swarm.prefix, member.id.path());
-    let lineage = lineage.filter(|_| own.instance == swarm.instance);
-    let Lineage { task, generation } = lineage.ok_or_else(|| {
+) -> Result<Plan, Status> {
+    check_task(task)?;
+    let user = token.map(|token| token.user.clone());
+    Ok(Plan {
+        path: path_of_agents(swarm, task, user.as_ref())?,
+        task: task.to_owned(),
+        generation: 1,
+        membership: of_template(swarm, minter, user.is_some(), now),
+        user,
+        credentials: Credentials::default(),
+    })
+}
+
+/// The most that an agent's children get.
+fn of_child(swarm: &Swarm, parent: &Member, task: &str, now: i64) -> Result<Plan, Status> {
+    let mut plan = of_member(swarm, parent, now)?;
+    if !task.is_empty() && task != plan.task {
+        let text = "children have the task of their parent; leave task empty";
+        return Err(Status::permission_denied(text));
+    }
+    if plan.membership.depth <= 1 {
+        let text = "this agent may not have children; raise the depth of its swarm or parent";
+        return Err(Status::permission_denied(text));
+    }
+    plan.membership.depth -= 1;
+    plan.generation += 1;
+    Ok(plan)
+}
+
+/// Those of an agent's rights that the template still allows.
+fn of_member(swarm: &Swarm, member: &Member, now: i64) -> Result<Plan, Status> {
+    let (own, path) = (&member.membership, member.id.path());
+    let foreign = || {
         Status::permission_denied(format!(
             "the agent does not belong to swarm {:?}",
             swarm.name
         ))
-    })?;
+    };
+    let lineage = Lineage::of(&swarm.prefix, path).filter(|_| own.instance == swarm.instance);
+    let Lineage { task, generation } = lineage.ok_or_else(foreign)?;
+    // The revocation of a user relies on the path.
+    if !is_within(path, &path_of_agents(swarm, task, member.user.as_ref())?) {
+        return Err(foreign());
+    }
     if own.end <= now {
         return Err(Status::permission_denied("the agent's lifetime has ended"));
     }
-    let most = of_template(swarm, &own.minter, now);
+    let most = of_template(swarm, &own.minter, member.user.is_some(), now);
     let both = |own: &[String], allowed: &[String]| {
         let kept = own.iter().filter(|name| allowed.contains(name));
         kept.cloned().collect()
     };
     let depth_left = swarm.depth.saturating_sub(generation) + 1;
-    let membership = Membership {
-        end: own.end.min(most.end),
-        depth: own.depth.min(depth_left),
-        audiences: both(&own.audiences, &most.audiences),
-        resources: both(&own.resources, &most.resources),
-        scopes: both(&own.scopes, &most.scopes),
-        ..most
-    };
-    Ok((task, membership))
-}
-
-fn credentials(
-    swarm: &Swarm,
-    membership: &Membership,
-    (kinds, ttl, audience): (&[i32], i64, &str),
-    now: i64,
-) -> Result<Credentials, Status> {
-    let kinds = template::kinds(kinds)?;
-    if kinds.is_empty() {
-        return Err(Status::invalid_argument("kinds: name at least one"));
-    }
-    if let Some(kind) = kinds.iter().find(|k| !swarm.kinds().any(|own| own == **k)) {
-        return Err(not_allowed("kind", kind.as_str()));
-    }
-    if kinds.contains(&AuthorityKind::Wag) {
-        check_grant(swarm, membership)?;
-    }
-    let has_audience =
-        |kind: &AuthorityKind| matches!(kind, AuthorityKind::Jwt | AuthorityKind::Wag);
-    let audience = match (audience, membership.audiences.as_slice()) {
-        _ if !kinds.iter().any(has_audience) => String::new(),
-        ("", [only]) => only.clone(),
-        ("", []) => {
-            let text = "JWT-SVIDs and WAGs need an audience, but these identities have none; add one to the swarm";
-            return Err(Status::permission_denied(text));
-        }
-        ("", _) => {
-            let text = "these identities have several audiences; name one in token_audience";
-            return Err(Status::invalid_argument(text));
-        }
-        (named, allowed) if allowed.iter().any(|one| one == named) => named.to_owned(),
-        (named, _) => return Err(not_allowed("audience", named)),
-    };
-    Ok(Credentials {
-        kinds,
-        ttl: ttl.min(membership.end - now).min(swarm.ttl.into()),
-        audience,
+    Ok(Plan {
+        path: path.to_owned(),
+        task: task.to_owned(),
+        generation,
+        membership: Membership {
+            end: own.end.min(most.end),
+            depth: own.depth.min(depth_left),
+            audiences: both(&own.audiences, &most.audiences),
+            resources: both(&own.resources, &most.resources),
+            scopes: both(&own.scopes, &most.scopes),
+            ..most
+        },
+        user: member.user.clone(),
+        credentials: Credentials::default(),
     })
 }
 
-/// Refuses a WAG for an identity that has none of the template's scopes or resources. OAuth servers
-/// may treat an empty value as a missing one (RFC 6749 §3.2), and then grant their default.
-fn check_grant(swarm: &Swarm, membership: &Membership) -> Result<(), Status> {
-    for (what, allowed, own) in [
-        ("scopes", &swarm.scopes, &membership.scopes),
-        ("resources", &swarm.resources, &membership.resources),
-    ] {
-        if own.is_empty() && !allowed.is_empty() {
-            return Err(Status::permission_denied(format!(
-                "an identity without {what} has no rights to put into a WAG; leave out the kind wag"
-            )));
-        }
+/// The path that the agents of a task and a user begin with.
+fn path_of_agents(swarm: &Swarm, task: &str, user: Option<&User>) -> Result<String, Status> {
+    let prefix = &swarm.prefix;
+    match user {
+        None => Ok(format!("{prefix}/{task}")),
+        Some(user) if swarm.user_issuer() == Some(&user.iss) => Ok(format!(
+            "{prefix}/{task}/{}",
+            user_segment(prefix, &user.sub)
+        )),
+        Some(user) => Err(Status::permission_denied(format!(
+            "swarm {:?} no longer accepts the users of {}",
+            swarm.name, user.iss
+        ))),
     }
-    Ok(())
+}
+
+/// Removes the scopes that the user's token lacks, and ends the identity with the token.
+fn limit_to_token(membership: &mut Membership, token: &UserToken, now: i64) -> Result<(), Status> {
+    if token.expires_at <= now {
+        return Err(Status::unauthenticated("the user's token has expired"));
+    }
+    membership.end = membership.end.min(token.expires_at);
+    let wanted = membership.scopes.join(" ");
+    membership
+        .scopes
+        .retain(|scope| token.scopes.contains(scope));
+    match membership.scopes.is_empty() && !wanted.is_empty() {
+        true => Err(Status::permission_denied(format!(
+            "the user's token has none of the scopes \"{wanted}\"; request them from the identity provider"
+        ))),
+        false => Ok(()),
+    }
+}
+
+fn reserved_scopes(swarm: &Swarm) -> &[String] {
+    swarm.users.as_ref().map_or(&[], |users| &users.scopes)
+}
+
+/// Replaces `error` if the request has a scope that needs a user.
+fn explain_reserved(
+    swarm: &Swarm,
+    has_user: bool,
+    request: &api::MintRequest,
+    error: Status,
+) -> Status {
+    let mut requested = request.scopes.iter().flat_map(|names| &names.values);
+    match requested.find(|scope| !has_user && reserved_scopes(swarm).contains(scope)) {
+        Some(scope) => Status::permission_denied(format!(
+            "scope {scope:?} is only for agents that act for a user; mint with the user's token"
+        )),
+        None => error,
+    }
 }
 
 /// The requested part of a list; all of it without a request.

@@ -89,6 +89,7 @@ impl Signed {
             match signed.kind {
                 AuthorityKind::Wit => identity.wit = signed.token,
                 AuthorityKind::Wag => identity.wag = signed.token,
+                AuthorityKind::Access => identity.access_token = signed.token,
                 _ => identity.jwt = signed.token,
             }
         }
@@ -96,8 +97,8 @@ impl Signed {
     }
 }
 
-/// Signs the credentials of all identities, in the order of the signing queue. `how` is `minted` or
-/// `renewed`, and `now` is the time of the plan.
+/// Signs the credentials of all identities, in the order of the signing queue. `how` is `minted`,
+/// `renewed` or `exchanged`, and `now` is the time of the plan.
 pub(super) async fn all(
     context: &Context,
     signing: &Signing<'_>,
@@ -120,6 +121,10 @@ pub(super) async fn all(
         how,
         task: plan.task.clone(),
         membership: plan.membership.clone(),
+        user: plan.user.clone(),
+        generation: plan.generation,
+        grant: plan.credentials.grant.clone(),
+        access_issuer: context.swarms.issuers.access_issuer(&plan.membership.name),
         issuer: context.swarms.issuers.issuer(&plan.membership.name),
         term: Term {
             now,
@@ -161,7 +166,18 @@ async fn one(
         tokens.push(signing.swarm_wit(call, &id, key).await?);
     }
     if kinds.contains(&AuthorityKind::Wag) {
-        tokens.push(signing.swarm_wag(call, &id, audience).await?);
+        tokens.push(
+            signing
+                .swarm_wag(call, &id, audience, plan.credentials.is_for_own_issuer)
+                .await?,
+        );
+    }
+    if kinds.contains(&AuthorityKind::Access) {
+        tokens.push(
+            signing
+                .swarm_access_token(call, &id, &plan.credentials.resource)
+                .await?,
+        );
     }
     Ok(Signed {
         id,

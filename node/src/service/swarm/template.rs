@@ -2,11 +2,15 @@
 
 use chancery_api::chancery::swarm::v1 as api;
 use chancery_identity::id::{SpiffeId, TrustDomain};
-use chancery_raft_store::model::{AuthorityKind, Swarm};
+use chancery_raft_store::model::{AuthorityKind, Swarm, SwarmUsers};
+use chancery_sign_in::discovery::parse_issuer;
 use tonic::Status;
 
 const NAME_CHARS_MAX: usize = 63;
 const PREFIX_CHARS_MAX: usize = 256;
+
+/// Longest issuer or audience of users.
+const USERS_TEXT_BYTES_MAX: usize = 512;
 
 /// Digits of the cluster's ID in the default prefix of a downstream cluster.
 const CLUSTER_DIGITS: usize = 12;
@@ -88,11 +92,20 @@ pub(in crate::service) fn record(
         scopes: names("scopes", template.scopes)?,
         kinds: kinds.iter().copied().map(i32::from).collect(),
         require_bound_proofs: template.require_bound_proofs.unwrap_or(false),
+        users: users(template.users.unwrap_or_default())?,
         name: template.name,
         ..Swarm::default()
     };
     let rights = [&swarm.audiences, &swarm.resources, &swarm.scopes];
-    if rights.into_iter().flatten().map(String::len).sum::<usize>() > RIGHTS_BYTES_MAX {
+    let reserved = swarm.users.iter().map(|users| &users.scopes);
+    if rights
+        .into_iter()
+        .chain(reserved)
+        .flatten()
+        .map(String::len)
+        .sum::<usize>()
+        > RIGHTS_BYTES_MAX
+    {
         return Err(Status::invalid_argument(format!(
             "audiences, resources and scopes have more than {RIGHTS_BYTES_MAX} bytes together; split the swarm"
         )));
@@ -125,6 +138,17 @@ pub(in crate::service) fn message(swarm: &Swarm) -> api::Template {
         resources: swarm.resources.clone(),
         scopes: swarm.scopes.clone(),
         require_bound_proofs: Some(swarm.require_bound_proofs),
+        users: swarm.users.clone().map(
+            |SwarmUsers {
+                 issuer,
+                 audience,
+                 scopes,
+             }| api::Users {
+                issuer,
+                audience,
+                scopes,
+            },
+        ),
     }
 }
 
@@ -146,6 +170,7 @@ pub(super) fn disabled(kind: AuthorityKind) -> Status {
     let remedy = match kind {
         AuthorityKind::Wit => "set issuance.enable_wit_svids",
         AuthorityKind::Wag => "set issuance.enable_wags",
+        AuthorityKind::Access => "set issuance.enable_access_tokens",
         _ => "remove issuance.disable_jwt_svids",
     };
     let kind = kind.as_str();
@@ -161,6 +186,7 @@ fn kind_message(kind: AuthorityKind) -> api::Kind {
         AuthorityKind::Jwt => api::Kind::Jwt,
         AuthorityKind::Wit => api::Kind::Wit,
         AuthorityKind::Wag => api::Kind::Wag,
+        AuthorityKind::Access => api::Kind::Access,
     }
 }
 
@@ -199,6 +225,34 @@ fn minters(trust_domain: &TrustDomain, minters: Vec<String>) -> Result<Vec<Strin
             .map_err(|e| Status::invalid_argument(format!("invalid SPIFFE ID of a minter: {e}")))?;
     }
     Ok(minters)
+}
+
+fn users(users: api::Users) -> Result<Option<SwarmUsers>, Status> {
+    if users == api::Users::default() {
+        return Ok(None);
+    }
+    let api::Users {
+        issuer,
+        audience,
+        scopes,
+    } = users;
+    for (what, text) in [("issuer", &issuer), ("audience", &audience)] {
+        if !(1..=USERS_TEXT_BYTES_MAX).contains(&text.len())
+            || !text.bytes().all(|c| c.is_ascii_graphic())
+        {
+            return Err(Status::invalid_argument(format!(
+                "a swarm with users needs the {what} of their tokens: 1 to {USERS_TEXT_BYTES_MAX} printable ASCII \
+                 characters without spaces"
+            )));
+        }
+    }
+    parse_issuer(&issuer).map_err(|why| Status::invalid_argument(format!("users: {why}")))?;
+    let scopes = names("scopes of users", scopes)?;
+    Ok(Some(SwarmUsers {
+        issuer,
+        audience,
+        scopes,
+    }))
 }
 
 /// All have the characters of a scope (RFC 6749 §3.3), which are enough for URIs.
@@ -249,6 +303,14 @@ mod tests {
         record(&trust_domain, &ISSUED, template)
     }
 
+    fn users(issuer: &str, audience: &str) -> Option<api::Users> {
+        Some(api::Users {
+            issuer: issuer.into(),
+            audience: audience.into(),
+            scopes: Vec::new(),
+        })
+    }
+
     #[test]
     fn record_only_name_fills_in_defaults() {
         let swarm = read(|_| {}).unwrap();
@@ -269,7 +331,7 @@ mod tests {
     #[test]
     fn record_invalid_field_is_named() {
         type Change = fn(&mut api::Template);
-        let cases: [(Change, &str); 13] = [
+        let cases: [(Change, &str); 17] = [
             (|t| t.name = "a/b".into(), "name of a swarm"),
             (|t| t.prefix = "swarm".into(), "leading slash"),
             (|t| t.prefix = "/spire/agent".into(), "reserved"),
@@ -281,6 +343,19 @@ mod tests {
             (|t| t.kinds = vec![9], "9 is not a kind"),
             (|t| t.kinds = vec![api::Kind::Wag.into()], "enable_wags"),
             (|t| (t.ttl, t.lifetime) = (61, 60), "longer than lifetime"),
+            (
+                |t| t.kinds = vec![api::Kind::Access.into()],
+                "enable_access_tokens",
+            ),
+            (|t| t.users = users("", "a"), "needs the issuer"),
+            (
+                |t| t.users = users("https://id.example.org", ""),
+                "needs the audience",
+            ),
+            (
+                |t| t.users = users("http://id.example.org", "a"),
+                "https://",
+            ),
             (|t| t.depth = 17, "at most 16"),
             (|t| t.depth = 2, "need a WIT-SVID"),
             (|t| t.scopes = vec!["read write".into()], "scopes: each"),

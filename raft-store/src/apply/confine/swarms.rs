@@ -68,6 +68,15 @@ impl Member {
                 return Err(breach(Rule::Minter, minter).into());
             }
         }
+        // The nodes send requests to this URL.
+        if let Some(issuer) = draft.user_issuer() {
+            let has_it = |swarm: &Swarm| {
+                department.contains(&swarm.prefix) && swarm.user_issuer() == Some(issuer)
+            };
+            if !txn.swarms()?.iter().any(has_it) {
+                return Err(breach(Rule::UserIssuer, issuer).into());
+            }
+        }
         let privileged = self.privileged_in(txn, department)?;
         if privileged.iter().any(|path| is_within(path, prefix)) {
             return Err(breach(Rule::Privileged, prefix).into());

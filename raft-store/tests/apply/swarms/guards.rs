@@ -295,3 +295,43 @@ fn feature_level_of_new_commands_and_fields_is_11() {
     ];
     assert_eq!(commands.map(|c| c.feature_level()), [11, 11, 11, 10]);
 }
+
+#[test]
+fn feature_level_of_access_tokens_and_users_is_16() {
+    use chancery_raft_store::command::{ApplySet, BeginKey, SetChange, SetObject};
+    use chancery_raft_store::model::{AuthorityKind, SwarmUsers};
+
+    let with_tokens = Swarm {
+        kinds: vec![AuthorityKind::Access.into()],
+        ..swarm()
+    };
+    let with_users = Swarm {
+        users: Some(SwarmUsers::default()),
+        ..swarm()
+    };
+    let in_set = |swarm| {
+        let changes = vec![SetChange {
+            object: Some(SetObject::Swarm(swarm)),
+            ..SetChange::default()
+        }];
+        Command::ApplySet(ApplySet {
+            changes,
+            ..ApplySet::default()
+        })
+    };
+    let commands = [
+        Command::CreateSwarm(SetSwarm {
+            swarm: Some(with_tokens),
+        }),
+        Command::UpdateSwarm(SetSwarm {
+            swarm: Some(with_users.clone()),
+        }),
+        Command::BeginKey(BeginKey {
+            slot: "access/1".into(),
+            ..BeginKey::default()
+        }),
+        in_set(with_users),
+        in_set(swarm()),
+    ];
+    assert_eq!(commands.map(|c| c.feature_level()), [16, 16, 16, 16, 15]);
+}

@@ -1,4 +1,4 @@
-//! A CI platform on loopback that issues tokens to jobs.
+//! A CI platform on loopback that issues tokens to jobs, or an identity provider of users.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -13,14 +13,14 @@ use serde_json::json;
 
 use super::{Laptop, Terminal as _};
 
-pub(super) struct Issuer {
-    url: String,
+pub(crate) struct Issuer {
+    pub(crate) url: String,
     key: EcdsaKeyPair,
 }
 
 impl Issuer {
     /// Serves its keys until the process ends.
-    pub(super) fn start() -> anyhow::Result<Self> {
+    pub(crate) fn start() -> anyhow::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let url = format!("http://{}", listener.local_addr()?);
         let key = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING)?;
@@ -58,10 +58,13 @@ impl Issuer {
 
     pub(super) fn token(&self, job: &str) -> anyhow::Result<String> {
         let now = environment::now();
-        let header = json!({"alg": "ES256", "kid": "1"});
-        let claims = json!({
+        self.sign(json!({
             "iss": self.url, "aud": "chancery", "sub": environment::uuid_v4(), "job": job, "iat": now, "exp": now + 600,
-        });
+        }))
+    }
+
+    pub(crate) fn sign(&self, claims: serde_json::Value) -> anyhow::Result<String> {
+        let header = json!({"alg": "ES256", "kid": "1"});
         let input = [header, claims]
             .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
             .join(".");

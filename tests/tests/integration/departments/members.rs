@@ -45,6 +45,14 @@ async fn editor_reaches_nothing_beyond_its_department() -> anyhow::Result<()> {
     let agent = Agent::attest(api, &trust, &token, None).await?;
     let own = editor.register("-parentID @/a/host -spiffeID @/a/web -dns web.a.test")?;
     editor.ok("swarm create a.bots -kind x509 -minter @/a/web")?;
+    let provider = "-userIssuer http://127.0.0.1:1 -userAudience agents";
+    editor.refused(
+        &format!("swarm update a.bots {provider}"),
+        "ask an administrator",
+    )?;
+    cluster.ok(&format!("swarm update a.bots {provider}"))?;
+    editor.ok("swarm update a.bots -userScope publish")?;
+    editor.ok("swarm update a.bots -userIssuer=")?;
     let svids = agent.round(api).await?;
     ensure!(
         svids.len() == 2

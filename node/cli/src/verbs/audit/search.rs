@@ -45,6 +45,9 @@ pub(crate) struct Search {
     /// The jti claim of a token
     #[arg(long, value_name = "JTI", allow_hyphen_values = true)]
     jti: Option<String>,
+    /// The sub claim of a user for whom agents of a swarm act
+    #[arg(long, value_name = "SUB")]
+    user: Option<String>,
     /// ID of a registration entry
     #[arg(long, value_name = "ID", alias = "entryID")]
     entry: Option<String>,
@@ -145,6 +148,7 @@ impl Search {
             );
         };
         add(&["jti", "credential"], &self.jti);
+        add(&["user"], &self.user);
         add(&["entry"], &self.entry);
         add(&ID_FIELDS, &self.spiffe_id);
         if let Some(prefix) = &self.prefix {

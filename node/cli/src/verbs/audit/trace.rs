@@ -5,10 +5,11 @@ use chancery_audit_log::read::{Cursor, Filter, Match, Start};
 use chancery_audit_log::{LogName, Timestamp, fingerprint, join_token_name};
 use chancery_base::printable;
 use chancery_identity::pem;
+use chancery_identity::swarm::{Lineage, ancestors};
 use chancery_identity::x509_svid::read_validity;
 use clap::Args;
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::pretty::{self, field};
 use super::{Place, Reading};
@@ -25,7 +26,8 @@ const HISTORY_MAX: usize = 1_000;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     chancery audit trace svid.0.pem\n  \
-    chancery-agent api fetch jwt -audience db | chancery audit trace\n\n\
+    chancery-agent api fetch jwt -audience db | chancery audit trace\n  \
+    chancery audit trace -jti 3Zt0vQ8hRkWm1cXy7bN2aA\n\n\
     Only a hash of the certificate or token is sent to the server.")]
 pub(crate) struct Trace {
     /// A file with a certificate (PEM or DER; the first of a chain) or a token, or the token itself; by
@@ -36,6 +38,14 @@ pub(crate) struct Trace {
         hide_default_value = true
     )]
     credential: String,
+    /// The jti claim of a token, as a tool has logged it, in place of the token
+    #[arg(
+        long,
+        value_name = "JTI",
+        allow_hyphen_values = true,
+        conflicts_with = "credential"
+    )]
+    jti: Option<String>,
     #[command(flatten)]
     pub(super) place: Place,
 }
@@ -43,7 +53,7 @@ pub(crate) struct Trace {
 /// One step of the chain. Without events, the logs do not have it.
 #[derive(Serialize)]
 struct Link {
-    /// `svid`, `agent`, `attestation`, `join_token`, `entry`, `swarm` or `authority`.
+    /// `svid`, `agent`, `attestation`, `join_token`, `entry`, `parent`, `task`, `user`, `swarm` or `authority`.
     link: &'static str,
     name: String,
     /// The values that were in force when the credential was signed.
@@ -58,7 +68,11 @@ struct Chain {
 }
 
 impl Trace {
-    pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+    /// What the event of the credential has.
+    fn wanted(&self, session: &mut Session<'_, '_>) -> Result<Match, CliError> {
+        if let Some(jti) = &self.jti {
+            return Ok(Match::new(&["jti", "credential"], jti.trim()));
+        }
         let bytes = match find_token(&self.credential) {
             Some(token) if !std::path::Path::new(&self.credential).exists() => {
                 token.as_bytes().to_vec()
@@ -66,11 +80,14 @@ impl Trace {
             _ => input::file_or_standard_input(&self.credential, session.host())?,
         };
         let fingerprint = fingerprint_of(&bytes).map_err(CliError::Message)?;
+        Ok(Match::new(&["fingerprint"], &fingerprint))
+    }
+
+    pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        let wanted = self.wanted(session)?;
         let reading = self.place.open(session, Cursor::default()).await?;
         let mut search = Searcher { session, reading };
-        let chain = search
-            .chain(Match::new(&["fingerprint"], &fingerprint))
-            .await?;
+        let chain = search.chain(wanted).await?;
         let (Searcher { session, reading }, chain) = (search, Chain { chain });
         session.print_struct(&chain, || chain.chain.iter().map(Link::pretty).collect())?;
         reading.check_answered()
@@ -94,7 +111,7 @@ pub(crate) async fn steps(
     credential: &str,
 ) -> Result<Vec<TraceStep>, CliError> {
     let reading = Reading::of_server(session, Cursor::default()).await?;
-    let wanted = Match::new(&["fingerprint", "serial", "jti"], credential);
+    let wanted = Match::new(&["fingerprint", "serial", "jti", "credential"], credential);
     let chain = Searcher { session, reading }.chain(wanted).await?;
     Ok(chain.iter().map(Link::described).collect())
 }
@@ -182,12 +199,59 @@ impl Searcher<'_, '_, '_> {
                 ..link
             });
         }
+        if svid["event"] == "swarm_credential" {
+            self.add_lineage(svid, chain).await?;
+        }
         for object in ["entry", "swarm", "authority"] {
             let name = field(svid, object);
             if !name.is_empty() {
                 chain.push(self.history(object, &name, svid).await?);
             }
         }
+        Ok(())
+    }
+
+    /// The agent of a swarm, its parents, its task and its user, each with the event in which it began.
+    async fn add_lineage(&mut self, svid: &Value, chain: &mut Vec<Link>) -> Result<(), CliError> {
+        let (id, task) = (field(svid, "id"), field(svid, "task"));
+        let lineage = id
+            .rsplit_once(&format!("/{task}/"))
+            .and_then(|(prefix, _)| Lineage::of(prefix, &id));
+        let agents = ancestors(&id).take(lineage.map_or(1, |lineage| lineage.generation as usize));
+        let agents: Vec<_> = agents.map(str::to_owned).collect();
+        let of_agents = Match {
+            values: agents.clone(),
+            ..Match::new(&["id"], "")
+        };
+        let minted = self
+            .events(
+                LogName::Issuance,
+                vec![of_agents, Match::new(&["how"], "minted")],
+                None,
+            )
+            .await?;
+        for (at, name) in agents.into_iter().enumerate() {
+            chain.push(Link {
+                link: if at == 0 { "agent" } else { "parent" },
+                events: Vec::from_iter(minted.iter().find(|event| event["id"] == name).cloned()),
+                name,
+                in_force: Value::Null,
+            });
+        }
+        let mut add = |link, name: String, in_force| {
+            chain.extend((!name.is_empty()).then_some(Link {
+                link,
+                name,
+                in_force,
+                events: Vec::new(),
+            }));
+        };
+        add("task", task, json!({"minter": svid["minter"]}));
+        add(
+            "user",
+            field(svid, "user"),
+            json!({"issuer": svid["user_issuer"], "token": svid["user_token"]}),
+        );
         Ok(())
     }
 
@@ -278,6 +342,9 @@ impl Link {
 
     fn described(&self) -> TraceStep {
         let title = match self.link {
+            "svid" if self.events.iter().any(|event| event["kind"] == "access") => {
+                "Token".to_owned()
+            }
             "svid" => "SVID".to_owned(),
             link => link[..1].to_uppercase() + &link[1..].replace('_', " "),
         };
@@ -289,7 +356,7 @@ impl Link {
             Some(pretty::pairs(&self.in_force, is_shown)).filter(|values| !values.is_empty()),
         );
         lines.extend(self.events.iter().map(step));
-        if self.events.is_empty() {
+        if self.events.is_empty() && self.in_force.is_null() {
             lines.push(
                 "not in the logs: it is older than they are, or a node did not answer".to_owned(),
             );
@@ -328,6 +395,8 @@ fn step(event: &Value) -> String {
                 "minter",
                 "task",
                 "audience",
+                "scopes",
+                "grant",
                 "dns_names",
             ];
             let values = pretty::pairs(event, |name, value| {

@@ -242,6 +242,7 @@ fn authority_of(key: &Key) -> String {
         "jwt" => "JWT",
         "wit" => "WIT",
         "wag" => "WAG",
+        "access" => "access token",
         _ => "X.509",
     };
     format!(

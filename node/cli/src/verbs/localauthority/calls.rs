@@ -1,6 +1,7 @@
 //! The calls of `localauthority`. Each kind of authority has its own methods and messages, with the
 //! same fields.
 
+use chancery_api::chancery::swarm::v1::access_token_authority_client::AccessTokenAuthorityClient;
 use chancery_api::chancery::swarm::v1::wag_authority_client::WagAuthorityClient;
 use chancery_api::spire::api::server::localauthority::v1 as api;
 use chancery_api::spire::api::server::localauthority::v1::local_authority_client::LocalAuthorityClient;
@@ -104,6 +105,15 @@ calls! {
 
 calls! {
     wag: WagAuthorityClient,
+    get_state(GetWitAuthorityStateRequest),
+    prepare(PrepareWitAuthorityRequest),
+    activate(ActivateWitAuthorityRequest),
+    taint(TaintWitAuthorityRequest),
+    revoke(RevokeWitAuthorityRequest),
+}
+
+calls! {
+    access: AccessTokenAuthorityClient,
     get_state(GetWitAuthorityStateRequest),
     prepare(PrepareWitAuthorityRequest),
     activate(ActivateWitAuthorityRequest),

@@ -118,6 +118,7 @@ fn credential(mut fields: Fields) -> Option<Event> {
             minted_at: if is_minted { issued_at } else { 0 },
             ends_at: field("ends_at")?.parse().ok()?,
             revoked: false,
+            user: field("user").unwrap_or_default(),
         },
     })
 }

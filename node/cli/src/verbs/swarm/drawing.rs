@@ -110,6 +110,9 @@ impl Drawing<'_> {
                 }
             }
         };
+        if let Some(identity) = branch.identity.filter(|identity| !identity.user.is_empty()) {
+            facts = format!("for {}, {facts}", printable(&identity.user));
+        }
         if branch.below > 0 {
             let below = text::count(branch.below, "descendant", "descendants");
             let _ = write!(facts, ", {below}{}", revoked(branch));

@@ -6,7 +6,7 @@
 //! | `key.pem` | the private key, with an X.509-SVID or a WIT-SVID |
 //! | `svid.pem`, `bundle.pem` | the X.509-SVID and the trust bundle |
 //! | `wit`, `key.jwk` | the WIT-SVID, and the same key as a JSON Web Key |
-//! | `jwt`, `wag` | the JWT-SVID and the WAG |
+//! | `jwt`, `wag`, `access_token` | the JWT-SVID, the WAG and the access token |
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
@@ -32,8 +32,9 @@ use zeroize::Zeroizing;
 use super::Kind;
 use crate::bundle_file::{self, Form};
 use crate::error::CliError;
+use crate::input;
 use crate::session::{ANSWER_BYTES_MAX, Session, request};
-use crate::verbs::mint::{Readers, write};
+use crate::verbs::mint::{Readers, find_token, write};
 
 const KEY_FILE: &str = "key.pem";
 /// Largest token that is read, in bytes.
@@ -56,6 +57,8 @@ pub(super) struct Credentials {
     pub(super) wit: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) wag: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) access_token: String,
     #[serde(skip_serializing_if = "String::is_empty", serialize_with = "secret")]
     pub(super) key_pem: Zeroizing<String>,
     #[serde(skip_serializing_if = "String::is_empty", serialize_with = "secret")]
@@ -81,6 +84,7 @@ impl Credentials {
             jwt: identity.jwt,
             wit: identity.wit,
             wag: identity.wag,
+            access_token: identity.access_token,
             ..Self::default()
         };
         if let Some(key) = key {
@@ -133,6 +137,7 @@ impl Credentials {
             (file_of(Kind::Jwt), &self.jwt, Readers::Owner),
             (file_of(Kind::Wit), &self.wit, Readers::Owner),
             (file_of(Kind::Wag), &self.wag, Readers::Owner),
+            (file_of(Kind::Access), &self.access_token, Readers::Owner),
         ];
         let has_content = |(_, content, _): &(_, &str, _)| !content.is_empty();
         files.into_iter().filter(has_content)
@@ -213,10 +218,10 @@ impl Agent {
             .collect()
     }
 
-    /// The audience of the JWT-SVID or WAG in its folder.
-    pub(super) fn token_audience(&self) -> Option<String> {
-        [Kind::Jwt, Kind::Wag].into_iter().find_map(|kind| {
-            let path = self.folder.join(file_of(kind));
+    /// The audience of the first token of these kinds in its folder.
+    pub(super) fn audience(&self, kinds: &[Kind]) -> Option<String> {
+        kinds.iter().find_map(|kind| {
+            let path = self.folder.join(file_of(*kind));
             audience(&token_file(&path).read_text().ok()?)
         })
     }
@@ -243,6 +248,27 @@ pub(super) fn create_parent(parent: &Path) -> Result<(), CliError> {
     std::fs::create_dir_all(parent).map_err(write_failed(parent))
 }
 
+/// The user's access token in a file; `-` is standard input.
+pub(super) fn user_token(
+    path: &str,
+    session: &mut Session<'_, '_>,
+) -> Result<Zeroizing<String>, CliError> {
+    let bytes = Zeroizing::new(input::file_or_standard_input(path, session.host())?);
+    let text = chancery_identity::text::to_utf_8(&bytes);
+    let text = Zeroizing::new(String::from_utf8_lossy(&text).into_owned());
+    // A provider's answer may have an ID token too.
+    let answer = text
+        .find('{')
+        .and_then(|at| serde_json::from_str::<Value>(&text[at..]).ok());
+    let token = match &answer {
+        Some(answer) => answer["access_token"].as_str().and_then(find_token),
+        None => find_token(&text),
+    };
+    token.map(|token| Zeroizing::new(token.to_owned())).ok_or_else(|| {
+        CliError::Message(format!("{path} has no JWT; give the user's access token, or the provider's answer that contains it"))
+    })
+}
+
 /// For `map_err`.
 pub(super) fn key_failed(error: WitKeyError) -> CliError {
     CliError::Message(error.to_string())
@@ -257,6 +283,7 @@ pub(super) fn read_as_token(bytes: &[u8]) {
 fn file_of(kind: Kind) -> &'static str {
     match kind {
         Kind::X509 => "svid.pem",
+        Kind::Access => "access_token",
         token => token.name(),
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chancery_api::chancery::swarm::v1::{ListIdentitiesRequest, LiveIdentity};
 use chancery_identity::id::SpiffeId;
-use chancery_identity::swarm::{Lineage, ancestors};
+use chancery_identity::swarm::{Lineage, ancestors, is_user, revoked_with};
 
 use super::{Name, client, get_swarm, template_of};
 use crate::error::CliError;
@@ -59,7 +59,10 @@ impl Member {
     /// The SPIFFE IDs from its first ancestor down to itself.
     pub(super) fn lineage(&self) -> Vec<&str> {
         let ids = ancestors(&self.identity.spiffe_id);
-        let mut ids: Vec<_> = ids.take_while(|id| id.len() > self.task_bytes).collect();
+        let ids = ids.take_while(|id| id.len() > self.task_bytes);
+        let mut ids: Vec<_> = ids
+            .filter(|id| !id.rsplit('/').next().is_some_and(is_user))
+            .collect();
         ids.reverse();
         ids
     }
@@ -125,7 +128,7 @@ impl Identities {
     pub(super) fn is_revoked(&self, id: &str) -> bool {
         let is_marked = |member: &Member| member.identity.revoked;
         self.by_id.get(id).is_some_and(is_marked)
-            || ancestors(id).any(|ancestor| self.revoked.contains(ancestor))
+            || revoked_with(id).any(|id| self.revoked.contains(&*id))
     }
 
     /// The SPIFFE ID of the identity or ancestor whose last segment is `segment`.

@@ -32,7 +32,7 @@ pub(crate) struct Jwks {
     )]
     kind: Tokens,
     /// Folder that a web host serves at the swarm's issuer URL; receives the discovery document and
-    /// both key sets
+    /// the keys of WAGs and WIT-SVIDs
     #[arg(long, value_name = "DIR")]
     write: Option<PathBuf>,
     #[command(flatten)]
@@ -43,6 +43,7 @@ pub(crate) struct Jwks {
 enum Tokens {
     Wag,
     Wit,
+    Access,
 }
 
 impl Jwks {
@@ -55,6 +56,7 @@ impl Jwks {
             (Some(folder), _) => write(folder, &found, session)?,
             (None, Tokens::Wag) => key_set(&found.keys, "enable_wags", session)?,
             (None, Tokens::Wit) => key_set(&found.wit_keys, "enable_wit_svids", session)?,
+            (None, Tokens::Access) => key_set(&found.access_keys, "enable_access_tokens", session)?,
         };
         session.print("chancery.swarm.v1.GetDiscoveryResponse", &found, || {
             Ok(text)

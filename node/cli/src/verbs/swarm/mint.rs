@@ -5,10 +5,12 @@ use std::path::PathBuf;
 
 use chancery_api::chancery::swarm::v1::minter_client::MinterClient;
 use chancery_api::chancery::swarm::v1::{MintRequest, Names, Template};
+use chancery_base::printable;
 use chancery_client::wit::{WitKey, WitKeyType};
 use chancery_identity::swarm::{BATCH_MAX, MINT_METHOD};
 use clap::{ArgGroup, Args};
 use serde::Serialize;
+use zeroize::Zeroizing;
 
 use super::folder::{self, Agent, Credentials};
 use super::retry::Retry;
@@ -28,9 +30,10 @@ const COUNT_MAX: i64 = 100_000;
     after_help = "Examples:\n  \
     chancery swarm mint research -task survey -count 100 -kind x509,wit -write agents\n  \
     chancery swarm mint research -parent agents/SEGMENT -count 3 -scope read -write children\n  \
-    chancery swarm mint billing -task march -kind wag -output json\n\n\
+    chancery swarm mint billing -task march -kind wag -output json\n  \
+    chancery swarm mint assistant -task report -kind wit,access -userTokenFile token -write agents\n\n\
     -write creates a folder for each identity, named by the last segment of its SPIFFE ID, with the files id, key.pem \
-    (x509, wit), svid.pem and bundle.pem (x509), wit and key.jwk (wit), jwt and wag.\n\n\
+    (x509, wit), svid.pem and bundle.pem (x509), wit and key.jwk (wit), jwt, wag and access_token.\n\n\
     The identities get all rights of the template and their parent, unless flags narrow them; \"\" means none."
 )]
 pub(crate) struct Mint {
@@ -51,7 +54,8 @@ pub(crate) struct Mint {
     )]
     count: u32,
     /// Kinds of credentials, separated by commas; by default those of the swarm, but jwt and wag only
-    /// if there is one audience for them, and wag only if they have scopes and resources
+    /// if there is one audience for them, access only if there is one resource, and wag and access only if
+    /// they have scopes and resources
     #[arg(long, value_name = "KINDS", value_delimiter = ',', ignore_case = true)]
     kind: Vec<Kind>,
     /// Lifetime of the credentials, such as 1m; by default the longest allowed. It also limits renewals
@@ -76,6 +80,12 @@ pub(crate) struct Mint {
     /// Audience of the JWT-SVIDs and WAGs, if the identities have several
     #[arg(long = "tokenAudience", value_name = "NAME")]
     token_audience: Option<String>,
+    /// Resource of the access tokens, if the identities have several
+    #[arg(long = "tokenResource", value_name = "URL")]
+    token_resource: Option<String>,
+    /// File with the access token of the user for whom they act; - reads standard input
+    #[arg(long = "userTokenFile", value_name = "FILE", conflicts_with = "parent")]
+    user_token_file: Option<String>,
     /// Folder for the identities; by default standard output
     #[arg(long, value_name = "DIR")]
     write: Option<PathBuf>,
@@ -92,12 +102,20 @@ pub(super) struct Minted {
     /// Only if the identities are printed with X.509-SVIDs.
     #[serde(skip_serializing_if = "String::is_empty")]
     bundle_pem: String,
+    /// The user for whom they act.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    user: String,
+    /// Their scopes; only with a user, whose token may have narrowed them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    scopes: Vec<String>,
 }
 
 /// What all calls of one command share.
 struct Order {
     client: MinterClient<Channel>,
     parent: Option<Agent>,
+    /// Empty without a user.
+    user_token: Zeroizing<String>,
     kinds: Vec<Kind>,
     bundle_pem: String,
 }
@@ -105,13 +123,26 @@ struct Order {
 impl Mint {
     pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let parent = self.parent.as_deref().map(Agent::read).transpose()?;
+        let user_token = self
+            .user_token_file
+            .as_deref()
+            .map(|path| folder::user_token(path, session))
+            .transpose()?;
         let mut swarms = client(session).await?;
         let swarm = get_swarm(session, &mut swarms, &self.name).await?;
         let template = template_of(&swarm)?;
+        // An older server would ignore the token, and mint identities with all rights.
+        if user_token.is_some() && template.users.is_none() {
+            return Err(CliError::Message(format!(
+                "swarm {:?} has no identity provider; set one with `chancery swarm update -userIssuer -userAudience`",
+                template.name
+            )));
+        }
         let kinds = self.kinds(template);
         let mut order = Order {
             client: minter(session).await?,
             parent,
+            user_token: user_token.unwrap_or_default(),
             bundle_pem: folder::bundle_pem(session, &kinds).await?,
             kinds,
         };
@@ -161,11 +192,17 @@ impl Mint {
         let has_audience = self.token_audience.is_some() || audiences == 1;
         let mut lists = [scopes(&self.scope), values(&self.resource)].into_iter();
         if kinds.len() > 1 && lists.any(|list| list.is_some_and(|list| list.is_empty())) {
-            kinds.retain(|kind| *kind != Kind::Wag);
+            kinds.retain(|kind| !matches!(kind, Kind::Wag | Kind::Access));
         }
-        // If the swarm has only bearer tokens, the server reports the missing audience.
-        if !has_audience && kinds.iter().any(|kind| kind.has_key()) {
-            kinds.retain(|kind| kind.has_key());
+        let resources = values(&self.resource).map_or(template.resources.len(), |own| own.len());
+        let has_resource = self.token_resource.is_some() || resources == 1;
+        let is_possible = |kind: &Kind| match kind {
+            Kind::Access => has_resource,
+            kind => kind.has_key() || has_audience,
+        };
+        // If none is, the server reports what is missing.
+        if kinds.iter().any(is_possible) {
+            kinds.retain(is_possible);
         }
         kinds
     }
@@ -182,9 +219,20 @@ impl Mint {
         let key = |_| needs_key.then(|| WitKey::generate(WitKeyType::EcP256));
         let keys = (0..size).map(key).map(Option::transpose);
         let keys: Vec<_> = keys.collect::<Result<_, _>>().map_err(folder::key_failed)?;
-        let message = || self.request(&order.kinds, &keys, order.parent.as_ref());
+        let message = || {
+            self.request(
+                &order.kinds,
+                &keys,
+                order.parent.as_ref(),
+                &order.user_token,
+            )
+        };
         let send = async |message| order.client.mint(request(message)).await;
-        let identities = self.retry.call(session, message, send).await?.identities;
+        let response = self.retry.call(session, message, send).await?;
+        let identities = response.identities;
+        if !response.user.is_empty() {
+            (minted.user, minted.scopes) = (response.user, response.scopes);
+        }
         if identities.len() != size {
             let found = pretty::identities(identities.len());
             return Err(CliError::Answer(format!("it has {found}, not {size}")));
@@ -204,6 +252,7 @@ impl Mint {
         kinds: &[Kind],
         keys: &[Option<WitKey>],
         parent: Option<&Agent>,
+        user_token: &str,
     ) -> Result<MintRequest, CliError> {
         let public_key = |key: &Option<WitKey>| match key {
             Some(key) => key.public_key().spki_der().to_vec(),
@@ -223,6 +272,8 @@ impl Mint {
             scopes: scopes(&self.scope).map(names),
             depth: self.depth.unwrap_or(0),
             token_audience: self.token_audience.clone().unwrap_or_default(),
+            token_resource: self.token_resource.clone().unwrap_or_default(),
+            subject_token: user_token.to_owned(),
         };
         if let Some(parent) = parent {
             request.parent = Some(parent.proof(MINT_METHOD, &request)?);
@@ -264,6 +315,7 @@ impl Minted {
             block(&mut page, "JWT-SVID", &identity.jwt);
             block(&mut page, "WIT-SVID", &identity.wit);
             block(&mut page, "WAG", &identity.wag);
+            block(&mut page, "Access token", &identity.access_token);
             block(&mut page, "Private key", &identity.key_pem);
             block(&mut page, "Private key as JWK", &identity.key_jwk);
         }
@@ -279,6 +331,14 @@ impl Minted {
             earliest(|identity| identity.expires_at),
             earliest(|identity| identity.ends_at),
         );
+        if !self.user.is_empty() {
+            let (user, scopes) = (printable(&self.user), self.scopes.join(" "));
+            let _ = writeln!(
+                page,
+                "User               : {user}\nScopes             : {}",
+                printable(&scopes)
+            );
+        }
         page
     }
 }

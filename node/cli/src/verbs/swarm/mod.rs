@@ -44,7 +44,7 @@ pub(crate) enum Verb {
     Renew(renew::Renew),
     /// Shows the live identities, and who created them
     Tree(tree::Tree),
-    /// Revokes an agent with its children, a task, or the whole swarm
+    /// Revokes an agent with its children, a task, a user's agents, or the whole swarm
     Revoke(revoke::Revoke),
     /// Withdraws a revocation
     Unrevoke(unrevoke::Unrevoke),
@@ -117,6 +117,7 @@ enum Kind {
     Jwt,
     Wit,
     Wag,
+    Access,
 }
 
 impl Kind {
@@ -141,6 +142,7 @@ impl Kind {
             Kind::Jwt => api::Kind::Jwt,
             Kind::Wit => api::Kind::Wit,
             Kind::Wag => api::Kind::Wag,
+            Kind::Access => api::Kind::Access,
         })
     }
 
@@ -150,6 +152,7 @@ impl Kind {
             Kind::Jwt => "jwt",
             Kind::Wit => "wit",
             Kind::Wag => "wag",
+            Kind::Access => "access",
         }
     }
 

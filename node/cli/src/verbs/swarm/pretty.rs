@@ -57,6 +57,9 @@ pub(super) fn swarm(swarm: &Swarm, paint: Paint) -> Result<String, CliError> {
     if !swarm.issuer.is_empty() {
         line("Issuer", &swarm.issuer);
     }
+    if !swarm.access_issuer.is_empty() && Kind::all_of(&template.kinds).contains(&Kind::Access) {
+        line("OAuth issuer", &swarm.access_issuer);
+    }
     if template.minters.is_empty() {
         line("Minter", "(only the admin socket)");
     }
@@ -77,6 +80,13 @@ pub(super) fn swarm(swarm: &Swarm, paint: Paint) -> Result<String, CliError> {
     }
     if !template.scopes.is_empty() {
         line("Scopes", &template.scopes.join(" "));
+    }
+    if let Some(users) = &template.users {
+        line("User issuer", &users.issuer);
+        line("User audience", &users.audience);
+        if !users.scopes.is_empty() {
+            line("User scopes", &users.scopes.join(" "));
+        }
     }
     if template.require_bound_proofs() {
         line("Bound proofs", "required");

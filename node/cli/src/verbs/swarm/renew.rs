@@ -31,6 +31,9 @@ pub(crate) struct Renew {
     /// Audience of the JWT-SVID and WAG; by default their current one
     #[arg(long = "tokenAudience", value_name = "NAME")]
     token_audience: Option<String>,
+    /// Resource of the access token; by default its current one
+    #[arg(long = "tokenResource", value_name = "URL")]
+    token_resource: Option<String>,
     #[command(flatten)]
     retry: Retry,
     #[command(flatten)]
@@ -85,7 +88,11 @@ impl Renew {
         let kinds = agent.kinds();
         let bundle_pem = folder::bundle_pem(session, &kinds).await?;
         let audience = self.token_audience.clone();
-        let audience = audience.or_else(|| agent.token_audience());
+        let audience = audience.or_else(|| agent.audience(&[Kind::Jwt, Kind::Wag]));
+        let resource = self
+            .token_resource
+            .clone()
+            .or_else(|| agent.audience(&[Kind::Access]));
         let message = || {
             let mut request = RenewRequest {
                 proof: None,
@@ -93,6 +100,7 @@ impl Renew {
                 public_key: Vec::new(),
                 ttl: self.ttl.unwrap_or(0),
                 token_audience: audience.clone().unwrap_or_default(),
+                token_resource: resource.clone().unwrap_or_default(),
             };
             request.proof = Some(agent.proof(RENEW_METHOD, &request)?);
             Ok(request)

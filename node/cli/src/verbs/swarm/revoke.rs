@@ -1,8 +1,10 @@
 //! `swarm revoke` and `swarm delete`.
 
+use std::collections::BTreeMap;
+
 use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
 use chancery_api::chancery::swarm::v1::{
-    DeleteSwarmRequest, ListIdentitiesRequest, RevokeRequest, RevokeResponse,
+    DeleteSwarmRequest, ListIdentitiesRequest, ListSwarmsRequest, RevokeRequest, RevokeResponse,
 };
 use chancery_base::printable;
 use clap::{ArgGroup, Args};
@@ -18,9 +20,11 @@ use crate::session::{Common, Session, request};
 #[derive(Debug, Args)]
 #[command(
     group = ArgGroup::new("target").required(true),
+    mut_arg("argument", |name| name.required_unless_present("user")),
     after_help = "Examples:\n  \
     chancery swarm revoke research -task survey -reason \"prompt injection\"\n  \
     chancery swarm revoke research -agent \"$(cat agent/id)\"\n  \
+    chancery swarm revoke -user alice\n  \
     chancery swarm revoke research -all -yes\n\n\
     When the command returns, no node mints or renews for these identities. A verifier that checks only signatures \
     accepts their credentials until they expire. `swarm unrevoke` withdraws a revocation."
@@ -34,6 +38,13 @@ pub(crate) struct Revoke {
     /// Revokes an agent with its children: its SPIFFE ID, or the last segment as `swarm tree` shows it
     #[arg(long, value_name = "ID", group = "target")]
     agent: Option<String>,
+    /// Revokes all agents that act for the user with this sub claim; without NAME, in every swarm that has an
+    /// identity provider
+    #[arg(long, value_name = "SUB", group = "target")]
+    user: Option<String>,
+    /// With -user and without NAME: only the swarms with this identity provider; required if there are several
+    #[arg(long = "userIssuer", value_name = "URL", requires = "user", conflicts_with_all = ["argument", "name"])]
+    user_issuer: Option<String>,
     /// Revokes the whole swarm, which then mints nothing; needs -yes
     #[arg(long, group = "target")]
     all: bool,
@@ -68,12 +79,16 @@ impl Revoke {
         if self.all && !self.yes {
             return dry_run(session, &self.name, "revoke", "stop the swarm").await;
         }
+        if let Some(user) = &self.user {
+            return self.revoke_user(session, user).await;
+        }
         let agent = agent_id(session, &self.name, self.agent.as_deref()).await?;
         let mut client = client(session).await?;
         let call = client.revoke(request(RevokeRequest {
             swarm: self.name.get(),
             task: self.task.clone().unwrap_or_default(),
             agent,
+            user: String::new(),
             all: self.all,
             reason: self.reason.clone().unwrap_or_default(),
         }));
@@ -89,6 +104,88 @@ impl Revoke {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Continues after a failure, so that one swarm does not keep the user's agents alive in the others.
+    async fn revoke_user(&self, session: &mut Session<'_, '_>, user: &str) -> Result<(), CliError> {
+        let mut client = client(session).await?;
+        let (mut result, mut is_listed) = (Ok(()), false);
+        for swarm in self.swarms_of_users(session, &mut client).await? {
+            let call = client.revoke(request(RevokeRequest {
+                swarm: swarm.clone(),
+                user: user.to_owned(),
+                reason: self.reason.clone().unwrap_or_default(),
+                ..RevokeRequest::default()
+            }));
+            let revoked = match session.call(call).await {
+                Ok(revoked) => revoked,
+                Err(error) => {
+                    let doing = format!("the user is not revoked in swarm {}", printable(&swarm));
+                    let failed = Err(CliError::While {
+                        doing,
+                        source: Box::new(error),
+                    });
+                    if let Err(earlier) = std::mem::replace(&mut result, failed) {
+                        session.err(&format!("{}\n", earlier.with_causes()))?;
+                    }
+                    continue;
+                }
+            };
+            let until = pretty::moment(
+                revoked.revocation.as_ref().map_or(0, |r| r.until),
+                session.now_unix_s(),
+            );
+            let done = format!(
+                "Revoked all agents of user {} in swarm {} until {until}.\n",
+                printable(user),
+                printable(&swarm)
+            );
+            print_as(session, &revoked, done)?;
+            is_listed = is_listed || lists_user(session, swarm, user).await;
+        }
+        if result.is_ok() && !is_listed {
+            session.err(&format!(
+                "warning: no node lists a live identity of user {user:?}; check that this is the sub claim of the user's tokens\n"
+            ))?;
+        }
+        result
+    }
+
+    /// The named swarm, or all that have the identity provider.
+    async fn swarms_of_users(
+        &self,
+        session: &mut Session<'_, '_>,
+        client: &mut SwarmsClient<Channel>,
+    ) -> Result<Vec<String>, CliError> {
+        if !self.name.get().is_empty() {
+            return Ok(vec![self.name.get()]);
+        }
+        let swarms = session
+            .call(client.list_swarms(request(ListSwarmsRequest {})))
+            .await?
+            .swarms;
+        let mut by_issuer = BTreeMap::<_, Vec<_>>::new();
+        for template in swarms.into_iter().filter_map(|swarm| swarm.template) {
+            let issuer = template.users.map(|users| users.issuer);
+            if let Some(issuer) =
+                issuer.filter(|own| self.user_issuer.as_ref().is_none_or(|wanted| wanted == own))
+            {
+                by_issuer.entry(issuer).or_default().push(template.name);
+            }
+        }
+        if by_issuer.len() > 1 {
+            let issuers = Vec::from_iter(by_issuer.into_keys()).join(", ");
+            return Err(CliError::Message(format!(
+                "the same name may be different people at {}; choose one with -userIssuer",
+                printable(&issuers)
+            )));
+        }
+        let none = || {
+            CliError::Message(
+                "no swarm has such an identity provider; see `chancery swarm show`".to_owned(),
+            )
+        };
+        by_issuer.into_values().next().ok_or_else(none)
     }
 
     /// The server revokes any task, also one whose name is mistyped.
@@ -126,6 +223,21 @@ impl Delete {
         let revoked = session.call(call).await?;
         print(session, &revoked, &done)
     }
+}
+
+/// Whether a node lists an identity of this user. The revocation has succeeded, even if the call fails.
+async fn lists_user(session: &mut Session<'_, '_>, swarm: String, user: &str) -> bool {
+    let (name, mut identities) = (
+        Name {
+            argument: Some(swarm),
+            name: None,
+        },
+        Identities::default(),
+    );
+    identities.add_listed(session, &name, None).await.is_err()
+        || identities
+            .members()
+            .any(|member| member.identity.user == user)
 }
 
 /// The SPIFFE ID of `-agent`; empty without the flag.
@@ -176,16 +288,23 @@ fn print(
     done: &str,
 ) -> Result<(), CliError> {
     let now = session.now_unix_s();
-    session.print("chancery.swarm.v1.RevokeResponse", revoked, || {
-        Ok(match &revoked.revocation {
-            Some(revocation) => format!(
-                "Revoked {} and all IDs below it until {}.\n{done}",
-                printable(&revocation.id),
-                pretty::moment(revocation.until, now)
-            ),
-            None => done.to_owned(),
-        })
-    })?;
+    let text = match &revoked.revocation {
+        Some(revocation) => format!(
+            "Revoked {} and all IDs below it until {}.\n{done}",
+            printable(&revocation.id),
+            pretty::moment(revocation.until, now)
+        ),
+        None => done.to_owned(),
+    };
+    print_as(session, revoked, text)
+}
+
+fn print_as(
+    session: &mut Session<'_, '_>,
+    revoked: &RevokeResponse,
+    text: String,
+) -> Result<(), CliError> {
+    session.print("chancery.swarm.v1.RevokeResponse", revoked, || Ok(text))?;
     if revoked.unreachable_nodes.is_empty() {
         return Ok(());
     }

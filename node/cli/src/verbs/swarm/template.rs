@@ -1,6 +1,8 @@
 //! `swarm create` and `swarm update`.
 
-use chancery_api::chancery::swarm::v1::{CreateSwarmRequest, Swarm, Template, UpdateSwarmRequest};
+use chancery_api::chancery::swarm::v1::{
+    CreateSwarmRequest, Swarm, Template, UpdateSwarmRequest, Users,
+};
 use clap::Args;
 use tonic::Code;
 
@@ -18,7 +20,8 @@ const UPDATE_ATTEMPTS: usize = 5;
 #[command(after_help = "Examples:\n  \
     chancery swarm create research -minter spiffe://example.org/supervisor\n  \
     chancery swarm create research -minter spiffe://example.org/supervisor -kind x509,wit -ttl 5m -lifetime 1h -live 1000 -depth 3\n  \
-    chancery swarm create billing -kind wag -audience https://as.example -resource https://tools.example -scope \"read write\"")]
+    chancery swarm create billing -kind wag -audience https://as.example -resource https://tools.example -scope \"read write\"\n  \
+    chancery swarm create assistant -kind wit,access -resource https://tools.example/mcp -scope read -userIssuer https://login.example -userAudience agents -userScope publish")]
 pub(crate) struct Create {
     #[command(flatten)]
     name: Name,
@@ -81,6 +84,15 @@ struct Fields {
     /// Allowed OAuth scopes, separated by spaces; may be repeated
     #[arg(long, value_name = "SCOPES")]
     scope: Vec<String>,
+    /// URL of the identity provider whose users its agents can act for; "" removes it
+    #[arg(long = "userIssuer", value_name = "URL")]
+    user_issuer: Option<String>,
+    /// The audience that the tokens of users must have; required with -userIssuer
+    #[arg(long = "userAudience", value_name = "NAME")]
+    user_audience: Option<String>,
+    /// Scopes that only identities with a user's token get, separated by spaces; may be repeated
+    #[arg(long = "userScope", value_name = "SCOPES")]
+    user_scope: Vec<String>,
     /// Refuses proof tokens that are not bound to their request; =false turns it off
     #[arg(
         long = "requireBoundProofs",
@@ -112,19 +124,43 @@ impl Fields {
             resources: values(&self.resource).unwrap_or(template.resources),
             scopes: scopes(&self.scope).unwrap_or(template.scopes),
             require_bound_proofs: self.require_bound_proofs.or(template.require_bound_proofs),
+            users: self.users(template.users),
         }
+    }
+
+    fn users(&self, before: Option<Users>) -> Option<Users> {
+        if self.user_issuer.is_none() && self.user_audience.is_none() && self.user_scope.is_empty()
+        {
+            return before;
+        }
+        let before = before
+            .filter(|_| self.user_issuer.as_deref() != Some(""))
+            .unwrap_or_default();
+        Some(Users {
+            issuer: self.user_issuer.clone().unwrap_or(before.issuer),
+            audience: self.user_audience.clone().unwrap_or(before.audience),
+            scopes: scopes(&self.user_scope).unwrap_or(before.scopes),
+        })
     }
 
     /// Fails if the server has ignored a flag that it does not know.
     fn check_applied(&self, swarm: &Swarm) -> Result<(), CliError> {
-        match self.require_bound_proofs == Some(true) && !template_of(swarm)?.require_bound_proofs() {
-            true => Err(CliError::Message(
-                "the swarm was saved without -requireBoundProofs, which this server does not know; upgrade \
-                 all servers, then set it with `chancery swarm update`"
-                    .to_owned(),
-            )),
-            false => Ok(()),
-        }
+        let saved = template_of(swarm)?;
+        let ignored = if self.require_bound_proofs == Some(true) && !saved.require_bound_proofs() {
+            "-requireBoundProofs"
+        } else if saved.users.is_none()
+            && self
+                .users(None)
+                .is_some_and(|users| users != Users::default())
+        {
+            "-userIssuer"
+        } else {
+            return Ok(());
+        };
+        Err(CliError::Message(format!(
+            "the swarm was saved without {ignored}, which this server does not know; upgrade all servers, then set it \
+             with `chancery swarm update`"
+        )))
     }
 }
 

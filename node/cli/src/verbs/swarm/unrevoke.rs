@@ -30,6 +30,9 @@ pub(crate) struct Unrevoke {
     /// Withdraws the revocation of an agent: its SPIFFE ID, or the last segment as `swarm tree` shows it
     #[arg(long, value_name = "ID", group = "target")]
     agent: Option<String>,
+    /// Withdraws the revocation of the user with this sub claim
+    #[arg(long, value_name = "SUB", group = "target")]
+    user: Option<String>,
     /// Withdraws the revocation of the whole swarm, which then mints again; needs -yes
     #[arg(long, group = "target")]
     all: bool,
@@ -57,6 +60,7 @@ impl Unrevoke {
             swarm: self.name.get(),
             task: self.task.clone().unwrap_or_default(),
             agent,
+            user: self.user.clone().unwrap_or_default(),
             all: self.all,
             reason: self.reason.clone().unwrap_or_default(),
             id: self.id.clone().unwrap_or_default(),

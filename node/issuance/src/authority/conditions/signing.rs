@@ -12,7 +12,6 @@ use chancery_conditions::catalogue::authorities::{
     INTERMEDIATE_RENEWAL_FAILING, KEYS_UNUSABLE, SIGNING_STOPPED,
 };
 use chancery_hsm::SignerError;
-use chancery_raft_store::command::SWARMS_LEVEL;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, IssuanceMode};
 
 use super::{INTERVAL, Lasting};
@@ -128,9 +127,7 @@ impl Watch<'_> {
             return Vec::new();
         }
         let level = self.issuer.state().local().cluster().feature_level;
-        let is_supported = |kind: &AuthorityKind| {
-            level >= SWARMS_LEVEL || !matches!(kind, AuthorityKind::Wit | AuthorityKind::Wag)
-        };
+        let is_supported = |kind: &AuthorityKind| level >= kind.feature_level();
         let kinds = AuthorityKind::ALL.into_iter().filter(is_supported);
         kinds.filter(|kind| self.issuer.issues(*kind)).collect()
     }

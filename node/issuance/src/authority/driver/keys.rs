@@ -66,7 +66,9 @@ impl Driver {
         let spec = KeySpec {
             key: key.clone(),
             key_type: match kind {
-                AuthorityKind::Jwt | AuthorityKind::Wag => self.settings.jwt_key_type,
+                AuthorityKind::Jwt | AuthorityKind::Wag | AuthorityKind::Access => {
+                    self.settings.jwt_key_type
+                }
                 AuthorityKind::Wit => self.settings.wit_key_type,
                 AuthorityKind::X509 | AuthorityKind::Unspecified => self.settings.key_type,
             },
@@ -101,7 +103,10 @@ impl Driver {
             ..Authority::default()
         };
         match kind {
-            AuthorityKind::Jwt | AuthorityKind::Wit | AuthorityKind::Wag => {
+            AuthorityKind::Jwt
+            | AuthorityKind::Wit
+            | AuthorityKind::Wag
+            | AuthorityKind::Access => {
                 authority.id = jwt_key_id(intent);
                 // The same expiry at each try, unless that costs much of its lifetime.
                 if now - intent.recorded_at <= self.settings.ttl / 4 {

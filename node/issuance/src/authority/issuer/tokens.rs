@@ -1,4 +1,4 @@
-//! Signs JWT-SVIDs, WIT-SVIDs and WAGs.
+//! Signs JWT-SVIDs, WIT-SVIDs, WAGs and access tokens.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -6,15 +6,15 @@ use chancery_base::environment::{self, Stopwatch};
 use chancery_hsm::KeyRef;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::jws::TokenError;
-use chancery_identity::swarm::Membership;
+use chancery_identity::swarm::{Membership, User};
 use chancery_identity::wit_svid::{self, Confirmation};
-use chancery_identity::{jws, wag};
+use chancery_identity::{access_token, jws, wag};
 use chancery_raft_store::model::{Authority, AuthorityKind, Entry};
 
 use super::{IssueFailed, Issuer, Term, key_ref};
 use crate::issue::{IssueError, JwtAuthority, JwtRequest, Moment, TokenAuthority, prepare_jwt};
 
-/// A signed JWT-SVID, WIT-SVID or WAG.
+/// A signed JWT-SVID, WIT-SVID, WAG or access token.
 #[derive(Clone, Debug)]
 pub struct SignedToken {
     /// Which of them it is.
@@ -44,6 +44,10 @@ pub struct WagRequest<'a> {
     pub audience: &'a str,
     /// Rights of the identity.
     pub membership: &'a Membership,
+    /// The user for whom it acts.
+    pub user: Option<&'a User>,
+    /// The authorization server is the swarm's own. Only that one receives the user's name.
+    pub is_for_own_issuer: bool,
 }
 
 /// The authorities that sign on this node, each parsed once.
@@ -52,6 +56,7 @@ pub(super) struct TokenAuthorities {
     jwt: Cached<JwtAuthority>,
     wit: Cached<TokenAuthority>,
     wag: Cached<TokenAuthority>,
+    access: Cached<TokenAuthority>,
 }
 
 /// An authority with its id.
@@ -141,7 +146,7 @@ impl Issuer {
             token_id: None,
             swarm: None,
         };
-        self.sign_wit(claims, term).await
+        self.sign_wit(claims, None, term).await
     }
 
     /// Signs the WIT-SVID of an identity of a swarm.
@@ -151,6 +156,7 @@ impl Issuer {
         confirmation: Confirmation,
         issuer: Option<&str>,
         membership: &Membership,
+        user: Option<&User>,
         term: Term,
     ) -> Result<SignedToken, IssueFailed> {
         let claims = wit_svid::Claims {
@@ -162,19 +168,20 @@ impl Issuer {
             token_id: Some(jws::token_id(environment::random())),
             swarm: Some(membership.clone()),
         };
-        self.sign_wit(claims, term).await
+        self.sign_wit(claims, user, term).await
     }
 
     /// Sets the expiry in `claims`, and signs them.
     async fn sign_wit(
         &self,
         mut claims: wit_svid::Claims,
+        user: Option<&User>,
         term: Term,
     ) -> Result<SignedToken, IssueFailed> {
         let id = claims.subject.clone();
         let signed = self.sign_token(AuthorityKind::Wit, &id, term, |header, expires_at| {
             claims.expires_at = expires_at;
-            claims.signing_input(header)
+            claims.signing_input_with_user(header, user)
         });
         let signed = signed.await?;
         Ok(SignedToken {
@@ -202,6 +209,35 @@ impl Issuer {
         };
         let signed = self.sign_token(AuthorityKind::Wag, id, term, |header, expires_at| {
             claims.exp = expires_at;
+            if !request.is_for_own_issuer {
+                return claims.signing_input(header);
+            }
+            let grant = wag::OwnGrant {
+                claims: claims.clone(),
+                chancery_swarm: request.membership.clone(),
+                chancery_user: request.user.cloned(),
+            };
+            grant.signing_input(header)
+        });
+        let signed = signed.await?;
+        Ok(SignedToken {
+            audience: vec![claims.aud],
+            token_id: Some(claims.jti),
+            ..signed
+        })
+    }
+
+    /// Sets the times and the `jti` in `claims`, and signs them as an access token of the agent `id`.
+    pub(crate) async fn sign_access_token(
+        &self,
+        id: &SpiffeId,
+        mut claims: access_token::Claims,
+        term: Term,
+    ) -> Result<SignedToken, IssueFailed> {
+        claims.iat = term.now;
+        claims.jti = jws::token_id(environment::random());
+        let signed = self.sign_token(AuthorityKind::Access, id, term, |header, expires_at| {
+            claims.exp = expires_at;
             claims.signing_input(header)
         });
         let signed = signed.await?;
@@ -212,7 +248,7 @@ impl Issuer {
         })
     }
 
-    /// Signs with the WIT or the WAG authority. The result has neither audience nor token id.
+    /// Signs with the authority of a kind of token other than JWT-SVIDs. The result has neither audience nor token id.
     async fn sign_token(
         &self,
         kind: AuthorityKind,
@@ -223,6 +259,7 @@ impl Issuer {
         let watch = Stopwatch::start();
         let (typ, cache) = match kind {
             AuthorityKind::Wag => (wag::TYPE, &self.inner.tokens.wag),
+            AuthorityKind::Access => (access_token::TYPE, &self.inner.tokens.access),
             _ => (wit_svid::TYPE, &self.inner.tokens.wit),
         };
         let authority = self.cached(kind, cache, |record, key| {

@@ -46,7 +46,9 @@ pub(in crate::authority) fn notice(authority: &Authority) -> i64 {
 /// When an authority was created. Certificates are backdated.
 pub(in crate::authority) fn made_at(authority: &Authority) -> i64 {
     match authority.kind() {
-        AuthorityKind::Jwt | AuthorityKind::Wit | AuthorityKind::Wag => authority.issued_at,
+        AuthorityKind::Jwt | AuthorityKind::Wit | AuthorityKind::Wag | AuthorityKind::Access => {
+            authority.issued_at
+        }
         AuthorityKind::X509 | AuthorityKind::Unspecified => {
             authority.issued_at.saturating_add(BACKDATE_SECONDS)
         }

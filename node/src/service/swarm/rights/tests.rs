@@ -1,17 +1,23 @@
 #![allow(clippy::unwrap_used)]
 
 use chancery_identity::id::SpiffeId;
-use chancery_identity::key::PublicKey;
 use chancery_identity::swarm::segment;
-use chancery_identity::wit_svid::Confirmation;
+use chancery_raft_store::model::SwarmUsers;
 use proptest::prelude::*;
-use rcgen::{KeyPair, PublicKeyData};
 use tonic::Code;
 
 use super::*;
 
 const NOW: i64 = 1_800_000_000;
-const MINTER: Creator<'_> = Creator::Minter("spiffe://example.org/supervisor");
+const MINTER: Creator<'_> = Creator::Minter("spiffe://example.org/supervisor", None);
+const ISSUER: &str = "https://oidc.test/oauth/s";
+
+fn at(now: i64) -> Server<'static> {
+    Server {
+        now,
+        access_issuer: Some(ISSUER),
+    }
+}
 
 fn names(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
@@ -46,13 +52,12 @@ fn request() -> api::MintRequest {
 /// An identity that was minted by this plan.
 fn member(plan: &Plan) -> Member {
     let id = format!("spiffe://example.org{}/{}", plan.path, segment([1; 16]));
-    let key = KeyPair::generate().unwrap().subject_public_key_info();
     Member {
         id: SpiffeId::parse(&id).unwrap(),
-        confirmation: Confirmation::of(PublicKey::from_spki_der(&key).unwrap()).unwrap(),
+        user: plan.user.clone(),
         membership: plan.membership.clone(),
         ttl: plan.credentials.ttl,
-        is_bound: true,
+        has_unbound_proof: false,
     }
 }
 
@@ -84,11 +89,11 @@ proptest! {
         for (request, later) in steps {
             now += later;
             let most = parent.as_ref().map_or_else(
-                || of_template(&swarm, "", now),
+                || of_template(&swarm, "", false, now),
                 |p| Membership { depth: p.membership.depth - 1, ..p.membership.clone() },
             );
             let creator = parent.as_ref().map_or(MINTER, Creator::Parent);
-            let Ok(plan) = mint(&swarm, creator, &request, now) else { continue };
+            let Ok(plan) = mint(&swarm, creator, &request, at(now)) else { continue };
             let got = &plan.membership;
             let is_part = |got: &[String], most: &[String]| got.iter().all(|n| most.contains(n));
             prop_assert!(is_part(&got.audiences, &most.audiences));
@@ -105,18 +110,30 @@ proptest! {
 
 #[test]
 fn mint_last_generation_is_denied() {
-    let mut plan = mint(&swarm(), MINTER, &request(), NOW).unwrap();
+    let mut plan = mint(&swarm(), MINTER, &request(), at(NOW)).unwrap();
     for depth in [2, 1] {
-        plan = mint(&swarm(), Creator::Parent(&member(&plan)), &request(), NOW).unwrap();
+        plan = mint(
+            &swarm(),
+            Creator::Parent(&member(&plan)),
+            &request(),
+            at(NOW),
+        )
+        .unwrap();
         assert_eq!(plan.membership.depth, depth);
     }
-    let error = mint(&swarm(), Creator::Parent(&member(&plan)), &request(), NOW).unwrap_err();
+    let error = mint(
+        &swarm(),
+        Creator::Parent(&member(&plan)),
+        &request(),
+        at(NOW),
+    )
+    .unwrap_err();
     assert_eq!(error.code(), Code::PermissionDenied);
 }
 
 #[test]
 fn renew_after_template_was_narrowed_loses_rights() {
-    let agent = member(&mint(&swarm(), MINTER, &request(), NOW).unwrap());
+    let agent = member(&mint(&swarm(), MINTER, &request(), at(NOW)).unwrap());
     let narrowed = Swarm {
         scopes: names("b z"),
         depth: 1,
@@ -126,16 +143,16 @@ fn renew_after_template_was_narrowed_loses_rights() {
         kinds: vec![api::Kind::Wit.into()],
         ..api::RenewRequest::default()
     };
-    let plan = renew(&narrowed, &agent, &request, NOW + 590).unwrap();
+    let plan = renew(&narrowed, &agent, &request, at(NOW + 590)).unwrap();
     assert_eq!(plan.membership.scopes, ["b"]);
     assert_eq!((plan.membership.depth, plan.membership.end), (1, NOW + 600));
     assert_eq!(plan.credentials.ttl, 10);
-    assert!(renew(&narrowed, &agent, &request, NOW + 600).is_err());
+    assert!(renew(&narrowed, &agent, &request, at(NOW + 600)).is_err());
     let recreated = Swarm {
         instance: 8,
         ..swarm()
     };
-    assert!(renew(&recreated, &agent, &request, NOW).is_err());
+    assert!(renew(&recreated, &agent, &request, at(NOW)).is_err());
 }
 
 #[test]
@@ -146,11 +163,129 @@ fn mint_token_needs_one_allowed_audience() {
             token_audience: audience.into(),
             ..request()
         };
-        mint(&swarm(), MINTER, &request, NOW).map_err(|status| status.code())
+        mint(&swarm(), MINTER, &request, at(NOW)).map_err(|status| status.code())
     };
     assert_eq!(with("").unwrap_err(), Code::InvalidArgument);
     assert_eq!(with("z").unwrap_err(), Code::PermissionDenied);
     let plan = with("b").unwrap();
     assert_eq!(plan.credentials.audience, "b");
     assert_eq!(plan.membership.end, NOW + 60, "it cannot be renewed");
+}
+
+/// The scope `c` needs a user, although both lists have it.
+fn swarm_with_users() -> Swarm {
+    Swarm {
+        kinds: AuthorityKind::ALL.map(i32::from).into(),
+        users: Some(SwarmUsers {
+            issuer: "https://id.test".into(),
+            audience: "agents".into(),
+            scopes: names("c d"),
+        }),
+        ..swarm()
+    }
+}
+
+fn token(scopes: Vec<String>, expires_at: i64) -> UserToken {
+    let user = User {
+        iss: "https://id.test".into(),
+        sub: "alice".into(),
+        jti: None,
+    };
+    UserToken {
+        user,
+        scopes,
+        expires_at,
+    }
+}
+
+proptest! {
+    #[test]
+    fn mint_with_user_gets_intersection_and_ends_with_token(
+        request in any_request(),
+        scopes in proptest::sample::subsequence(names("a b c d e"), 0..5),
+        seconds in 1..900_i64,
+    ) {
+        let (swarm, token) = (swarm_with_users(), token(scopes, NOW + seconds));
+        let Ok(plan) = mint(&swarm, Creator::Minter("m", Some(&token)), &request, at(NOW)) else { return Ok(()) };
+        let mut expected = names("a b c d");
+        expected.retain(|scope| token.scopes.contains(scope) && request.scopes.as_ref().is_none_or(|own| own.values.contains(scope)));
+        prop_assert_eq!(&plan.membership.scopes, &expected);
+        prop_assert!(plan.membership.end <= token.expires_at);
+        if let Ok(child) = mint(&swarm, Creator::Parent(&member(&plan)), &self::request(), at(NOW)) {
+            prop_assert_eq!((child.user, child.generation, child.membership.scopes), (Some(token.user), 2, expected));
+            prop_assert!(child.membership.end <= token.expires_at);
+        }
+    }
+}
+
+#[test]
+fn mint_without_user_gets_no_reserved_scope() {
+    let plan = mint(&swarm_with_users(), MINTER, &request(), at(NOW)).unwrap();
+    assert_eq!(plan.membership.scopes, ["a", "b"]);
+    let request = api::MintRequest {
+        scopes: Some(api::Names { values: names("c") }),
+        ..request()
+    };
+    let error = mint(&swarm_with_users(), MINTER, &request, at(NOW)).unwrap_err();
+    assert!(error.message().contains("act for a user"), "{error}");
+}
+
+#[test]
+fn renew_after_scope_was_reserved_or_provider_replaced_loses_it() {
+    let request = api::RenewRequest {
+        kinds: vec![api::Kind::Wit.into()],
+        ..api::RenewRequest::default()
+    };
+    let alone = member(&mint(&swarm(), MINTER, &self::request(), at(NOW)).unwrap());
+    let plan = renew(&swarm_with_users(), &alone, &request, at(NOW)).unwrap();
+    assert_eq!(plan.membership.scopes, ["a", "b"]);
+
+    let token = token(names("a"), NOW + 60);
+    let plan = mint(
+        &swarm_with_users(),
+        Creator::Minter("m", Some(&token)),
+        &self::request(),
+        at(NOW),
+    )
+    .unwrap();
+    assert!(renew(&swarm_with_users(), &member(&plan), &request, at(NOW)).is_ok());
+    let error = renew(&swarm(), &member(&plan), &request, at(NOW)).unwrap_err();
+    assert!(error.message().contains("no longer accepts"), "{error}");
+    let with_foreign_path = Member {
+        user: plan.user,
+        ..alone
+    };
+    assert!(renew(&swarm_with_users(), &with_foreign_path, &request, at(NOW)).is_err());
+}
+
+#[test]
+fn mint_own_issuer_is_audience_of_wags_but_not_of_jwt_svids() {
+    let with = |swarm: &Swarm, kinds: &[api::Kind], audience: &str| {
+        let request = api::MintRequest {
+            kinds: kinds.iter().map(|kind| i32::from(*kind)).collect(),
+            token_audience: audience.into(),
+            ..request()
+        };
+        let plan = mint(swarm, MINTER, &request, at(NOW));
+        plan.map(|plan| plan.credentials.is_for_own_issuer)
+            .map_err(|status| status.code())
+    };
+    let (swarm, wag, denied) = (
+        swarm_with_users(),
+        [api::Kind::Wag],
+        Err(Code::PermissionDenied),
+    );
+    assert_eq!(with(&swarm, &wag, ISSUER), Ok(true));
+    assert_eq!(with(&swarm, &wag, &format!("{ISSUER}/token")), Ok(true));
+    assert_eq!(with(&swarm, &wag, "a"), Ok(false));
+    assert_eq!(with(&swarm, &wag, &format!("{ISSUER}2")), denied);
+    assert_eq!(
+        with(&swarm, &[api::Kind::Jwt, api::Kind::Wag], ISSUER),
+        denied
+    );
+    assert_eq!(
+        with(&self::swarm(), &wag, ISSUER),
+        denied,
+        "the template has no access tokens"
+    );
 }

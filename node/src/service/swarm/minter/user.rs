@@ -1,0 +1,63 @@
+//! The user's token in a call of `Mint`.
+
+use chancery_api::chancery::swarm::v1 as api;
+use chancery_raft_store::Actor;
+use chancery_sign_in::{UserToken, VerifyError, Wanted};
+use tonic::Status;
+
+use super::{MinterService, Principal};
+
+impl MinterService {
+    /// Verifies the request's `subject_token`, if it has one.
+    pub(super) async fn user_token(
+        &self,
+        caller: &Principal,
+        actor: &Actor,
+        request: &api::MintRequest,
+    ) -> Result<Option<UserToken>, Status> {
+        if request.subject_token.is_empty() {
+            return Ok(None);
+        }
+        // Only minters make this node call the provider.
+        let users = self.decide(actor, &request.swarm, |directory, swarm| {
+            self.check_caller(directory, swarm, caller)?;
+            match (caller, &swarm.users) {
+                (Principal::Agent(_), _) => Err(Status::permission_denied(
+                    "children act for the user of their parent; only a minter may send a user's token",
+                )),
+                (_, None) => Err(Status::permission_denied(format!(
+                    "swarm {:?} has no identity provider; set one with `chancery swarm update -userIssuer -userAudience`",
+                    swarm.name
+                ))),
+                (_, Some(users)) => Ok(users.clone()),
+            }
+        });
+        let users = users.await?;
+        let context = &self.context;
+        let wanted = Wanted {
+            issuer: &users.issuer,
+            audience: &users.audience,
+            minter: caller.name(),
+        };
+        let now = context
+            .state
+            .consensus()
+            .clock()
+            .now_unix_ms()
+            .div_euclid(1000);
+        match context
+            .swarms
+            .user_tokens
+            .verify(&wanted, &request.subject_token, now)
+            .await
+        {
+            Ok(token) => Ok(Some(token)),
+            Err(VerifyError::Refused(why)) => {
+                let text = format!("the user's token is refused: {why}");
+                context.audit.swarm_denied(actor, &request.swarm, &text);
+                Err(Status::unauthenticated(text))
+            }
+            Err(error) => Err(Status::unavailable(error.to_string())),
+        }
+    }
+}

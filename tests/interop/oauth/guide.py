@@ -1,0 +1,25 @@
+"""The code blocks of docs/mcp-clients.md."""
+
+import re
+from types import SimpleNamespace
+
+from processes import ROOT
+
+PAGE = ROOT / "docs/mcp-clients.md"
+
+
+def blocks(language: str) -> list[str]:
+    found = re.findall(rf"^```{language}\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+    assert found, f"{PAGE} has no block of {language}"
+    return found
+
+
+def _definitions() -> SimpleNamespace:
+    names: dict[str, object] = {}
+    for block in blocks("python"):
+        exec(compile(block, PAGE, "exec"), names)  # noqa: S102 - the tests run the page's code
+    return SimpleNamespace(**names)
+
+
+# The functions and classes that the page defines.
+python = _definitions()
