@@ -20,7 +20,7 @@ pub(crate) fn swarm() -> Swarm {
         revoked: true,
         prefix: "/swarm/research".into(),
         minters: vec!["spiffe://example.org/supervisor".into()],
-        kinds: AuthorityKind::ALL.map(i32::from).into(),
+        kinds: AuthorityKind::ALL[..4].iter().map(|&k| k.into()).collect(),
         ttl: 60,
         lifetime: 600,
         max_live: 100,

@@ -41,6 +41,8 @@ pub(super) struct RevocationList {
     positions: HashMap<String, u64>,
     /// `until` and position.
     ends: BTreeSet<(i64, u64)>,
+    /// Positions of the withdrawals.
+    withdrawals: BTreeSet<u64>,
     last_position: u64,
     max: usize,
 }
@@ -51,6 +53,7 @@ impl Default for RevocationList {
             by_position: BTreeMap::new(),
             positions: HashMap::new(),
             ends: BTreeSet::new(),
+            withdrawals: BTreeSet::new(),
             last_position: 0,
             max: REVOCATIONS_MAX,
         }
@@ -58,8 +61,8 @@ impl Default for RevocationList {
 }
 
 impl RevocationList {
-    /// Adds records, and forgets those that have ended. If the list is full, it drops those that end
-    /// first.
+    /// Adds records, and forgets those that have ended. If the list is full, it drops the oldest
+    /// withdrawals, whose loss lets no token pass, and then the revocations that end first.
     pub(super) fn extend(&mut self, records: impl IntoIterator<Item = Record>, now: i64) {
         let mut ignored = 0_usize;
         for record in records {
@@ -73,11 +76,21 @@ impl RevocationList {
             let cause = "the server sent revocations with an invalid SPIFFE ID";
             REVOCATIONS_DROPPED.note("invalid", cause);
         }
-        let (mut dropped, mut last_end) = (0_usize, now);
         while let Some(&(until, position)) = self.ends.first()
-            && (!applies(until, now) || self.ends.len() > self.max)
+            && !applies(until, now)
         {
-            dropped += usize::from(applies(until, now));
+            self.remove(position);
+        }
+        while self.ends.len() > self.max
+            && let Some(&position) = self.withdrawals.first()
+        {
+            self.remove(position);
+        }
+        let (mut dropped, mut last_end) = (0_usize, now);
+        while self.ends.len() > self.max
+            && let Some(&(until, position)) = self.ends.first()
+        {
+            dropped += 1;
             last_end = until;
             self.remove(position);
         }
@@ -136,12 +149,16 @@ impl RevocationList {
         let position = self.last_position;
         self.positions.insert(record.id().to_owned(), position);
         self.ends.insert((record.until(), position));
+        if matches!(record, Record::Withdrawn(_)) {
+            self.withdrawals.insert(position);
+        }
         self.by_position.insert(position, record);
     }
 
     fn remove(&mut self, position: u64) {
         if let Some(record) = self.by_position.remove(&position) {
             self.positions.remove(record.id());
+            self.withdrawals.remove(&position);
             self.ends.remove(&(record.until(), position));
         }
     }
@@ -243,5 +260,18 @@ mod tests {
         let three = [("a", 30), ("b", 10), ("c", 20)];
         list.extend(three.map(|(id, until)| revocation(id, until)), 0);
         assert_eq!(ends_after(&list, 0, 0), [30, 20]);
+    }
+
+    #[test]
+    fn extend_when_full_drops_withdrawals_before_revocations() {
+        let mut list = RevocationList {
+            max: 2,
+            ..RevocationList::default()
+        };
+        list.extend(
+            [withdrawal("a", 1), withdrawal("b", 1), revocation("c", 5)],
+            0,
+        );
+        assert!(list.is_revoked(&id("c"), 0) && list.by_position.len() == 2);
     }
 }

@@ -33,6 +33,11 @@ impl Processes for ProcessesService {
                     "only root and the agent's own user may ask; run the command with sudo",
                 )
             })?;
+        if !caller.is_in_own_pid_namespace() {
+            return Err(Status::permission_denied(
+                "only processes in the agent's PID namespace may ask; run the command on the host, or in the agent's container",
+            ));
+        }
         let ExplainProcessRequest { pid, spiffe_id } = request.into_inner();
         let pid = if pid == 0 { caller.pid() } else { pid };
         let (_, selectors) =

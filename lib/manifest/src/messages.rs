@@ -153,8 +153,7 @@ pub(crate) fn message(
                 issuer: v.text("user_issuer"),
                 audience: v.text("user_audience"),
                 scopes: v.list("user_scopes"),
-            })
-            .filter(|users| *users != Users::default()),
+            }),
         })),
         Kind::RoleBinding => Some(Message::RoleBinding(Binding {
             subject: v.text("subject"),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use aws_lc_rs::hmac;
 use chancery_api::chancery::audit::v1 as audit;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_identity::swarm::is_within;
 use chancery_raft_store::Directory;
 use chancery_raft_store::apply::token_of_agent;
 use chancery_raft_store::command::SetObject;
@@ -41,6 +42,15 @@ impl Sight {
         }
     }
 
+    /// The same objects, but never an unused join token.
+    #[must_use]
+    pub fn without_tokens(self) -> Self {
+        Self {
+            hides_tokens: true,
+            ..self
+        }
+    }
+
     /// Whether the caller sees everything.
     pub fn is_whole(&self) -> bool {
         self.departments.is_none()
@@ -59,6 +69,18 @@ impl Sight {
     /// Whether it may know of a set, an entry or a swarm with this name.
     pub fn has_name(&self, name: &str) -> bool {
         self.has(|department| department.has_name(name))
+    }
+
+    /// Whether it may know which agents are below this parent.
+    pub fn has_parent(&self, directory: &Directory, path: &str) -> bool {
+        let is_allowed = |department: &Department| {
+            let mut allowed = department.limits.allowed_parents.iter();
+            allowed.any(|parent| is_within(path, parent))
+        };
+        let agent = directory.agent(path);
+        self.has_path(path)
+            || self.has(is_allowed)
+            || agent.is_some_and(|agent| self.has_department(&agent.department))
     }
 
     /// Whether it sees this object.

@@ -208,6 +208,7 @@ impl Entry for EntryService {
         request: Request<api::BatchUpdateEntryRequest>,
     ) -> Result<Response<api::BatchUpdateEntryResponse>, Status> {
         let actor = super::actor(&request)?;
+        let sight = sight(&self.context, &request)?;
         let request = request.into_inner();
         wait_for_first_bundles(&self.context, &request.entries).await;
         let results = batch::update(
@@ -215,6 +216,7 @@ impl Entry for EntryService {
             &actor,
             self.trust_domain(),
             request.entries,
+            &sight,
             request.input_mask.as_ref(),
             request.output_mask.as_ref(),
         )

@@ -31,6 +31,11 @@ pub(super) struct InspectService(pub(super) Context);
 type Answer<T> = Result<Response<T>, Status>;
 
 impl InspectService {
+    /// Whoever has the address of a console reads these answers, and must get no credential.
+    fn sight<T>(&self, request: &Request<T>) -> Result<Sight, Status> {
+        sight(&self.0, request).map(Sight::without_tokens)
+    }
+
     fn root(&self) -> String {
         self.0.issuer.trust_domain().id_string()
     }
@@ -170,7 +175,7 @@ impl Inspect for InspectService {
         &self,
         request: Request<api::SearchRequest>,
     ) -> Answer<api::ListEntriesResponse> {
-        let (sight, state) = (sight(&self.0, &request)?, &self.0.state);
+        let (sight, state) = (self.sight(&request)?, &self.0.state);
         let after = start(&sight, request.get_ref())?;
         let freshness = state.linearizable().await;
         let query = Query::new(&request.get_ref().text, &self.root());
@@ -188,7 +193,7 @@ impl Inspect for InspectService {
         &self,
         request: Request<api::SearchRequest>,
     ) -> Answer<api::ListAgentsResponse> {
-        let (sight, state) = (sight(&self.0, &request)?, &self.0.state);
+        let (sight, state) = (self.sight(&request)?, &self.0.state);
         let after = start(&sight, request.get_ref())?;
         let freshness = state.linearizable().await;
         let query = Query::new(&request.get_ref().text, &self.root());
@@ -207,7 +212,7 @@ impl Inspect for InspectService {
         request: Request<api::GetIdentityRequest>,
     ) -> Answer<api::Holdings> {
         let (sight, path) = (
-            sight(&self.0, &request)?,
+            self.sight(&request)?,
             self.path(&request.get_ref().spiffe_id)?,
         );
         let freshness = self.0.state.linearizable().await;
@@ -229,7 +234,7 @@ impl Inspect for InspectService {
     }
 
     async fn get_agent(&self, request: Request<api::GetAgentRequest>) -> Answer<api::Holdings> {
-        let sight = sight(&self.0, &request)?;
+        let sight = self.sight(&request)?;
         let freshness = self.0.state.linearizable().await;
         let agent = self.find_agent(&sight, &request.get_ref().agent_id);
         let agent = agent.map_err(|status| freshness.mark_error(status))?;
@@ -244,7 +249,7 @@ impl Inspect for InspectService {
         &self,
         request: Request<api::GetExplanationRequest>,
     ) -> Answer<Explanation> {
-        let (sight, request) = (sight(&self.0, &request)?, request.into_inner());
+        let (sight, request) = (self.sight(&request)?, request.into_inner());
         if request.selectors.len() > SELECTORS_MAX {
             return Err(Status::invalid_argument(format!(
                 "there are more than {SELECTORS_MAX} selectors"

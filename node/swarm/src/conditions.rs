@@ -45,6 +45,7 @@ pub(super) async fn run(state: &StateHandle) {
             entries.check(&directory, now, &mut found);
             check_limits(
                 directory.swarms().revocations_after(0).map(|r| &**r),
+                |path| Some(&directory.departments().of_path(path)?.name),
                 now,
                 &mut found,
             );
@@ -110,11 +111,19 @@ impl CoveredEntries {
 
 fn check_limits<'a>(
     revocations: impl Iterator<Item = &'a Revocation>,
+    department_of: impl Fn(&str) -> Option<&'a String>,
     now: i64,
     found: &mut Found,
 ) {
     let (mut all, mut by_minter) = (0, BTreeMap::<&str, u64>::new());
-    for revocation in revocations.filter(|r| !r.is_withdrawn() && r.until >= now) {
+    let mut by_department = BTreeMap::<&str, u64>::new();
+    for revocation in revocations.filter(|r| r.until >= now) {
+        if let Some(name) = department_of(&revocation.path) {
+            *by_department.entry(name).or_default() += 1;
+        }
+        if revocation.is_withdrawn() {
+            continue;
+        }
         all += 1;
         if !revocation.minter.is_empty() {
             *by_minter.entry(&revocation.minter).or_default() += 1;
@@ -126,10 +135,14 @@ fn check_limits<'a>(
             _ if count * 100 >= limit * NEAR_PERCENT => &mut found.near,
             _ => return,
         };
-        let cause = format!("{owner} has {count} revocations in force; its limit is {limit}");
+        let cause = format!("{owner} has {count} revocations; its limit is {limit}");
         list.push((owner, cause));
     };
     check("the cluster".to_owned(), all, Revocation::COUNT_MAX);
+    for (name, count) in by_department {
+        let limit = Revocation::COUNT_OF_DEPARTMENT_MAX;
+        check(format!("department {name}"), count, limit);
+    }
     for (minter, count) in by_minter {
         check(
             format!("minter {minter}"),
@@ -200,7 +213,7 @@ mod tests {
             .iter()
             .flat_map(|(r, count)| std::iter::repeat_n(r, *count));
         let mut found = Found::default();
-        check_limits(all, 100, &mut found);
+        check_limits(all, |_| None, 100, &mut found);
         [found.near, found.reached].map(|list| list.into_iter().map(|(who, _)| who).collect())
     }
 

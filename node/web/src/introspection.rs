@@ -31,8 +31,9 @@ pub(crate) struct Introspection {
 }
 
 impl Introspection {
-    /// Answers a request (§2.1).
-    pub(crate) fn answer(&self, form: &Form<'_>) -> Answer {
+    /// Answers a request (§2.1). At the `issuer` of a swarm's access tokens, no other token is active: a
+    /// tool that relies on the answer must not accept another swarm's token, or a WIT-SVID without proof.
+    pub(crate) fn answer(&self, form: &Form<'_>, issuer: Option<&str>) -> Answer {
         let state = &self.state;
         // A revocation returns after this time at the latest, so an older state may lack one.
         if state.age().is_none_or(|age| age >= LEASE) || state.ensure_still_fresh().is_err() {
@@ -43,16 +44,16 @@ impl Introspection {
                 why,
             );
         }
+        let url = issuer.map_or_else(|| self.url.clone(), |issuer| format!("{issuer}{PATH}"));
         if !self.callers.is_empty()
             && form
                 .authorization
-                .and_then(|header| self.caller(header))
+                .and_then(|header| self.caller(header, &url))
                 .is_none()
         {
             let why = format!(
-                "send `Authorization: Bearer` with a JWT-SVID for the audience {}; \
-                 its SPIFFE ID must be in oidc.introspection_callers",
-                self.url
+                "send `Authorization: Bearer` with a JWT-SVID for the audience {url}; \
+                 its SPIFFE ID must be in oidc.introspection_callers"
             );
             return Answer {
                 header: Some((WWW_AUTHENTICATE, "Bearer error=\"invalid_token\"")),
@@ -63,11 +64,17 @@ impl Introspection {
             let why = "the form must have exactly one field `token`";
             return Answer::error(StatusCode::BAD_REQUEST, "invalid_request", why);
         };
-        Answer::ok(active(state, &token).unwrap_or_else(|| json!({"active": false})))
+        let is_of_issuer = |answer: &Value| {
+            issuer.is_none_or(|issuer| {
+                answer["kind"] == AuthorityKind::Access.as_str() && answer["iss"] == issuer
+            })
+        };
+        let answer = active(state, &token).filter(is_of_issuer);
+        Answer::ok(answer.unwrap_or_else(|| json!({"active": false})))
     }
 
     /// The allowed caller whose JWT-SVID of this cluster is in the header `Authorization`.
-    fn caller(&self, header: &str) -> Option<SpiffeId> {
+    fn caller(&self, header: &str, url: &str) -> Option<SpiffeId> {
         let (scheme, token) = header.split_once(' ')?;
         let token = Unverified::parse(token.trim())
             .ok()
@@ -85,7 +92,7 @@ impl Introspection {
             .map_or(std::slice::from_ref(&claims["aud"]), Vec::as_slice);
         let id = SpiffeId::parse(claims["sub"].as_str()?).ok()?;
         let reached = self.state.earlier_clock();
-        let is_allowed = audiences.iter().any(|audience| *audience == self.url)
+        let is_allowed = audiences.iter().any(|audience| audience == url)
             && self
                 .callers
                 .iter()

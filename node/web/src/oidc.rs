@@ -135,6 +135,11 @@ impl OidcSite {
         self
     }
 
+    fn introspected_issuer(&self, path: &str) -> Option<String> {
+        let (swarms, mut pages) = (self.swarms.as_ref()?, self.pages(path).into_iter());
+        pages.find_map(|page| swarms.introspected_issuer(page))
+    }
+
     /// What a path may be below the issuer.
     pub fn pages<'a>(&self, path: &'a str) -> [&'a str; 2] {
         [
@@ -148,11 +153,15 @@ impl OidcSite {
 impl Site for OidcSite {
     fn takes_form(&self, path: &str) -> bool {
         let endpoint = self.swarms.as_ref().and_then(SwarmIssuers::introspection);
-        endpoint.is_some() && self.pages(path).contains(&introspection::PATH)
+        endpoint.is_some()
+            && (self.pages(path).contains(&introspection::PATH)
+                || self.introspected_issuer(path).is_some())
     }
 
     async fn submit(&self, form: &Form<'_>) -> Option<Answer> {
-        Some(self.swarms.as_ref()?.introspection()?.answer(form))
+        let issuer = self.introspected_issuer(form.path);
+        let endpoint = self.swarms.as_ref()?.introspection()?;
+        Some(endpoint.answer(form, issuer.as_deref()))
     }
 
     fn find(&self, path: &str) -> Found {

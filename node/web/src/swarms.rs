@@ -150,7 +150,7 @@ impl SwarmIssuers {
             } else {
                 "Bearer"
             };
-            document["introspection_endpoint"] = introspection.url.clone().into();
+            document["introspection_endpoint"] = format!("{issuer}{}", introspection::PATH).into();
             document["introspection_endpoint_auth_methods_supported"] = json!([method]);
         }
         Some(format!("{document:#}"))
@@ -174,6 +174,14 @@ impl SwarmIssuers {
     /// The introspection endpoint, if it is enabled.
     pub(crate) fn introspection(&self) -> Option<&Introspection> {
         self.introspection.as_deref()
+    }
+
+    /// The issuer of access tokens whose introspection endpoint has this path.
+    pub(crate) fn introspected_issuer(&self, path: &str) -> Option<String> {
+        match split(path)? {
+            (OAUTH_PATH, swarm, introspection::PATH) => self.access_issuer(swarm),
+            _ => None,
+        }
     }
 
     /// The document at a path below the issuer of JWT-SVIDs.

@@ -63,6 +63,13 @@ impl Swarms {
         later.map(|(_, revocation)| revocation)
     }
 
+    /// Whether at least `count` revocations with such a path have not ended. Withdrawn ones count.
+    pub fn has_revocations(&self, count: u64, now: i64, has_path: impl Fn(&str) -> bool) -> bool {
+        let all = self.revocations.values();
+        all.len() as u64 >= count
+            && all.filter(|r| r.until >= now && has_path(&r.path)).count() as u64 >= count
+    }
+
     /// Whether the log has this proof token as used.
     pub fn is_proof_used(&self, proof: &UseProof) -> bool {
         self.used_proofs.contains(&used_proof_key(proof))

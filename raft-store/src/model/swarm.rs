@@ -171,6 +171,10 @@ impl Revocation {
     /// Most revocations of one minter.
     pub const COUNT_OF_MINTER_MAX: u64 = 10_000;
 
+    /// Most revocations in one department, withdrawn ones included. Calls at the same time can exceed it
+    /// a little.
+    pub const COUNT_OF_DEPARTMENT_MAX: u64 = 20_000;
+
     /// Seconds that it outlasts the identities: verifiers tolerate 60 s, and clocks differ.
     pub const MARGIN: i64 = 90;
 

@@ -25,7 +25,7 @@ def verify(cluster: Cluster, token: str, scope: str = "read") -> dict[str, Any]:
 
 
 def is_active(cluster: Cluster, token: str) -> bool:
-    return guide.python.is_active(f"{cluster.dev['issuer']}/introspect", token)
+    return guide.python.is_active(f"{cluster.issuer()}/introspect", token)
 
 
 def error_of(function: Any, *arguments: object) -> str | None:
@@ -46,7 +46,7 @@ def test_metadata_at_each_location_is_valid(cluster: Cluster) -> None:
         metadata = AuthorizationServerMetadata(requests.get(url, timeout=LIMIT).json())
         metadata.validate()
         assert (metadata.issuer, metadata.token_endpoint, metadata.jwks_uri) == (issuer, f"{issuer}/token", f"{issuer}/keys")
-        assert metadata.introspection_endpoint == f"{cluster.dev['issuer']}/introspect"
+        assert metadata.introspection_endpoint == f"{cluster.issuer()}/introspect"
         assert metadata.grant_types_supported == ["urn:ietf:params:oauth:grant-type:jwt-bearer"]
     assert 400 <= requests.get(metadata.authorization_endpoint, timeout=LIMIT).status_code < 500
 

@@ -6,6 +6,7 @@ mod limits;
 mod members;
 mod nested;
 mod real;
+mod secrets;
 mod sets;
 
 use std::io::Write as _;

@@ -221,6 +221,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
             "chancery-oauth",
             &[
                 "chancery-cluster",
+                "chancery-conditions",
                 "chancery-identity",
                 "chancery-raft-store",
                 "chancery-swarm",

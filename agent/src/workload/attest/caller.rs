@@ -95,6 +95,19 @@ impl Caller {
         Ids::parse(&self.read_proc("status")?).ok_or(AttestError::Status(self.pid()))
     }
 
+    /// Whether it is in the agent's PID namespace, and not in a container below it. False if that is
+    /// unknown.
+    pub(crate) fn is_in_own_pid_namespace(&self) -> bool {
+        // The process has one ID in each namespace, from that of `/proc` down to its own.
+        let depth = |status: String| {
+            let ids = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
+            ids.map(|ids| ids.split_whitespace().count())
+        };
+        let own = std::fs::read_to_string("/proc/self/status");
+        let own = own.ok().and_then(depth);
+        own.is_some() && own == self.read_proc("status").ok().and_then(depth)
+    }
+
     pub(crate) fn pid(&self) -> i32 {
         self.pid.as_raw_nonzero().get()
     }

@@ -389,7 +389,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The cluster or a minter has used 80 % of its limit of revocations."
+          summary: "The cluster, a department or a minter has used 80 % of its limit of revocations."
           description: "Revoke tasks instead of single agents, and shorten the swarm's `-lifetime`. Remove a minter that revokes without cause."
           runbook_url: docs/swarms.md#limits-of-revocations
       - alert: ChanceryRevocationLimitReached
@@ -397,9 +397,25 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The cluster or a minter has reached its limit of revocations, and cannot revoke more tasks or agents."
+          summary: "The cluster, a department or a minter has reached its limit of revocations, and cannot revoke more tasks or agents."
           description: "Withdraw revocations that are not needed with `chancery swarm unrevoke`, or wait until some end. `chancery swarm revoke -all` always works."
           runbook_url: docs/swarms.md#limits-of-revocations
+      - alert: ChanceryUserIssuerFailing
+        expr: max by (job) (chancery_condition{name="user_issuer_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "This node cannot fetch the keys of a swarm's identity provider. An hour after the last success it mints nothing for that provider's users."
+          description: "Check the swarm's `-userIssuer`, the network path to it, and `issuance.user_issuer_ca_file`."
+          runbook_url: docs/access-tokens.md#the-identity-provider
+      - alert: ChanceryTokenRequestsLimited
+        expr: max by (job) (chancery_condition{name="token_requests_limited"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The token endpoint has refused requests at a rate limit in the last minute."
+          description: "Make clients keep their access tokens until they expire, or raise the limit that the cause names."
+          runbook_url: docs/access-tokens.md#limits
       - alert: ChanceryDepartmentSuspended
         expr: max by (job) (chancery_condition{name="department_suspended"}) == 1
         for: 5m

@@ -10,11 +10,11 @@ kinds! {
         remedy: "Withdraw the revocation with `chancery swarm unrevoke -id ID`, or give the entry another SPIFFE ID.",
         runbook: "swarms.md#withdraw-a-revocation";
     REVOCATION_LIMIT_NEAR: "revocation_limit_near", Warning,
-        meaning: "The cluster or a minter has used 80 % of its limit of revocations.",
+        meaning: "The cluster, a department or a minter has used 80 % of its limit of revocations.",
         remedy: "Revoke tasks instead of single agents, and shorten the swarm's `-lifetime`. Remove a minter that revokes without cause.",
         runbook: "swarms.md#limits-of-revocations";
     REVOCATION_LIMIT_REACHED: "revocation_limit_reached", Critical,
-        meaning: "The cluster or a minter has reached its limit of revocations, and cannot revoke more tasks or agents.",
+        meaning: "The cluster, a department or a minter has reached its limit of revocations, and cannot revoke more tasks or agents.",
         remedy: "Withdraw revocations that are not needed with `chancery swarm unrevoke`, or wait until some end. `chancery swarm revoke -all` always works.",
         runbook: "swarms.md#limits-of-revocations";
     USER_ISSUER_FAILING: "user_issuer_failing", Warning,

@@ -79,6 +79,7 @@ pub(super) async fn update(
     actor: &Actor,
     trust_domain: &TrustDomain,
     entries: Vec<types::Entry>,
+    sight: &Sight,
     input_mask: Option<&types::EntryMask>,
     output_mask: Option<&types::EntryMask>,
 ) -> Result<Vec<Updated>, Status> {
@@ -94,10 +95,11 @@ pub(super) async fn update(
     let command = |updates| Command::UpdateEntries(UpdateEntries { updates });
     let mut results = write(batch, state, actor, EntryUpdate::encoded_len, command).await?;
     read_omitted(&state.local(), &mut results);
+    let shown = |entry: &Entry| message(&sight.entry(state, entry));
     Ok(ids
         .iter()
         .zip(results)
-        .map(|(id, result)| updated(id, result, message))
+        .map(|(id, result)| updated(id, result, shown))
         .collect())
 }
 

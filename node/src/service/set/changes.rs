@@ -1,5 +1,7 @@
 //! Turns changes into one command, and checks or proposes it.
 
+use std::sync::Arc;
+
 use chancery_api::chancery::set::v1::{self as api, Action, Kind};
 use chancery_audit::events;
 use chancery_base::environment::random;
@@ -7,14 +9,15 @@ use chancery_cluster::state_handle::breach_status;
 use chancery_raft_store::command::{
     Actor, ApplySet, RefusedChange, Rule, SetAction, SetChange, SetObject, SetOutcome,
 };
-use chancery_raft_store::{Command, Outcome, Proposal, Refusal};
+use chancery_raft_store::model::Swarm;
+use chancery_raft_store::{Command, Directory, Outcome, Proposal, Refusal};
 use prost::Message as _;
 use tonic::{Response, Status};
 
 use super::Call;
 use super::objects::{problem, row_key};
 use crate::authz::{Permit, Role};
-use crate::service::{propagation, status};
+use crate::service::{propagation, status, swarm};
 
 /// Limits of one command. An object that is not an entry is compared with all others of its kind.
 const WEIGHT_MAX: usize = 2_000;
@@ -74,6 +77,7 @@ impl Call<'_> {
             let names: Vec<_> = names.map(String::as_str).collect();
             federation.wait_for_first_bundles(&names).await;
         }
+        let deleted = deleted_swarms(&context.state.local(), &command);
         let outcome = context
             .state
             .write(actor, Command::ApplySet(command.clone()))
@@ -83,6 +87,7 @@ impl Call<'_> {
             return Err(explained(&command, refused).0);
         }
         record_swarms(actor, &command);
+        swarm::finish_deletions(context, actor, &deleted).await;
         let response = Response::new(api::ApplyChangesResponse { revision });
         let removes_rights = objects(&command).any(|(action, _)| action != SetAction::Create);
         Ok(match removes_rights {
@@ -272,6 +277,16 @@ fn explained(command: &ApplySet, refused: &RefusedChange) -> (Status, api::Probl
         Status::new(status.code(), format!("{subject}: {}", status.message())),
         problem,
     )
+}
+
+fn deleted_swarms(directory: &Directory, command: &ApplySet) -> Vec<Arc<Swarm>> {
+    let stored = |change| match change {
+        (SetAction::Delete, &SetObject::Swarm(Swarm { ref name, .. })) => {
+            directory.swarms().get(name).cloned()
+        }
+        _ => None,
+    };
+    objects(command).filter_map(stored).collect()
 }
 
 /// Writes the events that the methods of swarms write, beside those of the changes themselves.

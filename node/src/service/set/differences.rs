@@ -99,7 +99,12 @@ impl Call<'_> {
         }
         difference.current = stored.as_ref().map(|stored| self.shown(&directory, stored));
         difference.wanted = Some(self.message(&wanted));
-        Ok((difference, entries(stored.into_iter().chain([wanted]))))
+        let is_known = |object: &SetObject| match object {
+            SetObject::Entry(entry) => self.sight.has_parent(&directory, &entry.parent_path),
+            _ => false,
+        };
+        let wanted = Some(wanted).filter(is_known);
+        Ok((difference, entries(stored.into_iter().chain(wanted))))
     }
 
     fn unwanted(&self, name: api::Name) -> Result<Compared, Status> {
@@ -144,6 +149,14 @@ impl Call<'_> {
                     format!("such entries belong to {manager}, so a set cannot have them"),
                 ));
             }
+        }
+        if let (SetObject::Swarm(draft), None) = (wanted, stored)
+            && !self.sight.is_whole()
+            && self.sight.has_path(&draft.prefix)
+        {
+            let now = self.context.state.earlier_clock();
+            crate::service::swarm::check_department(directory, &draft.prefix, now)
+                .map_err(|status| problem("", status.message()))?;
         }
         match (wanted, stored) {
             // Any other ID could show that another department has an entry with that ID.

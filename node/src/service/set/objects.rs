@@ -149,9 +149,13 @@ impl Call<'_> {
         mut template: Template,
         planned: &[Arc<Department>],
     ) -> Result<SetObject, Status> {
+        let row_key = Table::Swarms.key(template.name.as_bytes());
+        let stored = self.stored(&self.context.state.local(), &row_key);
+        // An older client drops this field, which must not remove its restrictions.
+        if let (None, Some(SetObject::Swarm(stored))) = (&template.users, &stored) {
+            template.users = swarm::template::message(stored).users;
+        }
         if template.prefix.is_empty() {
-            let row_key = Table::Swarms.key(template.name.as_bytes());
-            let stored = self.stored(&self.context.state.local(), &row_key);
             template.prefix = match stored {
                 Some(SetObject::Swarm(stored)) => stored.prefix,
                 _ => swarm::default_prefix(self.context, &self.sight, &template.name, planned),

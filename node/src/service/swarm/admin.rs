@@ -150,6 +150,10 @@ impl Swarms for SwarmsService {
         let draft = record(&self.context, template)?;
         if sight.has_path(&draft.prefix) {
             self.check_entries(&draft).await?;
+            if !sight.is_whole() {
+                let now = self.context.state.earlier_clock();
+                revoke::check_department(&self.context.state.local(), &draft.prefix, now)?;
+            }
         }
         self.write(&caller, "swarm_created", Command::CreateSwarm, draft)
             .await
@@ -223,6 +227,11 @@ impl Swarms for SwarmsService {
     ) -> Result<Response<api::RevokeResponse>, Status> {
         let (caller, sight) = (actor(&request)?, sight(&self.context, &request)?);
         let (swarm, _) = self.read(&sight, &request.get_ref().swarm).await?;
+        if !sight.is_whole() && !request.get_ref().all {
+            let state = &self.context.state;
+            let now = state.earlier_clock();
+            revoke::check_department(&state.local(), &swarm.prefix, now)?;
+        }
         revoke::revoke(&self.context, &caller, None, &swarm, request.get_ref()).await
     }
 

@@ -191,6 +191,10 @@ impl Minter for MinterService {
             }
         });
         let swarm = swarm.await?;
+        if caller.id().is_some() {
+            let now = self.context.state.earlier_clock();
+            revoke::check_department(&self.context.state.local(), &swarm.prefix, now)?;
+        }
         revoke::revoke(&self.context, &actor, caller.id(), &swarm, asked).await
     }
 }

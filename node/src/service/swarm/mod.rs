@@ -24,6 +24,7 @@ use tonic::Status;
 
 pub(super) use self::admin::SwarmsService;
 pub use self::minter::MinterService;
+pub(super) use self::revoke::{check_department, finish_deletions};
 pub(super) use self::watch::RevocationsService;
 use super::Context;
 

@@ -1,6 +1,7 @@
 //! Revokes agents, tasks, users and swarms: one log entry, and a wait until no node mints for them. Also
 //! withdraws revocations.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_api::chancery::swarm::v1 as api;
@@ -11,9 +12,9 @@ use chancery_identity::swarm::{Lineage, USER_BYTES_MAX, user_segment};
 use chancery_raft_store::command::{
     DeleteSwarm, Lease, RevokeInSwarm, Revoked, WithdrawRevocation,
 };
-use chancery_raft_store::model::Swarm;
+use chancery_raft_store::model::{Revocation, Swarm};
 use chancery_raft_store::quota::{LEASE, LEASE_ELSEWHERE};
-use chancery_raft_store::{Actor, Command, Refusal};
+use chancery_raft_store::{Actor, Command, Directory, Refusal};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -21,6 +22,7 @@ use super::{not_found, revocation_message, rights, wait_for_members};
 use crate::service::{Context, status};
 
 const REASON_BYTES_MAX: usize = 256;
+const DELETED: &str = "the swarm was deleted";
 
 /// Interval at which members that have not confirmed are checked again.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
@@ -66,7 +68,54 @@ pub(super) async fn delete(
     let command = Command::DeleteSwarm(DeleteSwarm { name: name.into() });
     let revoked = write(context, caller, name, command).await?;
     events::swarm_deleted(caller, name);
-    Ok(finish(context, caller, name, "", "the swarm was deleted", revoked).await)
+    Ok(finish(context, caller, name, "", DELETED, revoked).await)
+}
+
+/// Records the revocations of swarms that a set has deleted, and waits until no node mints for them.
+pub(in crate::service) async fn finish_deletions(
+    context: &Context,
+    caller: &Actor,
+    swarms: &[Arc<Swarm>],
+) {
+    if swarms.is_empty() {
+        return;
+    }
+    let leases: Vec<_> = {
+        let (now, directory) = (context.state.earlier_clock(), context.state.local());
+        for swarm in swarms {
+            if let Some(revocation) = directory.swarms().revocation_of(&swarm.prefix, now) {
+                let revocation = revocation_message(context.issuer.trust_domain(), revocation);
+                events::swarm_revoked(caller, &swarm.name, &revocation, "", DELETED);
+            }
+        }
+        // The outcome of a set has no leases, so any member may have a whole one.
+        let lease = |node_id| Lease {
+            node_id,
+            left_ms: u64::MAX,
+        };
+        directory.members().map(|m| lease(m.node_id)).collect()
+    };
+    wait_for_nodes(context, &leases).await;
+}
+
+/// Refuses more revocations, or another swarm, in a department that has reached its limit. Otherwise
+/// its members could use up the cluster's limit, or fill the agents with withdrawals.
+pub(in crate::service) fn check_department(
+    directory: &Directory,
+    path: &str,
+    now: i64,
+) -> Result<(), Status> {
+    let (swarms, most) = (directory.swarms(), Revocation::COUNT_OF_DEPARTMENT_MAX);
+    match directory.departments().of_path(path) {
+        Some(own) if swarms.has_revocations(most, now, |path| own.contains(path)) => {
+            Err(Status::resource_exhausted(format!(
+                "department {} has {most} revocations, withdrawn ones included, which is its limit; revoke the \
+                 whole swarm, ask an administrator of the cluster, or wait until some end",
+                own.name
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Withdraws the revocation that the request names: in `swarm`, or without one by its ID.

@@ -79,7 +79,7 @@ pub(in crate::service) fn record(
     if let Some(kind) = kinds.iter().find(|kind| !issued.contains(kind)) {
         return Err(disabled(*kind));
     }
-    let swarm = Swarm {
+    let mut swarm = Swarm {
         prefix: prefix(trust_domain, &template)?,
         minters: minters(trust_domain, template.minters)?,
         ttl,
@@ -96,6 +96,10 @@ pub(in crate::service) fn record(
         name: template.name,
         ..Swarm::default()
     };
+    // Otherwise every agent would get a reserved scope once the provider is removed.
+    if let Some(users) = &swarm.users {
+        swarm.scopes.retain(|scope| !users.scopes.contains(scope));
+    }
     let rights = [&swarm.audiences, &swarm.resources, &swarm.scopes];
     let reserved = swarm.users.iter().map(|users| &users.scopes);
     if rights
@@ -326,6 +330,20 @@ mod tests {
         assert_eq!(numbers, [300, 300, 10_000, 1_000, 1]);
         assert_eq!(read(|t| *t = message(&swarm)).unwrap(), swarm);
         assert_eq!(read(|t| t.lifetime = 20).unwrap().ttl, 20);
+    }
+
+    #[test]
+    fn record_reserved_scope_is_removed_with_the_provider() {
+        let swarm = read(|t| {
+            t.scopes = vec!["read".into(), "publish".into()];
+            t.users = users("https://id.example.org", "agents");
+            t.users.as_mut().unwrap().scopes = vec!["publish".into()];
+        });
+        let without_users = api::Template {
+            users: None,
+            ..message(&swarm.unwrap())
+        };
+        assert_eq!(read(|t| *t = without_users).unwrap().scopes, ["read"]);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 """TLS with X.509-SVIDs for Python's `ssl` module: a peer is known by its SPIFFE ID, not by a host name."""
 
+import inspect
 import os
 import ssl
 from collections.abc import Callable, Sequence
@@ -37,13 +38,15 @@ def server_context(roots: bytes, svid: Svid, accept: Callable[[str], bool] | Non
 
     Without `accept` it verifies a client's certificate if there is one, and the application must authorize each request.
     """
+    if inspect.iscoroutinefunction(accept):
+        raise TypeError("`accept` runs during the handshake, and cannot be async")
     context = _context(ssl.PROTOCOL_TLS_SERVER, roots, svid)
     context.verify_mode = ssl.CERT_REQUIRED if accept else ssl.CERT_OPTIONAL
     context.num_tickets = 0  # A resumed session would skip the check against the newest roots.
     if accept:
 
         def check(found: str | None) -> None:
-            if found is None or not accept(found):
+            if found is None or inspect.isawaitable(verdict := accept(found)) or not verdict:
                 raise ssl.SSLCertVerificationError(1, f"the client {found!r} is not accepted")
 
         _check_after_handshake(context, check)

@@ -43,3 +43,11 @@ def test_server_context_other_client_gets_no_answer(client_id):
     with suppress(OSError):
         answer = echo(TOOLS, client_id, AGENT.__eq__)
     assert answer == b""
+
+
+def test_server_context_async_accept_admits_nobody():
+    async def refuse(_):
+        return False
+
+    with pytest.raises(TypeError, match="async"):
+        tls.server_context(b"", self_signed(TOOLS), refuse)

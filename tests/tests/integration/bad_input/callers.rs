@@ -53,7 +53,7 @@ const AGENTS: [&str; 11] = [
 const MINTER: &str = "/chancery.swarm.v1.Minter/";
 
 /// Services on the agent port.
-const ON_THE_NETWORK: [&str; 23] = [
+const ON_THE_NETWORK: [&str; 24] = [
     "/chancery.access.v1.",
     "/chancery.department.v1.",
     "/chancery.audit.v1.Audit/",
@@ -67,6 +67,7 @@ const ON_THE_NETWORK: [&str; 23] = [
     "/chancery.set.v1.Sets/",
     "/chancery.signing.v1.Signing/",
     MINTER,
+    "/chancery.swarm.v1.AccessTokenAuthority/",
     "/chancery.swarm.v1.Revocations/",
     "/chancery.swarm.v1.Swarms/",
     "/chancery.swarm.v1.WagAuthority/",
@@ -343,6 +344,7 @@ async fn every_method_with_empty_request_answers_without_internal_error() -> any
             // Methods that SPIRE does not implement either return SPIRE's message.
             Code::Unimplemented
                 if [
+                    "access token functionality is disabled",
                     "WAG functionality is disabled",
                     "WIT functionality is disabled",
                     "WIT-SVID functionality is not yet implemented",

@@ -229,3 +229,28 @@ fn console_needs_token_and_host_and_reports_a_missing_server() -> anyhow::Result
     }
     Ok(())
 }
+
+#[test]
+fn console_of_administrator_hides_unused_join_tokens() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        ..Options::default()
+    })?;
+    let token = cluster.join_token("@/next-host")?;
+    let console = Console::start(cluster.command()?)?;
+
+    for page in [
+        "identities",
+        "identities?q=join_token",
+        "identity?id=/next-host&full=1",
+        "audit?full=1",
+    ] {
+        let response = console.request(&format!("GET /TOKEN/1/{page}"), "localhost")?;
+        ensure!(
+            response.contains("next-host") && !response.contains(&token),
+            "{page}: {response}"
+        );
+    }
+    Ok(())
+}

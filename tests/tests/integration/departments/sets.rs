@@ -205,3 +205,49 @@ fn apply_by_an_editor_stays_in_its_department() -> anyhow::Result<()> {
     );
     Ok(())
 }
+
+#[tokio::test]
+async fn plan_with_foreign_parent_counts_no_agents() -> anyhow::Result<()> {
+    let issuer = Issuer::start()?;
+    let cluster = start(1, &issuer.config(&["viewer"]))?;
+    cluster.ok("department create a")?;
+    cluster.register("-parentID @/a/host -spiffeID @/secret")?;
+    let token = cluster.join_token("@/a/host")?;
+    Agent::attest(&cluster.nodes()[0].api, &cluster.trust()?, &token, None).await?;
+    let viewer = issuer.job(&cluster, "viewer", "viewer -department a")?;
+
+    for (parent, counts) in [("/a/host", true), ("/secret", false)] {
+        let item = format!(
+            "{{name: a.x, spiffe_id: /a/x, parent_id: {parent}, selectors: ['unix:uid:1']}}"
+        );
+        let path = file(&cluster, &format!("set: a\nentries:\n  - {item}\n"))?;
+        let plan = text(&viewer.run(&format!("plan {path}"))?);
+        ensure!(plan.contains("1 agent") == counts, "{plan}");
+    }
+    Ok(())
+}
+
+#[test]
+fn apply_prune_of_swarm_records_its_revocation() -> anyhow::Result<()> {
+    let cluster = start(1, "")?;
+    let path = file(
+        &cluster,
+        "set: s\nswarms:\n  - {name: old, kinds: [x509]}\n",
+    )?;
+    cluster.ok(&format!("apply {path} -yes"))?;
+    let folder = cluster.dir().join("agents");
+    cluster.ok(&format!(
+        "swarm mint old -task t -write {}",
+        folder.display()
+    ))?;
+
+    file(
+        &cluster,
+        "set: s\nswarms:\n  - {name: new, kinds: [x509]}\n",
+    )?;
+    cluster.ok(&format!("apply {path} -yes -prune"))?;
+
+    let events = cluster.ok("audit search -log admin -output json")?;
+    ensure!(events.contains("swarm_revoked"), "{events}");
+    Ok(())
+}

@@ -64,3 +64,16 @@ async fn explain_names_what_each_near_entry_lacks() -> anyhow::Result<()> {
     ensure!(banned.contains("ban: "), "{banned}");
     Ok(())
 }
+
+#[tokio::test]
+async fn explain_by_root_in_a_container_is_refused() -> anyhow::Result<()> {
+    let home = Home::new()?;
+    let mut run = home.dev("-nodes 1 -keys disk -output json")?;
+    let dev = run.json().await?;
+
+    let script = "! unshare --pid --fork chancery-agent explain -pid $$ 2>&1";
+    let refusal = home.shell(&dev, script).await?;
+
+    ensure!(refusal.contains("PID namespace"), "{refusal}");
+    Ok(())
+}

@@ -320,6 +320,32 @@ async fn token_endpoint_over_limit_of_agent_refuses_only_that_agent() -> anyhow:
 }
 
 #[tokio::test]
+async fn introspect_at_issuer_of_access_tokens_accepts_only_those() -> anyhow::Result<()> {
+    let scene = Scene::start_with("memory", Some(""), with_tools).await?;
+    let node = &scene.cluster.nodes()[0];
+    let client = scene.client(node, Some(SUPERVISOR)).await?;
+    let agent = mint(&client, 1, all_tokens("t")).await?.remove(0).identity;
+    scene.cluster.json(node, &["swarm", "create", "other"])?;
+    let (_, metadata) = scene.http(0, "/tenant/oauth/s/.well-known/openid-configuration", None)?;
+    ensure!(
+        metadata["introspection_endpoint"] == format!("{OAUTH}/introspect"),
+        "{metadata}"
+    );
+
+    for (swarm, token, active) in [
+        ("s", &agent.access_token, true),
+        ("s", &agent.wit, false),
+        ("s", &agent.wag, false),
+        ("other", &agent.access_token, false),
+    ] {
+        let path = format!("/tenant/oauth/{swarm}/introspect");
+        let (_, answer) = scene.http(0, &path, Some(&format!("token={token}")))?;
+        ensure!(answer["active"] == active, "{swarm}: {answer}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn introspect_with_callers_needs_their_jwt_svid() -> anyhow::Result<()> {
     let callers = "introspection_callers = [\"spiffe://example.org/tools\"]";
     let scene = Scene::start_with("memory", Some(callers), with_tools).await?;

@@ -256,5 +256,8 @@ async fn swarm_revoke_user_ends_its_agents_in_all_tasks_and_swarms() -> anyhow::
     scene
         .cluster
         .json(node, &["swarm", "update", "second", "-userIssuer", ""])?;
+    // Her agents are still live in the swarm that has no provider now.
+    cli("swarm unrevoke second -user alice")?;
+    ensure!(cli("swarm revoke -user alice")?.contains("in swarm second"));
     scene.cluster.until_well(node).await
 }

@@ -110,7 +110,14 @@ impl Revoke {
     async fn revoke_user(&self, session: &mut Session<'_, '_>, user: &str) -> Result<(), CliError> {
         let mut client = client(session).await?;
         let (mut result, mut is_listed) = (Ok(()), false);
-        for swarm in self.swarms_of_users(session, &mut client).await? {
+        let (named, others) = self.swarms_of_users(session, &mut client).await?;
+        let mut is_found = false;
+        for swarm in named.iter().chain(&others).cloned() {
+            // A swarm whose provider was removed may still have agents of the user.
+            if others.contains(&swarm) && !lists_user(session, swarm.clone(), user).await {
+                continue;
+            }
+            is_found = true;
             let call = client.revoke(request(RevokeRequest {
                 swarm: swarm.clone(),
                 user: user.to_owned(),
@@ -143,6 +150,11 @@ impl Revoke {
             print_as(session, &revoked, done)?;
             is_listed = is_listed || lists_user(session, swarm, user).await;
         }
+        if !is_found {
+            return Err(CliError::Message(
+                "no swarm has such an identity provider; see `chancery swarm show`".to_owned(),
+            ));
+        }
         if result.is_ok() && !is_listed {
             session.err(&format!(
                 "warning: no node lists a live identity of user {user:?}; check that this is the sub claim of the user's tokens\n"
@@ -151,26 +163,32 @@ impl Revoke {
         result
     }
 
-    /// The named swarm, or all that have the identity provider.
+    /// The named swarm, or all that have the identity provider; and those that have none.
     async fn swarms_of_users(
         &self,
         session: &mut Session<'_, '_>,
         client: &mut SwarmsClient<Channel>,
-    ) -> Result<Vec<String>, CliError> {
+    ) -> Result<(Vec<String>, Vec<String>), CliError> {
         if !self.name.get().is_empty() {
-            return Ok(vec![self.name.get()]);
+            return Ok((vec![self.name.get()], Vec::new()));
         }
         let swarms = session
             .call(client.list_swarms(request(ListSwarmsRequest {})))
             .await?
             .swarms;
-        let mut by_issuer = BTreeMap::<_, Vec<_>>::new();
+        let (mut by_issuer, mut without) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         for template in swarms.into_iter().filter_map(|swarm| swarm.template) {
-            let issuer = template.users.map(|users| users.issuer);
-            if let Some(issuer) =
-                issuer.filter(|own| self.user_issuer.as_ref().is_none_or(|wanted| wanted == own))
-            {
-                by_issuer.entry(issuer).or_default().push(template.name);
+            match template.users.map(|users| users.issuer) {
+                Some(own)
+                    if self
+                        .user_issuer
+                        .as_ref()
+                        .is_none_or(|wanted| *wanted == own) =>
+                {
+                    by_issuer.entry(own).or_default().push(template.name);
+                }
+                Some(_) => {}
+                None => without.push(template.name),
             }
         }
         if by_issuer.len() > 1 {
@@ -180,12 +198,7 @@ impl Revoke {
                 printable(&issuers)
             )));
         }
-        let none = || {
-            CliError::Message(
-                "no swarm has such an identity provider; see `chancery swarm show`".to_owned(),
-            )
-        };
-        by_issuer.into_values().next().ok_or_else(none)
+        Ok((by_issuer.into_values().flatten().collect(), without))
     }
 
     /// The server revokes any task, also one whose name is mistyped.
