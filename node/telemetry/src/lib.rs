@@ -368,6 +368,7 @@ mod tests {
             registrar_watch_failed("a");
             plugin_publication("a", true);
             published_jwt_keys(1);
+            token_request("ok");
         });
         let text = page(&recorder.handle());
         // The transport, the plugins and the signer record these themselves.

@@ -405,6 +405,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
             &[
                 "chancery-console",
                 "chancery-manifest",
+                "chancery-oauth",
                 "chancery-department",
                 "chancery-sign-in",
                 "chancery-template",

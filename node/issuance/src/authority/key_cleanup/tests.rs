@@ -181,7 +181,8 @@ async fn due_five_years_of_rotations_keep_keys_and_state_bounded() {
         node.now += 4 * HOUR;
     }
     // Each kind gets two keys a day, and a key is kept for two days.
-    assert_eq!((deleted, most_keys), (4 * (2 * 5 * 365 - 4), 4 * 4));
+    let kinds = AuthorityKind::ALL.len();
+    assert_eq!((deleted, most_keys), (kinds * (2 * 5 * 365 - 4), kinds * 4));
     assert!(most_rows <= most_keys + 8, "{most_rows} rows");
 }
 
