@@ -17,6 +17,8 @@ use std::time::Duration;
 
 use chancery_base::environment::Clock;
 use chancery_transport::{Descriptors, Rank, TlsClock, source};
+use http::header::CONNECTION;
+use http::{HeaderValue, Version};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -286,12 +288,24 @@ async fn serve_connection(
     limits: Limits,
 ) {
     let (requests, used_up) = (AtomicU32::new(0), Notify::new());
-    let service = service_fn(|request| {
-        if requests.fetch_add(1, Ordering::Relaxed) + 1 >= limits.requests {
+    let ends_at = tokio::time::Instant::now() + limits.age;
+    let service = service_fn(|request: http::Request<_>| {
+        let is_last = requests.fetch_add(1, Ordering::Relaxed) + 1 >= limits.requests
+            || tokio::time::Instant::now() + limits.drain >= ends_at;
+        if is_last {
             used_up.notify_one();
         }
+        // Without the header a client may send another request, and it does not repeat a POST.
+        let closes = is_last && request.version() < Version::HTTP_2;
         let site = Arc::clone(&site);
-        async move { Ok::<_, Infallible>(respond(&*site, request, from, limits.head).await) }
+        async move {
+            let mut response = respond(&*site, request, from, limits.head).await;
+            if closes {
+                let close = HeaderValue::from_static("close");
+                response.headers_mut().insert(CONNECTION, close);
+            }
+            Ok::<_, Infallible>(response)
+        }
     });
     let mut server = auto::Builder::new(TokioExecutor::new());
     server
@@ -308,7 +322,7 @@ async fn serve_connection(
     tokio::select! {
         _ = connection.as_mut() => return,
         () = used_up.notified() => {}
-        () = tokio::time::sleep(limits.age) => {}
+        () = tokio::time::sleep_until(ends_at) => {}
     }
     connection.as_mut().graceful_shutdown();
     let _ = tokio::time::timeout(limits.drain, connection).await;
@@ -527,9 +541,10 @@ mod tests {
         let stream = TokioIo::new(connect(&server, b"http/1.1").await.unwrap());
         let (mut client, connection) = http1::handshake(stream).await.unwrap();
         let connection = tokio::spawn(connection);
-        for _ in 0..2 {
+        for is_last in [false, true] {
             client.ready().await.unwrap();
             let answer = client.send_request(request()).await.unwrap();
+            assert_eq!(answer.headers().contains_key(CONNECTION), is_last);
             answer.collect().await.unwrap();
         }
         connection.await.unwrap().unwrap();
