@@ -79,8 +79,9 @@ impl AdminSocket {
         };
         match folders::make_for_administrators(directory) {
             Ok(()) => {}
-            // Such as an `emptyDir` of Kubernetes. The command line checks who serves the socket.
-            Err(error) if directory.is_dir() => {
+            // Such as an `emptyDir` of Kubernetes. The command line checks who serves the socket. The
+            // owner of the directory could choose the socket's group, and so must be trusted.
+            Err(error) if folders::check_owners(directory).is_ok() => {
                 tracing::warn!(%error, "other users can replace the admin socket");
                 ADMIN_SOCKET_EXPOSED.raise("", error);
             }
@@ -362,5 +363,18 @@ mod tests {
         }
         shutdown.cancel();
         server.await.unwrap();
+    }
+
+    /// With the set-group-ID bit, the socket would get that user's group.
+    #[tokio::test]
+    async fn bind_in_directory_of_another_user_fails() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        std::os::unix::fs::chown(directory.path(), Some(4242), Some(4242))?;
+        let error = AdminSocket::bind(&directory.path().join("api.sock")).err();
+        assert!(
+            format!("{error:?}").contains("belongs to user 4242"),
+            "{error:?}"
+        );
+        Ok(())
     }
 }
