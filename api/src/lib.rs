@@ -36,6 +36,26 @@ pub fn spire_method(path: &str) -> &str {
     }
 }
 
+/// The fields of an entry that an agent needs to serve workloads. SPIRE's agent requests the same.
+pub const AGENT_ENTRY_MASK: spire::api::types::EntryMask = spire::api::types::EntryMask {
+    spiffe_id: true,
+    parent_id: false,
+    selectors: true,
+    x509_svid_ttl: false,
+    federates_with: true,
+    admin: true,
+    downstream: true,
+    expires_at: false,
+    dns_names: false,
+    revision_number: true,
+    store_svid: true,
+    jwt_svid_ttl: false,
+    wit_svid_ttl: false,
+    hint: true,
+    created_at: true,
+    additional_attributes: true,
+};
+
 /// All files in `proto/` and the well-known ones that they import: an encoded
 /// `google.protobuf.FileDescriptorSet` in dependency order, without comments.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

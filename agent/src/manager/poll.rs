@@ -20,25 +20,6 @@ use super::agent::{Agent, ClusterError, SYNC_FAILED, call_failed};
 use super::registry::{Registry, RegistryBuilder};
 use crate::entry::Entry;
 
-/// Fields of an entry that the agent needs.
-const ENTRY_MASK: types::EntryMask = types::EntryMask {
-    spiffe_id: true,
-    parent_id: false,
-    selectors: true,
-    x509_svid_ttl: false,
-    federates_with: true,
-    admin: true,
-    downstream: true,
-    expires_at: false,
-    dns_names: false,
-    revision_number: true,
-    store_svid: true,
-    jwt_svid_ttl: false,
-    wit_svid_ttl: false,
-    hint: true,
-    created_at: true,
-    additional_attributes: true,
-};
 /// Entries to request in one message, if the server does not show its own limit.
 const PAGE_SIZE: usize = 500;
 
@@ -115,7 +96,7 @@ async fn sync(
     let (requests, outgoing) = mpsc::channel(1);
     let ended_early = || Status::unavailable("the sync ended early");
     let first = api::SyncAuthorizedEntriesRequest {
-        output_mask: Some(ENTRY_MASK),
+        output_mask: Some(chancery_api::AGENT_ENTRY_MASK),
         ids: Vec::new(),
     };
     requests.send(first).await.map_err(|_| ended_early())?;

@@ -4,7 +4,7 @@ use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{SubscribeRequest, Update};
 use chancery_api::spire::api::server::entry::v1::SyncAuthorizedEntriesRequest;
 use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
-use chancery_api::spire::api::types::{Entry, EntryMask};
+use chancery_api::spire::api::types::Entry;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -18,26 +18,6 @@ use tonic_prost::ProstCodec;
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Entries requested by one message.
 const PAGE: usize = 500;
-
-/// Fields that SPIRE's agent requests.
-const MASK: EntryMask = EntryMask {
-    spiffe_id: true,
-    parent_id: false,
-    selectors: true,
-    x509_svid_ttl: false,
-    federates_with: true,
-    admin: true,
-    downstream: true,
-    expires_at: false,
-    dns_names: false,
-    revision_number: true,
-    store_svid: true,
-    jwt_svid_ttl: false,
-    wit_svid_ttl: false,
-    hint: true,
-    created_at: true,
-    additional_attributes: true,
-};
 
 /// A response whose entries are counted but not parsed, because real agents parse them on their own
 /// machines.
@@ -83,7 +63,7 @@ pub async fn poll(channel: Channel) -> Result<usize, Status> {
 
 fn first_request() -> SyncAuthorizedEntriesRequest {
     SyncAuthorizedEntriesRequest {
-        output_mask: Some(MASK),
+        output_mask: Some(chancery_api::AGENT_ENTRY_MASK),
         ids: Vec::new(),
     }
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_api::chancery::watch::v1 as api;
-use chancery_api::spire::api::types;
 use chancery_client::bundle_change::BundleVersion;
 use chancery_identity::bundle::X509Authority;
 use chancery_identity::id::TrustDomain;
@@ -19,25 +18,6 @@ use crate::service::page::{self, PAGE_BYTES_MAX};
 
 /// Entries in one message.
 const PAGE_SIZE: usize = 500;
-/// The fields of an entry that an agent needs to serve workloads.
-const MASK: types::EntryMask = types::EntryMask {
-    spiffe_id: true,
-    parent_id: false,
-    selectors: true,
-    x509_svid_ttl: false,
-    federates_with: true,
-    admin: true,
-    downstream: true,
-    expires_at: false,
-    dns_names: false,
-    revision_number: true,
-    store_svid: true,
-    jwt_svid_ttl: false,
-    wit_svid_ttl: false,
-    hint: true,
-    created_at: true,
-    additional_attributes: true,
-};
 
 /// How an agent receives bundles.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -245,7 +225,7 @@ fn entry_messages(trust_domain: &TrustDomain, entries: Vec<&Entry>) -> Vec<api::
     let mut messages = Vec::new();
     let (mut current, mut bytes) = (api::Update::default(), 0);
     for entry in entries {
-        let message = entries::message(trust_domain, entry, Some(&MASK));
+        let message = entries::message(trust_domain, entry, Some(&chancery_api::AGENT_ENTRY_MASK));
         let size = page::field_bytes(&message);
         let is_full = current.entries.len() == PAGE_SIZE || bytes + size > PAGE_BYTES_MAX;
         if is_full && !current.entries.is_empty() {
