@@ -155,11 +155,13 @@ fn login_in_github_actions_requests_the_token() {
         ("ACTIONS_ID_TOKEN_REQUEST_URL", &*url),
         ("ACTIONS_ID_TOKEN_REQUEST_TOKEN", "b"),
     ];
-    assert!(
-        cluster
-            .run_with("chancery", "login", "", &variables)
-            .success
-    );
+    // The cluster must not choose the audience: it could use the token elsewhere.
+    for line in ["login", "login -audience other"] {
+        let outcome = cluster.run_with("chancery", line, "", &variables);
+        assert!(outcome.err.contains("-audience"), "{outcome:?}");
+    }
+    let outcome = cluster.run_with("chancery", "login -audience chancery", "", &variables);
+    assert!(outcome.success, "{outcome:?}");
     let request = provider.request(0);
     assert_eq!(
         (&*request["audience"], &*request["authorization"]),

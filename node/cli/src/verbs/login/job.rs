@@ -1,5 +1,6 @@
 //! The token of a CI job.
 
+use chancery_api::chancery::access::v1::Provider;
 use chancery_base::printable;
 use chancery_http_client::{Client, Request};
 use chancery_identity::jwt_svid::TOKEN_BYTES_MAX;
@@ -44,9 +45,11 @@ pub(super) fn is_in_github_actions(host: &Host<'_>) -> bool {
     (host.variable)(GITHUB_URL).is_some_and(|url| !url.is_empty())
 }
 
-/// Requests a token for `audience` from GitHub Actions.
+/// Requests a token for `audience` from GitHub Actions. The job names the audience itself: a cluster that
+/// could choose it would get a token for another cluster or a cloud.
 pub(super) async fn from_github_actions(
-    audience: &str,
+    audience: Option<&str>,
+    provider: &Provider,
     host: &Host<'_>,
 ) -> Result<Token, CliError> {
     #[derive(Deserialize)]
@@ -59,6 +62,13 @@ pub(super) async fn from_github_actions(
             "this provider is for CI jobs; pass the job's token with -tokenFile, or give a job in GitHub Actions \
              the permission `id-token: write`",
         ));
+    };
+    let Some(audience) = audience.filter(|audience| *audience == provider.audience) else {
+        return Err(CliError::Message(format!(
+            "the cluster asks for a token with the audience {:?}; if only this cluster accepts that audience, pass \
+             it with -audience",
+            provider.audience
+        )));
     };
     let failed = |why: &str| {
         CliError::Message(format!(

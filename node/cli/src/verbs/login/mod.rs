@@ -47,7 +47,7 @@ type Token = Zeroizing<String>;
     chancery login -device\n  \
     chancery login -server chancery.example.org:8081 -trustBundle bundle.pem -provider deploy -tokenFile token.jwt\n\n\
     With -server and no context, it adds a context with the name of the trust domain. In GitHub Actions it requests \
-    the job's token by itself.")]
+    the job's token by itself, for -audience.")]
 pub(crate) struct Login {
     /// Name of the identity provider; required if the cluster has several
     #[arg(long, value_name = "NAME")]
@@ -61,6 +61,9 @@ pub(crate) struct Login {
     /// File with the token of a CI job; - reads standard input
     #[arg(long = "tokenFile", value_name = "FILE")]
     token_file: Option<String>,
+    /// In GitHub Actions: the audience of the token to request, as in the cluster's configuration
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["token_file", "device"])]
+    audience: Option<String>,
     /// Port on 127.0.0.1 to which the provider redirects the browser; by default any free one
     #[arg(
         long = "callbackPort",
@@ -203,7 +206,8 @@ impl Login {
             return job::from_file(path, session.host());
         }
         if provider.is_for_jobs {
-            return job::from_github_actions(&provider.audience, session.host()).await;
+            return job::from_github_actions(self.audience.as_deref(), provider, session.host())
+                .await;
         }
         let ca_file = self
             .provider_ca_file
