@@ -24,7 +24,9 @@ const PAGE_LIMIT: Duration = Duration::from_secs(8);
 const SCANS_MAX: usize = 4;
 /// Limits of a request.
 const MATCHES_MAX: usize = 16;
-const ALTERNATIVES_MAX: usize = 8;
+const FIELDS_MAX: usize = 8;
+/// The condition for a member has two values for each of its departments.
+const VALUES_MAX: usize = 4_096;
 const TEXT_BYTES_MAX: usize = 4 << 10;
 
 /// Reads the logs of all members. Cheap to clone.
@@ -140,15 +142,18 @@ fn parse(request: api::ReadEventsRequest) -> Result<(LogName, Start, Filter), St
             Start::At(Position { segment, index })
         }
     };
-    let fits = |texts: &[String]| {
-        (1..=ALTERNATIVES_MAX).contains(&texts.len())
-            && texts.iter().all(|text| text.len() <= TEXT_BYTES_MAX)
+    let fits = |texts: &[String], most| {
+        (1..=most).contains(&texts.len()) && texts.iter().all(|text| text.len() <= TEXT_BYTES_MAX)
     };
     let matches = request.matches;
-    if matches.len() > MATCHES_MAX || !matches.iter().all(|m| fits(&m.fields) && fits(&m.values)) {
+    if matches.len() > MATCHES_MAX
+        || !matches
+            .iter()
+            .all(|m| fits(&m.fields, FIELDS_MAX) && fits(&m.values, VALUES_MAX))
+    {
         return Err(format!(
-            "there may be {MATCHES_MAX} matches, each with 1 to {ALTERNATIVES_MAX} fields and values of at \
-             most {TEXT_BYTES_MAX} bytes"
+            "there may be {MATCHES_MAX} matches, each with 1 to {FIELDS_MAX} fields and 1 to {VALUES_MAX} values \
+             of at most {TEXT_BYTES_MAX} bytes"
         ));
     }
     let matches = matches.into_iter().map(|wanted| Match {

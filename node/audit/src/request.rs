@@ -8,8 +8,9 @@ use serde_json::{Map, Value};
 
 use crate::redact;
 
-/// Fields that are never in an event: join tokens, and the credentials of a swarm's agents.
-const SECRETS: [&str; 3] = ["token", "proof", "parent"];
+/// Fields that are never in an event: join tokens, and the credentials of a swarm's agents and
+/// their users.
+const SECRETS: [&str; 4] = ["token", "proof", "parent", "subject_token"];
 
 static DESCRIPTORS: LazyLock<Option<DescriptorPool>> =
     LazyLock::new(|| DescriptorPool::decode(chancery_api::FILE_DESCRIPTOR_SET).ok());

@@ -17,8 +17,6 @@ use serde_json::Value;
 
 /// Fields of audit events that say what an event is about.
 const ABOUT: [&str; 5] = ["spiffe_id", "id", "prefix", "department", "actor"];
-/// Most values of a condition on audit events.
-const VALUES_MAX: usize = 8;
 /// Bytes of a page token that authenticate it.
 const TAG_BYTES: usize = 16;
 
@@ -133,11 +131,14 @@ impl Sight {
             return Cow::Borrowed(entry);
         }
         let mut hidden = entry.clone();
-        hidden.parent_path = format!("{}unused", Agent::JOIN_TOKEN_PATH);
-        for selector in &mut hidden.selectors {
-            selector.value = selector
-                .value
-                .replace(&entry.parent_path, &hidden.parent_path);
+        let values = hidden
+            .selectors
+            .iter_mut()
+            .map(|selector| &mut selector.value);
+        for text in values.chain([&mut hidden.parent_path]) {
+            if let Some(at) = unused_token_at(directory, text) {
+                text.replace_range(at.., "unused");
+            }
         }
         Cow::Owned(hidden)
     }
@@ -177,7 +178,7 @@ impl Sight {
             id.into_iter().chain([d.name.clone()])
         };
         let values: Vec<_> = own.flat_map(each).chain([caller.to_owned()]).collect();
-        (values.len() <= VALUES_MAX).then(|| audit::Match {
+        Some(audit::Match {
             fields: ABOUT.map(str::to_owned).into(),
             values,
             is_prefix: true,
@@ -216,9 +217,18 @@ impl Sight {
     }
 }
 
-/// Whether the parent of an entry has a join token that is still secret.
+/// Whether the parent or a selector of an entry has a join token that is still secret.
 pub fn has_unused_token(directory: &Directory, entry: &Entry) -> bool {
-    token_of_agent(&entry.parent_path).is_some_and(|token| directory.has_join_token(&token))
+    let values = entry.selectors.iter().map(|selector| &selector.value);
+    let mut texts = values.chain([&entry.parent_path]);
+    texts.any(|text| unused_token_at(directory, text).is_some())
+}
+
+/// Where an unused join token begins in a text that ends with the path of its agent.
+fn unused_token_at(directory: &Directory, text: &str) -> Option<usize> {
+    let at = text.find(Agent::JOIN_TOKEN_PATH)?;
+    let is_unused = directory.has_join_token(&token_of_agent(&text[at..])?);
+    is_unused.then_some(at + Agent::JOIN_TOKEN_PATH.len())
 }
 
 /// The key stream of a page token (a synthetic IV, as in RFC 5297).

@@ -16,7 +16,7 @@ use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_inspect::Contacts;
 use chancery_issuance::issue::BACKDATE_SECONDS;
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::{Agent, Right, SignIn};
+use chancery_raft_store::model::{Agent, Department, Right, SignIn};
 use chancery_transport::{Caller, KeyCaller};
 use tonic::{Request, Status};
 
@@ -279,10 +279,35 @@ impl Facts<'_> {
         };
         caller.is_ours(|| {
             let chain = caller.chain();
+            // Without a chain, a root has signed the SVID.
+            if chain.is_empty() {
+                return !self.is_in_own_department();
+            }
             // The connection may have outlived the SVID.
             let at = self.now.min(caller.not_after());
-            chain.is_empty() || signed_here(chain, self.trust_domain, &own_cas(self.directory), at)
+            signed_here(chain, self.trust_domain, &own_cas(self.directory), at)
         })
+    }
+
+    /// Whether the caller's ID is in the department that this whole cluster belongs to. The department's
+    /// editors at the parent can get an SVID of the root for any such ID.
+    fn is_in_own_department(&self) -> bool {
+        let own = self.directory.departments().own();
+        own.zip(self.caller.id())
+            .is_some_and(|(own, id)| own.contains(id.path()))
+    }
+
+    /// Whether the caller's SVID is older than the department whose servers have this path. It then
+    /// belongs to a deleted department of that name.
+    fn is_of_deleted_department(&self, path: &str) -> bool {
+        let name = path.strip_prefix(Department::SERVERS);
+        let department = name.and_then(|name| self.directory.departments().get(name));
+        match (self.caller, department) {
+            (Caller::Certificate(caller), Some(department)) => {
+                caller.not_before().saturating_add(BACKDATE_SECONDS) < department.created_at
+            }
+            _ => false,
+        }
     }
 
     /// Serial number of the agent's current SVID. A restored state does not have the SVIDs that
@@ -323,6 +348,10 @@ impl CallerFacts for Facts<'_> {
     fn entry_flags(&self, id: &SpiffeId) -> EntryFlags {
         // The directory stores paths of this trust domain only.
         if !id.is_member_of(self.trust_domain) {
+            return EntryFlags::default();
+        }
+        if self.is_of_deleted_department(id.path()) {
+            tracing::warn!(%id, "not admitted by its entry: its X.509-SVID is older than the department");
             return EntryFlags::default();
         }
         let entries = self.directory.entries_named(id.path());

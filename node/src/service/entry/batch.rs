@@ -88,6 +88,7 @@ pub(super) async fn update(
     let message = |entry: &Entry| convert::message(trust_domain, entry, output_mask);
     check_response_size(response_bytes(
         &state.local(),
+        sight,
         ids.len(),
         batch.valid(),
         message,
@@ -137,12 +138,14 @@ fn drop_oversized(mut results: Vec<Created>) -> Vec<Created> {
 /// of a few bytes has the whole entry.
 fn response_bytes(
     directory: &Directory,
+    sight: &Sight,
     items: usize,
     updates: &[(usize, EntryUpdate)],
     message: impl Fn(&Entry) -> types::Entry,
 ) -> usize {
     let whole = |(_, update): &(usize, EntryUpdate)| {
-        let entry = directory.entry(&update.id)?;
+        let entry = directory.entry(&update.id);
+        let entry = entry.filter(|entry| sight.has_path(&entry.spiffe_path))?;
         Some(page::field_bytes(&message(&update.onto(entry))))
     };
     items * ITEM_OVERHEAD + updates.iter().filter_map(whole).sum::<usize>()
@@ -459,13 +462,21 @@ mod tests {
         let message = |entry: &Entry| convert::message(&domain(), entry, None);
         let bytes = |ids: &[&str]| {
             let updates: Vec<_> = ids.iter().map(|id| (0, update(id))).collect();
-            response_bytes(&directory, ids.len(), &updates, message)
+            response_bytes(&directory, &Sight::default(), ids.len(), &updates, message)
         };
         assert!(bytes(&["a"]) > 1000 && bytes(&["a", "a"]) == 2 * bytes(&["a"]));
         assert!(bytes(&["none"]) < 1000);
         let hidden =
             |entry: &Entry| convert::message(&domain(), entry, Some(&types::EntryMask::default()));
-        assert!(response_bytes(&directory, 1, &[(0, update("a"))], hidden) < 1000);
+        assert!(
+            response_bytes(
+                &directory,
+                &Sight::default(),
+                1,
+                &[(0, update("a"))],
+                hidden
+            ) < 1000
+        );
     }
 
     #[test]

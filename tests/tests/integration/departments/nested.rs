@@ -300,3 +300,60 @@ async fn attach_with_a_foreign_bundle_is_a_condition_until_the_stream_ends() -> 
     root.ok(&format!("entry delete -entryID {entry}"))?;
     root.until_well(node).await
 }
+
+/// Calls `cluster` with an SVID that `signer` has signed.
+async fn channel_as(
+    signer: &Cluster,
+    flags: &str,
+    cluster: &Cluster,
+) -> anyhow::Result<tonic::transport::Channel> {
+    let (api, trust) = (&signer.nodes()[0].api, signer.trust()?);
+    let agent = Agent::attest(api, &trust, &signer.join_token("@/host")?, None).await?;
+    let entry = signer.register(&format!("-parentID @/host {flags}"))?;
+    let mut signed = agent.sign(agent.connect(api).await?, &[entry]).await?;
+    let svid = signed.remove(0).ok().context("the SVID")?;
+    Agent { svid, ..agent }
+        .connect(&cluster.nodes()[0].api)
+        .await
+}
+
+#[tokio::test]
+async fn attach_with_svid_of_a_deleted_department_of_that_name_is_denied() -> anyhow::Result<()> {
+    let root = root()?;
+    root.ok("department create lab -isolated")?;
+    let flags = "-spiffeID @/chancery/departments/lab -downstream";
+    let channel = channel_as(&root, &format!("{flags} -entryID old"), &root).await?;
+    let signed_at = chancery_base::environment::now();
+    root.ok("entry delete -entryID old")?;
+    root.ok("department delete lab")?;
+    let is_later = || async { Ok((chancery_base::environment::now() > signed_at).then_some(())) };
+    eventually("the next second", LIMIT, is_later).await?;
+    root.ok("department create lab -isolated")?;
+    root.register(&format!("-parentID @/other-host {flags}"))?;
+
+    let reports = futures::stream::iter([AttachRequest::default()]);
+    let refused = EstateClient::new(channel).attach(reports).await.err();
+
+    ensure!(refused.map(|status| status.code()) == Some(tonic::Code::PermissionDenied));
+    Ok(())
+}
+
+#[tokio::test]
+async fn svid_of_the_parent_in_the_department_has_no_rights_in_its_cluster() -> anyhow::Result<()> {
+    use chancery_api::spire::api::server::entry::v1::{
+        CountEntriesRequest, entry_client::EntryClient,
+    };
+
+    let root = root()?;
+    let shop = department(&root, "shop", "", 1).await?;
+    shop.register("-parentID @/shop/host -spiffeID @/shop/deploy -admin")?;
+    // An editor of the department at the parent can get this SVID.
+    let channel = channel_as(&root, "-spiffeID @/shop/deploy", &shop).await?;
+
+    let counted = EntryClient::new(channel)
+        .count_entries(CountEntriesRequest::default())
+        .await;
+
+    ensure!(counted.err().map(|status| status.code()) == Some(tonic::Code::PermissionDenied));
+    Ok(())
+}

@@ -29,7 +29,8 @@ fn start(extra: &str) -> anyhow::Result<Cluster> {
 }
 
 #[tokio::test]
-async fn batch_update_entry_by_editor_hides_unused_join_token() -> anyhow::Result<()> {
+async fn batch_update_entry_by_editor_reveals_no_token_and_no_foreign_entry() -> anyhow::Result<()>
+{
     let cluster = start("")?;
     let (api, trust) = (&cluster.nodes()[0].api, cluster.trust()?);
     cluster.register("-parentID @/a/host -spiffeID @/a/ci")?;
@@ -47,24 +48,37 @@ async fn batch_update_entry_by_editor_hides_unused_join_token() -> anyhow::Resul
     let alias = cluster.value("entry show -spiffeID @/a/next")?;
 
     let mut editor = EntryClient::new(connect(api, &trust, Some(&identity), None).await?);
-    let updated = editor.batch_update_entry(BatchUpdateEntryRequest {
+    let update = |id: &str, parent_id| BatchUpdateEntryRequest {
         entries: vec![Entry {
-            id: alias["entries"][0]["id"].as_str().context("its ID")?.into(),
+            id: id.into(),
             hint: "changed".into(),
-            ..Entry::default()
+            ..cluster.entry("/a/x", "/a/next")
         }],
         input_mask: Some(EntryMask {
             hint: true,
+            parent_id,
             ..EntryMask::default()
         }),
         output_mask: None,
-    });
+    };
+    let id = alias["entries"][0]["id"].as_str().context("its ID")?;
 
-    let updated = format!("{:?}", updated.await?.into_inner());
-    ensure!(
-        updated.contains("changed") && !updated.contains(&token),
-        "{updated}"
-    );
+    // With another parent, its selector still has the token.
+    for parent_id in [false, true] {
+        let updated = editor.batch_update_entry(update(id, parent_id)).await?;
+        let updated = format!("{:?}", updated.into_inner());
+        ensure!(
+            updated.contains("changed") && !updated.contains(&token),
+            "{updated}"
+        );
+    }
+
+    // The size of a response must not show that a foreign entry exists.
+    let selector = format!("-selector unix:path:{}", "x".repeat(2_000));
+    let foreign = cluster.register(&format!("-parentID @/b/host -spiffeID @/b/db {selector}"))?;
+    let mut repeated = update(&foreign, false);
+    repeated.entries = vec![repeated.entries.remove(0); 4_000];
+    editor.batch_update_entry(repeated).await?;
     Ok(())
 }
 
