@@ -19,7 +19,9 @@ pub(crate) struct Custom<T> {
     pub(crate) spec: Result<T, String>,
     /// `spec` as JSON.
     source: String,
-    /// The last valid spec with its JSON, until the current one is [accepted](Self::accept).
+    /// While `spec` is invalid: the last valid one, with its JSON.
+    last_valid: Option<(T, String)>,
+    /// The spec before the applied one, until that is [accepted](Self::accept).
     earlier: Option<(T, String)>,
 }
 
@@ -34,51 +36,60 @@ impl<T> Custom<T> {
         let origin = Arc::new(Origin::of(kind, object));
         let generation = object.metadata.generation.unwrap_or_default();
         let source = object.data["spec"].to_string();
-        let last_valid = match known.filter(|known| known.origin == origin) {
-            Some(known) => known.last_valid(),
-            None => stored_spec(&object.data["status"], generation),
+        let (applied, earlier) = match known.filter(|known| known.origin == origin) {
+            Some(known) => (known.applied_source(), source_of(&known.earlier)),
+            None => (stored_spec(&object.data["status"], generation), None),
         };
-        let earlier = last_valid.filter(|last| *last != source).and_then(|last| {
+        let read = |last: &str| {
             let spec = parse(&serde_json::from_str(last).ok()?).ok()?;
             Some((spec, last.to_owned()))
-        });
+        };
+        let spec = parse(&object.data["spec"]);
+        let (last_valid, earlier) = match spec {
+            Ok(_) => (None, earlier.or(applied).filter(|last| *last != source)),
+            Err(_) => (applied, earlier),
+        };
         Self {
             origin,
             generation,
-            spec: parse(&object.data["spec"]),
+            spec,
+            last_valid: last_valid.and_then(read),
+            earlier: earlier.and_then(read),
             source,
-            earlier,
         }
     }
 
     /// The current spec if it is valid, otherwise the last valid one.
     pub(crate) fn applied(&self) -> Option<&T> {
-        self.spec.as_ref().ok().or(self.earlier())
+        let last_valid = self.last_valid.as_ref().map(|(spec, _)| spec);
+        self.spec.as_ref().ok().or(last_valid)
     }
 
-    /// The last valid spec, unless it is the current one.
+    /// The spec for the pods for which the applied one fails.
     pub(crate) fn earlier(&self) -> Option<&T> {
         self.earlier.as_ref().map(|(spec, _)| spec)
     }
 
-    /// The last valid spec as JSON.
+    /// The spec that a new leader falls back to, as JSON.
     pub(crate) fn last_valid(&self) -> Option<&str> {
-        let earlier = self.earlier.as_ref().map(|(_, source)| source);
-        let current = self.spec.is_ok().then_some(&self.source);
-        earlier.or(current).map(String::as_str)
+        let kept = source_of(&self.last_valid).or(source_of(&self.earlier));
+        kept.or(self.applied_source())
     }
 
-    /// Makes the current spec the last valid one, if it is valid.
+    /// Forgets the spec before the applied one.
     pub(crate) fn accept(&mut self) {
-        if self.spec.is_ok() {
-            self.earlier = None;
-        }
+        self.earlier = None;
+    }
+
+    fn applied_source(&self) -> Option<&str> {
+        let current = self.spec.is_ok().then_some(self.source.as_str());
+        current.or(source_of(&self.last_valid))
     }
 
     /// Why the current spec is invalid, and what applies instead.
     pub(crate) fn error(&self) -> Option<String> {
         let error = self.spec.as_ref().err()?;
-        Some(match self.earlier {
+        Some(match self.last_valid {
             Some(_) => with_earlier_spec(error),
             None => error.clone(),
         })
@@ -88,6 +99,10 @@ impl<T> Custom<T> {
 /// An error that has no effect, because the last valid spec applies.
 pub(crate) fn with_earlier_spec(error: &str) -> String {
     format!("{error}; the last valid spec still applies")
+}
+
+fn source_of<T>(spec: &Option<(T, String)>) -> Option<&str> {
+    spec.as_ref().map(|(_, source)| source.as_str())
 }
 
 /// The last valid spec in a status. If the status has missed more than the last edit, a later spec

@@ -245,7 +245,7 @@ impl Model {
         let render_or_keep = |custom: &Custom<Rule>, rule: &Rule| match render(rule) {
             Ok(entry) => Ok((entry, None)),
             Err(error) => match custom.earlier().filter(|rule| selects(rule)).map(render) {
-                Some(Ok(entry)) => Ok((entry, Some(error))),
+                Some(Ok(entry)) => Ok((rule.limit(entry), Some(error))),
                 _ => Err(error),
             },
         };

@@ -50,6 +50,14 @@ pub(crate) struct Rule {
 }
 
 impl Rule {
+    /// The entry of an earlier spec, without the rights that this one lacks. A pod's author can make
+    /// this spec fail, and must gain nothing by that.
+    pub(crate) fn limit(&self, mut entry: Entry) -> Entry {
+        entry.admin &= self.base.admin;
+        entry.downstream &= self.base.downstream;
+        entry
+    }
+
     pub(crate) fn parse(spec: &Value) -> Result<Self, String> {
         let spec = Spec::deserialize(spec).map_err(|error| error.to_string())?;
         let template = |field: &str, source: &str| {

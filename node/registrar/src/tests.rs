@@ -307,6 +307,23 @@ fn rule_that_fails_for_one_pod_applies_to_the_others_and_is_accepted_without_tha
 }
 
 #[test]
+fn rule_with_typo_does_not_restore_rights_that_an_edit_removed() {
+    let first = rule("r", "/old", json!({"admin": true}));
+    let mut leader = model(json!({}), &[pod("p", "a"), pod("q", ""), first]);
+    let by_label = rule("r", "/{{index .PodMeta.Labels `app`}}", json!({}));
+    edit(&mut leader, &by_label);
+    let before = entries(&leader);
+    assert!(before.iter().all(|entry| !entry.admin), "{before:?}");
+
+    let typo = rule("r", "/{{", json!({}));
+    edit(&mut leader, &typo);
+
+    assert_eq!(entries(&leader), before);
+    let listed = [pod("p", "a"), pod("q", ""), with_status(&leader, &typo, 0)];
+    assert_eq!(paths(&model(json!({}), &listed)), ["/a"]);
+}
+
+#[test]
 fn static_entry_and_partner_with_typo_keep_last_valid_spec() {
     let objects = |scheme: &str| {
         let entry = json!({"spec": {
