@@ -22,7 +22,9 @@ impl Conditions for ConditionsService {
         let connection = request.extensions().get::<Connection>();
         let caller = connection.and_then(|connection| connection.caller.as_ref());
         // Every user can connect, and causes name servers, entries and other workloads.
-        let may_see_causes = caller.is_some_and(|caller| folders::is_own(caller.uid()));
+        let may_see_causes = caller.is_some_and(|caller| {
+            folders::is_own(caller.uid()) && caller.is_in_own_pid_namespace()
+        });
         let snapshot = self.snapshots.borrow().clone();
         let mut current = crate::conditions::current(snapshot.as_deref());
         if !may_see_causes {

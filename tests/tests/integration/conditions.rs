@@ -193,6 +193,16 @@ async fn healthcheck_without_servers_succeeds_and_lists_condition() -> anyhow::R
     ensure!(failing["subject"] == "sync", "{failing}");
     let of_others = find(&report(4_321)?, "cluster_call_failing").context("listed")?;
     ensure!(of_others["subject"].is_null() && of_others["cause"] != failing["cause"]);
+    let check = host.command(&["healthcheck", "-output", "json"])?;
+    let in_container = std::process::Command::new("unshare")
+        .args(["--pid", "--fork"])
+        .arg(check.get_program())
+        .args(check.get_args())
+        .arg("-socketPath")
+        .arg(host.socket())
+        .output()?;
+    let in_container = serde_json::from_slice(&in_container.stdout)?;
+    ensure!(find(&in_container, "cluster_call_failing").context("listed")?["subject"].is_null());
     let output = host.command(&["healthcheck"])?.output()?;
     ensure!(output.stdout == b"Agent is healthy.\n" && output.status.success());
     ensure!(text(&output).contains("cluster_call_failing (warning)") && !is_well()?);
