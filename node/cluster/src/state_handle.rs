@@ -107,6 +107,11 @@ impl StateHandle {
         self.barriers.age()
     }
 
+    /// This node's clock, in Unix seconds.
+    pub fn own_clock(&self) -> i64 {
+        self.consensus.clock().now_unix_ms().div_euclid(1000)
+    }
+
     /// The earlier of this node's clock and the leader's, in Unix seconds. So one clock that is
     /// ahead does not expire anybody's identity.
     pub fn earlier_clock(&self) -> i64 {

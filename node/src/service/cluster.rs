@@ -479,7 +479,7 @@ impl Cluster for ClusterService {
         permit(&request)?;
         let state = &self.context.state;
         let freshness = state.linearizable().await;
-        let now = state.consensus().clock().now_unix_ms().div_euclid(1000);
+        let now = state.own_clock();
         let trust_domain = self.context.issuer.trust_domain().as_str();
         let response = children::list(trust_domain, &state.local(), now);
         Ok(freshness.mark(Response::new(response)))

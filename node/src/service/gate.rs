@@ -137,12 +137,7 @@ impl Gate for LocalGate {
         };
         // Also after it has ended, so that the audit log names who tried to use it.
         let directory = self.state.local();
-        let now = self
-            .state
-            .consensus()
-            .clock()
-            .now_unix_ms()
-            .div_euclid(1000);
+        let now = self.state.own_clock();
         let sign_in = sign_in_of(&directory, caller, now)
             .or_else(|| directory.access().sign_ins_of(caller.key_sha256()).next());
         sign_in.map(|sign_in| sign_in.subject.clone())
@@ -221,12 +216,7 @@ pub(super) fn is_signed_here(context: &Context, caller: &Caller) -> bool {
 
 /// Whether the caller has signed in as an administrator of the whole cluster.
 pub(super) fn is_administrator(context: &Context, caller: &KeyCaller) -> bool {
-    let now = context
-        .state
-        .consensus()
-        .clock()
-        .now_unix_ms()
-        .div_euclid(1000);
+    let now = context.state.own_clock();
     let directory = context.state.local();
     let rights =
         sign_in_of(&directory, caller, now).map(|s| directory.access().rights(s.subjects()));
@@ -248,7 +238,7 @@ fn sign_in_of<'a>(
 /// if this node's clock, the leader's and that of another member agree, so one fast clock does not
 /// lock out agents.
 fn caller_clock(caller: &Caller, state: &StateHandle, members: &Members) -> i64 {
-    let own = state.consensus().clock().now_unix_ms().div_euclid(1000);
+    let own = state.own_clock();
     match caller {
         Caller::Certificate(caller) if caller.not_after() < own => {
             let by_leader = state.earlier_clock();

@@ -31,7 +31,7 @@ pub(super) struct InspectService(pub(super) Context);
 type Answer<T> = Result<Response<T>, Status>;
 
 impl InspectService {
-    /// Whoever has the address of a console reads these answers, and must get no credential.
+    /// Anybody with the address of a console can read these answers, so they contain no credential.
     fn sight<T>(&self, request: &Request<T>) -> Result<Sight, Status> {
         sight(&self.0, request).map(Sight::without_tokens)
     }

@@ -51,7 +51,7 @@ pub(super) fn log_activated(state: &StateHandle, authority: &Authority) {
     } else {
         let upstream_authority_id = signed_by(authority);
         tracing::info!(slot, issued_at, expiration, local_authority_id = %id, upstream_authority_id, "X509 CA activated");
-        let now = state.consensus().clock().now_unix_ms().div_euclid(1000);
+        let now = state.own_clock();
         let ttl = authority.expires_at.saturating_sub(now);
         let trust_domain_id = format!("spiffe://{}", state.local().cluster().trust_domain);
         tracing::debug!(trust_domain_id, ttl, "Successfully rotated X.509 CA");

@@ -267,12 +267,7 @@ impl Issuer {
     }
 
     pub(super) fn now(&self) -> i64 {
-        self.inner
-            .state
-            .consensus()
-            .clock()
-            .now_unix_ms()
-            .div_euclid(1000)
+        self.inner.state.own_clock()
     }
 
     /// The active authority of this kind whose own key this node can use.

@@ -169,7 +169,7 @@ impl CaKeys {
         let own = self.intermediates_of(&directory, state.consensus().me());
         let shared = self.shares(directory.cluster());
         drop(directory);
-        let now = state.consensus().clock().now_unix_ms().div_euclid(1000);
+        let now = state.own_clock();
         self.intermediates.signing(&own, shared, now)
     }
 

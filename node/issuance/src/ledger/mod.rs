@@ -470,7 +470,7 @@ pub fn authority_gone() -> Status {
 }
 
 fn now(state: &StateHandle) -> i64 {
-    state.consensus().clock().now_unix_ms().div_euclid(1000)
+    state.own_clock()
 }
 
 fn tracked<'a>(certificates: &[&'a X509Svid], tokens: &[&'a SignedToken]) -> Vec<TrackedSvid<'a>> {

@@ -40,12 +40,7 @@ impl SignInsService {
     }
 
     fn now(&self) -> i64 {
-        self.context
-            .state
-            .consensus()
-            .clock()
-            .now_unix_ms()
-            .div_euclid(1000)
+        self.context.state.own_clock()
     }
 
     fn check_room(&self, subject: &str) -> Result<(), Status> {

@@ -108,7 +108,7 @@ pub(in crate::service) async fn retire(
     // The server is selected from current state, not from stale state.
     state.ensure_latest().await?;
     let trust_domain = context.issuer.trust_domain().as_str();
-    let now = state.consensus().clock().now_unix_ms().div_euclid(1000);
+    let now = state.own_clock();
     let (path, cluster_id, cas) = {
         let directory = state.local();
         let (path, cluster_id) = find(trust_domain, &child_servers(&directory, now), wanted)?;

@@ -260,7 +260,7 @@ impl MinterService {
         } = &self.context;
         let access_issuer = swarms.issuers.access_issuer(swarm);
         let approved = self.decide(actor, swarm, |directory, swarm| {
-            let now = state.consensus().clock().now_unix_ms().div_euclid(1000);
+            let now = state.own_clock();
             self.check_caller(directory, swarm, caller)?;
             let plan = plan(
                 swarm,

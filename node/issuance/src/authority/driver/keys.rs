@@ -219,12 +219,7 @@ impl Driver {
         }
         // The proof must be for what will sign: the intermediate, if intermediates sign.
         let mode = self.ca_keys.mode(self.state.local().cluster());
-        let now = self
-            .state
-            .consensus()
-            .clock()
-            .now_unix_ms()
-            .div_euclid(1000);
+        let now = self.state.own_clock();
         if !self.ca_keys.can_sign(authority, mode, now) {
             self.ca_keys
                 .intermediates()

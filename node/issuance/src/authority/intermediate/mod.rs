@@ -225,7 +225,7 @@ impl Intermediates {
             }
         }
         let made = self.make(ca_keys, state, record).await;
-        let now = state.consensus().clock().now_unix_ms().div_euclid(1000);
+        let now = state.own_clock();
         let mut state = self.state();
         match made {
             Ok(made) => {
@@ -392,7 +392,7 @@ impl Intermediates {
             .retain(|id, _| authorities.iter().any(|a| a.id == *id));
         PlanInput {
             mode,
-            now: state.consensus().clock().now_unix_ms().div_euclid(1000),
+            now: state.own_clock(),
             authorities,
             usable,
             held: own

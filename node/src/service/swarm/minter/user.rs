@@ -39,12 +39,7 @@ impl MinterService {
             audience: &users.audience,
             minter: caller.name(),
         };
-        let now = context
-            .state
-            .consensus()
-            .clock()
-            .now_unix_ms()
-            .div_euclid(1000);
+        let now = context.state.own_clock();
         match context
             .swarms
             .user_tokens
