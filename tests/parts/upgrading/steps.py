@@ -24,6 +24,7 @@ class Upgrade:
         self.downstream = Cluster(folder / "downstream", old, ports, cleanup)
         self.clusters = [self.root, self.downstream]
         self.has_swarms = not error_of(lambda: run(old.server, "swarm", "list", "-h"))
+        self.has_check = not error_of(lambda: run(old.server, "cluster", "status", "-check", "-h"))
         self.daemons: list[Daemon] = [*self.root.nodes, *self.downstream.nodes]
         self.changing_agents: list[Agent] = []
         self.writers: list[Writer] = []
@@ -50,8 +51,8 @@ class Upgrade:
         else:
             self.use_new_features()
             self.start_old_program()
-        self.restore(self.new)
         self.restore(self.old)
+        self.restore(self.new)
         self.stop_clients()
         self.check_faults()
         require(not self.faults, "\n".join(self.faults))
@@ -264,7 +265,8 @@ class Upgrade:
     def check_status(self, cluster: Cluster) -> None:
         """An operator sees no problem on any node."""
         for node in cluster.nodes:
-            probe = partial(node.call, "cluster status -check")
+            has_check = node.version == self.new or self.has_check
+            probe = partial(node.call, "cluster status -check" if has_check else "cluster status")
             if error := error_of(partial(until, f"a good status on {node.name} ({node.version.name})", probe, 60)):
                 say(error)
                 self.faults.append(error)
