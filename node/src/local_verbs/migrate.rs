@@ -1,11 +1,10 @@
 //! `migrate config`, and `run` and `validate` for SPIRE's files.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
-use std::path::Path;
+use std::fs::File;
+use std::io::{self, Read as _};
 
 use anyhow::{Context as _, bail};
-use chancery_config::spire::{Program, Source};
+use chancery_config::spire::{Program, Source, write_converted};
 use chancery_config::{hcl, read_text};
 use chancery_server_cli::{Host, MigrateConfig, ServerFlags};
 
@@ -50,7 +49,7 @@ pub(super) fn config(verb: &MigrateConfig, host: &mut Host<'_>) -> anyhow::Resul
     match &verb.out {
         Some(out) => {
             let out_shown = out.display();
-            write_new(out, &translation.toml)
+            write_converted(out, &translation.toml)
                 .with_context(|| format!("cannot write {out_shown}"))?;
             let verdict = if translation.left_open.is_empty() {
                 "its keys are complete"
@@ -158,11 +157,4 @@ fn read(path: &str, host: &mut Host<'_>) -> anyhow::Result<String> {
     String::from_utf8(chancery_identity::text::to_utf_8(&bytes).into_owned())
         .map_err(|error| error.utf8_error())
         .with_context(cannot_read)
-}
-
-/// Creates a file; an existing one is an error.
-fn write_new(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
 }

@@ -1,13 +1,12 @@
 //! `migrate config`: converts SPIRE's `agent.conf`.
 
-use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use chancery_base::printable;
 use chancery_config::read_text;
-use chancery_config::spire::{Severity, Source, expand};
+use chancery_config::spire::{Severity, Source, expand, write_converted};
 use clap::Args;
 
 use crate::cli::print;
@@ -85,7 +84,8 @@ impl MigrateConfig {
         match &self.out {
             Some(out) => {
                 let shown = out.display();
-                write_new(out, &converted.toml).with_context(|| format!("cannot write {shown}"))?;
+                write_converted(out, &converted.toml)
+                    .with_context(|| format!("cannot write {shown}"))?;
                 lines.push(format!(
                     "wrote {shown}; check it with: chancery-agent validate -config {shown}"
                 ));
@@ -97,11 +97,4 @@ impl MigrateConfig {
         }
         Ok(())
     }
-}
-
-/// Creates a file; an existing one is an error.
-fn write_new(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = File::create_new(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
 }

@@ -15,6 +15,7 @@
 mod draft;
 mod expand;
 pub mod listeners;
+mod output;
 pub mod plugins;
 mod section;
 mod work;
@@ -24,6 +25,7 @@ use std::path::Path;
 
 pub use draft::{Draft, SetError};
 pub use expand::{Expanded, expand};
+pub use output::write_converted;
 pub use section::{Found, Section};
 pub use work::{Remark, Severity, Work};
 

@@ -1,0 +1,36 @@
+//! Writes a converted configuration.
+
+use std::fs::OpenOptions;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+/// Creates the file. Only its owner can read it if it has `plugin_data`, which may contain passwords.
+///
+/// # Errors
+/// The file exists, or cannot be written.
+pub fn write_converted(path: &Path, toml: &str) -> io::Result<()> {
+    let has_secrets = toml.lines().any(|line| line.contains("plugin_data ="));
+    let mode = if has_secrets { 0o600 } else { 0o666 };
+    let mut options = OpenOptions::new();
+    let mut file = options.write(true).create_new(true).mode(mode).open(path)?;
+    file.write_all(toml.as_bytes())?;
+    file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+
+    #[test]
+    fn write_converted_with_plugin_data_is_private() -> io::Result<()> {
+        let folder = tempfile::tempdir()?;
+        let path = folder.path().join("out.toml");
+        write_converted(&path, "[[plugins]]\nplugin_data = 'password = \"a\"'\n")?;
+        assert_eq!(path.metadata()?.mode() & 0o077, 0);
+        assert!(write_converted(&path, "").is_err());
+        Ok(())
+    }
+}
