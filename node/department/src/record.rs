@@ -176,6 +176,10 @@ fn dns_suffix(text: &str) -> Result<String, String> {
         .trim_start_matches("*.")
         .trim_matches('.')
         .to_ascii_lowercase();
+    // Other clusters read the record again, and must not get a wider suffix from it.
+    if suffix.contains('*') {
+        return Err("a wildcard may only come first, as in *.example.org".to_owned());
+    }
     dns::validate(&suffix).map_err(|error| error.to_string())?;
     Ok(suffix)
 }
@@ -250,6 +254,16 @@ mod tests {
             );
         }
         assert!(parse("spire", "", api::Limits::default()).is_err());
+    }
+
+    #[test]
+    fn draft_suffix_with_a_later_wildcard_is_refused() {
+        let limits = api::Limits {
+            dns_suffixes: vec![".*.a".into()],
+            ..Default::default()
+        };
+        let error = parse("a", "", limits).unwrap_err();
+        assert!(error.contains("may only come first"), "{error}");
     }
 
     proptest! {
