@@ -245,9 +245,9 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, StoreError> {
 fn known(proposal: Proposal) -> Result<Proposal, StoreError> {
     match &proposal.command {
         Some(_) => Ok(proposal),
-        None => Err(StoreError::corrupt(
-            "a proposal holds a command that this version does not know",
-        )),
+        None => Err(StoreError::Newer {
+            what: "a proposal holds a command that this version does not know".into(),
+        }),
     }
 }
 

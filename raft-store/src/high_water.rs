@@ -125,7 +125,7 @@ pub enum HighWaterError {
         what: String,
     },
     /// The store cannot be read or written.
-    #[error("the store in {path} failed: {cause}; {REMEDY}")]
+    #[error("the store in {path} failed: {}", .cause.at_start())]
     Failed {
         /// The directory of store and mark.
         path: PathBuf,

@@ -35,12 +35,12 @@ use crate::faults;
 use crate::feed::{Change, ChangeKind, FeedIndex};
 use crate::journal::{Journal, Record};
 use crate::log::key;
-use crate::model::Department;
+use crate::model::{Cluster, Department};
 use crate::runtime;
 use crate::snapshot::{SnapshotFile, Snapshots};
 use crate::store::{Batch, Column, Durability, EngineError, Reader, Row, Store, StoreError};
 use crate::types::{LogEntry, LogId, SnapshotMeta, StoredMembership, Types};
-use crate::view::{Guarded, Lookup, Table, View, Writes, meta, prefix_end};
+use crate::view::{Guarded, Lookup, Table, View, Writes, decode, meta, prefix_end};
 
 /// Changes by which a slow reader of the feed may lag behind before it must read the whole state
 /// again.
@@ -176,6 +176,14 @@ pub struct StateMachine<Rt: AsyncRuntime = crate::runtime::Runtime> {
     #[cfg(feature = "faults")]
     diverge_at: Option<u64>,
     runtime: std::marker::PhantomData<fn() -> Rt>,
+}
+
+/// The feature level of the state in `store`. It reads no other record, so it also works on the data of
+/// a newer version.
+pub fn stored_feature_level(store: &dyn Store) -> Result<u32, StoreError> {
+    let row = store.get(current_column(store)?, &Table::Meta.key(meta::CLUSTER))?;
+    let cluster: Cluster = decode(Table::Meta, &row.unwrap_or_default())?;
+    Ok(cluster.feature_level)
 }
 
 /// Reads the tables in one column.

@@ -307,7 +307,11 @@ fn decode_unknown_command_is_refused() {
     .encode_to_vec();
     prost::encoding::encode_key(199, prost::encoding::WireType::LengthDelimited, &mut newer);
     newer.push(0);
-    codec::decode_proposal(&newer).unwrap_err();
+    let advice = codec::decode_proposal(&newer).unwrap_err().advised();
+    assert!(
+        advice.ends_with("run that version on this node"),
+        "{advice}"
+    );
     codec::decode_log_id(&[]).unwrap_err();
     let mut entry = codec::encode_log_entry(&blank(1, 1));
     codec::decode_log_entry(&entry).unwrap();

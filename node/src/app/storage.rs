@@ -13,6 +13,7 @@ use chancery_cluster::formation::VERSION;
 use chancery_raft_store::command::FEATURE_LEVEL;
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::journal::Journal;
+use chancery_raft_store::machine::stored_feature_level;
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::store::Store;
 use chancery_raft_store::store::rocks::RocksStore;
@@ -60,11 +61,11 @@ impl OpenStorage {
         let disk = Disk::new(data_dir, margin, stall_limit);
         host.service_manager.status("Opening the replicated state");
         let store = open_store(data_dir, &mut node.record, disk.gate())?;
+        check_feature_level(&*store)?;
         let snapshots = Snapshots::open(&data_dir.join("snapshots"));
         let snapshots = snapshots.context("cannot open the snapshot directory")?;
         let mut storage = Storage::open(Arc::clone(&store), snapshots, data_dir, &node.owner())?;
         check_owner(&storage, node)?;
-        check_feature_level(&storage)?;
         let journal = storage.machine.keep_journal()?;
         crate::backup::log_epoch(&storage.registry);
         #[cfg(feature = "faults")]
@@ -163,9 +164,11 @@ fn check_owner(storage: &Storage, node: &Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A cluster at a newer feature level has records with fields that this version would drop.
-fn check_feature_level(storage: &Storage) -> anyhow::Result<()> {
-    let level = storage.registry.read().cluster().feature_level;
+/// A cluster at a newer feature level has records with fields that this version would drop, and
+/// tables that it would take for damage.
+fn check_feature_level(store: &dyn Store) -> anyhow::Result<()> {
+    // Opening the state reports a record that cannot be read, with what to do about it.
+    let level = stored_feature_level(store).unwrap_or_default();
     if level > FEATURE_LEVEL {
         bail!(
             "the cluster is at feature level {level}, but version {VERSION} supports only up to {FEATURE_LEVEL}: start \

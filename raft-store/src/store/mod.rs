@@ -172,6 +172,12 @@ pub enum StoreError {
         /// What was found, and where.
         what: String,
     },
+    /// The data is intact, but this version would drop a part of it.
+    #[error("{what}; a newer version wrote it, so run that version on this node")]
+    Newer {
+        /// What was found.
+        what: String,
+    },
 }
 
 /// An error of the storage engine as text, so that its type is not needed elsewhere.
@@ -192,12 +198,21 @@ impl StoreError {
         Self::Corrupt { what: what.into() }
     }
 
+    /// The error text of a store that does not open, with what to do about it.
+    pub(crate) fn at_start(&self) -> String {
+        match self {
+            Self::Newer { .. } => self.to_string(),
+            _ => format!("{self}; {REMEDY}"),
+        }
+    }
+
     /// The error text; if the store is damaged, with what to do about it.
     pub fn advised(&self) -> String {
         let damaged = match self {
             // RocksDB's word for a wrong checksum.
             Self::Engine { cause, .. } => cause.0.contains("Corruption"),
             Self::Corrupt { .. } => true,
+            Self::Newer { .. } => false,
         };
         if damaged {
             format!("{self}; {REMEDY}")

@@ -7,8 +7,13 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, ensure};
 use chancery_raft_store::command::FEATURE_LEVEL;
+use chancery_raft_store::model::Cluster;
+use chancery_raft_store::store::rocks::RocksStore;
+use chancery_raft_store::store::{Batch, Column, Durability, Reader as _, Store as _};
+use chancery_raft_store::view::{Table, meta};
 use chancery_tests::cluster::{bin_dir, eventually, root, text};
 use chancery_tests::faults;
+use prost::Message as _;
 use rustix::fs::{FlockOperation, flock};
 use serde_json::Value;
 
@@ -327,6 +332,28 @@ async fn serves_all(sample: &Sample) -> anyhow::Result<()> {
     })
     .await?;
     opened.cli(&["cluster", "token"])?;
+    Ok(())
+}
+
+#[test]
+fn server_run_data_of_a_newer_level_names_the_level_and_not_rejoin() -> anyhow::Result<()> {
+    let opened = Opened::unpack(&LEVEL_16)?;
+    {
+        let store = RocksStore::open(&opened.path("data/store"))?;
+        let key = Table::Meta.key(meta::CLUSTER);
+        let row = store.get(Column::StateA, &key)?.context("no cluster")?;
+        let mut cluster = Cluster::decode(row.as_slice())?;
+        cluster.feature_level = FEATURE_LEVEL + 1;
+        let mut batch = Batch::default();
+        batch.put(Column::StateA, key, cluster.encode_to_vec());
+        batch.put(Column::StateA, [0xfe, 1], "row of a newer table");
+        store.write(batch, Durability::Synced)?;
+    }
+    let mut server = opened.program("chancery")?;
+    server.args(["server", "run", "-config"]);
+    let said = text(&server.arg(opened.path("chancery.toml")).output()?);
+    ensure!(said.contains("start the newer version again"), "{said}");
+    ensure!(!said.contains("rejoin"), "{said}");
     Ok(())
 }
 
