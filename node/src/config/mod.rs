@@ -9,6 +9,7 @@
 //! | `read`, `keys`, `upstream`, … | declare the keys: type, limits, default, description; and rules between them |
 //! | `schema` | the list of all keys |
 //! | `overrides` | command-line flags that override keys |
+//! | `digest` | whether the file is the one that the deployment expects |
 //! | `checked` | the result that the server uses |
 //! | `environment` | checks against this machine: directories, files, modes |
 //! | `upstream_ca` | whether the configured upstream CA can sign |
@@ -16,6 +17,7 @@
 
 mod built_in_attestors;
 mod checked;
+mod digest;
 mod enrolment;
 mod environment;
 mod keys;
@@ -173,7 +175,8 @@ impl Config {
     /// Reads and checks the file at `path`.
     ///
     /// # Errors
-    /// All problems of the file, or that it cannot be read, is not UTF-8, or is larger than 1 MiB.
+    /// All problems of the file, or that it cannot be read, is not UTF-8, is larger than 1 MiB, or
+    /// does not have the digest in `CHANCERY_CONFIG_SHA256`.
     pub fn load(path: &Path) -> Result<Self, ConfigErrors> {
         Self::load_with(path, &Overrides::default(), None)
     }
@@ -190,6 +193,7 @@ impl Config {
     ) -> Result<Self, ConfigErrors> {
         let origin = path.display().to_string();
         let text = read_text(path)
+            .and_then(digest::check)
             .map_err(|message| ConfigErrors::new(&origin, vec![Problem::new("", message)]))?;
         let text = match variable {
             // Missing variables are empty, as in Go.

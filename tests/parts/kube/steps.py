@@ -20,7 +20,7 @@ from platforms import platform
 from recovery import all_volumes_lost, scheduled_backups, two_volumes_lost
 from rendering import chart, extra_lists, refused_values, same_rendering, usual_values
 from static_pods import static_pod
-from upgrades import config_typo, released_chart
+from upgrades import changed_annotation, config_typo, released_chart
 
 WEB = "spiffe://example.org/ns/default/sa/default"
 # Connects to itself by mutual TLS twice a second, which fails without a valid SVID.
@@ -252,7 +252,7 @@ def hsm() -> None:
 
 
 STEPS = [chart, refused_values, same_rendering, install, extra_lists, usual_values, first_pod, idle_agent, custom_resources, template_typo]
-STEPS += [node_registered_again, config_typo, load_job, leader_deleted, rollout, volume_lost, wrong_pod, scaling]
+STEPS += [node_registered_again, config_typo, changed_annotation, load_job, leader_deleted, rollout, volume_lost, wrong_pod, scaling]
 STEPS += [bad_tokens, selectors, static_pod, secret_store, broker, api_server_down, pod_deleted, all_stopped]
 STEPS += [scheduled_backups, two_volumes_lost, all_volumes_lost, hsm, released_chart, platform, from_spire, thousand_pods]
 

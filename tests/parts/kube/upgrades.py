@@ -12,13 +12,17 @@ def is_ready(pod: Json) -> bool:
     return any(container["ready"] for container in pod["status"].get("containerStatuses", []))
 
 
+def kill(container: Json) -> None:
+    run("ctr", "-a", DIR / "containerd.sock", "-n", "k8s.io", "tasks", "kill", container["containerID"].split("/")[-1])
+
+
 def check_stuck_rollout(servers: Release, chart: str = CHART) -> None:
     """Forces the typo past the check. Server 0 must start with its old configuration, as a container and as a new pod."""
     servers.helm(TYPO, "--no-hooks", chart)
     until("error of server 2", lambda: "ca_tll" in servers.kubectl("logs chancery-server-2"))
     for number in (0, 1):
         container = servers.pod(number)["status"]["containerStatuses"][0]
-        run("ctr", "-a", DIR / "containerd.sock", "-n", "k8s.io", "tasks", "kill", container["containerID"].split("/")[-1])
+        kill(container)
         until("restart", lambda n=number, old=container: servers.pod(n)["status"]["containerStatuses"][0]["restartCount"] > old["restartCount"])
         until("ready server", lambda n=number: is_ready(servers.pod(n)))
     servers.kubectl("delete pod chancery-server-0")
@@ -39,6 +43,18 @@ def config_typo() -> None:
     servers.helm({})
     check_stuck_rollout(servers)
     assert servers.members() == members
+
+
+def changed_annotation() -> None:
+    """The right to patch a pod is not the right to configure its server."""
+    servers = Release("chancery")
+    pod = servers.pod(2)
+    changed = pod["metadata"]["annotations"]["chancery.toml"] + "# changed\n"
+    run("kubectl", "-n", servers.namespace, "annotate", "--overwrite", "pod", "chancery-server-2", f"chancery.toml={changed}")
+    kill(pod["status"]["containerStatuses"][0])
+    until("error of server 2", lambda: "CHANCERY_CONFIG_SHA256" in servers.kubectl("logs chancery-server-2"))
+    servers.kubectl("delete pod chancery-server-2")
+    until("ready server", lambda: is_ready(servers.pod(2)))
 
 
 def released_chart() -> None:

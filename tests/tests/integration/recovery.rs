@@ -193,6 +193,25 @@ async fn recovery_with_backup_of_another_cluster_restores_once() -> anyhow::Resu
     Ok(())
 }
 
+#[test]
+fn server_run_config_with_another_digest_is_refused() -> anyhow::Result<()> {
+    // The digest of the first text.
+    const DIGEST: &str = "f19e60f4c443b199a869e4e662a2cf5e289743336c102c9c7106c3649f188a8e";
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("pod.toml");
+    for (content, wanted) in [
+        ("first = 1\n", "trust_domain"),
+        ("first = 2\n", "not the one in CHANCERY_CONFIG_SHA256"),
+    ] {
+        fs::write(&file, content)?;
+        let mut command = Command::new(bin_dir()?.join("chancery"));
+        command.args(["server", "run", "-config"]).arg(&file);
+        let said = text(&command.env("CHANCERY_CONFIG_SHA256", DIGEST).output()?);
+        ensure!(said.contains(wanted), "{said}");
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn verbs_of_a_stopped_node_expand_variables_and_read_standard_input() -> anyhow::Result<()> {
     let cluster = start(1)?;

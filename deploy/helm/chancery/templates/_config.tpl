@@ -11,6 +11,11 @@ change for the servers that a rollout has not reached.
 chancery.toml: | {{- include "chancery.serverConfig" . | nindent 2 }}
 {{- end }}
 
+{{/* Others may be allowed to change a pod's annotations, but nobody can change its environment. */}}
+{{- define "chancery.configDigest" -}}
+{name: CHANCERY_CONFIG_SHA256, value: {{ get (include "chancery.configAnnotation" . | fromYaml) "chancery.toml" | sha256sum | quote }}}
+{{- end }}
+
 {{- define "chancery.configVolume" -}}
 {name: config, downwardAPI: {items: [{path: chancery.toml, fieldRef: {fieldPath: "metadata.annotations['chancery.toml']"}}]}}
 {{- end }}

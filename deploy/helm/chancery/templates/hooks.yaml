@@ -23,6 +23,7 @@ spec:
           args: [k8s, validate, -config, /etc/chancery/chancery.toml]
           env:
             - {name: POD_NAME, value: {{ include "chancery.fullname" . }}-server-0}
+            - {{ include "chancery.configDigest" . }}
             {{- range .Values.server.extraEnv }}
             - {{ toJson . }}
             {{- end }}

@@ -80,6 +80,7 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {{ include "chancery.configDigest" . }}
             {{- with $values.keys.pkcs11.p11KitSocket }}
             - name: P11_KIT_SERVER_ADDRESS
               value: {{ printf "unix:path=%s" . | quote }}

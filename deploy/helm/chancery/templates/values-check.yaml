@@ -9,6 +9,9 @@
 {{- if and .Values.agent.authorizedDelegates (not (include "chancery.agentSettings" . | fromJson).admin_socket_path) }}
 {{- fail "agent.authorizedDelegates needs agent.adminSocketDir" }}
 {{- end }}
+{{- if and .Values.agent.adminSocketDir (hasPrefix (printf "%s/" (clean .Values.agent.socketDir)) (printf "%s/" (clean .Values.agent.adminSocketDir))) }}
+{{- fail "agent.adminSocketDir must be outside agent.socketDir, which workloads mount" }}
+{{- end }}
 {{- if .Values.oidc.enabled }}
 {{- $_ := required "oidc.issuer is required, for example https://oidc.example.org" (dig "issuance" "jwt_issuer" "" $settings) }}
 {{- if not (or $settings.oidc.serving_cert_file $settings.oidc.acme) }}

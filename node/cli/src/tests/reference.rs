@@ -19,6 +19,10 @@ const ENVIRONMENT: &[(&str, &str)] = &[
         "Defaults of `-server`, `-context` and `-trustBundle`; see [which server a command calls](../sign-in.md#which-server-a-command-calls).",
     ),
     (
+        "`CHANCERY_CONFIG_SHA256`",
+        "If set, the server's configuration file must have this SHA-256 digest, in hexadecimal. The Helm chart sets it.",
+    ),
+    (
         "`SPIFFE_ENDPOINT_SOCKET`",
         "Default of `-workloadSocket` for commands that use no context.",
     ),

@@ -1,0 +1,23 @@
+//! Binds the configuration file to a digest in the environment.
+//!
+//! The chart keeps the file in an annotation of the pod. Many controllers may change annotations, but
+//! nobody can change the environment of an existing pod.
+
+use aws_lc_rs::digest::{SHA256, digest};
+
+const VARIABLE: &str = "CHANCERY_CONFIG_SHA256";
+
+/// Returns `text`, unless the variable is set and has another digest. The error follows the file's name.
+pub(super) fn check(text: String) -> Result<String, String> {
+    let Some(expected) = std::env::var_os(VARIABLE).filter(|value| !value.is_empty()) else {
+        return Ok(text);
+    };
+    let found = hex::encode(digest(&SHA256, text.as_bytes()));
+    if !expected.eq_ignore_ascii_case(&found) {
+        return Err(format!(
+            "has the SHA-256 digest {found}, which is not the one in {VARIABLE}. On Kubernetes, find out who \
+             changed the pod's annotation chancery.toml, and delete the pod. To use another file, unset {VARIABLE}"
+        ));
+    }
+    Ok(text)
+}
