@@ -219,3 +219,12 @@ impl Link {
             .previous
     }
 }
+
+/// From the first event of a segment: how many events of the previous one had no signature when the
+/// node started.
+pub(crate) fn recovered_events(first_event: &[u8]) -> u64 {
+    let started = serde_json::from_slice::<serde_json::Value>(first_event).unwrap_or_default();
+    started["recovered"]["unsigned_events"]
+        .as_u64()
+        .unwrap_or(0)
+}

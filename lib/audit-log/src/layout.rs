@@ -198,11 +198,19 @@ impl SegmentDir {
 
     /// What its first event says about the previous segment.
     pub(crate) fn link(&self) -> io::Result<Option<Link>> {
+        Ok(Link::of(&self.first_event()?))
+    }
+
+    /// Empty if it has none.
+    pub(crate) fn first_event(&self) -> io::Result<Vec<u8>> {
         let mut start = Vec::new();
         self.read_bundle_start(0, SMALL_BYTES_MAX, &mut start)?;
-        Ok(frames(&start)
-            .next()
-            .and_then(|first| Link::of(first.event)))
+        let first = frames(&start).next();
+        Ok(first.map(|first| first.event.to_vec()).unwrap_or_default())
+    }
+
+    pub(crate) fn has_bundle(&self, number: u64) -> io::Result<bool> {
+        self.read_bundle_start(number, 1, &mut Vec::new())
     }
 }
 

@@ -31,9 +31,11 @@ impl Audit for AuditService {
         );
         let root = self.0.issuer.trust_domain().id_string();
         let mut request = request.into_inner();
-        request
-            .matches
-            .extend(sight.audit_condition(&root, &caller));
+        // The first match decides which files are searched, and so where a page ends and how long it
+        // takes. With the caller's own first, that would reveal text in the events of others.
+        if let Some(condition) = sight.audit_condition(&root, &caller) {
+            request.matches.insert(0, condition);
+        }
         let mut page = self.0.audit_reader.read(request).await?;
         page.events
             .retain(|event| sight.has_event(&root, &caller, &event.json));

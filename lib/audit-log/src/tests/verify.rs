@@ -177,6 +177,60 @@ fn verify_unsigned_deletion_excuses_nothing() {
     assert!(home.problems()[0].starts_with("segment 20260101T000000.000Z is missing"));
 }
 
+fn deletion(through: &str) -> Events {
+    let mut events = Events::default();
+    events.add("segments_deleted").field("through", through);
+    events
+}
+
+#[test]
+fn verify_deletion_that_a_restart_signed_excuses_nothing() {
+    let home = Home::with_segments(2);
+    let forged = deletion("20260101T000000.000Z");
+    home.log(1, LogName::Admin).append(at(9), &forged).unwrap();
+    fs::remove_dir_all(&home.segments()[0].0).unwrap();
+    let restarted = home.log(1, LogName::Admin);
+    restarted.append(at(10), &svids(1..2)).unwrap();
+    let report = report(&[&home], "");
+    assert!(problems(&report)[0].starts_with("segment 20260101T000000.000Z is missing"));
+    assert!(
+        report.warnings[0]
+            .text
+            .contains("from 0 on had no signature")
+    );
+}
+
+#[test]
+fn verify_deletion_of_the_newest_segment_or_by_an_unknown_node_excuses_nothing() {
+    // The node that records the deletion, and the segments that are removed.
+    for (node, removed) in [(1, 1..2), (99, 1..2), (99, 0..2)] {
+        let home = Home::with_segments(2);
+        home.log(1, LogName::Issuance)
+            .append(at(0), &svids(1..2))
+            .unwrap();
+        let segments = home.segments();
+        let kept = fs::read_to_string(segments[1].checkpoint_path()).unwrap();
+        for segment in &segments[removed] {
+            fs::remove_dir_all(&segment.0).unwrap();
+        }
+        let log = home.log(node, LogName::Admin);
+        log.append(at(9), &deletion("20270101T000000.000Z"))
+            .unwrap();
+        log.sign().unwrap();
+        let expected =
+            "segment 20260101T000001.000Z is missing, although a kept checkpoint names it";
+        assert_eq!(problems(&report(&[&home], &kept)), [expected], "{node}");
+    }
+}
+
+#[test]
+fn verify_bundle_after_the_end_is_a_problem() {
+    let home = Home::with_segments(1);
+    let segment = &home.segments()[0];
+    fs::copy(segment.bundle_path(0, WIDTH), segment.bundle_path(4, WIDTH)).unwrap();
+    assert!(home.problems()[0].starts_with("the file tile/entries/004 is not part of the log"));
+}
+
 #[test]
 fn verify_uses_the_checkpoints_that_other_nodes_kept() {
     let (first, note) = rewritten(&svids(1..500));

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::segment::{Check, Checked};
 use super::{LogReport, Run};
 use crate::checkpoint::encode_hash;
-use crate::event::{Head, Link};
+use crate::event::{Head, Link, recovered_events};
 use crate::layout::{SegmentDir, segments};
 use crate::{LogName, Origin, SegmentName, Timestamp, Writer};
 
@@ -22,6 +22,8 @@ pub(super) struct Chain {
     pub(super) origins: Vec<Origin>,
     /// Retention has deleted the segments up to this one.
     pub(super) deleted_through: Option<SegmentName>,
+    /// The same, without the deletions of [unknown](super::Kept::is_unknown) nodes.
+    pub(super) known_deleted_through: Option<SegmentName>,
     /// Segments that were reported as missing.
     pub(super) missing: Vec<SegmentName>,
 }
@@ -46,6 +48,7 @@ impl Run<'_> {
             log,
             origins: Vec::new(),
             deleted_through: None,
+            known_deleted_through: None,
             missing: Vec::new(),
         };
         let mut report = LogReport::new(directory, log);
@@ -53,9 +56,10 @@ impl Run<'_> {
         let mut before_oldest = None;
         for (number, name) in names.iter().copied().enumerate() {
             let dir = SegmentDir::new(&log_dir, name);
-            let is_newest = number + 1 == names.len();
+            let next = names.get(number + 1);
+            let next = next.map(|next| SegmentDir::new(&log_dir, *next));
             let link = dir.link()?;
-            let checked = self.check_segment(&dir, name, is_newest, &mut chain, &mut report)?;
+            let checked = self.check_segment(&dir, name, next.as_ref(), &mut chain, &mut report)?;
             let linked = link
                 .as_ref()
                 .and_then(|link| SegmentName::parse(&link.segment));
@@ -96,7 +100,7 @@ impl Run<'_> {
         &mut self,
         dir: &SegmentDir,
         segment: SegmentName,
-        is_newest: bool,
+        next: Option<&SegmentDir>,
         chain: &mut Chain,
         report: &mut LogReport,
     ) -> io::Result<Option<(Origin, Checked)>> {
@@ -117,10 +121,12 @@ impl Run<'_> {
             origin: &origin,
             key: &key,
             kept: self.kept.of(&origin),
-            is_newest,
+            is_newest: next.is_none(),
         };
+        let first_recovered = self.first_recovered(dir, next)?;
         let mut last = None;
         let checked = check.run(&mut |head, event, is_signed| {
+            let is_signed = is_signed && head.index < first_recovered;
             self.visit(dir, &key.writer, chain, head, event, is_signed);
             if report.first.is_none() {
                 report.first = head.time();
@@ -139,6 +145,20 @@ impl Run<'_> {
         Ok(Some((origin, checked)))
     }
 
+    /// Index of the first event that had no signature while the node was stopped. Anybody who could
+    /// change the files then could have written it.
+    fn first_recovered(&mut self, dir: &SegmentDir, next: Option<&SegmentDir>) -> io::Result<u64> {
+        let started = next.map(SegmentDir::first_event).transpose()?;
+        let count = recovered_events(&started.unwrap_or_default());
+        if count == 0 {
+            return Ok(u64::MAX);
+        }
+        let first = dir.size()?.saturating_sub(count);
+        let text = format!("events from {first} on had no signature while the node was stopped");
+        self.warn(&dir.0, text);
+        Ok(first)
+    }
+
     /// Reads what an event says about the log or the cluster. Nothing is excused by an unsigned event.
     fn visit(
         &mut self,
@@ -155,11 +175,15 @@ impl Run<'_> {
         }
         let fields = || serde_json::from_slice::<Fields>(event).unwrap_or_default();
         let has = |text: &[u8]| memchr::memmem::find(event, text).is_some();
+        let is_known = || !self.kept.is_unknown(writer);
         let index = head.index;
         match head.name {
             b"segments_deleted" if is_signed => {
                 let through = SegmentName::parse(&fields().through);
                 chain.deleted_through = chain.deleted_through.max(through);
+                if is_known() {
+                    chain.known_deleted_through = chain.known_deleted_through.max(through);
+                }
             }
             b"events_lost" if fields().count > 0 => {
                 let count = fields().count;
@@ -174,7 +198,7 @@ impl Run<'_> {
                     "event {index}: this node did not record log entries {from} to {to}; other nodes may have them"
                 ));
             }
-            b"state_changed" if is_signed && has(b"\"object\":\"member\"") => {
+            b"state_changed" if is_signed && has(b"\"object\":\"member\"") && is_known() => {
                 let Fields { name, action, .. } = fields();
                 if let Ok(node) = name.parse() {
                     let cluster = writer.cluster.clone();

@@ -30,6 +30,10 @@ impl Run<'_> {
     fn check_keys(&mut self) {
         for (writer, mut keys) in self.keys.clone() {
             self.report.keys.extend(keys.iter().cloned());
+            if self.kept.is_unknown(&writer) {
+                let text = "-checkpoints has none of this node, so nothing confirms its events";
+                self.warn(&name(&writer), text.to_owned());
+            }
             keys.extend(self.kept.keys(&writer).cloned());
             if keys.len() > 1 {
                 let keys = Vec::from_iter(keys).join(" and ");
@@ -92,7 +96,13 @@ impl Run<'_> {
                 .map(|(_, chain)| chain)
                 .collect();
             let is_explained = chains.iter().any(|chain| {
-                Some(*segment) <= chain.deleted_through
+                let deleted_through = match kept.supplied {
+                    Some(_) => chain.known_deleted_through,
+                    None => chain.deleted_through,
+                };
+                // Retention deletes the oldest segments first.
+                let is_oldest = chain.origins.iter().all(|own| *segment < own.segment);
+                (is_oldest && Some(*segment) <= deleted_through)
                     || chain.origins.contains(origin)
                     || chain.missing.contains(segment)
             });

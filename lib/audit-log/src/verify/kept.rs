@@ -18,6 +18,8 @@ const LINE_BYTES_MAX: u64 = 4 << 10;
 pub struct Kept {
     segments: BTreeMap<Origin, Segment>,
     keys: BTreeMap<Writer, BTreeSet<String>>,
+    /// The nodes of which the user supplied a checkpoint.
+    supplied: BTreeSet<Writer>,
     count: usize,
     /// Some checkpoints were left out.
     pub(super) is_thinned: bool,
@@ -119,14 +121,24 @@ impl Kept {
         if self.count < COUNT_MAX || segment.roots.is_empty() {
             self.count += usize::from(segment.roots.insert(root));
         } else if segment.roots.last() < Some(&root) {
-            segment.roots.pop_last();
+            // The copy must not displace what the user supplied.
+            let supplied = segment.supplied.as_ref().map(|s| (s.size, s.root));
+            if is_supplied || segment.roots.last() != supplied.as_ref() {
+                segment.roots.pop_last();
+            }
             segment.roots.insert(root);
             self.is_thinned = true;
         }
         let latest = segment.supplied.as_ref().map(|latest| latest.size);
         if is_supplied && latest < Some(checkpoint.size) {
+            self.supplied.insert(checkpoint.origin.writer.clone());
             segment.supplied = Some(checkpoint);
         }
+    }
+
+    /// Whether the user supplied checkpoints, but none of this node. Anybody can make up a node.
+    pub(super) fn is_unknown(&self, writer: &Writer) -> bool {
+        !self.supplied.is_empty() && !self.supplied.contains(writer)
     }
 
     pub(super) fn of(&self, origin: &Origin) -> Option<&Segment> {
@@ -140,5 +152,33 @@ impl Kept {
     /// The keys with which the node was seen.
     pub(super) fn keys(&self, writer: &Writer) -> impl Iterator<Item = &String> {
         self.keys.get(writer).into_iter().flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{LogName, SegmentName, SigningKey, Timestamp};
+
+    #[test]
+    fn add_past_the_limit_keeps_the_supplied_checkpoint() {
+        let writer = Writer {
+            cluster: "c1".to_owned(),
+            node: 1,
+        };
+        let key = SigningKey::derive(writer.clone(), b"secret");
+        let origin = Origin {
+            writer,
+            log: LogName::Admin,
+            segment: SegmentName::next(None, Timestamp::from_seconds(1)),
+        };
+        let mut kept = Kept::default();
+        kept.add(key.sign(origin.clone(), 5, [1; 32]), true);
+        kept.count = COUNT_MAX;
+        for size in [6, 7] {
+            kept.add(key.sign(origin.clone(), size, [2; 32]), false);
+        }
+        let roots = BTreeSet::from([(5, [1; 32]), (7, [2; 32])]);
+        assert_eq!(kept.segments[&origin].roots, roots);
     }
 }

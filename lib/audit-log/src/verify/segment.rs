@@ -140,6 +140,7 @@ impl Check<'_> {
         let mut bundle = Vec::new();
         for number in 0.. {
             if !self.dir.read_bundle(number, &mut bundle)? {
+                self.check_end(&mut pass, number)?;
                 break;
             }
             let mut frames = frames(&bundle);
@@ -175,6 +176,18 @@ impl Check<'_> {
             }
         }
         Ok(pass)
+    }
+
+    /// Finds bundles after the first missing one, as far as a search by time reads.
+    fn check_end(&self, pass: &mut Pass<'_>, missing: u64) -> io::Result<()> {
+        for number in missing + 1..=2 * missing + 1 {
+            // A running server may have written both by now.
+            if self.dir.has_bundle(number)? && !self.dir.has_bundle(missing)? {
+                let path = self.dir.bundle_path(number, WIDTH);
+                pass.wrong(self.dir, &path, "is not part of the log");
+            }
+        }
+        Ok(())
     }
 
     /// Compares the partial tiles of the checkpoint. `bundle` has the events of its last bundle.
