@@ -14,7 +14,7 @@ use chancery_hsm::{BackendKind, KeyId, KeyRef, KeyType, SignerError};
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::ChangeKind;
 use chancery_raft_store::command::{
-    AbandonKey, AuthorityName, BeginKey, Command, PruneAuthorities, RecordServerSvid, Refusal,
+    AuthorityName, BeginKey, Command, PruneAuthorities, RecordServerSvid, Refusal,
     RetireAuthorities,
 };
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityScope, AuthorityStatus};
@@ -65,6 +65,8 @@ pub struct Driver {
     composers: Composers,
     settings: AuthoritySettings,
     upstream_tasks: Option<UpstreamTasks>,
+    /// Boot time at which this process created the driver.
+    started: Duration,
 }
 
 /// A step failed; it is planned again.
@@ -72,6 +74,8 @@ pub struct Driver {
 enum StepError {
     #[error(transparent)]
     Signer(#[from] SignerError),
+    #[error("an interrupted attempt left an unusable key, which was given up")]
+    Leftover(#[source] SignerError),
     #[error("the change was not written")]
     Write(#[from] chancery_cluster::ProposeError),
     #[error("the key was not generated: {0}")]
@@ -105,6 +109,7 @@ impl Driver {
         upstream_tasks: Option<UpstreamTasks>,
     ) -> Self {
         Self {
+            started: state.consensus().clock().boottime(),
             state,
             members,
             ca_keys,
@@ -333,18 +338,7 @@ impl Driver {
     async fn act(&self, step: &Step) -> Result<(), StepError> {
         match step {
             Step::Begin { slot, epoch, .. } => self.begin(slot, *epoch).await,
-            Step::Abandon { slot, epoch } => {
-                let intent = self.state.local().intent(slot).cloned();
-                self.write(Command::AbandonKey(AbandonKey {
-                    slot: slot.clone(),
-                    epoch: *epoch,
-                }))
-                .await?;
-                if let Some(intent) = intent.filter(|intent| intent.epoch == *epoch) {
-                    self.destroy(&intent).await;
-                }
-                Ok(())
-            }
+            Step::Abandon { slot, epoch } => self.abandon(slot, *epoch).await,
             Step::Make { kind, intent } => {
                 let watch = Stopwatch::start();
                 let made = self.make(*kind, intent).await;

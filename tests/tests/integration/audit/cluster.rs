@@ -186,7 +186,8 @@ async fn tail_follow_continues_after_a_restart_of_the_server() -> anyhow::Result
     let node = cluster.nodes()[0].clone();
     let before = write(&cluster, &node, "/before").await?;
     let mut command = Command::new(bin_dir()?.join("chancery"));
-    command.args("audit tail -follow -limit 1 -log admin -socketPath".split(' '));
+    // The node's own events may follow that of the entry.
+    command.args("audit tail -follow -limit 100 -log admin -socketPath".split(' '));
     let mut tail = command
         .arg(&node.admin_socket)
         .stdout(Stdio::piped())
@@ -210,5 +211,5 @@ async fn tail_follow_continues_after_a_restart_of_the_server() -> anyhow::Result
     let followed = tokio::time::timeout(LIMIT, follow).await;
     tail.kill()?;
     tail.wait()?;
-    followed?
+    followed.with_context(|| format!("tail printed no entry\n{}", cluster.logs()))?
 }

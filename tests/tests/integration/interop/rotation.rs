@@ -196,7 +196,12 @@ async fn rotate_by_hand(cluster: &Cluster, workloads: &Workloads) -> anyhow::Res
 async fn rotates_in(mode: &str) -> anyhow::Result<()> {
     // Before the cluster starts: the first build can take longer than its first root signs.
     program()?;
-    let ca_ttl = if long() { "3m" } else { "60s" };
+    // SVIDs end with their intermediate, which may have only a twelfth of this left.
+    let ca_ttl = match (long(), mode) {
+        (true, _) => "3m",
+        (false, "intermediate") => "2m",
+        (false, _) => "60s",
+    };
     let extra = format!(
         "\n[issuance]\nmode = \"{mode}\"\nca_ttl = \"{ca_ttl}\"\nagent_ttl = \"30s\"\n\
          default_x509_svid_ttl = \"40s\"\ndefault_jwt_svid_ttl = \"10s\"\n"
@@ -220,6 +225,7 @@ async fn rotates_in(mode: &str) -> anyhow::Result<()> {
         rotations += 1;
     }
     rotate_by_hand(&cluster, &workloads).await?;
+    let said = workloads.said().join("\n");
     let counts = workloads.end()?;
     for node in cluster.nodes() {
         let log = std::fs::read_to_string(&node.log)?;
@@ -236,7 +242,11 @@ async fn rotates_in(mode: &str) -> anyhow::Result<()> {
         began.elapsed().as_secs()
     );
     for failures in ["handshakes_failed", "tokens_failed"] {
-        ensure!(counts[failures] == 0, "{failures}: {counts}");
+        ensure!(
+            counts[failures] == 0,
+            "{failures}: {counts}\n{said}\n{}",
+            cluster.logs()
+        );
     }
     // Checks from outside that JWT keys rotated too and that the mode was right. Revocation without
     // force proves that tainted SVIDs were replaced; whether a workload renewed because of the

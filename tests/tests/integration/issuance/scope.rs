@@ -13,8 +13,21 @@ const KINDS: [&str; 2] = ["x509", "jwt"];
 
 /// Changes the authority scope and waits until the change is done.
 fn migrate(cluster: &Cluster, node: &Node, words: &[&str]) -> anyhow::Result<String> {
-    let output = cluster.cli(node, &[&["localauthority", "migrate"], words].concat())?;
-    ensure!(output.status.success(), "{}", text(&output));
+    // By default it waits for longer than a test may run.
+    let wait: &[&str] = match words.contains(&"-wait") {
+        true => &[],
+        false => &["-wait", "180"],
+    };
+    let output = cluster.cli(
+        node,
+        &[&["localauthority", "migrate"], words, wait].concat(),
+    )?;
+    ensure!(
+        output.status.success(),
+        "{}\n{}",
+        text(&output),
+        cluster.logs()
+    );
     Ok(String::from_utf8(output.stdout)?)
 }
 

@@ -7,17 +7,29 @@ use chancery_identity::id::SpiffeId;
 use chancery_identity::key::PublicKey;
 use chancery_identity::x509_svid::Profile;
 use chancery_raft_store::command::{
-    AuthorityName, Command, ProveAuthority, RecordAuthority, Refusal,
+    AbandonKey, AuthorityName, Command, ProveAuthority, RecordAuthority, Refusal,
 };
 use chancery_raft_store::model::{Authority, AuthorityKind, KeyIntent};
 
-use super::{Driver, StepError};
+use super::{Driver, StepError, whole_seconds};
 use crate::authority::events::log_prepared;
 use crate::authority::key_check::KeyError;
 use crate::authority::upstream_tasks::{KeyToCertify, UpstreamTasks};
 use crate::issue::{CertificateRequest, Draw, IssueError, IssuedCertificate, prepare_self_signed};
 
 impl Driver {
+    /// Cancels an intent. The log comes first: this node's state may be stale, and the key in use.
+    pub(super) async fn abandon(&self, slot: &str, epoch: u64) -> Result<(), StepError> {
+        let intent = self.state.local().intent(slot).cloned();
+        let slot = slot.to_owned();
+        self.write(Command::AbandonKey(AbandonKey { slot, epoch }))
+            .await?;
+        if let Some(intent) = intent.filter(|intent| intent.epoch == epoch) {
+            self.destroy(&intent).await;
+        }
+        Ok(())
+    }
+
     /// Deletes the key of a cancelled intent of this node. Otherwise an upstream CA that refuses
     /// would fill the token with unused keys.
     pub(super) async fn destroy(&self, intent: &KeyIntent) {
@@ -77,7 +89,7 @@ impl Driver {
             self.ensure_open(intent).await?;
         }
         let public = match signer.generate(&spec).await {
-            Err(SignerError::AlreadyExists { .. }) => signer.public_key(&key).await?,
+            Err(SignerError::AlreadyExists { .. }) => self.existing_key(intent, &key).await?,
             generated => generated?,
         };
         self.ca_keys.try_key(&key, &public).await?;
@@ -138,6 +150,31 @@ impl Driver {
         self.ca_keys.set_usable(&authority.id);
         log_prepared(&authority);
         Ok(())
+    }
+
+    /// The key of an interrupted try. A token may store a key pair in several steps, so a process that
+    /// ends meanwhile can leave a key that never becomes usable. Its intent is then cancelled.
+    async fn existing_key(
+        &self,
+        intent: &KeyIntent,
+        key: &KeyRef,
+    ) -> Result<PublicKeyInfo, StepError> {
+        let why = match self.ca_keys.signer().public_key(key).await {
+            Err(
+                why @ (SignerError::UnsafeKey { .. }
+                | SignerError::PublicHalfMissing { .. }
+                | SignerError::UnsupportedKey { .. }),
+            ) => why,
+            found => return Ok(found?),
+        };
+        // Only for intents of an earlier process, so that a bad token does not fill up with keys.
+        let consensus = self.state.consensus();
+        let up_for = whole_seconds(consensus.clock().boottime().saturating_sub(self.started));
+        if consensus.checked_now_ms()?.div_euclid(1000) - intent.recorded_at < up_for {
+            return Err(why.into());
+        }
+        self.abandon(&intent.slot, intent.epoch).await?;
+        Err(StepError::Leftover(why))
     }
 
     /// Checks with a quorum that an intent is still open. A plugin replaces a key when it generates
