@@ -61,6 +61,9 @@ fn run(audit: &Audit) {
 
 fn keep(inner: &Inner, name: LogName, log: &Log, signs: bool) -> io::Result<()> {
     let synced = if signs { log.sign() } else { log.sync() };
+    if log.take_loss() {
+        return Err(io::ErrorKind::NotFound.into());
+    }
     let rotated = log.rotate(now());
     // Retention runs after a failure too, because it may make room.
     if signs || !matches!(rotated, Ok(false)) {

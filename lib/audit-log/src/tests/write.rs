@@ -140,6 +140,7 @@ fn sign_after_the_files_were_deleted_begins_a_segment_that_shows_the_loss() {
     log.append(at(0), &svids(1..5)).unwrap();
     fs::remove_dir_all(home.path().join("admin")).unwrap();
     assert_eq!(log.sign().unwrap_err().kind(), std::io::ErrorKind::NotFound);
+    assert_eq!([log.take_loss(), log.take_loss()], [true, false]);
     log.append(at(1), &svids(5..6)).unwrap();
     log.sign().unwrap();
     let missing = "segment 20260101T000000.000Z is missing, and retention did not delete it";

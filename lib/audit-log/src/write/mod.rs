@@ -41,6 +41,8 @@ pub struct Log {
 #[derive(Default)]
 struct State {
     is_recovered: bool,
+    /// See [`Log::take_loss`].
+    has_lost_files: bool,
     open: Option<Segment>,
     /// The segment before the open or the next one.
     previous: Option<Link>,
@@ -147,6 +149,12 @@ impl Log {
         self.flush(&self.sizes(), Some(&self.key))
     }
 
+    /// Whether the files of an open segment were found deleted since the last call. Only one of the
+    /// threads that write gets the error.
+    pub fn take_loss(&self) -> bool {
+        std::mem::take(&mut self.state().has_lost_files)
+    }
+
     /// The last checkpoint that this node has signed.
     pub fn checkpoint(&self) -> Option<Checkpoint> {
         self.state().checkpoint.clone()
@@ -227,6 +235,7 @@ impl State {
             && let Some(open) = self.open.take()
         {
             self.previous = Some(open.link());
+            self.has_lost_files = true;
         }
     }
 }
