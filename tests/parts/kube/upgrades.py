@@ -63,7 +63,9 @@ def released_chart() -> None:
     run("git", "archive", "--prefix", "chancery/", "-o", old, f"{RELEASED}:{CHART}")
     with release("released") as servers:
         values = {"trustDomain": "example.org", "registrar": {"className": "released"}, "agent": {"socketDir": "/run/chancery-agent/released"}}
-        servers.helm(values, "--wait --skip-crds", old)
+        # The node has only the images of this version.
+        version = run("chancery", "--version").split()[1]
+        servers.helm(values | {"image": {"tag": version}}, "--wait --skip-crds", old)
         members, secret = servers.members(), get("-n released secret chancery-server")["data"]
         reuse = ["helm", "upgrade", "chancery", CHART, "-n", "released", "--reuse-values"]
         assert "use --reset-then-reuse-values" in failure(lambda: run(*reuse))
