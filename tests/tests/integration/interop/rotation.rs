@@ -196,12 +196,7 @@ async fn rotate_by_hand(cluster: &Cluster, workloads: &Workloads) -> anyhow::Res
 async fn rotates_in(mode: &str) -> anyhow::Result<()> {
     // Before the cluster starts: the first build can take longer than its first root signs.
     program()?;
-    // SVIDs end with their intermediate, which may have only a twelfth of this left.
-    let ca_ttl = match (long(), mode) {
-        (true, _) => "3m",
-        (false, "intermediate") => "2m",
-        (false, _) => "60s",
-    };
+    let ca_ttl = if long() { "3m" } else { "60s" };
     let extra = format!(
         "\n[issuance]\nmode = \"{mode}\"\nca_ttl = \"{ca_ttl}\"\nagent_ttl = \"30s\"\n\
          default_x509_svid_ttl = \"40s\"\ndefault_jwt_svid_ttl = \"10s\"\n"
