@@ -1,7 +1,7 @@
 //! Binds the configuration file to a digest in the environment.
 //!
 //! The chart keeps the file in an annotation of the pod. Many controllers may change annotations, but
-//! nobody can change the environment of an existing pod.
+//! the environment of a pod is immutable.
 
 use aws_lc_rs::digest::{SHA256, digest};
 

@@ -11,7 +11,7 @@ change for the servers that a rollout has not reached.
 chancery.toml: | {{- include "chancery.serverConfig" . | nindent 2 }}
 {{- end }}
 
-{{/* Others may be allowed to change a pod's annotations, but nobody can change its environment. */}}
+{{/* Many controllers may change a pod's annotations, but its environment is immutable. */}}
 {{- define "chancery.configDigest" -}}
 {name: CHANCERY_CONFIG_SHA256, value: {{ get (include "chancery.configAnnotation" . | fromYaml) "chancery.toml" | sha256sum | quote }}}
 {{- end }}

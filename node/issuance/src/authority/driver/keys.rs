@@ -18,7 +18,8 @@ use crate::authority::upstream_tasks::{KeyToCertify, UpstreamTasks};
 use crate::issue::{CertificateRequest, Draw, IssueError, IssuedCertificate, prepare_self_signed};
 
 impl Driver {
-    /// Cancels an intent. The log comes first: this node's state may be stale, and the key in use.
+    /// Cancels an intent, then deletes its key. The order matters: if this node's state is stale, an
+    /// authority may already use the key.
     pub(super) async fn abandon(&self, slot: &str, epoch: u64) -> Result<(), StepError> {
         let intent = self.state.local().intent(slot).cloned();
         let slot = slot.to_owned();
