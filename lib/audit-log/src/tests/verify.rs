@@ -224,6 +224,24 @@ fn verify_deletion_of_the_newest_segment_or_by_an_unknown_node_excuses_nothing()
 }
 
 #[test]
+fn verify_member_event_that_a_restart_signed_still_requires_its_logs() {
+    for action in ["created", "deleted"] {
+        let home = Home::new();
+        let mut events = Events::default();
+        events
+            .add("state_changed")
+            .field("object", "member")
+            .field("name", "2")
+            .field("action", action);
+        home.log(1, LogName::Admin).append(at(0), &events).unwrap();
+        let restarted = home.log(1, LogName::Admin);
+        restarted.append(at(1), &svids(1..2)).unwrap();
+        let problems = home.problems();
+        assert!(problems[0].starts_with("its logs are missing"), "{action}");
+    }
+}
+
+#[test]
 fn verify_bundle_after_the_end_is_a_problem() {
     let home = Home::with_segments(1);
     let segment = &home.segments()[0];

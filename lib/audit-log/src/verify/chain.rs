@@ -28,6 +28,15 @@ pub(super) struct Chain {
     pub(super) missing: Vec<SegmentName>,
 }
 
+/// When a node signed an event.
+#[derive(Clone, Copy, PartialEq)]
+enum Signed {
+    No,
+    /// Others could change the event while the node was stopped, so it excuses nothing.
+    AfterRestart,
+    WhileRunning,
+}
+
 /// The fields of the events that verification reads.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -126,8 +135,12 @@ impl Run<'_> {
         let first_recovered = self.first_recovered(dir, next)?;
         let mut last = None;
         let checked = check.run(&mut |head, event, is_signed| {
-            let is_signed = is_signed && head.index < first_recovered;
-            self.visit(dir, &key.writer, chain, head, event, is_signed);
+            let signed = match is_signed {
+                false => Signed::No,
+                true if head.index >= first_recovered => Signed::AfterRestart,
+                true => Signed::WhileRunning,
+            };
+            self.visit(dir, &key.writer, chain, head, event, signed);
             if report.first.is_none() {
                 report.first = head.time();
             }
@@ -145,8 +158,7 @@ impl Run<'_> {
         Ok(Some((origin, checked)))
     }
 
-    /// Index of the first event that had no signature while the node was stopped. Anybody who could
-    /// change the files then could have written it.
+    /// Index of the first event that had no signature while the node was stopped. Warns if there is one.
     fn first_recovered(&mut self, dir: &SegmentDir, next: Option<&SegmentDir>) -> io::Result<u64> {
         let started = next.map(SegmentDir::first_event).transpose()?;
         let count = recovered_events(&started.unwrap_or_default());
@@ -167,7 +179,7 @@ impl Run<'_> {
         chain: &mut Chain,
         head: Head<'_>,
         event: &[u8],
-        is_signed: bool,
+        signed: Signed,
     ) {
         self.report.events += 1;
         if self.report.events.is_multiple_of(PROGRESS_EVERY) {
@@ -178,7 +190,7 @@ impl Run<'_> {
         let is_known = || !self.kept.is_unknown(writer);
         let index = head.index;
         match head.name {
-            b"segments_deleted" if is_signed => {
+            b"segments_deleted" if signed == Signed::WhileRunning => {
                 let through = SegmentName::parse(&fields().through);
                 chain.deleted_through = chain.deleted_through.max(through);
                 if is_known() {
@@ -198,12 +210,12 @@ impl Run<'_> {
                     "event {index}: this node did not record log entries {from} to {to}; other nodes may have them"
                 ));
             }
-            b"state_changed" if is_signed && has(b"\"object\":\"member\"") && is_known() => {
+            b"state_changed" if signed != Signed::No && has(b"\"object\":\"member\"") => {
                 let Fields { name, action, .. } = fields();
                 if let Ok(node) = name.parse() {
                     let cluster = writer.cluster.clone();
                     *self.members.entry(Writer { cluster, node }).or_default() |=
-                        action == "deleted";
+                        action == "deleted" && signed == Signed::WhileRunning && is_known();
                 }
             }
             _ => {}

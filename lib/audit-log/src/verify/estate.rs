@@ -31,7 +31,7 @@ impl Run<'_> {
         for (writer, mut keys) in self.keys.clone() {
             self.report.keys.extend(keys.iter().cloned());
             if self.kept.is_unknown(&writer) {
-                let text = "-checkpoints has none of this node, so nothing confirms its events";
+                let text = "no checkpoint in -checkpoints is from this node; add one, or check that the node is a member";
                 self.warn(&name(&writer), text.to_owned());
             }
             keys.extend(self.kept.keys(&writer).cloned());
