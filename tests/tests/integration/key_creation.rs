@@ -4,6 +4,7 @@
 
 mod calls;
 mod codes;
+mod damaged;
 mod devices;
 mod writes;
 

@@ -2,6 +2,7 @@
 
 mod keys;
 mod report;
+mod unusable;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityScope, Autho
 
 pub(super) use self::keys::jwt_key_id;
 use self::report::{Problem, Report};
+use self::unusable::UnusableKeys;
 use super::events::{log_activated, pruned_authority};
 use super::intermediate::NotCertified;
 use super::key_check::KeyError;
@@ -65,8 +67,7 @@ pub struct Driver {
     composers: Composers,
     settings: AuthoritySettings,
     upstream_tasks: Option<UpstreamTasks>,
-    /// Boot time at which this process created the driver.
-    started: Duration,
+    unusable_keys: UnusableKeys,
 }
 
 /// A step failed; it is planned again.
@@ -74,8 +75,6 @@ pub struct Driver {
 enum StepError {
     #[error(transparent)]
     Signer(#[from] SignerError),
-    #[error("an interrupted attempt left an unusable key, which was given up")]
-    Leftover(#[source] SignerError),
     #[error("the change was not written")]
     Write(#[from] chancery_cluster::ProposeError),
     #[error("the key was not generated: {0}")]
@@ -109,13 +108,13 @@ impl Driver {
         upstream_tasks: Option<UpstreamTasks>,
     ) -> Self {
         Self {
-            started: state.consensus().clock().boottime(),
             state,
             members,
             ca_keys,
             composers,
             settings,
             upstream_tasks,
+            unusable_keys: UnusableKeys::default(),
         }
     }
 
@@ -338,7 +337,7 @@ impl Driver {
     async fn act(&self, step: &Step) -> Result<(), StepError> {
         match step {
             Step::Begin { slot, epoch, .. } => self.begin(slot, *epoch).await,
-            Step::Abandon { slot, epoch } => self.abandon(slot, *epoch).await,
+            Step::Abandon { slot, epoch } => self.abandon(slot, *epoch).await.map(drop),
             Step::Make { kind, intent } => {
                 let watch = Stopwatch::start();
                 let made = self.make(*kind, intent).await;

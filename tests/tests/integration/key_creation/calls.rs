@@ -1,7 +1,5 @@
 //! Nodes that die during a call to the token.
 
-use std::fs;
-use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
@@ -178,46 +176,6 @@ async fn key_creation_node_killed_in_call_resumes_after_restart() -> anyhow::Res
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn key_creation_node_lost_in_call_is_abandoned_by_others() -> anyhow::Result<()> {
     rounds(Then::Others, &[("jwt", "after C_GenerateKeyPair")]).await
-}
-
-/// SoftHSM's files. Each object has its own.
-fn objects(bench: &Bench) -> anyhow::Result<BTreeSet<PathBuf>> {
-    let mut found = BTreeSet::new();
-    for token in fs::read_dir(bench.dir.path().join("tokens"))? {
-        for file in fs::read_dir(token?.path())? {
-            found.insert(file?.path());
-        }
-    }
-    Ok(found)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn key_creation_half_of_a_key_is_abandoned_after_restart() -> anyhow::Result<()> {
-    let mut bench = cluster("").await?;
-    sign(&bench, &[0, 1, 2]).await?;
-    let before = objects(&bench)?;
-    let dies = Rule::kills(Call::GenerateKeyPair, When::After);
-    set_rules(&bench, 0, vec![dies])?;
-    let order = bench.spawn(0, &["localauthority", "x509", "prepare"])?;
-    until_killed(&mut bench, 0).await?;
-    order.wait_with_output()?;
-    set_rules(&bench, 0, Vec::new())?;
-    // Only the public object has its label in clear text.
-    let is_public = |path: &&PathBuf| {
-        fs::read(path).is_ok_and(|bytes| bytes.windows(9).any(|text| text == b"chancery/"))
-    };
-    let after = objects(&bench)?;
-    let public = after.difference(&before).find(is_public);
-    fs::remove_file(public.context("no new public object")?)?;
-
-    bench.start(0)?;
-    bench.until_open(0, LIMIT).await?;
-    let cancelled = eventually("a cancelled key", LIMIT, || async {
-        let keys = Keys::of(&bench, 0).await?;
-        Ok((keys.in_progress + keys.orphans == 0).then_some(()))
-    });
-    cancelled.await.with_context(|| bench.logs())?;
-    prepare(&bench, 0, "x509").await.map(drop)
 }
 
 /// The other nodes' proofs hang, so the key's creator dies before any of them.

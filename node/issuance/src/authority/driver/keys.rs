@@ -11,7 +11,7 @@ use chancery_raft_store::command::{
 };
 use chancery_raft_store::model::{Authority, AuthorityKind, KeyIntent};
 
-use super::{Driver, StepError, whole_seconds};
+use super::{Driver, StepError};
 use crate::authority::events::log_prepared;
 use crate::authority::key_check::KeyError;
 use crate::authority::upstream_tasks::{KeyToCertify, UpstreamTasks};
@@ -19,26 +19,26 @@ use crate::issue::{CertificateRequest, Draw, IssueError, IssuedCertificate, prep
 
 impl Driver {
     /// Cancels an intent, then deletes its key. The order matters: if this node's state is stale, an
-    /// authority may already use the key.
-    pub(super) async fn abandon(&self, slot: &str, epoch: u64) -> Result<(), StepError> {
+    /// authority may already use the key. Returns whether the key is gone.
+    pub(super) async fn abandon(&self, slot: &str, epoch: u64) -> Result<bool, StepError> {
         let intent = self.state.local().intent(slot).cloned();
         let slot = slot.to_owned();
         self.write(Command::AbandonKey(AbandonKey { slot, epoch }))
             .await?;
-        if let Some(intent) = intent.filter(|intent| intent.epoch == epoch) {
-            self.destroy(&intent).await;
-        }
-        Ok(())
+        Ok(match intent.filter(|intent| intent.epoch == epoch) {
+            Some(intent) => self.destroy(&intent).await,
+            None => false,
+        })
     }
 
     /// Deletes the key of a cancelled intent of this node. Otherwise an upstream CA that refuses
-    /// would fill the token with unused keys.
-    pub(super) async fn destroy(&self, intent: &KeyIntent) {
+    /// would fill the token with unused keys. Returns whether the key is gone.
+    async fn destroy(&self, intent: &KeyIntent) -> bool {
         let Ok(id) = <[u8; KeyId::BYTES]>::try_from(intent.key_id.as_slice()) else {
-            return;
+            return false;
         };
         if intent.node_id != self.state.consensus().me() {
-            return;
+            return false;
         }
         let key = KeyRef {
             id: KeyId::new(id),
@@ -46,13 +46,16 @@ impl Driver {
         };
         match self.ca_keys.signer().delete(&key).await {
             Ok(()) => {
-                tracing::info!(%key, "deleted the unused key of an authority that was not created")
+                tracing::info!(%key, "deleted the unused key of an authority that was not created");
+                tracing::warn!(target: "chancery::audit", event = "key_destroyed", caller = "automatic", %key);
+                true
             }
-            Err(SignerError::NotFound { .. } | SignerError::PluginLacks { .. }) => {}
+            Err(SignerError::NotFound { .. } | SignerError::PluginLacks { .. }) => true,
             Err(why) => {
                 let cause = format!("the unused key {key} cannot be deleted: {why}");
                 KEY_DELETION_FAILING.note(&intent.slot, cause);
-                tracing::warn!(%key, %why, "unused CA key could not be deleted; run `chancery hsm keys -sweep -yes`")
+                tracing::warn!(%key, %why, "unused CA key could not be deleted; run `chancery hsm keys -sweep -yes`");
+                false
             }
         }
     }
@@ -89,11 +92,13 @@ impl Driver {
         if signer.kind().is_plugin() {
             self.ensure_open(intent).await?;
         }
-        let public = match signer.generate(&spec).await {
-            Err(SignerError::AlreadyExists { .. }) => self.existing_key(intent, &key).await?,
-            generated => generated?,
+        let public = match self.tested_key(&spec).await {
+            Ok(public) => public,
+            Err(why) => {
+                self.abandon_if_unusable(intent, &why).await?;
+                return Err(why.into());
+            }
         };
-        self.ca_keys.try_key(&key, &public).await?;
         // The clock may have changed while the key was generated.
         let now = consensus.checked_now_ms()?.div_euclid(1000);
         let mut authority = Authority {
@@ -153,29 +158,30 @@ impl Driver {
         Ok(())
     }
 
-    /// The key of an interrupted try. A token may store a key pair in several steps, so a process that
-    /// ends meanwhile can leave a key that never becomes usable. Its intent is then cancelled.
-    async fn existing_key(
+    /// Generates a key, or finds that of an interrupted try, and signs with it once.
+    async fn tested_key(&self, spec: &KeySpec) -> Result<PublicKeyInfo, KeyError> {
+        let signer = self.ca_keys.signer();
+        let public = match signer.generate(spec).await {
+            Err(SignerError::AlreadyExists { .. }) => signer.public_key(&spec.key).await?,
+            generated => generated?,
+        };
+        self.ca_keys.try_key(&spec.key, &public).await?;
+        Ok(public)
+    }
+
+    /// Cancels an intent whose key will never work, so that the next plan announces another key.
+    async fn abandon_if_unusable(
         &self,
         intent: &KeyIntent,
-        key: &KeyRef,
-    ) -> Result<PublicKeyInfo, StepError> {
-        let why = match self.ca_keys.signer().public_key(key).await {
-            Err(
-                why @ (SignerError::UnsafeKey { .. }
-                | SignerError::PublicHalfMissing { .. }
-                | SignerError::UnsupportedKey { .. }),
-            ) => why,
-            found => return Ok(found?),
-        };
-        // Only for intents of an earlier process, so that a bad token does not fill up with keys.
-        let consensus = self.state.consensus();
-        let up_for = whole_seconds(consensus.clock().boottime().saturating_sub(self.started));
-        if consensus.checked_now_ms()?.div_euclid(1000) - intent.recorded_at < up_for {
-            return Err(why.into());
+        why: &KeyError,
+    ) -> Result<(), StepError> {
+        let now = self.state.consensus().clock().boottime();
+        if self.unusable_keys.should_abandon(&intent.slot, why, now) {
+            let is_deleted = self.abandon(&intent.slot, intent.epoch).await?;
+            self.unusable_keys.abandoned(&intent.slot, is_deleted, now);
+            tracing::warn!(key_label = intent.key_label, %why, "abandoned an unusable key for a new authority");
         }
-        self.abandon(&intent.slot, intent.epoch).await?;
-        Err(StepError::Leftover(why))
+        Ok(())
     }
 
     /// Checks with a quorum that an intent is still open. A plugin replaces a key when it generates
