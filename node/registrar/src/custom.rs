@@ -11,6 +11,11 @@ use serde_json::Value;
 
 use crate::objects::{Kind, Origin};
 
+/// The field of the status that has [`Custom::applied`].
+pub(crate) const LAST_VALID_SPEC: &str = "lastValidSpec";
+/// The field of a `ClusterSPIFFEID`'s status that has [`Custom::earlier`].
+pub(crate) const EARLIER_SPEC: &str = "earlierSpec";
+
 /// A custom resource of the registrar's class.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Custom<T> {
@@ -36,9 +41,10 @@ impl<T> Custom<T> {
         let origin = Arc::new(Origin::of(kind, object));
         let generation = object.metadata.generation.unwrap_or_default();
         let source = object.data["spec"].to_string();
+        let stored = |field| stored_spec(&object.data["status"], field, generation);
         let (applied, earlier) = match known.filter(|known| known.origin == origin) {
-            Some(known) => (known.applied_source(), source_of(&known.earlier)),
-            None => (stored_spec(&object.data["status"], generation), None),
+            Some(known) => (known.applied_source(), known.earlier_source()),
+            None => (stored(LAST_VALID_SPEC), stored(EARLIER_SPEC)),
         };
         let read = |last: &str| {
             let spec = parse(&serde_json::from_str(last).ok()?).ok()?;
@@ -70,18 +76,18 @@ impl<T> Custom<T> {
         self.earlier.as_ref().map(|(spec, _)| spec)
     }
 
-    /// The spec that a new leader falls back to, as JSON.
-    pub(crate) fn last_valid(&self) -> Option<&str> {
-        let kept = source_of(&self.last_valid).or(source_of(&self.earlier));
-        kept.or(self.applied_source())
-    }
-
     /// Forgets the spec before the applied one.
     pub(crate) fn accept(&mut self) {
         self.earlier = None;
     }
 
-    fn applied_source(&self) -> Option<&str> {
+    /// [`Self::earlier`] as JSON.
+    pub(crate) fn earlier_source(&self) -> Option<&str> {
+        source_of(&self.earlier)
+    }
+
+    /// [`Self::applied`] as JSON.
+    pub(crate) fn applied_source(&self) -> Option<&str> {
         let current = self.spec.is_ok().then_some(self.source.as_str());
         current.or(source_of(&self.last_valid))
     }
@@ -105,11 +111,9 @@ fn source_of<T>(spec: &Option<(T, String)>) -> Option<&str> {
     spec.as_ref().map(|(_, source)| source.as_str())
 }
 
-/// The last valid spec in a status. If the status has missed more than the last edit, a later spec
+/// A spec in a status. If the status has missed more than the last edit, a later spec
 /// may have been valid, and may have taken rights away.
-fn stored_spec(status: &Value, generation: i64) -> Option<&str> {
+fn stored_spec<'a>(status: &'a Value, field: &str, generation: i64) -> Option<&'a str> {
     let missed = generation.checked_sub(status["observedGeneration"].as_i64()?)?;
-    status["lastValidSpec"]
-        .as_str()
-        .filter(|_| matches!(missed, 0 | 1))
+    status[field].as_str().filter(|_| matches!(missed, 0 | 1))
 }

@@ -8,7 +8,7 @@ use kube::core::SelectorExt as _;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::custom::{Custom, with_earlier_spec};
+use crate::custom::{Custom, EARLIER_SPEC, LAST_VALID_SPEC, with_earlier_spec};
 use crate::model::{Model, Outcome};
 use crate::objects::Origin;
 
@@ -38,7 +38,9 @@ pub(crate) fn compute(model: &Model, failures: &BTreeMap<String, String>) -> Sta
     let mut rules = of_rules(model, failures);
     let mut all = Statuses::new();
     for custom in model.rules.values() {
-        add(&mut all, custom, json!(rules.remove(&custom.origin)));
+        let mut status = json!(rules.remove(&custom.origin));
+        status[EARLIER_SPEC] = custom.earlier_source().into();
+        add(&mut all, custom, status);
     }
     for custom in model.static_entries.values() {
         let entry = custom.applied();
@@ -56,7 +58,7 @@ pub(crate) fn compute(model: &Model, failures: &BTreeMap<String, String>) -> Sta
 
 /// Adds a status, with the fields that all kinds have.
 fn add<T>(all: &mut Statuses, custom: &Custom<T>, mut status: Value) {
-    status["lastValidSpec"] = custom.last_valid().into();
+    status[LAST_VALID_SPEC] = custom.applied_source().into();
     status["observedGeneration"] = custom.generation.into();
     all.insert(Arc::clone(&custom.origin), status);
 }

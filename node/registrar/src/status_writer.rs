@@ -11,6 +11,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use crate::custom::{EARLIER_SPEC, LAST_VALID_SPEC};
 use crate::objects::Origin;
 use crate::status::Statuses;
 
@@ -24,10 +25,10 @@ enum WriteError {
     #[error(transparent)]
     Request(#[from] Error),
     #[error(
-        "the CustomResourceDefinition of {0} has no status.lastValidSpec, so a new leader would \
+        "the CustomResourceDefinition of {0} has no status.{1}, so a new leader would \
          not know the last valid spec; apply the definitions of the Helm chart"
     )]
-    OldDefinition(&'static str),
+    OldDefinition(&'static str, &'static str),
 }
 
 /// Writes each status that changes, until the sender is dropped.
@@ -54,7 +55,7 @@ pub(crate) async fn write(
             match write_status(api, origin, status).await {
                 Ok(()) => drop(written.insert(Arc::clone(origin), status.clone())),
                 Err(error) => {
-                    if matches!(error, WriteError::OldDefinition(_)) {
+                    if matches!(error, WriteError::OldDefinition(..)) {
                         outdated.push(origin.kind);
                     }
                     written.remove(origin);
@@ -93,9 +94,11 @@ async fn write_status(api: &ApiServer, origin: &Origin, status: &Value) -> Resul
         stored => stored?,
     };
     // The API server drops the fields that the definition does not have.
-    match stored["status"]["observedGeneration"].is_null() {
-        true => Err(WriteError::OldDefinition(resource.plural)),
-        false => Ok(()),
+    let is_dropped = |field: &&str| !status[field].is_null() && stored["status"][field].is_null();
+    let needed = [LAST_VALID_SPEC, EARLIER_SPEC, "observedGeneration"];
+    match needed.into_iter().find(is_dropped) {
+        Some(field) => Err(WriteError::OldDefinition(resource.plural, field)),
+        None => Ok(()),
     }
 }
 

@@ -316,11 +316,38 @@ fn rule_with_typo_does_not_restore_rights_that_an_edit_removed() {
     assert!(before.iter().all(|entry| !entry.admin), "{before:?}");
 
     let typo = rule("r", "/{{", json!({}));
+    // The leader may fail before it sees the typo.
+    let unseen = with_status(&leader, &typo, 1);
     edit(&mut leader, &typo);
 
     assert_eq!(entries(&leader), before);
-    let listed = [pod("p", "a"), pod("q", ""), with_status(&leader, &typo, 0)];
-    assert_eq!(paths(&model(json!({}), &listed)), ["/a"]);
+    for rule in [unseen, with_status(&leader, &typo, 0)] {
+        let listed = [pod("p", "a"), pod("q", ""), rule];
+        assert_eq!(entries(&model(json!({}), &listed)), before);
+    }
+}
+
+#[test]
+fn rule_after_any_four_edits_gives_a_new_leader_the_same_entries() {
+    let specs = [
+        rule("r", "/admin", json!({"admin": true})),
+        rule("r", "/plain", json!({})),
+        rule("r", "/{{index .PodMeta.Labels `app`}}", json!({})),
+        rule("r", "/{{index .PodMeta.Labels `ap`}}", json!({})),
+        rule("r", "/{{", json!({})),
+    ];
+    for number in 0..specs.len().pow(4) {
+        let edits = [0, 1, 2, 3].map(|digit| number / specs.len().pow(digit) % specs.len());
+        let mut leader = model(json!({}), &[pod("p", "a"), pod("q", ""), specs[0].clone()]);
+        for spec in edits.map(|index| &specs[index]) {
+            let unseen = with_status(&leader, spec, 1);
+            edit(&mut leader, spec);
+            for rule in [unseen, with_status(&leader, spec, 0)] {
+                let next = model(json!({}), &[pod("p", "a"), pod("q", ""), rule]);
+                assert_eq!(entries(&next), entries(&leader), "{edits:?}");
+            }
+        }
+    }
 }
 
 #[test]

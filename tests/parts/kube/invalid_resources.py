@@ -31,7 +31,9 @@ def template_typo() -> None:
     until("Event of the new leader", lambda: len(get("events --field-selector reason=CannotBeApplied")["items"]) > events)
     until("condition", lambda: KEPT in chancery("cluster status"))
     assert until("entries", entries) == before
+    assert "dnsNameTemplates" not in json.loads(get("clusterspiffeid web")["status"]["earlierSpec"])
     patch_rule({"dnsNameTemplates": None})
+    until("status without the earlier spec", lambda: "earlierSpec" not in get("clusterspiffeid web")["status"])
     until("healthy cluster", lambda: chancery("cluster status -check"))
 
 

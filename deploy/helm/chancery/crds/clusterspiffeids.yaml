@@ -80,4 +80,5 @@ spec:
                     entryFailures: {type: integer}
                 error: {type: string, description: "The first problem, if there is one."}
                 lastValidSpec: {type: string, description: "The spec that applies while the current one is invalid, as JSON."}
+                earlierSpec: {type: string, description: "The spec that applies to the pods for which the last valid one fails, as JSON."}
                 observedGeneration: {type: integer, format: int64, description: "The generation that this status describes."}
