@@ -31,8 +31,8 @@ impl Audit for AuditService {
         );
         let root = self.0.issuer.trust_domain().id_string();
         let mut request = request.into_inner();
-        // The first match decides which files are searched, and so where a page ends and how long it
-        // takes. With the caller's own first, that would reveal text in the events of others.
+        // The first match decides which files are searched, and so how long a search takes. With the
+        // caller's own first, that time would reveal text in the events of others.
         if let Some(condition) = sight.audit_condition(&root, &caller) {
             request.matches.insert(0, condition);
         }

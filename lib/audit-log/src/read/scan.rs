@@ -162,11 +162,12 @@ impl Scan<'_> {
             let may_match = self.matcher.may_match_in(&bundle);
             let unread = frames(&bundle).take(WIDTH as usize);
             for frame in unread.skip((at.index % WIDTH) as usize) {
-                if may_match && self.bytes >= PAGE_BYTES {
-                    self.page.has_more = true;
-                    break;
-                }
                 if may_match && self.matcher.matches(frame.event) {
+                    // A full page ends at a match. Another position could reveal text in other events.
+                    if self.bytes >= PAGE_BYTES {
+                        self.page.has_more = true;
+                        break;
+                    }
                     self.event(&origin, frame);
                 }
                 at.index += 1;

@@ -64,6 +64,34 @@ fn changes(records: &[Record]) -> Vec<(u64, u32)> {
 }
 
 #[test]
+fn page_end_does_not_depend_on_text_in_events_that_do_not_match() {
+    let home = Home::new();
+    let mut events = Events::default();
+    // The last of these fills a page. The secret is two bundles later.
+    let filling = "x".repeat(32 << 10);
+    let own = std::iter::repeat_n(("a", "own", filling.as_str()), 16);
+    let other = |count| std::iter::repeat_n(("b", "other", ""), count);
+    let all = other(239).chain(own).chain(other(300));
+    for (department, name, text) in all.chain([("b", "secret", ""), ("b", "last", "")]) {
+        events
+            .add("changed")
+            .field("department", department)
+            .field("name", name)
+            .field("text", text);
+    }
+    home.log(1, LogName::Admin).append(at(0), &events).unwrap();
+    let end = |guess: &str| {
+        let mut filter = matching(Match::new(&["name"], "own"));
+        filter.matches[0].values.push(guess.to_owned());
+        filter.matches.push(Match::new(&["department"], "a"));
+        let page = page(home.path(), LogName::Admin, Start::Oldest, &filter).unwrap();
+        assert_eq!(page.records.len(), 16);
+        (page.next, page.has_more)
+    };
+    assert_eq!(end("secret"), end("wrong"));
+}
+
+#[test]
 fn page_match_finds_fields_and_never_text_that_quotes_them() {
     let home = Home::new();
     let mut events = svids(1..13);
