@@ -6,9 +6,9 @@ use std::time::Duration;
 use chancery_api::chancery::audit::v1 as api;
 use chancery_audit_log::{Checkpoint, LogName, PublicKey};
 use chancery_cluster::state_handle::StateHandle;
-use chancery_conditions::catalogue::audit::AUDIT_CHECKPOINTS_FAILING;
+use chancery_conditions::catalogue::audit::{AUDIT_CHECKPOINTS_FAILING, AUDIT_CHECKPOINTS_REFUSED};
 use chancery_raft_store::command::RecordCheckpoints;
-use chancery_raft_store::model::AuditCheckpoint;
+use chancery_raft_store::model::{AuditCheckpoint, Child};
 use chancery_raft_store::{Command, Directory};
 use tokio::time::Instant;
 
@@ -128,6 +128,40 @@ pub fn of_downstream(cluster_id: &str, reported: Vec<api::Checkpoint>) -> Vec<Au
         AUDIT_CHECKPOINTS_FAILING.note("downstream", cause);
     }
     valid
+}
+
+/// The checkpoints of a downstream cluster's report that this cluster keeps.
+///
+/// A caller can report any cluster ID, and false checkpoints would make that cluster's verification
+/// fail. So only the SPIFFE ID that first reported a cluster ID may introduce keys for it.
+pub fn checkpoints_to_keep(directory: &Directory, report: &Child) -> Vec<AuditCheckpoint> {
+    let cluster = directory.cluster();
+    if cluster.feature_level < AuditCheckpoint::FEATURE_LEVEL || cluster.id == report.cluster_id {
+        return Vec::new();
+    }
+    let mut kept = report.audit_checkpoints.clone();
+    let records = directory
+        .children()
+        .filter(|child| child.cluster_id == report.cluster_id);
+    let first = records.min_by_key(|child| child.first_seen);
+    if let Some(first) = first.filter(|first| first.path != report.path) {
+        kept.retain(|one| {
+            first
+                .audit_checkpoints
+                .iter()
+                .any(|known| known.key == one.key)
+        });
+        if kept.len() < report.audit_checkpoints.len() {
+            let [caller, owner] = [&report.path, &first.path]
+                .map(|path| format!("spiffe://{}{path}", cluster.trust_domain));
+            let cause = format!(
+                "{caller} reports checkpoints with unknown keys for cluster {}, which attached as {owner}",
+                report.cluster_id
+            );
+            AUDIT_CHECKPOINTS_REFUSED.note(&caller, cause);
+        }
+    }
+    kept
 }
 
 pub(crate) fn message(checkpoint: &AuditCheckpoint) -> api::Checkpoint {

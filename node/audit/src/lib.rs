@@ -41,7 +41,7 @@ use chancery_base::environment::{self, Stopwatch};
 use tonic::Status;
 
 pub use self::changes::Changes;
-pub use self::checkpoints::{of_downstream, of_members, publish_checkpoints};
+pub use self::checkpoints::{checkpoints_to_keep, of_downstream, of_members, publish_checkpoints};
 use self::outages::Outages;
 pub use self::reader::{PeerService, Reader};
 pub use self::refusals::Refusal;

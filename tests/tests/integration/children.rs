@@ -1,6 +1,7 @@
 //! Downstream clusters: they receive the bundle, administrators can list them, and a retired one
 //! leaves no keys behind.
 
+mod checkpoints;
 mod many_keys;
 mod rebalance;
 mod stolen;
@@ -106,8 +107,16 @@ impl Child {
     }
 
     async fn attach(&self, node: &Node, keys: &[&str]) -> anyhow::Result<Result<Attached, Status>> {
+        self.attach_with(node, attach_request(keys)).await
+    }
+
+    async fn attach_with(
+        &self,
+        node: &Node,
+        request: AttachRequest,
+    ) -> anyhow::Result<Result<Attached, Status>> {
         let (says, said) = mpsc::channel(4);
-        says.send(attach_request(keys)).await?;
+        says.send(request).await?;
         let mut client = NestedClient::new(self.caller.connect(&node.api).await?);
         let answers = client.attach(ReceiverStream::new(said)).await;
         Ok(answers.map(|answers| Attached {

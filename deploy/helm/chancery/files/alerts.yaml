@@ -488,6 +488,14 @@ groups:
           summary: "Audit events are not synced, signed or deleted in time, or their checkpoints do not reach the Raft log."
           description: "Check the disk of `audit.directory`, and whether the cluster takes writes."
           runbook_url: docs/audit.md#if-events-cannot-be-written
+      - alert: ChanceryAuditCheckpointsRefused
+        expr: max by (job) (chancery_condition{name="audit_checkpoints_refused"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A downstream server reports checkpoints with unknown keys for a cluster that attached with another SPIFFE ID. They are not kept."
+          description: "If both IDs belong to one cluster, give all its nodes the same ID and delete the entries of the other. Otherwise treat that server as compromised."
+          runbook_url: docs/audit.md#checkpoints-of-downstream-clusters
       - alert: ChanceryAuditRetentionCut
         expr: max by (job) (chancery_condition{name="audit_retention_cut"}) == 1
         for: 5m

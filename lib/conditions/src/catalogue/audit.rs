@@ -9,6 +9,10 @@ kinds! {
         meaning: "Audit events are not synced, signed or deleted in time, or their checkpoints do not reach the Raft log.",
         remedy: "Check the disk of `audit.directory`, and whether the cluster takes writes.",
         runbook: "audit.md#if-events-cannot-be-written";
+    AUDIT_CHECKPOINTS_REFUSED: "audit_checkpoints_refused", Warning,
+        meaning: "A downstream server reports checkpoints with unknown keys for a cluster that attached with another SPIFFE ID. They are not kept.",
+        remedy: "If both IDs belong to one cluster, give all its nodes the same ID and delete the entries of the other. Otherwise treat that server as compromised.",
+        runbook: "audit.md#checkpoints-of-downstream-clusters";
     AUDIT_RETENTION_CUT: "audit_retention_cut", Warning,
         meaning: "Audit events were deleted before their time within the last hour, to leave room for the store on the same disk.",
         remedy: "Enlarge the disk, lower `audit.issuance.max_size_mib`, or move `audit.directory` to another disk.",

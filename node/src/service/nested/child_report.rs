@@ -1,10 +1,10 @@
 //! The validated report of a downstream cluster, and whether it must be recorded.
 
 use chancery_api::chancery::nested::v1::AttachRequest;
-use chancery_audit::of_downstream;
+use chancery_audit::{checkpoints_to_keep, of_downstream};
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::NoteChild;
-use chancery_raft_store::model::{AuditCheckpoint, BundleAuthority, Child};
+use chancery_raft_store::model::{BundleAuthority, Child};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 use uuid::Uuid;
@@ -173,15 +173,8 @@ impl ChildReport {
 
     fn record(&self, directory: &Directory, node_id: u64) -> Child {
         let entry = directory.downstream_entry(&self.child.path);
-        let cluster = directory.cluster();
-        // No caller may add checkpoints in the name of this cluster's own nodes.
-        let keeps_checkpoints = cluster.feature_level >= AuditCheckpoint::FEATURE_LEVEL
-            && cluster.id != self.child.cluster_id;
         Child {
-            audit_checkpoints: match keeps_checkpoints {
-                true => self.child.audit_checkpoints.clone(),
-                false => Vec::new(),
-            },
+            audit_checkpoints: checkpoints_to_keep(directory, &self.child),
             entry_id: entry.map(|entry| entry.id.clone()).unwrap_or_default(),
             node_id,
             newest_root: match directory.cluster().feature_level >= Child::NEWEST_ROOT_LEVEL {
