@@ -50,12 +50,16 @@ impl Timers {
         }
     }
 
+    /// Followers refuse votes for this long after a message from the leader. It must end before the
+    /// first of them starts an election.
+    fn lease(&self) -> Duration {
+        (self.election.0 + self.election.1).saturating_sub(self.heartbeat / 5)
+    }
+
     /// openraft's default settings with the time limits that fit these timers.
     pub(super) fn limits(&self) -> openraft::Config {
         let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
-        // Followers refuse votes for this long after a message from the leader. It must end before
-        // the first of them starts an election.
-        let lease = ms((self.election.0 + self.election.1).saturating_sub(self.heartbeat / 5));
+        let lease = ms(self.lease());
         openraft::Config {
             enable_tick: false,
             // Time limit of a heartbeat. The next one waits for it, and must arrive within the lease.
@@ -78,6 +82,13 @@ impl Timers {
         let mut until = self.quiet_until();
         // Messages may be answered in another order than they arrived.
         *until = (*until).max(at + self.election.1);
+    }
+
+    /// Leaves time for the election that changed this node's vote. The voters, and then the winner,
+    /// must write to their disks before its first message.
+    fn voted(&self) {
+        let mut until = self.quiet_until();
+        *until = (*until).max(Instant::now() + self.lease());
     }
 
     fn end_quiet(&self) {
@@ -149,13 +160,21 @@ impl Consensus {
         // The only voter wins its first election, however long its disk takes to store the vote.
         let mut is_elected_alone = false;
         loop {
-            let (leads, vote, is_alone) = {
+            let (leads, mut vote, is_alone) = {
                 let metrics = metrics.borrow_watched();
                 let voters = metrics.membership_config.membership().voter_ids();
                 let is_alone = voters.eq([metrics.id]);
                 (metrics.state == ServerState::Leader, metrics.vote, is_alone)
             };
-            if last_vote.replace(vote) != Some(vote) {
+            if !leads {
+                // The metrics show a new vote only once it is on disk.
+                let Ok(newest) = raft.with_raft_state(|state| *state.vote_ref()).await else {
+                    return;
+                };
+                vote = newest;
+            }
+            if last_vote.replace(vote).is_some_and(|last| last != vote) {
+                timers.voted();
                 countdown = timers.countdown();
             }
             is_elected_alone &= is_alone && !leads && vote.leader_id.node_id == self.me();

@@ -12,6 +12,7 @@ pub mod copies;
 pub mod coverage;
 pub mod disk;
 pub mod executor;
+pub mod failover;
 pub mod fork;
 pub mod invariants;
 pub mod machine;

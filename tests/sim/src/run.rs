@@ -9,6 +9,7 @@ use chancery_raft_store::view::{Table, meta};
 
 use crate::coverage::Coverage;
 use crate::executor::{Executor, Trace};
+use crate::failover;
 use crate::fork;
 use crate::machine::{Machine, Running};
 use crate::nemesis;
@@ -79,6 +80,11 @@ pub enum End {
     },
     /// The logs had diverged, and the complete node has kept its writes; see [`fork`].
     Diverged,
+    /// Another node leads; see [`failover`].
+    FailedOver {
+        /// Number of terms that this took.
+        terms: u64,
+    },
 }
 
 /// Runs a seed.
@@ -96,6 +102,16 @@ pub fn run(seed: u64) -> std::io::Result<Report> {
 pub fn run_fork(seed: u64) -> std::io::Result<Report> {
     run_script(seed, |world, _, random| async move {
         fork::run(&world, random).await
+    })
+}
+
+/// Runs a seed in which the leader fails while all disks are slow; see [`failover`].
+///
+/// # Errors
+/// As [`run`].
+pub fn run_failover(seed: u64) -> std::io::Result<Report> {
+    run_script(seed, |world, plan, _| async move {
+        failover::run(&world, plan.founders).await
     })
 }
 
