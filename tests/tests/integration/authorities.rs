@@ -1,6 +1,7 @@
 //! Manual and automatic rotation of authorities on clusters of real processes, with keys in
 //! SoftHSM.
 
+mod agent_port;
 pub(crate) mod conditions;
 mod outages;
 mod restarts;

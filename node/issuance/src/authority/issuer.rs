@@ -27,16 +27,11 @@ use super::intermediate::NotCertified;
 use super::own_bundle::OwnBundle;
 use super::server_svid::ServerSvid;
 use super::signing_ca::SigningCa;
-use super::{CaKeys, chain_of, key_ref, plan};
+use super::{CaKeys, chain_of, key_ref};
 use crate::composer::Composers;
 use crate::issue::{
-    BACKDATE_SECONDS, CertificateRequest, Draw, IssueError, Subject, X509Authority,
-    prepare_certificate,
+    CertificateRequest, Draw, IssueError, Subject, X509Authority, prepare_certificate,
 };
-
-/// Seconds for agents to learn about a new authority if the server SVID must be replaced because
-/// its issuer is tainted: one sync interval and some delay.
-const LEARNING_SECONDS_TAINTED: i64 = 8;
 
 /// How long a failed request is reported as a condition.
 const FAILURE_REPORTED_FOR: Duration = Duration::from_secs(15);
@@ -281,45 +276,6 @@ impl Issuer {
     /// Waits until another authority can sign on this node. For one caller at a time.
     pub(super) async fn another_usable(&self) {
         self.inner.ca_keys.another_usable().await;
-    }
-
-    /// Seconds until agents can be expected to know `signing`, the authority of the next server
-    /// SVID; 0 if there are no agents. `served` is the issuer of the server SVID in use until then.
-    ///
-    /// A stock agent exits if it does not know the server's root, and it fetches the bundle
-    /// every five seconds.
-    pub(super) fn seconds_unknown_to_agents(
-        &self,
-        signing: &Authority,
-        served: Option<&str>,
-    ) -> i64 {
-        // A renewed SVID of the same authority: agents know it.
-        if served == Some(signing.id.as_str()) {
-            return 0;
-        }
-        let directory = self.inner.state.local();
-        if directory.agent_count() == 0 {
-            return 0;
-        }
-        let authorities = directory.authorities(AuthorityKind::X509);
-        let served_root = authorities
-            .iter()
-            .find(|a| served == Some(a.id.as_str()))
-            .map(|a| a.upstream_root.as_str());
-        if signing.has_upstream_root() && served_root == Some(signing.upstream_root.as_str()) {
-            // Agents know the root, and the SVID comes with its chain.
-            return 0;
-        }
-        let tainted = authorities
-            .iter()
-            .any(|a| a.tainted && served == Some(a.id.as_str()));
-        drop(directory);
-        let learning = if tainted {
-            LEARNING_SECONDS_TAINTED
-        } else {
-            plan::LEARNING
-        };
-        (signing.issued_at + BACKDATE_SECONDS + learning - self.now()).max(0)
     }
 
     /// The X.509 authority that signs, with its own key, in either issuance mode.

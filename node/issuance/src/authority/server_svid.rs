@@ -2,6 +2,7 @@
 //! once if another authority is to sign it ([`earlier`]) or the issuance mode changes.
 
 mod earlier;
+mod wait;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -185,7 +186,7 @@ impl Renewal<'_> {
             if current.is_some_and(|c| c.source == wanted && !c.is_due(now)) {
                 return Ok(());
             }
-            let unknown_for = issuer.seconds_unknown_to_agents(authority, shown);
+            let unknown_for = wait::seconds(&state.local(), me, current, authority, now);
             if unknown_for > 0 {
                 if self.logged.is_empty() {
                     self.logged = "waiting for agents to learn the new authority".into();

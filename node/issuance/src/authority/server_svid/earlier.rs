@@ -105,16 +105,16 @@ fn is_trusted(authority: &Authority, directory: &Directory) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use chancery_raft_store::model::Member;
     use chancery_raft_store::view::Table;
     use prost::Message;
 
     use super::*;
 
-    const NOW: i64 = 100_000;
+    pub(crate) const NOW: i64 = 100_000;
 
-    fn root(sequence: u64) -> Authority {
+    pub(crate) fn root(sequence: u64) -> Authority {
         Authority {
             id: sequence.to_string(),
             kind: AuthorityKind::X509.into(),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     /// Roots 1 and 2, of which `first` is one, and node 1, which last served `served`.
-    fn directory(first: Authority, served: &str) -> Directory {
+    pub(crate) fn directory(first: Authority, served: &str) -> Directory {
         let mut directory = Directory::default();
         let mut put = |key: Vec<u8>, row: Vec<u8>| directory.absorb_row(&key, Some(&row)).unwrap();
         for authority in [first, root(2)] {
