@@ -39,10 +39,8 @@ use chancery_raft_store::model::{
 
 pub(super) use self::lapse::{Lapse, lapse};
 pub use self::scope_change::{Left, left};
-pub(super) use self::thresholds::{LEARNING, PROVERS_SEEN_WITHIN, made_at, notice};
-use self::thresholds::{
-    PRESENT_WITHIN, is_current, learned_at, patience, provers_seen_within, takes_over_at,
-};
+use self::thresholds::{PRESENT_WITHIN, is_current, patience, provers_seen_within, takes_over_at};
+pub(super) use self::thresholds::{PROVERS_SEEN_WITHIN, learned_at, made_at, notice};
 pub use self::thresholds::{activate_at, prepare_at};
 
 /// A node that has just started waits this many seconds for the other members' status.

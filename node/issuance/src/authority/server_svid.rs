@@ -11,8 +11,8 @@ use std::time::Duration;
 use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::authorities::SERVER_SVID_RENEWAL_FAILING;
-use chancery_raft_store::ChangeKind;
 use chancery_raft_store::model::{Authority, AuthorityKind, IssuanceMode};
+use chancery_raft_store::{ChangeKind, Directory};
 use chancery_transport::{ServerIdentity, TlsState};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
@@ -228,11 +228,15 @@ impl Renewal<'_> {
     }
 }
 
+/// The X.509 authority with this ID.
+fn find<'a>(directory: &'a Directory, id: &str) -> Option<&'a Authority> {
+    let mut all = directory.authorities_of(AuthorityKind::X509);
+    all.find(|a| a.id == id).map(|a| &**a)
+}
+
 /// Whether an authority, or the upstream root that it leads to, is tainted.
 fn is_tainted(state: &StateHandle, id: &str) -> bool {
-    let authorities = state.local().authorities(AuthorityKind::X509);
-    let mut found = authorities.iter().filter(|a| a.id == id);
-    found.any(|a| a.tainted || a.upstream_tainted)
+    find(&state.local(), id).is_some_and(|a| a.tainted || a.upstream_tainted)
 }
 
 /// Whether a change may require another SVID.

@@ -50,6 +50,7 @@ impl Driver {
                 tracing::warn!(target: "chancery::audit", event = "key_destroyed", caller = "automatic", %key);
                 true
             }
+            // A plugin cannot delete a key, but its next key replaces this one.
             Err(SignerError::NotFound { .. } | SignerError::PluginLacks { .. }) => true,
             Err(why) => {
                 let cause = format!("the unused key {key} cannot be deleted: {why}");

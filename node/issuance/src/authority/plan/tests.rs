@@ -1,3 +1,4 @@
+use super::thresholds::LEARNING;
 use super::*;
 
 const NOW: i64 = 1_800_000_000;

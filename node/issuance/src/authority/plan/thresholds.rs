@@ -11,7 +11,7 @@ const PREPARE_BEFORE_MAX: i64 = 30 * DAY;
 /// The successor becomes active at most this long before the expiry.
 const ACTIVATE_BEFORE_MAX: i64 = 7 * DAY;
 /// Time for agents to receive a new authority: three polls of a stock agent.
-pub(in crate::authority) const LEARNING: i64 = 15;
+pub(super) const LEARNING: i64 = 15;
 /// Members that were seen within this time must prove a shared key before it signs.
 pub(in crate::authority) const PROVERS_SEEN_WITHIN: i64 = 600;
 /// An intent of an unreachable node is cancelled after this time.
@@ -57,7 +57,7 @@ pub(in crate::authority) fn made_at(authority: &Authority) -> i64 {
 
 /// From then on agents can be expected to have an authority: it has been in the trust bundle long
 /// enough.
-pub(super) fn learned_at(authority: &Authority) -> i64 {
+pub(in crate::authority) fn learned_at(authority: &Authority) -> i64 {
     made_at(authority).saturating_add(LEARNING)
 }
 

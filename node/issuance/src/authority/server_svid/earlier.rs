@@ -11,6 +11,7 @@ use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
 use tokio::time::Instant;
 
+use super::find;
 use crate::authority::keys::cluster_of;
 
 /// How long an authority is skipped after its key could not be used.
@@ -69,10 +70,7 @@ pub(super) fn margin(authority: &Authority) -> i64 {
 /// Sequence of the authority of this node's last server SVID, or for a new member the oldest one of
 /// the others. A node never goes back behind it, because clients may no longer have older roots.
 fn last_served(directory: &Directory, me: u64) -> u64 {
-    let sequence_of = |id: &str| {
-        let mut all = directory.authorities_of(AuthorityKind::X509);
-        all.find(|a| a.id == id).map(|a| a.sequence)
-    };
+    let sequence_of = |id: &str| find(directory, id).map(|a| a.sequence);
     let own = directory.member(me).map(|m| &*m.server_svid_issuer);
     let members = directory.members();
     let all = members.filter_map(|m| sequence_of(&m.server_svid_issuer));

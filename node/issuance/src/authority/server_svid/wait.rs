@@ -4,11 +4,11 @@
 //! seconds.
 
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::{Authority, AuthorityKind};
+use chancery_raft_store::model::Authority;
 
-use super::Current;
 use super::earlier::margin;
-use crate::authority::plan::{LEARNING, made_at};
+use super::{Current, find};
+use crate::authority::plan::{learned_at, made_at};
 
 /// Seconds for agents to learn about a new authority if the server SVID must be replaced because
 /// its issuer is tainted: one sync interval and some delay.
@@ -32,7 +32,7 @@ pub(super) fn seconds(
     }
     let until = match served.is_some_and(|a| a.tainted) {
         true => made_at(next) + LEARNING_TAINTED,
-        false => made_at(next) + LEARNING,
+        false => learned_at(next),
     };
     // If every node closed its port, agents could not connect to learn the new root.
     let would_close = current.is_some_and(|c| c.not_after - now <= LAST_SECONDS);
@@ -40,11 +40,6 @@ pub(super) fn seconds(
         return 0;
     }
     (until - now).max(0)
-}
-
-fn find<'a>(directory: &'a Directory, id: &str) -> Option<&'a Authority> {
-    let mut all = directory.authorities_of(AuthorityKind::X509);
-    all.find(|a| a.id == id).map(|a| &**a)
 }
 
 fn has_same_root(one: &Authority, other: &Authority) -> bool {
@@ -58,7 +53,7 @@ fn another_serves_known_root(directory: &Directory, me: u64, now: i64, until: i6
         .filter(|member| member.node_id != me)
         .filter_map(|member| find(directory, &member.server_svid_issuer))
         .filter(|a| !a.tainted && !a.upstream_tainted)
-        .any(|a| made_at(a) + LEARNING <= now && a.expires_at - margin(a) > until)
+        .any(|a| learned_at(a) <= now && a.expires_at - margin(a) > until)
 }
 
 #[cfg(test)]
