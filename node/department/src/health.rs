@@ -65,12 +65,15 @@ pub fn own(
     bounded([own].into_iter().chain(below))
 }
 
-/// The record of what the downstream cluster with this path reported; `None` if it reported nothing.
+/// The record of what the downstream cluster with this path reported; `None` if it did not name itself.
 pub fn record(path: &str, reports: Vec<ClusterReport>) -> Option<ChildHealth> {
     let mut clusters = bounded(reports);
     let (first, below) = clusters.split_first_mut()?;
     (first.parent_cluster_id, first.age_seconds) = (String::new(), 0);
-    // No cluster below it may pass as a sibling.
+    // No cluster below it may pass as a sibling, which has an empty `parent_cluster_id`.
+    if first.cluster_id.is_empty() {
+        return None;
+    }
     for report in below.iter_mut().filter(|r| r.parent_cluster_id.is_empty()) {
         report.parent_cluster_id.clone_from(&first.cluster_id);
     }
@@ -111,6 +114,17 @@ pub fn all(directory: &Directory, now: i64) -> Vec<ClusterReport> {
     records
         .flat_map(|health| reports(directory, health, now))
         .collect()
+}
+
+/// Of several reports about one cluster, the metrics show the one with the highest precedence.
+///
+/// A caller can report any cluster ID, and must not hide that cluster's failure.
+pub(crate) fn precedence(report: &ClusterReport) -> [bool; 4] {
+    let [healthy, warning, critical, _] = HEALTH.map(|known| known == report.health);
+    // This cluster sets the department of a direct report, so another department cannot forge one.
+    let is_direct = report.parent_cluster_id.is_empty();
+    // `unknown` is last: a cluster that changes its SPIFFE ID leaves such a record behind.
+    [critical, warning, is_direct, healthy]
 }
 
 /// Whether reports differ in more than counts and wording.
@@ -187,6 +201,29 @@ fn bounded(reports: impl IntoIterator<Item = ClusterReport>) -> Vec<ClusterRepor
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn precedence_prefers_failures_then_direct_reports() {
+        let rising = [
+            ("sibling", "healthy"),
+            ("", "unknown"),
+            ("", "healthy"),
+            ("parent", "warning"),
+            ("parent", "critical"),
+            ("", "critical"),
+        ];
+        let rising = rising.map(|(parent, health)| ClusterReport {
+            parent_cluster_id: parent.into(),
+            health: health.into(),
+            ..ClusterReport::default()
+        });
+        assert!(rising.is_sorted_by(|a, b| precedence(a) < precedence(b)));
+    }
+
+    #[test]
+    fn record_without_cluster_id_is_none() {
+        assert!(record("/a", vec![ClusterReport::default(); 2]).is_none());
+    }
 
     #[test]
     fn record_huge_report_is_bounded_and_becomes_unknown() {

@@ -1,5 +1,6 @@
 //! The use of departments, and the metrics and conditions about them and about downstream clusters.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -119,7 +120,9 @@ impl Observer {
     fn children(&mut self, directory: &Directory, now: i64) {
         let mut gone = std::mem::take(&mut self.children);
         let mut unhealthy = Vec::new();
-        for report in health::all(directory, now) {
+        let mut reports = health::all(directory, now);
+        reports.sort_by_key(|report| Reverse(health::precedence(report)));
+        for report in reports {
             let worst = report.conditions.first();
             if let Some(worst) =
                 worst.filter(|_| report.health == HEALTH[2] && !report.department.is_empty())
@@ -144,6 +147,9 @@ impl Observer {
                 ],
             };
             let labels = [report.cluster_id, report.name, report.department];
+            if self.children.contains(&labels) {
+                continue;
+            }
             if self.ever_labelled.len() < LABELLED_MAX || self.ever_labelled.contains(&labels) {
                 gauges::child(&labels, Some(values));
                 gone.remove(&labels);

@@ -2,6 +2,7 @@
 //! leaves no keys behind.
 
 mod checkpoints;
+mod health;
 mod many_keys;
 mod rebalance;
 mod stolen;
