@@ -14,6 +14,10 @@ from .programs import Daemon, Version, error_of, require, run, say, until
 
 # Programs with the feature `faults` raise the feature level after this time. Others ignore it, and wait ten minutes.
 SHORT_LEVEL_DELAY = {"CHANCERY_FAULT_LEVEL_OFFERED_MS": "15000"}
+FIRST_RELEASE_LEVEL = 6
+# Up to this feature level, servers may call newer data corrupt. docs/runbooks/upgrade.md quotes their message.
+LAST_LEVEL_WITH_OLD_REFUSAL = 10
+OLD_REFUSAL = "a proposal holds a command that this version does not know"
 
 
 class Upgrade:
@@ -51,7 +55,10 @@ class Upgrade:
         else:
             self.use_new_features()
             self.start_old_program()
-        self.restore(self.old)
+        if self.old_level == FIRST_RELEASE_LEVEL:
+            say("skipped: a restore by version 0.1.0, after which agents with a renewed SVID must attest again")
+        else:
+            self.restore(self.old)
         self.restore(self.new)
         self.stop_clients()
         self.check_faults()
@@ -166,7 +173,8 @@ class Upgrade:
                 node.start(self.old)
                 message = until(f"the old program to exit on {node.name}", partial(error_of, node.check_running))
                 say(message)
-                if "feature level" not in message or "exited with 1:" not in message:
+                is_old_refusal = self.old_level <= LAST_LEVEL_WITH_OLD_REFUSAL and OLD_REFUSAL in message
+                if not ("feature level" in message or is_old_refusal) or "exited with 1:" not in message:
                     self.faults.append(f"the old program does not name the feature level when it refuses to start: {message}")
                 node.stop()
                 node.start(self.new)
