@@ -30,6 +30,19 @@ use tonic::{Code, Request, Status, Streaming};
 const LIMIT: Duration = Duration::from_secs(30);
 const DEPARTMENT: &str = "5f0f1a52-5d6e-4d7a-9b0a-0d3b1c1e2f30";
 
+/// Starts a cluster of one node, and attests an agent.
+async fn parent_with_agent() -> anyhow::Result<(Cluster, Agent)> {
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        ..Options::default()
+    })?;
+    let node = &cluster.nodes()[0];
+    let token = cluster.token(node).await?;
+    let agent = Agent::attest(&node.api, &cluster.trust()?, &token, None).await?;
+    Ok((cluster, agent))
+}
+
 /// Creates an entry; returns its ID and a caller with the SVID that `agent` receives for it.
 async fn workload(
     cluster: &Cluster,

@@ -28,14 +28,8 @@ fn checkpoint(node: u64, secret: &str, name: LogName) -> anyhow::Result<Checkpoi
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn attach_with_the_id_of_a_sibling_adds_no_forged_checkpoint() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Options {
-        nodes: 1,
-        keys: "memory",
-        ..Options::default()
-    })?;
+    let (cluster, agent) = parent_with_agent().await?;
     let node = &cluster.nodes()[0];
-    let token = cluster.token(node).await?;
-    let agent = Agent::attest(&node.api, &cluster.trust()?, &token, None).await?;
     // Waits until the parent has kept the last checkpoint. Returns all that it keeps.
     let report = async |path: &str, audit_checkpoints: Vec<Checkpoint>| {
         let last = audit_checkpoints.last().context("no checkpoint")?;

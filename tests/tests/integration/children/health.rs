@@ -1,4 +1,4 @@
-//! Which health report a parent believes.
+//! Which health report a parent's metrics show.
 
 use chancery_api::chancery::cluster::v1::ClusterReport;
 use chancery_api::chancery::department::v1::{self as department, estate_client::EstateClient};
@@ -7,14 +7,8 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_with_the_id_of_a_sibling_hides_no_failure() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Options {
-        nodes: 1,
-        keys: "memory",
-        ..Options::default()
-    })?;
+    let (cluster, agent) = parent_with_agent().await?;
     let node = &cluster.nodes()[0];
-    let token = cluster.token(node).await?;
-    let agent = Agent::attest(&node.api, &cluster.trust()?, &token, None).await?;
     let gauge = |id: &str| {
         node.metric(|series| series.starts_with("chancery_child_health") && series.contains(id))
     };

@@ -5,12 +5,12 @@ use chancery_api::spire::api::server::entry::v1::CountEntriesRequest;
 use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::types;
 use chancery_tests::agent::{Agent, Svid};
-use chancery_tests::cluster::{Cluster, Node, Options};
+use chancery_tests::cluster::Node;
 use rcgen::{CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber};
 use tonic::{Code, Status};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::{Child, workload};
+use super::{Child, parent_with_agent, workload};
 
 /// An SVID with the SPIFFE ID of `like`, signed with the CA key of a downstream cluster.
 fn forged(like: &Agent, ca_key: &[u8], ca_chain: &[Vec<u8>]) -> anyhow::Result<Agent> {
@@ -47,14 +47,8 @@ async fn count_entries(caller: &Agent, node: &Node) -> anyhow::Result<Result<i32
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn downstream_ca_key_cannot_act_as_administrator_agent_or_server() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&Options {
-        nodes: 1,
-        keys: "memory",
-        ..Options::default()
-    })?;
+    let (cluster, agent) = parent_with_agent().await?;
     let node = &cluster.nodes()[0];
-    let token = cluster.token(node).await?;
-    let agent = Agent::attest(&node.api, &cluster.trust()?, &token, None).await?;
     let department = Child::below(&cluster, &agent, "/payments", "").await?;
     let operator = types::Entry {
         admin: true,
