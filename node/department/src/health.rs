@@ -65,12 +65,12 @@ pub fn own(
     bounded([own].into_iter().chain(below))
 }
 
-/// The record of what the downstream cluster with this path reported; `None` if it did not name itself.
+/// The record of what the downstream cluster with this path reported; `None` without a cluster ID.
 pub fn record(path: &str, reports: Vec<ClusterReport>) -> Option<ChildHealth> {
     let mut clusters = bounded(reports);
     let (first, below) = clusters.split_first_mut()?;
     (first.parent_cluster_id, first.age_seconds) = (String::new(), 0);
-    // No cluster below it may pass as a sibling, which has an empty `parent_cluster_id`.
+    // The other reports need a `parent_cluster_id`, or they would look directly attached.
     if first.cluster_id.is_empty() {
         return None;
     }
@@ -123,7 +123,7 @@ pub(crate) fn precedence(report: &ClusterReport) -> [bool; 4] {
     let [healthy, warning, critical, _] = HEALTH.map(|known| known == report.health);
     // This cluster sets the department of a direct report, so another department cannot forge one.
     let is_direct = report.parent_cluster_id.is_empty();
-    // `unknown` is last: a cluster that changes its SPIFFE ID leaves such a record behind.
+    // `healthy` wins over `unknown`: a cluster that changes its SPIFFE ID leaves a stale record.
     [critical, warning, is_direct, healthy]
 }
 
