@@ -7,7 +7,7 @@ use chancery_api::chancery::signing::v1::{BatchSignX509svidRequest, EntryKey};
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_api::spire::api::server::svid::v1::{BatchNewX509svidRequest, NewX509svidParams};
 use chancery_api::spire::api::types::X509svid;
-use chancery_client::wire;
+use chancery_client::{seen, wire};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -69,7 +69,8 @@ impl Batch {
                 (message.params.len(), response?)
             }
             Self::Keys(message) => {
-                let request = wire::request(message.clone(), timeout);
+                // The fleet's entries keep their identities, so any state that has them is new enough.
+                let request = seen::with_index(wire::request(message.clone(), timeout), 1);
                 let response = SigningClient::new(channel)
                     .batch_sign_x509svid(request)
                     .await;

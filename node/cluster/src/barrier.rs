@@ -21,6 +21,7 @@ use openraft::raft::linearizable_read::LinearizerOption;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Consensus;
+use super::quorum_loss::QuorumLoss;
 
 /// Longest interval between two barriers that no caller requested.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -77,6 +78,7 @@ pub struct Barriers {
     /// Leader's clock minus this node's boot time, in milliseconds.
     leader_offset: Arc<AtomicI64>,
     last_error: Arc<Mutex<String>>,
+    quorum_loss: QuorumLoss,
 }
 
 impl Barriers {
@@ -91,6 +93,7 @@ impl Barriers {
             fresh_as_of: Arc::new(AtomicU64::new(0)),
             leader_offset: Arc::new(AtomicI64::new(NEVER_TOLD)),
             last_error: Arc::new(Mutex::new("this node has not asked the leader yet".into())),
+            quorum_loss: QuorumLoss::default(),
         };
         runtime::spawn(barriers.clone().run(queue));
         barriers
@@ -112,6 +115,11 @@ impl Barriers {
                     .clone(),
             )),
         }
+    }
+
+    /// Returns when this node knows that it has no quorum; at once if it already does.
+    pub(super) async fn quorum_lost(&self) {
+        self.quorum_loss.known().await;
     }
 
     /// Upper bound of the age of the local state; `None` before the first barrier.
@@ -231,6 +239,13 @@ impl Barriers {
                 Err(BarrierError("the leader or a quorum did not answer".into()))
             }
         };
+        match index {
+            Ok(_) => self.quorum_loss.record_success(),
+            Err(_) => {
+                let took = self.consensus.clock().boottime().saturating_sub(sent_at);
+                self.quorum_loss.record_failure(took);
+            }
+        }
         if index.is_ok() && mode == ReadIndexMode::Prompt {
             chancery_telemetry::quorum_round_trip(watch.elapsed());
         }

@@ -26,6 +26,7 @@ pub mod peers;
 mod pieces;
 pub mod progress;
 pub mod propose;
+mod quorum_loss;
 pub mod regions;
 mod report;
 mod rollback;

@@ -3,6 +3,7 @@
 //! A reader chooses how fresh the state must be:
 //!
 //! - [`StateHandle::ensure_fresh`]: within the staleness limit, also without a quorum.
+//! - [`StateHandle::ensure_seen`]: no older than what an agent has seen, unless there is no quorum.
 //! - [`StateHandle::linearizable`]: it includes everything that any node has acknowledged. Without
 //!   a quorum, the method returns the age of the state.
 //! - [`StateHandle::ensure_latest`]: the same, but it fails without a quorum. For denials that make
@@ -11,6 +12,7 @@
 use std::sync::RwLockReadGuard;
 use std::time::Duration;
 
+use chancery_conditions::catalogue::consensus::STATE_BEHIND;
 use chancery_raft_store::command::{Actor, Command, Outcome};
 use chancery_raft_store::command::{Breach, Rule};
 use chancery_raft_store::{Directory, Registry};
@@ -25,6 +27,8 @@ pub const WRITE_LIMIT: Duration = Duration::from_secs(10);
 /// Time limit of a barrier. Without a quorum it fails much sooner; this is for a node that applies
 /// the log slowly.
 const BARRIER_LIMIT: Duration = Duration::from_secs(5);
+/// How long a node waits for a log entry that an agent has seen, before it also asks the leader.
+const SEEN_WAIT: Duration = Duration::from_millis(500);
 /// Trailer of an answer that was given without a quorum: age of the state in ms.
 const STALE: &str = "chancery-stale";
 
@@ -154,6 +158,45 @@ impl StateHandle {
                 ))
             }),
         }
+    }
+
+    /// Waits until the local state is no older than what an agent has seen: the log up to the index
+    /// `seen`, or, if that is 0, whatever any node has sent. A node that knows that it has no quorum does
+    /// not wait. Call it after [`StateHandle::ensure_fresh`].
+    ///
+    /// # Errors
+    /// UNAVAILABLE if this node has a quorum, but does not catch up in time.
+    pub async fn ensure_seen(&self, seen: u64) -> Result<(), Status> {
+        let is_applied = seen > 0 && seen <= self.registry().applied_index();
+        // In strict mode, `ensure_fresh` has passed a barrier.
+        if is_applied || self.stale_limit.is_zero() || self.is_only_member() {
+            return Ok(());
+        }
+        // After a restore the log may never reach `seen`; the barrier ends that wait.
+        let barrier = async {
+            if seen > 0 {
+                tokio::time::sleep(SEEN_WAIT).await;
+            }
+            // A barrier can fail before the loss of the quorum is certain.
+            while self.barriers.pass(BARRIER_LIMIT).await.is_err() {
+                tokio::time::sleep(SEEN_WAIT).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.barriers.quorum_lost() => Ok(()),
+            () = self.registry().wait_applied(seen), if seen > 0 => Ok(()),
+            passed = tokio::time::timeout(BARRIER_LIMIT, barrier) => passed.map_err(|_| {
+                let cause = format!("this node has not caught up with the leader within {BARRIER_LIMIT:?}");
+                STATE_BEHIND.note_for(2 * BARRIER_LIMIT, "", &cause);
+                Status::unavailable(format!("{cause}; try another node"))
+            }),
+        }
+    }
+
+    fn is_only_member(&self) -> bool {
+        let (voters, learners) = self.consensus.voters_and_learners();
+        voters == [self.consensus.me()] && learners.is_empty()
     }
 
     /// Fails if this node's clock or state is known to be wrong.

@@ -5,6 +5,7 @@ mod batch;
 pub(super) mod convert;
 mod encoder;
 mod filter;
+mod recreated;
 mod response_cache;
 pub mod sync;
 
@@ -21,6 +22,7 @@ use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::filter::Filter;
+use self::recreated::Recreated;
 use self::response_cache::ResponseCache;
 use super::gate::CallAuthorization;
 use super::page::{self, PageRequest, RESPONSE_BYTES_MAX};
@@ -33,14 +35,23 @@ const PATH_PREFIX: &str = "chancery-path-prefix";
 pub(super) struct EntryService {
     context: Context,
     response_cache: ResponseCache,
+    recreated: Recreated,
 }
 
 impl EntryService {
     pub(super) fn new(context: Context) -> Self {
         Self {
+            recreated: Recreated::start(context.state.clone()),
             context,
             response_cache: ResponseCache::default(),
         }
+    }
+
+    /// An agent that polls may have asked another node before. With an older version of an entry, it would
+    /// give the SVID of the new version to the processes of the old one.
+    async fn ensure_current(&self) -> Result<(), Status> {
+        self.context.state.ensure_fresh().await?;
+        self.context.state.ensure_seen(0).await
     }
 
     fn trust_domain(&self) -> &TrustDomain {
@@ -246,10 +257,12 @@ impl Entry for EntryService {
         let caller = super::calling_agent(&request)?.clone();
         let authorization = CallAuthorization::of(&self.context, &request)?;
         let mask = request.into_inner().output_mask;
-        self.context.state.ensure_fresh().await?;
-        let authorized = authorization
+        self.ensure_current().await?;
+        let mut authorized = authorization
             .read(|directory| directory.authorized_entries(caller.path()))
             .await?;
+        self.recreated
+            .revise(&mut authorized, self.context.state.own_clock());
         let mut bytes = 0;
         let mut entries = Vec::new();
         for entry in &authorized {
@@ -276,7 +289,7 @@ impl Entry for EntryService {
             return Ok(Response::new(Box::pin(futures::stream::empty())));
         };
         let mask = sync::first_mask(first)?;
-        self.context.state.ensure_fresh().await?;
+        self.ensure_current().await?;
         let path = caller.path();
         // Authorization, cache and entries are read from the same state.
         let cached = authorization
@@ -285,17 +298,22 @@ impl Entry for EntryService {
                 cached.ok_or_else(|| directory.authorized_entries_with_basis(path))
             })
             .await?;
-        let (entries, basis) = match cached {
+        let (mut entries, basis) = match cached {
             Ok(response) => return Ok(Response::new(single(response))),
             Err(entries) => entries,
         };
+        let is_final = self
+            .recreated
+            .revise(&mut entries, self.context.state.own_clock());
         let snapshot = sync::Snapshot {
             trust_domain: self.trust_domain().clone(),
             entries,
             mask,
         };
         if let Some(response) = snapshot.whole() {
-            self.response_cache.insert(path, mask, basis, &response);
+            if is_final {
+                self.response_cache.insert(path, mask, basis, &response);
+            }
             return Ok(Response::new(single(response)));
         }
         let responses = sync::responses(snapshot, authorization, requests);

@@ -1,8 +1,8 @@
 //! `spire.api.server.svid.v1.SVID`: SVIDs for workloads.
 //!
 //! The node that receives a request signs from its local state, which must be younger than
-//! the staleness limit. The registration entry decides what is signed: of a request only the
-//! key is used (`x509`). Administrators need no entry
+//! the staleness limit, and no older than what the agent has seen. The registration entry decides
+//! what is signed: of a request only the key is used (`x509`). Administrators need no entry
 //! (`mint`). The CA certificate of a downstream server is recorded in the Raft log before
 //! it is returned (`downstream`).
 
@@ -16,6 +16,7 @@ use std::sync::Arc;
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::svid_server::Svid;
 use chancery_api::spire::api::types;
+use chancery_client::seen;
 use chancery_identity::entry::EntryId;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::authority::{IssueFailed, SignedToken, X509Svid};
@@ -90,10 +91,13 @@ impl Svid for SvidService {
         let (agent, actor) = (super::calling_agent(&request)?.clone(), actor(&request)?);
         super::allowance(&self.context, &request)?.take(1).await?;
         let deadline = super::deadline(&request)?;
+        let seen = seen::index(request.metadata());
         let request = request.into_inner();
         check_enabled(&self.context, AuthorityKind::Jwt)?;
         let signing = self.context.signer.begin(&actor).await?;
-        let mut entries = self.authorized_entries(&agent, &[&request.entry_id]).await;
+        let mut entries = self
+            .authorized_entries(&agent, seen, &[&request.entry_id])
+            .await?;
         let entry = entries
             .pop()
             .ok_or_else(|| Status::internal("the entry was not looked up"))??;
@@ -126,6 +130,7 @@ impl Svid for SvidService {
         let (agent, actor) = (super::calling_agent(&request)?.clone(), actor(&request)?);
         let allowance = super::allowance(&self.context, &request)?;
         let deadline = super::deadline(&request)?;
+        let seen = seen::index(request.metadata());
         let items = request.into_inner().params;
         if items.is_empty() {
             return Err(Status::invalid_argument("missing parameters"));
@@ -133,7 +138,7 @@ impl Svid for SvidService {
         allowance.take(items.len()).await?;
         let signing = self.context.signer.begin(&actor).await?;
         let ids: Vec<&str> = items.iter().map(|item| item.entry_id.as_str()).collect();
-        let entries = self.authorized_entries(&agent, &ids).await;
+        let entries = self.authorized_entries(&agent, seen, &ids).await?;
         let items = items.into_iter().zip(entries).collect();
         let results = wit::batch(&self.context, signing, &agent, items, deadline).await?;
         Ok(Response::new(api::BatchNewWitsvidResponse { results }))
@@ -155,11 +160,16 @@ impl SvidService {
     /// The entries with these IDs, if the agent is authorized for them. An entry that this
     /// node lacks may have been created on another node a moment ago, so NOT_FOUND needs a
     /// read-index barrier: one for the whole call.
+    ///
+    /// The agent gives an SVID to the processes that its own version of the entry selects. So the
+    /// entries must be no older than the log index that it has `seen`.
     async fn authorized_entries(
         &self,
         agent: &SpiffeId,
+        seen: Option<u64>,
         ids: &[&str],
-    ) -> Vec<Result<Arc<Entry>, Status>> {
+    ) -> Result<Vec<Result<Arc<Entry>, Status>>, Status> {
+        self.context.state.ensure_seen(seen.unwrap_or(0)).await?;
         let look_up = || {
             let directory = self.context.state.local();
             ids.iter()
@@ -182,7 +192,7 @@ impl SvidService {
                 .map(|()| entry),
         };
         let entries = merge_lookups(local, newer).into_iter();
-        entries.map(|entry| entry.and_then(take)).collect()
+        Ok(entries.map(|entry| entry.and_then(take)).collect())
     }
 }
 

@@ -208,6 +208,11 @@ pub fn x509(data: &[u8]) {
     assert!(chain.is_empty() || chain.concat() == data);
     let presented: Vec<_> = chain.iter().map(|der| der.as_slice().into()).collect();
     let roots = chain.last().cloned().into_iter().collect::<Vec<_>>();
+    let authority = |der: &Vec<u8>| X509Authority::new(der.clone(), false).ok();
+    let authorities: Vec<_> = roots.iter().filter_map(authority).collect();
+    if let Some(origin) = chancery_identity::pki::origin(&chain, &authorities) {
+        assert!(origin.not_after <= origin.root.not_after());
+    }
     for purpose in [Purpose::Client, Purpose::Server, Purpose::Either] {
         let proved = x509_svid::verify_chain(&presented, &trust_domain(), &roots, purpose, NOW);
         if let Ok(facts) = proved {

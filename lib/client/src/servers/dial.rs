@@ -17,9 +17,10 @@ use crate::proxy::Proxy;
 /// Time limit for a connection, TLS handshake included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of HTTP/2 pings while a node is silent and calls are open. SPIRE's servers close a
-/// connection after the third ping, which is later than any call lasts.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// connection at the fourth ping, and no call lasts longer. With the timeout, an agent leaves a node that
+/// hangs within 8 s, so that changes still reach its workloads within 10 s.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The TLS configuration, and the connections that were opened with it.
 pub(super) struct Connections {

@@ -21,6 +21,11 @@ kinds! {
         remedy: "Correct the entry, or the cause on the server.",
         runbook: "agent.md#serving-workloads";
 
+    SVID_UNUSABLE: "svid_unusable", Warning,
+        meaning: "No server returns an SVID that passes the agent's checks. Workloads keep their valid SVIDs.",
+        remedy: "Check the clock of this host, and run `chancery cluster status` on a server.",
+        runbook: "agent.md#checks-of-new-svids";
+
     STATE_NOT_SAVED: "state_not_saved", Warning,
         meaning: "The agent cannot write its state. After a restart it may need a new join token.",
         remedy: "Free disk space in `data_dir`, or correct its permissions.",

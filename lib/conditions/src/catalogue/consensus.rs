@@ -17,6 +17,11 @@ kinds! {
         meaning: "An agent had received a later state than the cluster has: the cluster has lost confirmed writes. The agent has fetched the whole state again.",
         remedy: "Check whether the disks of a majority were restored. Repeat lost changes from the audit log, bans and revocations first.",
         runbook: "runbooks/back-up-and-restore.md#if-the-disks-of-all-nodes-were-restored";
+    STATE_BEHIND: "state_behind", Warning,
+        meaning: "The node has a quorum, but applies changes too late. It refuses agents that may have seen newer entries, and they use other nodes.",
+        remedy: "Check the node's disk, its processor load, and its link to the leader.",
+        runbook: "guarantees.md#identities-of-workloads";
+
     LEFT_BEHIND: "left_behind", Critical,
         meaning: "The cluster was restored or recovered without this node.",
         remedy: "Stop the node, run `chancery cluster rejoin -yes`, and start it again.",

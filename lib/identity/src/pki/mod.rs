@@ -18,6 +18,7 @@ mod chain;
 mod constraints;
 mod key;
 mod name;
+mod origin;
 mod pss;
 mod uri;
 
@@ -25,6 +26,7 @@ pub use certificate::{CERTIFICATE_BYTES_MAX, Certificate, PkiError, UsageBit};
 pub use chain::{ChainError, chains};
 pub use key::{Curve, SubjectKey};
 pub use name::Name;
+pub use origin::{Origin, origin};
 pub use uri::{Uri, UriError};
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use chancery_api::chancery::signing::v1::{BatchSignX509svidRequest, EntryKey, signing_server};
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::batch_new_x509svid_response::Result as Outcome;
+use chancery_client::seen::{self, EntryVersion};
 use chancery_identity::csr::{Csr, CsrError};
 use chancery_identity::key::PublicKey;
 use chancery_issuance::authority::X509Svid;
@@ -44,6 +45,7 @@ impl SvidService {
         let (agent, actor) = (calling_agent(&request)?.clone(), actor(&request)?);
         let allowance = allowance(&self.context, &request)?;
         let deadline = deadline(&request)?;
+        let seen = seen::index(request.metadata());
         let items = request.into_inner();
         if items.is_empty() {
             return Err(Status::invalid_argument("missing parameters"));
@@ -51,7 +53,8 @@ impl SvidService {
         allowance.take(items.len()).await?;
         let signing = self.context.signer.begin(&actor).await?;
         let ids: Vec<&str> = items.iter().map(Item::entry_id).collect();
-        let entries = self.authorized_entries(&agent, &ids).await;
+        let entries = self.authorized_entries(&agent, seen, &ids).await?;
+        let versions: Option<Vec<_>> = seen.map(|_| entries.iter().map(version).collect());
 
         let queue = self.context.signing_queue(AuthorityKind::X509);
         let admission = admit(&self.context, queue, &entries, deadline)?;
@@ -82,7 +85,18 @@ impl SvidService {
             },
         };
         let results = signed.into_iter().map(respond).collect();
-        Ok(Response::new(api::BatchNewX509svidResponse { results }))
+        let mut response = Response::new(api::BatchNewX509svidResponse { results });
+        if let Some(versions) = versions {
+            seen::set_versions(response.metadata_mut(), &versions);
+        }
+        Ok(response)
+    }
+}
+
+fn version(entry: &Result<Arc<Entry>, Status>) -> EntryVersion {
+    match entry {
+        Ok(entry) => EntryVersion::new(entry.created_at, entry.revision_number),
+        Err(_) => EntryVersion::default(),
     }
 }
 
