@@ -1,4 +1,5 @@
 use chancery_api::spire::api::types;
+use chancery_client::seen::EntryVersion;
 use chancery_client::wire::id;
 use chancery_identity::selector::Selector;
 
@@ -24,6 +25,10 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    pub(crate) fn version(&self) -> EntryVersion {
+        EntryVersion::new(self.created_at, self.revision)
+    }
+
     /// `has_rights`: whether the server has set `admin` and `downstream`.
     ///
     /// # Errors

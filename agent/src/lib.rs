@@ -11,6 +11,7 @@
 //! | `log_fields` | writes fields of the log without control characters |
 //! | `log_spire` | writes the log in the format of SPIRE's agent |
 //! | `refusals` | distinguishes a server's refusal from an outage |
+//! | `acceptance` | checks each new SVID, and asks another node if it is unusable |
 //! | `entry` | registration entries |
 //! | `manager` | follows the registry, renews SVIDs and publishes snapshots |
 //! | `snapshot` | what the manager publishes, and which SVIDs workloads want |
@@ -27,6 +28,7 @@
 //!
 //! Data flows in one direction: the manager publishes snapshots, and the Workload API reads them.
 
+mod acceptance;
 mod admin;
 mod attest;
 mod checks;

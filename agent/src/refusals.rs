@@ -1,8 +1,8 @@
 //! Distinguishes a server's refusal from an outage. Only an outage is served from a cache.
 
 use chancery_api::google::rpc;
-use chancery_api::spire::api::types::PermissionDeniedDetails;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
+use chancery_api::spire::api::types::{self, PermissionDeniedDetails};
 use chancery_client::servers::{is_from_server, is_temporary};
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -18,6 +18,12 @@ pub(crate) fn is_definite(status: &Status) -> bool {
         Some(Reason::AgentExpired | Reason::AgentNotActive)
     );
     status.code() != Code::Ok && is_from_server(status) && !is_temporary(status) && !is_of_own_svid
+}
+
+/// The error of an item that a server has not signed.
+pub(crate) fn of_item(status: Option<types::Status>) -> Status {
+    let status = status.unwrap_or_default();
+    Status::new(status.code.into(), status.message)
 }
 
 /// The code with which a definite refusal ends a stream. After `InvalidArgument` libraries would

@@ -36,6 +36,8 @@ impl Identity {
 /// All data that workloads are served from. Immutable.
 #[derive(Debug, Clone)]
 pub(crate) struct Snapshot {
+    /// Log index of the entries and bundles; 0 if they were polled.
+    pub(crate) feed_index: u64,
     /// By entry id, which is also the order in responses.
     pub(crate) identities: BTreeMap<String, Identity>,
     /// The bundle of the agent's trust domain.
@@ -47,6 +49,12 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
+    /// Whether it has this version of the entry.
+    pub(crate) fn has(&self, entry: &Entry) -> bool {
+        let identity = self.identities.get(&entry.id);
+        identity.is_some_and(|identity| *identity.entry == *entry)
+    }
+
     /// The identities that workloads can receive; the others are for SVID stores.
     pub(crate) fn of_workloads(&self) -> impl Iterator<Item = &Identity> {
         let identities = self.identities.values();
@@ -92,7 +100,7 @@ impl Snapshot {
         self.is_signing_failing || identity.is_refused
     }
 
-    /// Whether workloads would receive the same from both.
+    /// Whether workloads would receive the same from both, at the same log index.
     pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
         let same = |(a, b): (&Identity, &Identity)| {
             let is_same_svid = match (&a.svid, &b.svid) {
@@ -103,6 +111,7 @@ impl Snapshot {
         };
         let pairs = self.identities.values().zip(other.identities.values());
         self.is_signing_failing == other.is_signing_failing
+            && self.feed_index == other.feed_index
             && self.bundle == other.bundle
             && self.federated == other.federated
             && self.identities.len() == other.identities.len()

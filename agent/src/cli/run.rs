@@ -128,7 +128,7 @@ async fn serve(
     let workloads = Workloads::new(
         snapshots.clone(),
         demand.clone(),
-        manager.servers(),
+        manager.requester(),
         revocations.clone(),
         move || agent.svid().id,
         settings,

@@ -26,6 +26,7 @@ use zeroize::Zeroizing;
 use super::AgentError;
 use super::renew::RegistryReceiver;
 use super::status::LastSync;
+use crate::acceptance::check_renewal;
 use crate::attest::{self, AttestError, UnknownServers, Used};
 use crate::config::Config;
 use crate::folders;
@@ -381,17 +382,22 @@ impl Agent {
             let request = api::RenewAgentRequest {
                 params: Some(params),
             };
-            let answer = self.call(|channel| {
+            let answer = self.call(|channel| async {
                 let request = servers::request(request.clone());
-                async move { AgentClient::new(channel).renew_agent(request).await }
+                let response = AgentClient::new(channel).renew_agent(request).await?;
+                let svid = response.into_inner().svid.unwrap_or_default();
+                check_renewal(
+                    &state.svid,
+                    &requested.csr,
+                    &svid.cert_chain,
+                    environment::now(),
+                )
+                .map_err(|flaw| Status::unavailable(flaw.to_string()))?;
+                Ok(svid)
             });
-            let answer = answer
+            let svid = answer
                 .await
                 .map_err(call_failed("renewing the agent's SVID"))?;
-            let svid = answer.into_inner().svid;
-            let svid = svid.ok_or_else(|| {
-                ClusterError::Response("the response to the renewal has no SVID".into())
-            })?;
             let svid = wire::svid(svid, requested.key, environment::now());
             tracing::info!(spiffe_id = %svid.id, "Successfully rotated agent SVID");
             State {

@@ -32,6 +32,7 @@ use self::follow::RegistryFollower;
 use self::issuers::Progress;
 use self::renew::SvidRenewer;
 pub(crate) use self::status::AgentStatus;
+use crate::acceptance::Requester;
 use crate::attest::AttestError;
 use crate::config::Config;
 use crate::plugins::AgentPlugins;
@@ -123,6 +124,16 @@ impl Manager {
         Arc::clone(self.agent.servers())
     }
 
+    /// Requests SVIDs with the agent's identity, and checks them against the snapshots.
+    pub(crate) fn requester(&self) -> Arc<Requester> {
+        let agent = Arc::clone(&self.agent);
+        Arc::new(Requester {
+            servers: self.servers(),
+            snapshots: self.subscribe(),
+            own_svid: Box::new(move || agent.svid()),
+        })
+    }
+
     /// Runs until the agent must end, and returns the reason.
     pub(crate) async fn run(self) -> AgentError {
         let registry = watch::Sender::new(None);
@@ -130,6 +141,7 @@ impl Manager {
         let cache_max = self.agent.config().cache.x509_svids;
         let renewer = SvidRenewer::new(
             Arc::clone(&self.agent),
+            self.requester(),
             registry.subscribe(),
             self.demand,
             self.published,

@@ -20,8 +20,9 @@ pub(super) struct CachedSvid {
     pub(super) svid: Arc<Svid>,
     /// The entry at the time of signing.
     pub(super) entry: Arc<Entry>,
-    /// Id of the authority that issued it.
+    /// Id of the root to which its chain leads.
     pub(super) authority: Option<String>,
+    pub(super) has_dns_names: bool,
     /// Unix second of its renewal.
     pub(super) renew_at: i64,
     /// Position of its renewal in the authority's renewal window, from 0 to 1.
@@ -31,9 +32,13 @@ pub(super) struct CachedSvid {
 }
 
 impl CachedSvid {
-    /// Whether it can be served for `entry`: same SPIFFE ID, not expired.
+    /// Whether it can be served for `entry`: same SPIFFE ID, not expired. If the entry selects other
+    /// processes now, they must not receive the DNS names of the earlier version.
     pub(super) fn serves(&self, entry: &Entry, now: i64) -> bool {
-        self.entry.spiffe_id == entry.spiffe_id && !self.svid.has_expired(now)
+        let mut selectors = self.entry.selectors.iter();
+        self.entry.spiffe_id == entry.spiffe_id
+            && !self.svid.has_expired(now)
+            && (!self.has_dns_names || selectors.all(|old| entry.selectors.contains(old)))
     }
 
     fn is_current_for(&self, entry: &Entry) -> bool {
@@ -105,6 +110,13 @@ pub(super) fn plan(
     let chosen = chosen.into_iter().take(limit);
     plan.sign = chosen.map(|(_, entry)| Arc::clone(entry)).collect();
     plan
+}
+
+/// Removes SVIDs whose root has left the bundle.
+pub(super) fn remove_untrusted(cached: &mut BTreeMap<String, CachedSvid>, registry: &Registry) {
+    let roots = registry.bundle.x509_authorities.iter();
+    let ids: Vec<_> = roots.map(|root| Some(root.authority_id())).collect();
+    cached.retain(|_, svid| ids.contains(&svid.authority));
 }
 
 /// Removes SVIDs without an entry. If more than `cache_max` remain, also removes those that

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use chancery_base::environment::{self, Stopwatch};
 use chancery_client::servers::Backoff;
-use chancery_client::wire;
 use chancery_conditions::catalogue::agent::SVID_REFUSED;
+use chancery_identity::bundle::X509Authority;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -16,9 +16,10 @@ use tonic::{Code, Status};
 use super::AgentError;
 use super::agent::{Agent, ClusterError, call_failed, record_call};
 use super::issuers::{IssuerTracker, Progress};
-use super::plan::{CachedSvid, Plan, plan, trim};
+use super::plan::{CachedSvid, Plan, plan, remove_untrusted, trim};
 use super::registry::Registry;
 use super::signing::{Batch, Sender};
+use crate::acceptance::{Failure, Requester, Results};
 use crate::entry::Entry;
 use crate::refusals::{code_for_streams, is_definite};
 use crate::snapshot::{Demand, Identity, Snapshot};
@@ -43,6 +44,7 @@ pub(super) type RegistryReceiver = watch::Receiver<Option<Arc<Registry>>>;
 
 pub(super) struct SvidRenewer {
     agent: Arc<Agent>,
+    requester: Arc<Requester>,
     sender: Arc<Sender>,
     registries: RegistryReceiver,
     demand: Demand,
@@ -57,6 +59,8 @@ pub(super) struct SvidRenewer {
     refusals: HashMap<String, Refusal>,
     /// Ids of the tainted roots that were logged.
     tainted: BTreeSet<String>,
+    /// The roots at the time of the last plan.
+    roots: Vec<X509Authority>,
     batch_max: usize,
     /// The last request for SVIDs failed. Workloads then receive the valid SVIDs without waiting
     /// for the others.
@@ -66,7 +70,7 @@ pub(super) struct SvidRenewer {
 /// An entry that a server refused to sign.
 struct Refusal {
     /// A changed entry is tried at once.
-    revision: i64,
+    entry: Arc<Entry>,
     until: Instant,
     pauses: Backoff,
     count: u32,
@@ -84,6 +88,7 @@ impl SvidRenewer {
     /// Caches up to `cache_max` SVIDs, and all that workloads want.
     pub(super) fn new(
         agent: Arc<Agent>,
+        requester: Arc<Requester>,
         registries: RegistryReceiver,
         demand: Demand,
         published: watch::Sender<Option<Arc<Snapshot>>>,
@@ -93,6 +98,7 @@ impl SvidRenewer {
         Self {
             identities: agent.servers().identities(),
             agent,
+            requester,
             sender: Arc::default(),
             registries,
             demand,
@@ -103,6 +109,7 @@ impl SvidRenewer {
             cached: BTreeMap::new(),
             refusals: HashMap::new(),
             tainted: BTreeSet::new(),
+            roots: Vec::new(),
             batch_max: BATCH_MAX,
             is_failing: false,
         }
@@ -118,6 +125,7 @@ impl SvidRenewer {
                 return AgentError::Ended;
             };
             self.log_tainted(&registry);
+            self.retry_after_new_roots(&registry);
             let plan = self.plan(&registry);
             if plan.sign.is_empty() {
                 self.publish(&registry);
@@ -171,11 +179,15 @@ impl SvidRenewer {
                 cached.wanted_at = now;
             }
         }
+        remove_untrusted(&mut self.cached, registry);
         trim(&mut self.cached, registry, is_wanted, self.cache_max);
         let entries = &registry.entries;
         self.refusals.retain(|id, refusal| {
-            let entry = entries.get(id);
-            entry.is_some_and(|entry| entry.revision == refusal.revision)
+            let is_unchanged = entries.get(id) == Some(&refusal.entry);
+            if !is_unchanged {
+                SVID_REFUSED.clear(id);
+            }
+            is_unchanged
         });
         let is_paused = |entry: &Entry| {
             let refusal = self.refusals.get(&entry.id);
@@ -183,6 +195,14 @@ impl SvidRenewer {
         };
         let bounds = (self.cache_max, self.batch_max);
         plan(now, registry, &self.cached, is_wanted, is_paused, bounds)
+    }
+
+    /// Ends the pauses if the roots have changed: an SVID may have lacked its root, or may lose it now.
+    fn retry_after_new_roots(&mut self, registry: &Registry) {
+        if self.roots != registry.bundle.x509_authorities {
+            self.roots.clone_from(&registry.bundle.x509_authorities);
+            self.refusals.retain(|_, refusal| refusal.error.is_some());
+        }
     }
 
     /// Logs how many SVIDs must be replaced because their root has been tainted.
@@ -200,12 +220,12 @@ impl SvidRenewer {
         );
     }
 
-    fn record_refusal(&mut self, entry: &Entry, error: Option<(Code, String)>) {
+    fn record_refusal(&mut self, entry: &Arc<Entry>, error: Option<(Code, String)>) {
         let refusal = self
             .refusals
             .entry(entry.id.clone())
             .or_insert_with(|| Refusal {
-                revision: entry.revision,
+                entry: Arc::clone(entry),
                 until: Instant::now(),
                 pauses: Backoff::new(REFUSAL_PAUSE, REFUSAL_PAUSE_MAX),
                 count: 0,
@@ -270,8 +290,9 @@ impl SvidRenewer {
     async fn sign(&mut self, entries: &[Arc<Entry>]) -> Result<(), ClusterError> {
         let ids = entries.iter().map(|entry| entry.id.as_str());
         let batch = Batch::generate(ids).map_err(AgentError::from)?;
-        let (agent, sender) = (Arc::clone(&self.agent), Arc::clone(&self.sender));
-        let call = agent.call(|channel| sender.send(channel, &batch));
+        let (requester, sender) = (Arc::clone(&self.requester), Arc::clone(&self.sender));
+        let ask = |channel, seen| sender.send(channel, &batch, seen);
+        let call = requester.request(entries, ask, |rules, signed| signed.accept(rules));
         tokio::pin!(call);
         let slow = tokio::time::sleep(SLOW_REQUEST);
         tokio::pin!(slow);
@@ -285,60 +306,63 @@ impl SvidRenewer {
                 }
             }
         };
-        let answer = answer.map_err(call_failed("requesting SVIDs"))?;
-        let results = answer.results;
-        if results.len() != entries.len() {
-            let answered = format!(
-                "{} SVIDs were requested, {} returned",
-                entries.len(),
-                results.len()
-            );
-            return Err(ClusterError::Response(answered));
-        }
-        let now = environment::now();
-        for ((entry, key), result) in entries.iter().zip(batch.private_keys()).zip(results) {
-            let id = entry.id.clone();
-            let Some(svid) = result.svid else {
-                let status = result.status.unwrap_or_default();
-                tracing::warn!(
-                    entry = id,
-                    code = status.code,
-                    status.message,
-                    "the server refused to sign an SVID"
-                );
-                let (spiffe_id, why) = (&entry.spiffe_id, &status.message);
-                SVID_REFUSED.note(&id, format!("the server does not sign {spiffe_id}: {why}"));
-                let status = Status::new(Code::from(status.code), status.message);
-                let error = || (code_for_streams(&status), status.message().to_owned());
-                self.record_refusal(entry, is_definite(&status).then(error));
-                continue;
-            };
-            self.refusals.remove(&id);
-            SVID_REFUSED.clear(&id);
-            let svid = wire::svid(svid, key, now);
-            tracing::debug!(entry = id, spiffe_id = %entry.spiffe_id, "SVID updated");
-            self.issuers.record(&id, svid.issuers(), svid.expires_at);
-            let cached = CachedSvid {
-                renew_at: svid.renew_at(environment::fraction()),
-                authority: svid.authority_id(),
-                spread: environment::fraction(),
-                wanted_at: now,
-                entry: Arc::clone(entry),
-                svid: Arc::new(svid),
-            };
-            let registry = self.registries.borrow().clone();
-            if registry.is_some_and(|registry| cached.due_at(&registry) <= now) {
-                // Avoids a busy loop while the server still signs with the old authority.
-                self.record_refusal(entry, None);
-            }
-            self.cached.insert(id, cached);
-        }
+        let results = answer.map_err(call_failed("requesting SVIDs"))?;
+        self.agent.note_known_server();
+        self.record_results(entries, results);
         Ok(())
     }
 
-    fn publish_latest(&self) {
+    fn record_results(&mut self, entries: &[Arc<Entry>], results: Results<CachedSvid>) {
+        let has_asked_all_nodes = results.iter().all(Result::is_err);
+        for (entry, result) in entries.iter().zip(results) {
+            match result {
+                Ok(svid) => self.store(svid),
+                Err(Failure::Refused(status)) => self.report_refusal(entry, &status),
+                Err(Failure::Unusable(_)) if has_asked_all_nodes => {
+                    self.record_refusal(entry, None)
+                }
+                // The next plan has the entry again.
+                Err(Failure::Unusable(_) | Failure::EntryChanged) => {}
+            }
+        }
+    }
+
+    fn report_refusal(&mut self, entry: &Arc<Entry>, status: &Status) {
+        let (spiffe_id, why) = (&entry.spiffe_id, status.message());
+        tracing::warn!(
+            entry = entry.id,
+            code = i32::from(status.code()),
+            status.message = why,
+            "the server refused to sign an SVID"
+        );
+        SVID_REFUSED.note(
+            &entry.id,
+            format!("the server does not sign {spiffe_id}: {why}"),
+        );
+        let error = || (code_for_streams(status), why.to_owned());
+        self.record_refusal(entry, is_definite(status).then(error));
+    }
+
+    fn store(&mut self, cached: CachedSvid) {
+        let (id, svid) = (cached.entry.id.clone(), &cached.svid);
+        self.refusals.remove(&id);
+        SVID_REFUSED.clear(&id);
+        tracing::debug!(entry = id, spiffe_id = %svid.id, "SVID updated");
+        self.issuers.record(&id, svid.issuers(), svid.expires_at);
         let registry = self.registries.borrow().clone();
-        registry.iter().for_each(|registry| self.publish(registry));
+        if registry.is_some_and(|registry| cached.due_at(&registry) <= environment::now()) {
+            // Avoids a busy loop while the server still signs with the old authority.
+            self.record_refusal(&cached.entry, None);
+        }
+        self.cached.insert(id, cached);
+    }
+
+    fn publish_latest(&mut self) {
+        let registry = self.registries.borrow().clone();
+        if let Some(registry) = registry {
+            remove_untrusted(&mut self.cached, &registry);
+            self.publish(&registry);
+        }
     }
 
     /// Publishes a snapshot if it differs from the last one.
@@ -361,6 +385,7 @@ impl SvidRenewer {
             (id.clone(), identity)
         };
         let next = Snapshot {
+            feed_index: registry.feed_index,
             identities: registry.entries.iter().map(identity).collect(),
             bundle: Arc::clone(&registry.bundle),
             federated: registry.federated.clone(),

@@ -1,21 +1,29 @@
 //! One request for X.509-SVIDs. It sends bare public keys, which cost the server much less than
 //! CSRs. A server without that method receives CSRs for the same keys, by SPIRE's API.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use chancery_api::chancery::signing::v1::signing_client::SigningClient;
 use chancery_api::chancery::signing::v1::{BatchSignX509svidRequest, EntryKey};
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
-use chancery_client::{credentials, servers};
+use chancery_api::spire::api::types;
+use chancery_base::environment;
+use chancery_client::credentials::{self, Svid};
+use chancery_client::seen::{self, EntryVersion};
+use chancery_client::servers;
+use chancery_identity::pki;
 use rcgen::{KeyPair, PublicKeyData as _};
 use tokio::time::Instant;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 use zeroize::Zeroizing;
 
 use super::MESSAGE_BYTES_MAX;
+use super::plan::CachedSvid;
+use crate::acceptance::{Flaw, Rules};
+use crate::refusals;
 
 /// How long the agent sends CSRs after a server did not have the method for public keys.
 const CSR_PERIOD: Duration = Duration::from_secs(600);
@@ -33,10 +41,25 @@ impl Batch {
         ids.map(generate).collect::<Result<_, _>>().map(Self)
     }
 
-    /// The private keys as PKCS#8 DER, in the order of the entries.
-    pub(super) fn private_keys(&self) -> impl Iterator<Item = Zeroizing<Vec<u8>>> {
-        let keys = self.0.iter();
-        keys.map(|(_, key)| Zeroizing::new(key.serialize_der()))
+    /// Pairs the results of a response with their keys.
+    fn read(
+        &self,
+        response: Response<api::BatchNewX509svidResponse>,
+    ) -> Vec<Result<Signed<'_>, Status>> {
+        let versions = seen::versions(response.metadata());
+        let results = response.into_inner().results.into_iter().zip(&self.0);
+        results
+            .enumerate()
+            .map(|(at, (result, (_, key)))| {
+                Ok(Signed {
+                    svid: result
+                        .svid
+                        .ok_or_else(|| refusals::of_item(result.status))?,
+                    key,
+                    version: versions.get(at).copied(),
+                })
+            })
+            .collect()
     }
 
     fn with_public_keys(&self) -> BatchSignX509svidRequest {
@@ -60,6 +83,40 @@ impl Batch {
     }
 }
 
+/// An X.509-SVID as a server has returned it.
+pub(super) struct Signed<'a> {
+    svid: types::X509svid,
+    key: &'a KeyPair,
+    version: Option<EntryVersion>,
+}
+
+impl Signed<'_> {
+    /// The SVID for the cache, if it passes the rules.
+    pub(super) fn accept(&self, rules: &Rules<'_>) -> Result<CachedSvid, Flaw> {
+        let chain = &self.svid.cert_chain;
+        let origin = rules.x509(chain, &self.key.subject_public_key_info(), self.version)?;
+        let leaf = chain
+            .first()
+            .and_then(|der| pki::Certificate::parse(der).ok());
+        let svid = Svid {
+            id: rules.entry.spiffe_id.clone(),
+            chain: chain.clone(),
+            key: Zeroizing::new(self.key.serialize_der()),
+            issued_at: environment::now(),
+            expires_at: origin.not_after,
+        };
+        Ok(CachedSvid {
+            renew_at: svid.renew_at(environment::fraction()),
+            authority: Some(origin.root.authority_id()),
+            has_dns_names: leaf.is_none_or(|leaf| !leaf.dns_names().is_empty()),
+            spread: environment::fraction(),
+            wanted_at: svid.issued_at,
+            entry: Arc::clone(rules.entry),
+            svid: Arc::new(svid),
+        })
+    }
+}
+
 /// Sends batches by the method that the servers have.
 #[derive(Default)]
 pub(super) struct Sender {
@@ -67,17 +124,18 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    /// Sends `batch` to one server.
-    pub(super) async fn send(
+    /// Sends `batch` to one server, with the log index that the agent has `seen`.
+    pub(super) async fn send<'a>(
         &self,
         channel: Channel,
-        batch: &Batch,
-    ) -> Result<api::BatchNewX509svidResponse, Status> {
+        batch: &'a Batch,
+        seen: u64,
+    ) -> Result<Vec<Result<Signed<'a>, Status>>, Status> {
         if self
             .csrs_until()
             .is_none_or(|until| until <= Instant::now())
         {
-            let request = servers::request(batch.with_public_keys());
+            let request = seen::with_index(servers::request(batch.with_public_keys()), seen);
             let mut client =
                 SigningClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
             match client.batch_sign_x509svid(request).await {
@@ -85,14 +143,16 @@ impl Sender {
                     tracing::debug!("the server does not sign public keys; sending CSRs");
                     *self.csrs_until() = Some(Instant::now() + CSR_PERIOD);
                 }
-                answer => return answer.map(tonic::Response::into_inner),
+                answer => return Ok(batch.read(answer?)),
             }
         }
         let request = batch.with_csrs();
         let request = request.map_err(|e| Status::internal(format!("cannot create a CSR: {e}")))?;
         let mut client = SvidClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let answer = client.batch_new_x509svid(servers::request(request)).await;
-        answer.map(tonic::Response::into_inner)
+        let answer = client
+            .batch_new_x509svid(seen::with_index(servers::request(request), seen))
+            .await;
+        Ok(batch.read(answer?))
     }
 
     fn csrs_until(&self) -> std::sync::MutexGuard<'_, Option<Instant>> {
@@ -105,7 +165,6 @@ impl Sender {
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
-    use std::sync::Arc;
 
     use chancery_identity::csr::Csr;
     use tonic::body::Body;
@@ -140,7 +199,7 @@ mod tests {
         let batch = Batch::generate(["a"].into_iter()).unwrap();
         let (channel, calls) = server(Code::Unimplemented);
         let sender = Sender::default();
-        let send = async || sender.send(channel.clone(), &batch).await.unwrap_err();
+        let send = async || sender.send(channel.clone(), &batch, 1).await.err().unwrap();
         assert_eq!(send().await.message(), "CSRs");
         send().await;
         *sender.csrs_until() = Some(Instant::now());
@@ -152,7 +211,11 @@ mod tests {
     async fn send_after_another_error_sends_no_csrs() {
         let batch = Batch::generate(["a"].into_iter()).unwrap();
         let (channel, calls) = server(Code::PermissionDenied);
-        let error = Sender::default().send(channel, &batch).await.unwrap_err();
+        let error = Sender::default()
+            .send(channel, &batch, 1)
+            .await
+            .err()
+            .unwrap();
         assert_eq!(error.message(), "keys");
         assert_eq!(calls.lock().unwrap().len(), 1);
     }

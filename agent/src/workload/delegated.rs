@@ -141,9 +141,10 @@ impl DelegatedIdentity {
         let (delegate, request) = self.read::<api::FetchJwtsviDsRequest>(request).await?;
         let audience = JwtRequest::new(request.audience, String::new())?;
         let subject = self.subject(request.selectors, request.pid).await?;
-        let index = self.0.index()?;
-        let identities = StreamKind::DelegatedSvids.identities(&index, &subject.selectors);
-        let tokens = self.0.jwt_svids(&index, identities, audience).await?;
+        let tokens = self
+            .0
+            .jwt_svids(StreamKind::DelegatedSvids, &subject.selectors, audience)
+            .await?;
         let svids = tokens.into_iter().map(|(entry, token)| types::Jwtsvid {
             token: token.text.to_string(),
             id: id_message(&entry.spiffe_id),

@@ -13,15 +13,16 @@ use std::time::Duration;
 use chancery_api::spire::api::server::svid::v1::NewJwtsvidRequest;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_base::environment;
-use chancery_client::servers::{self, Servers};
+use chancery_client::{seen, servers};
 use chancery_conditions::catalogue::agent::CLUSTER_CALL_FAILING;
 use chancery_identity::bundle::Bundle;
 use futures::future::{BoxFuture, Shared, WeakShared};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::unverified_jwt::UnverifiedJwt;
+use crate::acceptance::Requester;
 use crate::entry::Entry;
 use crate::refusals::is_definite;
 
@@ -76,6 +77,12 @@ impl JwtSvid {
         now >= self.issued_at + (self.expires_at - self.issued_at) / 2
     }
 
+    /// Whether the signing key is in the bundle.
+    pub(super) fn verifies_with(&self, bundle: &Bundle) -> bool {
+        let mut keys = bundle.jwt_authorities.iter();
+        keys.any(|key| key.kid() == &*self.key_id)
+    }
+
     /// Whether the signing key is in the bundle and not tainted.
     fn is_trusted(&self, bundle: &Bundle) -> bool {
         let mut keys = bundle.jwt_authorities.iter();
@@ -110,8 +117,8 @@ impl CacheKey {
 }
 
 type Signing = BoxFuture<'static, Result<JwtSvid, Status>>;
-/// Requests a token for an entry id and an audience.
-type Sign = Box<dyn Fn(String, Vec<String>) -> Signing + Send + Sync>;
+/// Requests a token for an entry and an audience.
+type Sign = Box<dyn Fn(Arc<Entry>, Vec<String>) -> Signing + Send + Sync>;
 
 struct Cached {
     token: JwtSvid,
@@ -183,7 +190,7 @@ impl Cache {
     }
 
     /// The request in progress for this token, or a new one.
-    fn signing(&mut self, key: &CacheKey, sign: &Sign) -> Shared<Signing> {
+    fn signing(&mut self, key: &CacheKey, sign: impl FnOnce() -> Signing) -> Shared<Signing> {
         if let Some(signing) = self.signing.get(key).and_then(WeakShared::upgrade) {
             return signing;
         }
@@ -192,7 +199,7 @@ impl Cache {
                 .retain(|_, signing| signing.upgrade().is_some());
             self.signing_max = 2 * self.signing.len() + 16;
         }
-        let signing = sign(key.entry_id.clone(), key.audience.clone()).shared();
+        let signing = sign().shared();
         let weak = signing.downgrade();
         self.signing.extend(weak.map(|weak| (key.clone(), weak)));
         signing
@@ -208,9 +215,9 @@ pub(super) struct JwtSvids {
 
 impl JwtSvids {
     /// Requests tokens from the cluster and caches up to `max` of them.
-    pub(super) fn new(servers: Arc<Servers>, max: usize) -> Self {
+    pub(super) fn new(requester: Arc<Requester>, max: usize) -> Self {
         let sign = Box::new(move |entry, audience| {
-            request_jwt_svid(Arc::clone(&servers), entry, audience).boxed()
+            request_jwt_svid(Arc::clone(&requester), entry, audience).boxed()
         });
         Self::with_signer(sign, max)
     }
@@ -304,7 +311,8 @@ impl JwtSvids {
         if valid.is_empty() {
             return Err(failure.unwrap_or_else(expired));
         }
-        if let Some(status) = failure {
+        // After a change of an entry, the caller starts again.
+        if let Some(status) = failure.filter(|status| status.code() != Code::Aborted) {
             tracing::warn!(%status, "a response lacks the JWT-SVIDs of some identities");
             let cause = format!("requesting JWT-SVIDs: {}", status.message());
             CLUSTER_CALL_FAILING.note("sign_jwt", cause);
@@ -323,8 +331,9 @@ impl JwtSvids {
         bundle: &Bundle,
     ) -> Result<JwtSvid, Status> {
         let key = CacheKey::new(entry, audience);
+        let sign = || (self.sign)(Arc::new(entry.clone()), key.audience.clone());
         if entry.has_jti {
-            return valid((self.sign)(key.entry_id, key.audience).await?);
+            return valid(sign().await?);
         }
         let (cached, signing) = {
             let mut cache = lock(&self.cache);
@@ -341,7 +350,7 @@ impl JwtSvids {
                 }
                 None => None,
             };
-            (cached, cache.signing(&key, &self.sign))
+            (cached, cache.signing(&key, sign))
         };
         if let Some((token, before)) = cached {
             // Runs in its own task, so that it continues after the caller has its response.
@@ -423,17 +432,30 @@ fn expired() -> Status {
 }
 
 async fn request_jwt_svid(
-    servers: Arc<Servers>,
-    entry_id: String,
+    requester: Arc<Requester>,
+    entry: Arc<Entry>,
     audience: Vec<String>,
 ) -> Result<JwtSvid, Status> {
-    let request = NewJwtsvidRequest { entry_id, audience };
-    let answer = servers.call(|channel| {
-        let request = servers::request(request.clone());
-        async move { SvidClient::new(channel).new_jwtsvid(request).await }
-    });
-    let svid = answer.await?.into_inner().svid.unwrap_or_default();
-    JwtSvid::new(&svid.token, svid.issued_at, svid.expires_at)
+    let entry_id = entry.id.clone();
+    let message = NewJwtsvidRequest { entry_id, audience };
+    let ask = |channel, seen| {
+        let request = seen::with_index(servers::request(message.clone()), seen);
+        async move {
+            let response = SvidClient::new(channel).new_jwtsvid(request).await?;
+            Ok(vec![Ok(response.into_inner().svid.unwrap_or_default())])
+        }
+    };
+    let mut results = requester
+        .request(&[entry], ask, |rules, svid| {
+            Ok(JwtSvid::new(
+                &svid.token,
+                svid.issued_at,
+                rules.jwt(&svid.token)?,
+            ))
+        })
+        .await?;
+    // There is one result for each entry.
+    results.remove(0)?
 }
 
 #[cfg(test)]

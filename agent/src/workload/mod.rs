@@ -58,10 +58,10 @@ use std::sync::Arc;
 use chancery_api::chancery::explain::v1::processes_server::ProcessesServer;
 use chancery_api::chancery::workload::v1::conditions_server::ConditionsServer;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
-use chancery_client::servers::Servers;
 use tokio::net::UnixListener;
 use tonic::service::Routes;
 
+use crate::acceptance::Requester;
 use crate::revocations::Revocations;
 use crate::snapshot::{Demand, Snapshots};
 use attest::Attestor;
@@ -109,20 +109,20 @@ pub(crate) struct Settings {
 }
 
 impl Workloads {
-    /// Serves from `snapshots`, and requests JWT-SVIDs and WIT-SVIDs from `servers`.
+    /// Serves from `snapshots`, and requests JWT-SVIDs and WIT-SVIDs by `requester`.
     pub(crate) fn new(
         snapshots: Snapshots,
         demand: Demand,
-        servers: Arc<Servers>,
+        requester: Arc<Requester>,
         revocations: Option<Revocations>,
         agent_id: impl Fn() -> String + Send + Sync + 'static,
         settings: Settings,
     ) -> Arc<Self> {
         let sources = Sources {
-            jwt_svids: JwtSvids::new(Arc::clone(&servers), settings.jwt_svids_max),
+            jwt_svids: JwtSvids::new(Arc::clone(&requester), settings.jwt_svids_max),
             wit_renewer: settings
                 .wit_svids_max
-                .map(|max| WitRenewer::new(servers, max)),
+                .map(|max| WitRenewer::new(requester, max)),
             revocations,
             agent_id: Box::new(agent_id),
         };

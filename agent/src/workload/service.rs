@@ -107,8 +107,7 @@ impl WorkloadApi {
         let selectors = &workload.selectors;
         self.0.rate_limiter.check(FETCH_JWT_SVID, rate, selectors)?;
         let request = JwtRequest::new(request.audience, request.spiffe_id)?;
-        let index = self.0.index()?;
-        let tokens = self.0.jwt_svids(&index, index.matching(selectors), request);
+        let tokens = self.0.jwt_svids(StreamKind::X509Svids, selectors, request);
         let note = |status: &Status| self.0.unregistered.note(FETCH_JWT_SVID, &workload, status);
         let tokens = tokens.await.inspect_err(note)?;
         for (entry, token) in &tokens {

@@ -100,7 +100,7 @@ impl Server {
         let published = watch::Sender::new(None);
         let tokens = JwtSvids::with_signer(
             Box::new(|entry, audience| {
-                let signed = JwtSvid::new_now(&jwt(&format!("{entry} {audience:?}")));
+                let signed = JwtSvid::new_now(&jwt(&format!("{} {audience:?}", entry.id)));
                 async move { signed }.boxed()
             }),
             1_000,
@@ -174,6 +174,7 @@ impl Default for Host {
         };
         Self {
             snapshot: Snapshot {
+                feed_index: 1,
                 identities: BTreeMap::new(),
                 bundle: Arc::new(bundle),
                 federated: BTreeMap::new(),

@@ -24,10 +24,13 @@ use super::wit::{WitRenewer, WitSvids};
 use crate::entry::Entry;
 use crate::refusals::is_definite;
 use crate::revocations::Revocations;
-use crate::snapshot::{Demand, Identity, Snapshots};
+use crate::snapshot::{Demand, Snapshots};
 
 /// Largest audience of a JWT-SVID, all values together. The servers have the same limit.
 const AUDIENCE_BYTES_MAX: usize = 16 << 10;
+
+/// How often a call for JWT-SVIDs starts again, because its entries or keys changed while it waited.
+const JWT_RETRIES_MAX: usize = 2;
 
 const SECURITY_HEADER: &str = "workload.spiffe.io";
 
@@ -217,34 +220,56 @@ impl Workloads {
         Ok(grpc::streaming_response(messages.boxed()))
     }
 
-    /// JWT-SVIDs for the requested ones of these identities.
+    /// JWT-SVIDs for the requested ones of the identities that a stream of this kind has. Each agrees with
+    /// the entries and the bundle at the end of the call.
     pub(super) async fn jwt_svids(
         &self,
-        index: &IdentityIndex,
-        identities: Vec<&Identity>,
+        kind: StreamKind,
+        selectors: &SelectorSet,
         request: JwtRequest,
     ) -> Result<Vec<(Arc<Entry>, JwtSvid)>, Status> {
-        let JwtRequest {
-            audience,
-            spiffe_id,
-        } = request;
-        let entries = identities.into_iter().map(|i| Arc::clone(&i.entry));
-        let entries: Vec<_> = entries
-            .filter(|entry| spiffe_id.is_empty() || entry.spiffe_id == spiffe_id)
-            .collect();
-        if entries.is_empty() {
-            return Err(Refusal::no_identity().into());
-        }
-        let tokens = self
-            .jwt_svids
-            .get_all(entries, audience, &index.snapshot.bundle);
-        tokens.await.map_err(|status| {
-            let why = status.message();
-            match is_definite(&status) {
-                true => Status::new(status.code(), why),
-                false => Status::unavailable(format!("could not fetch JWT-SVID: {why}")),
+        let entries_in = |index: &IdentityIndex| -> Vec<Arc<Entry>> {
+            let identities = kind.identities(index, selectors).into_iter();
+            identities
+                .filter(|i| request.spiffe_id.is_empty() || i.entry.spiffe_id == request.spiffe_id)
+                .map(|i| Arc::clone(&i.entry))
+                .collect()
+        };
+        let mut retries = 0..JWT_RETRIES_MAX;
+        loop {
+            let index = self.index()?;
+            let entries = entries_in(&index);
+            if entries.is_empty() {
+                return Err(Refusal::no_identity().into());
             }
-        })
+            let (audience, bundle) = (request.audience.clone(), &index.snapshot.bundle);
+            let result = self
+                .jwt_svids
+                .get_all(entries.clone(), audience, bundle)
+                .await;
+            let latest = self.index()?;
+            if Arc::ptr_eq(&index, &latest) {
+                return result.map_err(jwt_error);
+            }
+            let current = entries_in(&latest);
+            let holds = |(entry, token): &(Arc<Entry>, JwtSvid)| {
+                current.iter().any(|now| now.spiffe_id == entry.spiffe_id)
+                    && token.verifies_with(&latest.snapshot.bundle)
+            };
+            let is_complete = result.as_ref().is_ok_and(|t| t.len() == entries.len());
+            if result.iter().flatten().all(holds) && (is_complete || current == entries) {
+                return result.map_err(jwt_error);
+            }
+            if retries.next().is_none() {
+                let tokens: Vec<_> = result.into_iter().flatten().filter(holds).collect();
+                let changed = || {
+                    jwt_error(Status::aborted(
+                        "the entry or the key changed during the request",
+                    ))
+                };
+                return (!tokens.is_empty()).then_some(tokens).ok_or_else(changed);
+            }
+        }
     }
 
     /// Removes the JWT-SVIDs of tainted authorities from the cache, until the manager stops
@@ -257,5 +282,14 @@ impl Workloads {
                 self.jwt_svids.remove_tainted(&snapshot.bundle);
             }
         }
+    }
+}
+
+/// The error for a workload whose JWT-SVIDs were not signed.
+fn jwt_error(status: Status) -> Status {
+    let why = status.message();
+    match is_definite(&status) {
+        true => Status::new(status.code(), why),
+        false => Status::unavailable(format!("could not fetch JWT-SVID: {why}")),
     }
 }

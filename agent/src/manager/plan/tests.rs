@@ -1,9 +1,11 @@
 use chancery_api::chancery::watch::v1::RenewalWindow;
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::TrustDomain;
+use chancery_identity::selector::Selector;
 use zeroize::Zeroizing;
 
 use super::*;
+use crate::workload::testing::Host;
 
 const NOW: i64 = 1_000;
 
@@ -50,6 +52,7 @@ fn cached(id: &str, revision: i64, renew_at: i64, expires_at: i64) -> (String, C
         entry,
         authority: Some("a1".into()),
         renew_at,
+        has_dns_names: false,
         spread: 0.5,
         wanted_at: renew_at,
     };
@@ -178,4 +181,33 @@ fn trim_keeps_wanted_and_recently_used_svids() {
     assert_eq!(all.keys().collect::<Vec<_>>(), ["a", "c"]);
     trim(&mut all, &registry, |_| true, 0);
     assert_eq!(all.len(), 2);
+}
+
+#[test]
+fn serves_entry_that_selects_other_processes_only_without_dns_names() {
+    let selecting = |selectors: &[&str]| Entry {
+        selectors: selectors
+            .iter()
+            .map(|s| Selector::parse(s).expect("valid"))
+            .collect(),
+        ..Entry::clone(&entry("a", 2))
+    };
+    let (_, mut svid) = cached("a", 1, NOW + 10, NOW + 20);
+    svid.entry = Arc::new(selecting(&["unix:uid:1"]));
+    assert!(svid.serves(&selecting(&["unix:uid:2"]), NOW));
+    svid.has_dns_names = true;
+    assert!(!svid.serves(&selecting(&["unix:uid:2"]), NOW));
+    assert!(svid.serves(&selecting(&["unix:gid:5", "unix:uid:1"]), NOW));
+}
+
+#[test]
+fn remove_untrusted_keeps_only_svids_of_roots_in_the_bundle() {
+    let mut registry = registry(&["kept", "revoked"]);
+    registry.bundle = Arc::clone(&Host::default().snapshot().bundle);
+    let mut kept = cached("kept", 1, NOW + 10, NOW + 20);
+    kept.1.authority = Some(registry.bundle.x509_authorities[0].authority_id());
+    let mut all = BTreeMap::from([kept, cached("revoked", 1, NOW + 10, NOW + 20)]);
+    remove_untrusted(&mut all, &registry);
+    assert_eq!(Vec::from_iter(all.keys()), ["kept"]);
+    assert_eq!(planned(&registry, &all, &[], 10).0, ["revoked"]);
 }

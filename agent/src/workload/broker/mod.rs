@@ -131,9 +131,10 @@ impl BrokerApi {
         let request: api::FetchJwtsvidRequest = grpc::decode(request).await?.into_inner();
         let wanted = JwtRequest::new(request.audience, request.spiffe_id)?;
         let resolved = self.resolve(peer, request.reference).await?;
-        let index = self.workloads.index()?;
-        let identities = StreamKind::BrokerSvids.identities(&index, &resolved.selectors);
-        let tokens = self.workloads.jwt_svids(&index, identities, wanted).await?;
+        let tokens = self
+            .workloads
+            .jwt_svids(StreamKind::BrokerSvids, &resolved.selectors, wanted)
+            .await?;
         let svids = tokens.into_iter().map(|(entry, token)| api::Jwtsvid {
             spiffe_id: entry.spiffe_id.clone(),
             svid: token.text.to_string(),

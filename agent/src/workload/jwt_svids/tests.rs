@@ -36,7 +36,7 @@ fn fake_server(permits: usize) -> (Arc<FakeServer>, JwtSvids) {
                     .forget();
                 let n = server.signatures.fetch_add(1, Ordering::SeqCst);
                 let issued_at = server.issued_at.load(Ordering::SeqCst);
-                let text = jwt(&format!("{entry} {audience:?} {n}"));
+                let text = jwt(&format!("{} {audience:?} {n}", entry.id));
                 JwtSvid::new(&text, issued_at, issued_at + 300)
             }
             .boxed()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_base::environment;
-use chancery_client::servers::{Backoff, Servers};
+use chancery_client::servers::Backoff;
 use chancery_conditions::catalogue::agent::CLUSTER_CALL_FAILING;
 use chancery_identity::bundle::Bundle;
 use futures::FutureExt as _;
@@ -13,6 +13,7 @@ use tonic::{Code, Status};
 
 use super::cache::WitSvids;
 use super::svid::{self, Signed, WitSvid};
+use crate::acceptance::Requester;
 use crate::entry::Entry;
 use crate::refusals::{code_for_streams, is_definite};
 use crate::snapshot::Snapshots;
@@ -40,10 +41,10 @@ pub(in crate::workload) struct WitRenewer {
 
 impl WitRenewer {
     /// Requests WIT-SVIDs from the cluster, for a cache of size `max`.
-    pub(in crate::workload) fn new(servers: Arc<Servers>, max: usize) -> Self {
+    pub(in crate::workload) fn new(requester: Arc<Requester>, max: usize) -> Self {
         let sign = Box::new(move |entries| {
-            let servers = Arc::clone(&servers);
-            async move { svid::request(&servers, entries).await }.boxed()
+            let requester = Arc::clone(&requester);
+            async move { svid::request(&requester, entries).await }.boxed()
         });
         Self { sign, max }
     }

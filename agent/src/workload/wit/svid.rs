@@ -5,15 +5,16 @@ use std::sync::Arc;
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_base::environment::{self, Stopwatch};
-use chancery_client::servers::{self, Servers};
-use chancery_client::wire;
 use chancery_client::wit::{WitKey, WitKeyError, WitKeyType};
+use chancery_client::{seen, servers};
 use chancery_identity::bundle::{Bundle, JwtAuthority};
 use chancery_identity::jws::Unverified;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
+use crate::acceptance::Requester;
 use crate::entry::Entry;
+use crate::refusals;
 use crate::telemetry::{self, ServerCall};
 
 /// A signed WIT-SVID.
@@ -35,35 +36,25 @@ pub(in crate::workload) struct WitSvid {
 pub(super) type Signed = Result<WitSvid, Status>;
 
 impl WitSvid {
-    /// Reads the server's result for `entry` and `key`, which arrived at `now`.
-    pub(super) fn read(
-        result: api::batch_new_witsvid_response::Result,
+    /// A token for `entry` and `key` that has passed the agent's checks at `now`.
+    pub(super) fn new(
+        token: String,
+        expires_at: i64,
         entry: Arc<Entry>,
         key: WitKey,
         now: i64,
     ) -> Signed {
-        let Some(svid) = result.svid else {
-            let status = result.status.unwrap_or_default();
-            return Err(Status::new(status.code.into(), status.message));
-        };
-        let token = Unverified::parse(&svid.token);
-        let token = token.map_err(|_| Status::internal("the server returned an invalid token"))?;
-        if wire::id(svid.id.as_ref()) != entry.spiffe_id {
-            return Err(Status::aborted("the entry changed during the request"));
-        }
-        if svid.expires_at <= now {
-            let why = "it expired before it arrived; check the clock of this host";
-            return Err(Status::unavailable(why));
-        }
+        let parsed = Unverified::parse(&token)
+            .map_err(|_| Status::internal("the server returned an invalid token"))?;
         let share = 0.4 + 0.1 * environment::fraction();
         #[allow(clippy::cast_possible_truncation, reason = "a part of a lifetime")]
-        let renew_after = (svid.expires_at.saturating_sub(now) as f64 * share) as i64;
+        let renew_after = (expires_at.saturating_sub(now) as f64 * share) as i64;
         Ok(Self {
-            authority_id: token.kid().to_owned(),
+            authority_id: parsed.kid().to_owned(),
             renew_at: now.saturating_add(renew_after),
-            expires_at: svid.expires_at,
+            expires_at,
             jwk: key.to_jwk().map_err(key_failed)?,
-            token: svid.token,
+            token,
             key,
             entry,
         })
@@ -93,7 +84,7 @@ impl WitSvid {
 
 /// Requests a WIT-SVID with a new key for each entry. The results are in the same order.
 pub(super) async fn request(
-    servers: &Servers,
+    requester: &Requester,
     entries: Vec<Arc<Entry>>,
 ) -> Result<Vec<Signed>, Status> {
     let keys = entries.iter().map(|_| WitKey::generate(WitKeyType::EcP256));
@@ -108,22 +99,32 @@ pub(super) async fn request(
         params: params.collect(),
     };
     let began = Stopwatch::start();
-    let response = servers.call(|channel| {
-        let request = servers::request(request.clone());
-        async move { SvidClient::new(channel).batch_new_witsvid(request).await }
-    });
-    let response = response.await;
+    let ask = |channel, seen| {
+        let request = seen::with_index(servers::request(request.clone()), seen);
+        async move {
+            let response = SvidClient::new(channel).batch_new_witsvid(request).await?;
+            let results = response.into_inner().results.into_iter().enumerate();
+            Ok(results
+                .map(|(at, result)| match result.svid {
+                    Some(svid) => Ok((at, svid.token)),
+                    None => Err(refusals::of_item(result.status)),
+                })
+                .collect())
+        }
+    };
+    let response = requester
+        .request(&entries, ask, |rules, (at, token): &(usize, String)| {
+            Ok((token.clone(), rules.wit(token, keys[*at].public_key())?))
+        })
+        .await;
     let code = response.as_ref().err().map_or(Code::Ok, Status::code);
     telemetry::server_call(ServerCall::SignWit, code, began.elapsed());
-    let results = response?.into_inner().results;
-    if results.len() != entries.len() {
-        return Err(Status::internal(
-            "the server returned the wrong number of results",
-        ));
-    }
     let now = environment::now();
-    let signed = results.into_iter().zip(entries).zip(keys);
-    let signed = signed.map(|((result, entry), key)| WitSvid::read(result, entry, key, now));
+    let results = response?.into_iter().zip(entries).zip(keys);
+    let signed = results.map(|((result, entry), key)| {
+        let (token, expires_at) = result?;
+        WitSvid::new(token, expires_at, entry, key, now)
+    });
     Ok(signed.collect())
 }
 

@@ -5,8 +5,6 @@ use std::sync::{Arc, Mutex};
 
 use chancery_api::chancery::workload::v1::CreateProofTokenRequest;
 use chancery_api::chancery::workload::v1::proof_tokens_client::ProofTokensClient;
-use chancery_api::spire::api::server::svid::v1::batch_new_witsvid_response as response;
-use chancery_api::spire::api::types;
 use chancery_api::workload as api;
 use chancery_base::environment;
 use chancery_client::wit::{WitKey, WitKeyType};
@@ -19,33 +17,17 @@ use super::svid::Signed;
 use super::*;
 use crate::entry::Entry;
 use crate::snapshot::Demand;
+use crate::workload::Settings;
 use crate::workload::messages::Refusal;
 use crate::workload::testing::{Host, Server, channel, client, own_selector, request};
-use crate::workload::{Settings, id_message};
 
 const TTL: i64 = 100;
 
-fn result(spiffe_id: &str, authority: &str, expires_at: i64) -> response::Result {
-    let header = jws::header("wit+jwt", JwtAlgorithm::Es256, authority);
-    let svid = types::Witsvid {
-        token: assemble(&format!("{header}.e30"), &environment::random::<64>()),
-        id: id_message(spiffe_id),
-        expires_at,
-        ..types::Witsvid::default()
-    };
-    response::Result {
-        status: None,
-        svid: Some(svid),
-    }
-}
-
-fn read(result: response::Result, entry: &Arc<Entry>, now: i64) -> Signed {
-    let key = WitKey::generate(WitKeyType::EcP256).expect("a key");
-    WitSvid::read(result, Arc::clone(entry), key, now)
-}
-
 fn signed(entry: &Arc<Entry>, authority: &str, now: i64) -> Signed {
-    read(result(&entry.spiffe_id, authority, now + TTL), entry, now)
+    let header = jws::header("wit+jwt", JwtAlgorithm::Es256, authority);
+    let token = assemble(&format!("{header}.e30"), &environment::random::<64>());
+    let key = WitKey::generate(WitKeyType::EcP256).expect("a key");
+    WitSvid::new(token, now + TTL, Arc::clone(entry), key, now)
 }
 
 fn host(ids: &[&str]) -> Host {
@@ -75,21 +57,6 @@ fn lookup(cache: &WitSvids, host: &Host, id: &str, now: i64) -> &'static str {
         Lookup::Valid(_) => "valid",
         Lookup::Pending => "pending",
         Lookup::Failed(_) => "failed",
-    }
-}
-
-#[test]
-fn read_of_a_wrong_result_fails() {
-    let entry = entry(&host(&["a"]), "a");
-    let mut malformed = result(&entry.spiffe_id, "old", 20);
-    malformed.svid.as_mut().expect("an SVID").token = "x".into();
-    for (result, cause) in [
-        (result("spiffe://example.org/b", "old", 20), "entry changed"),
-        (result(&entry.spiffe_id, "old", 10), "check the clock"),
-        (malformed, "invalid token"),
-    ] {
-        let status = read(result, &entry, 10).err().expect(cause);
-        assert!(status.message().contains(cause), "{status}");
     }
 }
 
