@@ -12,8 +12,9 @@ TESTED := $(DEV) --bins --tests
 # The same packages as `make build`; a different set would rebuild dependencies with other features.
 RELEASE := -p chancery-node -p chancery-agent -p chancery-load -p chancery-tests
 # `make faults` and `make reliability` run servers as users do, without debug assertions, which could hide a fault.
-FAULTS := --profile faults -p chancery-node -p chancery-tests --features chancery-node/faults --bin chancery --bin chancery-faults
-REGION_SCENARIOS := near,agents,failover,links,leader
+FAULTS := --profile faults -p chancery-node -p chancery-agent -p chancery-tests --features chancery-node/faults \
+	--bin chancery --bin chancery-agent --bin chancery-faults
+REGION_SCENARIOS := near,agents,barrier,failover,links,leader
 # The installed programs.
 PROGRAMS := chancery chancery-agent chancery-load
 INSTALLED := $(addprefix --bin ,$(PROGRAMS))
@@ -88,8 +89,8 @@ faults: setup ## faults on real processes for a quarter of an hour; needs root (
 	@scripts/progress $(CARGO) build $(FAULTS)
 	@$$(scripts/bin-dir faults)/chancery-faults $(ARGS)
 
-regions: setup ## clusters with delay between regions, for ten minutes; needs root (ONLY=near,agents,failover,links,leader)
-	@scripts/progress $(CARGO) build $(FAULTS) -p chancery-agent --bin chancery-agent
+regions: setup ## clusters with delay between regions, for ten minutes; needs root (ONLY=near,agents,barrier,failover,links,leader)
+	@scripts/progress $(CARGO) build $(FAULTS)
 	@$$(scripts/bin-dir faults)/chancery-faults --regions $(or $(ONLY),$(REGION_SCENARIOS))
 
 sim: setup-build ## simulated clusters: SEED=n runs one again, SEEDS=n that many

@@ -54,7 +54,10 @@ class Upgrade:
             say("skipped: the feature level, new features, and the old program's refusal to start")
         else:
             self.use_new_features()
-            self.start_old_program()
+            if self.old_level < self.new_level:
+                self.start_old_program()
+            else:
+                say("skipped: the old program's refusal to start, because both versions have the same feature level")
         if self.old_level == FIRST_RELEASE_LEVEL:
             say("skipped: a restore by version 0.1.0, after which agents with a renewed SVID must attest again")
         else:

@@ -244,6 +244,21 @@ fn slow_sync(s: &mut Situation) -> Box<dyn Injection> {
     Box::new(TamperedSync::new(victim, who, Sync::Slow(by)))
 }
 
+fn lagging_follower(s: &mut Situation) -> Box<dyn Injection> {
+    let by = Duration::from_millis([50, 1_000][s.turn % 2]);
+    Box::new(TamperedSync::new(
+        s.follower(),
+        "a follower",
+        Sync::Slow(by),
+    ))
+}
+
+fn pause(s: &mut Situation) -> Box<dyn Injection> {
+    let (victim, who) = s.either();
+    let whom = format!("{who}, node {victim}");
+    Box::new(Pause { victim, whom })
+}
+
 fn failed_sync(s: &mut Situation) -> Box<dyn Injection> {
     let (victim, who) = s.either();
     let n = 1 + s.random.below(5);
@@ -300,11 +315,19 @@ pub const FAULTS: &[Fault] = &[
         "pause",
         "SIGSTOP of the leader or of a follower, in turns, for 0.5 to 4 s",
         (500, 4_000),
-        |s| {
-            let (victim, who) = s.either();
-            let whom = format!("{who}, node {victim}");
-            Box::new(Pause { victim, whom })
-        },
+        pause,
+    ),
+    fault(
+        "hang",
+        "the same for longer than a change may take to reach the workloads",
+        (12_000, 13_000),
+        pause,
+    ),
+    fault(
+        "follower-lags",
+        "each sync of a follower takes 50 ms or 1 s longer, in turns",
+        (12_000, 13_000),
+        lagging_follower,
     ),
     fault(
         "partition",

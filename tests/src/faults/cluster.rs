@@ -146,6 +146,11 @@ impl Cluster {
         })
         .await?;
         self.ids = ids;
+        self.read_roots().await
+    }
+
+    /// Makes new clients trust the current roots.
+    pub async fn read_roots(&mut self) -> anyhow::Result<()> {
         let first = self.nodes.first().context("a cluster has nodes")?;
         let mut client = BundleClient::new(connect_admin(&first.admin_socket()).await?);
         let bundle = client

@@ -63,6 +63,8 @@ impl Injection for TamperedSync {
 
     fn conditions(&self) -> &'static [&'static str] {
         match self.sync {
+            Sync::Slow(by) if by < Duration::from_millis(100) => &[],
+            Sync::Slow(by) if by >= Duration::from_secs(1) => &["disk_slow", "disk_stalled"],
             Sync::Slow(_) => &["disk_slow"],
             Sync::Fails(_) => &["not_issuing", "member_down"],
         }
@@ -137,6 +139,10 @@ impl Injection for FullDisk {
     fn without_quorum(&self) -> Vec<usize> {
         // It rejects writes and continues to sign.
         Vec::new()
+    }
+
+    fn stalled(&self) -> Option<usize> {
+        Some(self.victim)
     }
 
     fn silent(&self) -> Vec<usize> {

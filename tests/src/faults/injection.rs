@@ -36,6 +36,11 @@ pub trait Injection: Send {
     /// do not expect answers from them.
     fn without_quorum(&self) -> Vec<usize>;
 
+    /// Whether a majority of a cluster of this size stays healthy, so that workloads must notice nothing.
+    fn spares_majority(&self, nodes: usize) -> bool {
+        2 * self.without_quorum().len() < nodes
+    }
+
     /// `cluster status` must list one of these conditions during the fault, and none after it. Empty
     /// for a form of a fault that is within what a healthy cluster meets.
     fn conditions(&self) -> &'static [&'static str];
@@ -43,6 +48,11 @@ pub trait Injection: Send {
     /// Nodes that must acknowledge no write from the fault to its end.
     fn silent(&self) -> Vec<usize> {
         Vec::new()
+    }
+
+    /// A node that keeps its quorum but applies nothing. It signs only for agents that say what they have seen.
+    fn stalled(&self) -> Option<usize> {
+        None
     }
 
     /// Nodes that must sign nothing from soon after the fault to its end.

@@ -30,6 +30,7 @@ pub mod report;
 pub mod round;
 pub mod shaper;
 pub mod tracer;
+pub mod workloads;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -45,6 +46,7 @@ use random::Random;
 use record::{Finding, Origin, Record};
 use report::Table;
 use round::{Bench, Report};
+use workloads::Workloads;
 
 /// Length of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,12 +105,14 @@ pub async fn run(plan: &Plan, dir: &Path, say: &dyn Fn(&str)) -> anyhow::Result<
         say(&format!("goes on behind {} findings", record.found().len()));
     }
     let checker = history::build_checker(dir)?;
+    let observer = workloads::build_observer(dir)?;
     lab::Network::prepare()?;
     let mut run = Run {
         plan,
         dir,
         say,
         checker: &checker,
+        observer: &observer,
         record,
         rounds: 0,
         clusters: 0,
@@ -161,13 +165,14 @@ struct Run<'a> {
     dir: &'a Path,
     say: &'a dyn Fn(&str),
     checker: &'a Path,
+    observer: &'a Path,
     record: Record,
     rounds: usize,
     clusters: usize,
 }
 
-/// A cluster with the agent that requests SVIDs.
-type Up = Option<(Cluster, Workload)>;
+/// A cluster with its agents, department and workloads.
+type Up = Option<(Cluster, Workloads)>;
 
 impl Run<'_> {
     fn shape(&self, fault: &Fault) -> Shape {
@@ -305,15 +310,17 @@ impl Run<'_> {
         fault: &Fault,
         turn: usize,
     ) -> anyhow::Result<()> {
-        let (cluster, workload) = match up {
+        let (cluster, workloads) = match up {
             Some(up) => up,
             None => {
                 let cluster = Cluster::start(self.next_dir(), shape).await?;
-                let workload = Workload::new(&cluster).await?;
                 (self.say)(&format!("{} nodes serve", shape.nodes));
-                up.insert((cluster, workload))
+                let workloads = Workloads::start(&cluster, self.observer).await?;
+                up.insert((cluster, workloads))
             }
         };
+        workloads.prepare_round().await?;
+        cluster.read_roots().await?;
         self.rounds += 1;
         let number = self.rounds;
         let random = self.random(fault.name, turn);
@@ -326,7 +333,8 @@ impl Run<'_> {
         let (mut injection, hold) = fault.aim(&mut situation);
         let bench = Bench {
             checker: self.checker,
-            workload,
+            workload: &Workload::new(cluster).await?,
+            workloads,
         };
         let report = round::run(cluster, &bench, number, injection.as_mut(), hold, random).await?;
         self.tell(number, fault, &report);

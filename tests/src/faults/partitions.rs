@@ -53,6 +53,10 @@ impl Injection for Partition {
         self.without_quorum.clone()
     }
 
+    fn spares_majority(&self, nodes: usize) -> bool {
+        2 * self.silent.len() < nodes
+    }
+
     fn silent(&self) -> Vec<usize> {
         self.silent.clone()
     }

@@ -39,6 +39,8 @@ pub struct Finding {
     pub written: usize,
     /// Signed SVIDs.
     pub svids: usize,
+    /// SVIDs that workloads have received and verified.
+    pub verified: usize,
     /// Other results, for the report.
     pub notes: Vec<String>,
 }

@@ -113,12 +113,13 @@ impl<'a> Table<'a> {
         let sum = |of: fn(&Finding) -> usize| self.0.values().map(|r| r.sum(of)).sum::<usize>();
         format!(
             "{} answered calls in {} histories, {} of them not checked in time; {} acknowledged writes checked on \
-             every node, {} SVIDs",
+             every node, {} SVIDs; {} SVIDs verified at workloads",
             sum(|f| f.answered),
             sum(|f| f.histories),
             sum(|f| f.unjudged),
             sum(|f| f.written),
-            sum(|f| f.svids)
+            sum(|f| f.svids),
+            sum(|f| f.verified)
         )
     }
 }

@@ -15,6 +15,7 @@ use super::conditions;
 use super::injection::{Injection, Seen};
 use super::random::Random;
 use super::record::{self, Finding};
+use super::workloads::Workloads;
 
 /// How long clients run before the fault, and after the recovery.
 const STEADY: Duration = Duration::from_millis(1_200);
@@ -49,6 +50,8 @@ pub struct Report {
     pub written: usize,
     /// Signed SVIDs.
     pub svids: usize,
+    /// SVIDs that workloads have received and verified.
+    pub verified: usize,
     /// Objects whose history the checker could not check in time, and all objects.
     pub unjudged: (usize, usize),
     /// Time of the checker.
@@ -71,6 +74,7 @@ impl Report {
             unjudged: self.unjudged.0,
             written: self.written,
             svids: self.svids,
+            verified: self.verified,
             notes: Vec::new(),
         }
     }
@@ -82,6 +86,8 @@ pub struct Bench<'a> {
     pub checker: &'a Path,
     /// The agent that requests SVIDs.
     pub workload: &'a Workload,
+    /// Real agents and their workloads.
+    pub workloads: &'a Workloads,
 }
 
 /// Runs a round. Errors are failures of the harness; the report has the cluster's violations.
@@ -97,14 +103,27 @@ pub async fn run(
     let world = World::new(cluster, number);
     let (journal, issuance) = (Journal::default(), Issuance::default());
     let (wrong, mut wrongs) = tokio::sync::mpsc::channel(1_000);
-    let clients = start(&world, &journal, &issuance, bench, wrong, &mut random).await?;
+    let mut clients = start(
+        &world,
+        &journal,
+        &issuance,
+        bench,
+        injection.stalled(),
+        wrong,
+        &mut random,
+    )
+    .await?;
     tokio::time::sleep(STEADY).await;
 
     report.events.push(injection.says());
     for node in injection.without_quorum() {
         world.touch.set(node, false);
     }
+    bench
+        .workloads
+        .set_majority(injection.spares_majority(cluster.nodes.len()));
     injection.begin(cluster).await?;
+    clients.push(bench.workloads.rotate(&world));
     let fault = Instant::now();
     let (expected, victims) = (injection.conditions(), injection.without_quorum());
     let named = conditions::named(cluster, expected, &victims, fault);
@@ -124,6 +143,7 @@ pub async fn run(
     }
 
     let back = ready(cluster, injection, &journal, &issuance, healed, &mut report).await?;
+    bench.workloads.set_majority(true);
     match back {
         Ok(()) => report.healed_after = Some(healed.elapsed()),
         Err(why) => report.violations.push(format!(
@@ -158,7 +178,14 @@ pub async fn run(
         report
             .violations
             .extend(cleared.err().map(|e| format!("{e:#}")));
+        match bench.workloads.clean().await {
+            Ok(()) => report
+                .events
+                .push(format!("status is clean after {:.1?}", healed.elapsed())),
+            Err(error) => report.violations.push(format!("{error:#}")),
+        }
     }
+    bench.workloads.report(&mut report);
     judge(cluster, bench, &world, &mut report)?;
     Ok(report)
 }
@@ -169,6 +196,7 @@ async fn start(
     journal: &Journal,
     issuance: &Issuance,
     bench: &Bench<'_>,
+    stalled: Option<usize>,
     wrong: tokio::sync::mpsc::Sender<String>,
     random: &mut Random,
 ) -> anyhow::Result<Vec<JoinHandle<()>>> {
@@ -180,7 +208,7 @@ async fn start(
     };
     let knowledge = authorities::Knowledge::default();
     authorities::begin(world, &knowledge).await?;
-    let mut clients = Vec::new();
+    let mut clients = bench.workloads.change_entries(world, &mut next());
     for number in 0..ENTRIES {
         for _ in 0..CLIENTS_OF_AN_ENTRY {
             let id = entries::object(world.round, number);
@@ -208,7 +236,8 @@ async fn start(
             place.clone(),
             journal.clone(),
         )));
-        let issuer = issuers::client(world, place, bench.workload.clone(), issuance.clone());
+        let workload = bench.workload.for_node(stalled == Some(place.index));
+        let issuer = issuers::client(world, place, workload, issuance.clone());
         clients.push(tokio::spawn(issuer));
     }
     Ok(clients)

@@ -132,7 +132,7 @@ impl Trials {
             .args(["--test", &test.target])
             .arg("--message-format=json-render-diagnostics");
         if with_programs {
-            cargo.args(["--bin", "chancery"]);
+            cargo.args(["--bin", "chancery", "--bin", "chancery-agent"]);
         }
         let output = ended(&mut cargo, BUILD_LIMIT).await?;
         ensure!(

@@ -86,6 +86,15 @@ fn faults_recorded_rounds_pass_and_are_skipped_in_next_run() -> anyhow::Result<(
 }
 
 #[test]
+fn faults_lagging_follower_gives_each_workload_its_own_identity() -> anyhow::Result<()> {
+    let output = Command::new(bin_dir()?.join("chancery-faults"))
+        .args(["--counts", "follower-lags=1", "--seed", "1"])
+        .output()?;
+    ensure!(output.status.success(), "{}", text(&output));
+    Ok(())
+}
+
+#[test]
 fn faults_without_tools_or_privileges_reports_what_to_do() -> anyhow::Result<()> {
     let program = bin_dir()?.join("chancery-faults");
     let without_tools = Command::new(&program).env("PATH", "/nowhere").output()?;
@@ -165,7 +174,7 @@ fn faults_killed_harness_ends_its_nodes_and_next_run_removes_its_folder() -> any
 #[test]
 fn regions_with_delay_keep_calls_near_and_survive_losses() -> anyhow::Result<()> {
     let scenarios = match long() {
-        true => "near,agents,failover,links,leader",
+        true => "near,agents,barrier,failover,links,leader",
         false => "near",
     };
     let mut program = Command::new(bin_dir()?.join("chancery-faults"));

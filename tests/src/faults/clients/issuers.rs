@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_api::spire::api::server::svid::v1::{BatchNewX509svidRequest, NewX509svidParams};
+use chancery_client::seen;
 use tonic::transport::Channel;
 
 use super::entries::{create_one, entry};
@@ -26,6 +27,8 @@ pub struct Workload {
     agent: Agent,
     entry_id: String,
     csr: Vec<u8>,
+    /// The log index that it names; 0 for none, as with SPIRE's agent.
+    seen: u64,
 }
 
 impl Workload {
@@ -43,7 +46,17 @@ impl Workload {
             agent,
             entry_id: made.id,
             csr,
+            seen: 0,
         })
+    }
+
+    /// The same agent. If `accepts_any_state`, it says that any state with its entry is new enough.
+    #[must_use]
+    pub fn for_node(&self, accepts_any_state: bool) -> Self {
+        Self {
+            seen: accepts_any_state.into(),
+            ..self.clone()
+        }
     }
 
     /// Connects to a node as the agent.
@@ -58,7 +71,8 @@ impl Workload {
             csr: self.csr.clone(),
         }];
         let mut client = SvidClient::new(channel);
-        let asked = client.batch_new_x509svid(BatchNewX509svidRequest { params });
+        let request = tonic::Request::new(BatchNewX509svidRequest { params });
+        let asked = client.batch_new_x509svid(seen::with_index(request, self.seen));
         let results = limited(asked).await?.into_inner().results;
         let result = results.into_iter().next().context("no result")?;
         let status = result.status.unwrap_or_default();

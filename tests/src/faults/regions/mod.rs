@@ -2,6 +2,7 @@
 //!
 //! A scenario fails if calls fail or go to the wrong nodes. It only reports times.
 
+mod barrier;
 mod wan;
 mod world;
 
@@ -26,6 +27,8 @@ pub enum Scenario {
     Near,
     /// Which nodes an agent calls, while the learners of its region run, fail and are cut off.
     Agents,
+    /// What signing costs with and without a read barrier.
+    Barrier,
     /// The time from the loss of the leader to the next write.
     Failover,
     /// Writes and elections on long, lossy and narrow links.
@@ -42,6 +45,7 @@ pub async fn run(scenario: Scenario, dir: &Path, say: Say<'_>) -> anyhow::Result
     match scenario {
         Scenario::Near => near(World::start(&dir, "").await?, say).await,
         Scenario::Agents => agents(World::start(&dir, "").await?, say).await,
+        Scenario::Barrier => barrier::run(World::start(&dir, "").await?, say).await,
         Scenario::Failover => failover(World::start(&dir, "").await?, say).await,
         Scenario::Links => links(World::start(&dir, "").await?, say).await,
         Scenario::Leader => leader(World::start(&dir, "leader_region = 'c'").await?, say).await,

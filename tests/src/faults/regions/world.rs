@@ -83,7 +83,7 @@ impl World {
              [api]\naddress = '{address}:{API_PORT}'\nadmin_socket = '{at}/api.sock'\n\
              [peer]\naddress = '{address}:{PEER_PORT}'\n\
              [metrics]\naddress = '{address}:{METRICS_PORT}'\n\
-             [storage]\nreserve_mib = 0\n\
+             [storage]\nreserve_mib = 0\n[ratelimit]\nsigning = false\n\
              [keys]\nbackend = 'disk'\n[keys.disk]\ndirectory = '{at}/keys'\n\
              [cluster]\n{cluster}\n"
         );
