@@ -15,8 +15,8 @@ use chancery_client::credentials::Svid;
 use chancery_client::servers::{Servers, is_temporary};
 use chancery_conditions::catalogue::agent::SVID_UNUSABLE;
 use tokio::time::Instant;
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 use self::rules::Clock;
 pub(crate) use self::rules::{Flaw, Rules, check_renewal};
@@ -35,7 +35,7 @@ pub(crate) enum Failure {
     Refused(Status),
     /// The server has signed one that workloads must not receive.
     Unusable(Flaw),
-    /// The agent has received another version of the entry during the request.
+    /// During the request, the agent has learned that the entry was changed or deleted.
     EntryChanged,
 }
 
@@ -134,26 +134,35 @@ impl Requester {
                     Ok(Ok(svid)) => Ok(svid),
                     Ok(Err(_)) if !snapshot.has(entry) => Err(Failure::EntryChanged),
                     Ok(Err(flaw)) => Err(Failure::Unusable(flaw)),
+                    Err(status) if status.code() == Code::NotFound && !snapshot.has(entry) => {
+                        Err(Failure::EntryChanged)
+                    }
                     Err(status) => Err(Failure::Refused(status.clone())),
                 });
             }
-            let deadline = arrived + update_wait(&snapshot);
-            let may_pass = results
-                .iter()
-                .filter_map(flaw)
-                .any(Flaw::may_end_with_update);
-            let update = tokio::time::timeout_at(deadline, snapshots.changed());
-            if !may_pass || Instant::now() >= deadline || !matches!(update.await, Ok(Ok(()))) {
+            let failures = results.iter().filter_map(|result| result.as_ref().err());
+            let wait = failures
+                .map(|failure| update_wait(failure, &snapshot))
+                .max();
+            let deadline = arrived + wait.unwrap_or_default();
+            let update = async { tokio::time::timeout_at(deadline, snapshots.changed()).await };
+            if Instant::now() >= deadline || !matches!(update.await, Ok(Ok(()))) {
                 return Ok(results);
             }
         }
     }
 }
 
-fn update_wait(snapshot: &Snapshot) -> Duration {
-    match snapshot.feed_index {
-        0 => POLL_WAIT,
-        _ => UPDATE_WAIT,
+/// How long the agent waits for an update that would explain a failure.
+fn update_wait(failure: &Failure, snapshot: &Snapshot) -> Duration {
+    let is_watching = snapshot.feed_index > 0;
+    match failure {
+        Failure::Unusable(Flaw::OtherVersion | Flaw::UnknownAuthority) => match is_watching {
+            true => UPDATE_WAIT,
+            false => POLL_WAIT,
+        },
+        Failure::Refused(status) if status.code() == Code::NotFound && is_watching => UPDATE_WAIT,
+        _ => Duration::ZERO,
     }
 }
 

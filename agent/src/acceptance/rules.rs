@@ -40,13 +40,6 @@ pub(crate) enum Flaw {
     NotYetValid,
 }
 
-impl Flaw {
-    /// Whether the cause may be that the agent's entries or bundle are behind the server's.
-    pub(super) fn may_end_with_update(&self) -> bool {
-        matches!(self, Self::OtherVersion | Self::UnknownAuthority)
-    }
-}
-
 /// The times, in Unix seconds, with which lifetimes are compared.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Clock {

@@ -100,6 +100,10 @@ impl Authority {
     fn sign(&self, input: &str) -> String {
         let der = self.issuer.key().serialize_der();
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &der).unwrap();
+        #[allow(
+            clippy::disallowed_methods,
+            reason = "aws-lc-rs ignores this generator"
+        )]
         let signature = key.sign(&aws_lc_rs::rand::SystemRandom::new(), input.as_bytes());
         assemble(input, signature.unwrap().as_ref())
     }

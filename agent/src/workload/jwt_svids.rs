@@ -414,6 +414,9 @@ fn track_outcome(signing: Signing, is_failing: Arc<AtomicBool>) -> Signing {
         let mut outcome = Outcome(is_failing, true);
         let signed = signing.await;
         outcome.1 = signed.is_err();
+        if signed.is_ok() {
+            CLUSTER_CALL_FAILING.clear("sign_jwt");
+        }
         signed
     }
     .boxed()
@@ -441,8 +444,11 @@ async fn request_jwt_svid(
     let ask = |channel, seen| {
         let request = seen::with_index(servers::request(message.clone()), seen);
         async move {
-            let response = SvidClient::new(channel).new_jwtsvid(request).await?;
-            Ok(vec![Ok(response.into_inner().svid.unwrap_or_default())])
+            match SvidClient::new(channel).new_jwtsvid(request).await {
+                // This is about the entry, which may just have been deleted.
+                Err(status) if status.code() == Code::NotFound => Ok(vec![Err(status)]),
+                response => Ok(vec![Ok(response?.into_inner().svid.unwrap_or_default())]),
+            }
         }
     };
     let mut results = requester

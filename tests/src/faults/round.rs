@@ -179,9 +179,10 @@ pub async fn run(
             .violations
             .extend(cleared.err().map(|e| format!("{e:#}")));
         match bench.workloads.clean().await {
-            Ok(()) => report
-                .events
-                .push(format!("status is clean after {:.1?}", healed.elapsed())),
+            Ok(last) => report.events.push(format!(
+                "status is clean after {:.1?}{last}",
+                healed.elapsed()
+            )),
             Err(error) => report.violations.push(format!("{error:#}")),
         }
     }

@@ -59,7 +59,8 @@ pub(super) struct Tally {
     pub(super) violations: BTreeSet<String>,
     pub(super) verified: usize,
     pub(super) changes: usize,
-    failed_calls: usize,
+    /// How often each error ended a call.
+    failed_calls: BTreeMap<String, usize>,
     slowest: Duration,
 }
 
@@ -117,7 +118,9 @@ impl Judge {
                 None => self.tally.verified += 1,
             }
         }
-        self.tally.failed_calls += usize::from(response.error.is_some());
+        if let Some(error) = &response.error {
+            *self.tally.failed_calls.entry(error.clone()).or_default() += 1;
+        }
         // A workload keeps its tokens if a call fails.
         if kind == Kind::X509 || response.error.is_none() {
             self.last.insert((process.clone(), kind), response);
@@ -205,7 +208,7 @@ impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} changes reached the workloads within {:.2?}, {} SVIDs verified, {} calls failed",
+            "{} changes reached the workloads within {:.2?}, {} SVIDs verified, failed calls {:?}",
             self.changes, self.slowest, self.verified, self.failed_calls
         )
     }

@@ -16,8 +16,9 @@ mod site;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use tokio::task::JoinHandle;
 
 use self::rotation::Rotation;
@@ -26,7 +27,6 @@ use super::clients::World;
 use super::cluster::Cluster;
 use super::random::Random;
 use super::round::Report;
-use crate::cluster::eventually;
 
 /// Entries of each cluster that change at the same time.
 const CHANGING_ENTRIES: usize = 3;
@@ -93,13 +93,20 @@ impl Workloads {
         self.root.judge().set_majority(is_healthy);
     }
 
-    /// Waits until no server and no agent reports a condition.
-    pub async fn clean(&self) -> anyhow::Result<()> {
-        eventually("a clean status", CLEAN_WITHIN, || async {
-            self.root.check_status().await?;
-            self.department.check_status().await.map(Some)
-        })
-        .await
+    /// Waits until no server and no agent reports a condition. Returns the last one, if there was any.
+    pub async fn clean(&self) -> anyhow::Result<String> {
+        let (began, mut last) = (Instant::now(), String::new());
+        while let Err(error) =
+            tokio::try_join!(self.root.check_status(), self.department.check_status())
+        {
+            ensure!(
+                began.elapsed() < CLEAN_WITHIN,
+                "status is not clean within {CLEAN_WITHIN:?}: {error:#}"
+            );
+            last = format!(" (last: {error:#})");
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
+        Ok(last)
     }
 
     /// Adds what the workloads have received since the last call.

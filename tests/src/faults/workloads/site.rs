@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use anyhow::{Context as _, ensure};
-use chancery_api::chancery::cluster::v1::StatusRequest;
+use anyhow::{Context as _, bail};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
+use chancery_api::chancery::cluster::v1::{Condition, StatusRequest};
 use chancery_api::chancery::workload::v1::conditions_client::ConditionsClient;
 use chancery_api::spire::api::types;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -102,11 +102,7 @@ impl Site {
                 .await?
                 .into_inner()
                 .conditions;
-            ensure!(
-                conditions.is_empty(),
-                "{}: {conditions:?}",
-                socket.display()
-            );
+            check_empty(socket, &conditions)?;
         }
         for Daemon { socket, .. } in &self.agents {
             let mut client = ConditionsClient::new(connect_admin(socket).await?);
@@ -114,11 +110,7 @@ impl Site {
                 .await?
                 .into_inner()
                 .conditions;
-            ensure!(
-                conditions.is_empty(),
-                "{}: {conditions:?}",
-                socket.display()
-            );
+            check_empty(socket, &conditions)?;
         }
         Ok(())
     }
@@ -187,6 +179,13 @@ impl Site {
             lock(&judge).violation(format!("the workload of {process} ended: {status:?}"));
         });
         Ok(())
+    }
+}
+
+fn check_empty(socket: &Path, conditions: &[Condition]) -> anyhow::Result<()> {
+    match conditions.first() {
+        Some(Condition { name, cause, .. }) => bail!("{name} at {}: {cause}", socket.display()),
+        None => Ok(()),
     }
 }
 
