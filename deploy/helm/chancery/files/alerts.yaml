@@ -160,6 +160,14 @@ groups:
           summary: "An agent had received a later state than the cluster has: the cluster has lost confirmed writes. The agent has fetched the whole state again."
           description: "Check whether the disks of a majority were restored. Repeat lost changes from the audit log, bans and revocations first."
           runbook_url: docs/runbooks/back-up-and-restore.md#if-the-disks-of-all-nodes-were-restored
+      - alert: ChanceryStateBehind
+        expr: max by (job) (chancery_condition{name="state_behind"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The node has a quorum, but applies changes too late. It refuses agents that may have seen newer entries, and they use other nodes."
+          description: "Check the node's disk, its processor load, and its link to the leader."
+          runbook_url: docs/guarantees.md#identities-of-workloads
       - alert: ChanceryLeftBehind
         expr: max by (job) (chancery_condition{name="left_behind"}) == 1
         for: 2m
@@ -745,6 +753,14 @@ groups:
           summary: "A server refuses to sign the SVID of an entry."
           description: "Correct the entry, or the cause on the server."
           runbook_url: docs/agent.md#serving-workloads
+      - alert: ChanceryAgentSvidUnusable
+        expr: chancery_agent_condition{name="svid_unusable"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "No server returns an SVID that passes the agent's checks. Workloads keep their valid SVIDs."
+          description: "Check the clock of this host, and run `chancery cluster status` on a server."
+          runbook_url: docs/agent.md#checks-of-new-svids
       - alert: ChanceryAgentStateNotSaved
         expr: chancery_agent_condition{name="state_not_saved"} == 1
         for: 5m
