@@ -1,21 +1,31 @@
-//! The bodies of the fuzz targets.
+//! The fuzz targets. `make fuzz` runs them with libFuzzer, and `make test` on their corpora.
 //!
-//! They are here and not in `fuzz_targets`, so that `tests/tests/integration/fuzz_smoke.rs` can run
-//! the same code over the same corpora with a stable compiler. A body panics if a parser panics or
-//! breaks a property; rejected input is never a finding.
+//! A target panics if a parser panics or breaks a property; rejected input is never a finding.
+
+pub mod agent;
+pub mod authorities;
+pub mod hsm;
+pub mod identity;
+pub mod load;
+pub mod node;
+pub mod raft_store;
+#[cfg(test)]
+mod smoke;
 
 /// Name and body of a target.
 pub type Target = (&'static str, fn(&[u8]));
 
-#[cfg(feature = "agent")]
-pub mod agent;
-#[cfg(feature = "node")]
-pub mod authorities;
-pub mod hsm;
-pub mod identity;
-#[cfg(feature = "load")]
-pub mod load;
-#[cfg(feature = "node")]
-pub mod node;
-#[cfg(feature = "store")]
-pub mod raft_store;
+/// Every target.
+pub fn targets() -> impl Iterator<Item = &'static Target> {
+    [
+        agent::TARGETS,
+        authorities::TARGETS,
+        hsm::TARGETS,
+        identity::TARGETS,
+        load::TARGETS,
+        raft_store::TARGETS,
+        node::TARGETS,
+    ]
+    .into_iter()
+    .flatten()
+}

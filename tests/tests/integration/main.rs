@@ -31,7 +31,6 @@ mod faults;
 mod federation;
 mod federation_endpoint;
 mod federation_partner;
-mod fuzz_smoke;
 mod http_clients;
 mod integrations;
 mod interop;

@@ -612,8 +612,6 @@ fn unsafe_code_is_allowed_only_in_pkcs11_modules() -> anyhow::Result<()> {
     for path in files()?
         .iter()
         .filter(|p| p.ends_with("Cargo.toml") && p.parent() != Some(root().as_path()))
-        // A workspace of its own; its code is also built and linted as part of `fuzz_smoke`.
-        .filter(|p| !p.starts_with(root().join("tests/fuzz")))
     {
         let text = std::fs::read_to_string(path)?;
         ensure!(

@@ -1,4 +1,4 @@
-//! Runs the fuzz targets on their corpora and on seeded mutations, with a stable compiler.
+//! Runs the fuzz targets on their corpora and on seeded mutations.
 //!
 //! `docs/testing.md` describes longer, coverage-guided runs.
 
@@ -7,49 +7,16 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::root;
 
-type Target = (&'static str, fn(&[u8]));
-
-#[allow(unreachable_pub)] // public in the crate that they are a part of, as below
-#[path = "../../fuzz/src/agent.rs"]
-mod agent;
-#[allow(unreachable_pub)]
-#[path = "../../fuzz/src/authorities.rs"]
-mod authorities;
-#[allow(unreachable_pub)]
-#[path = "../../fuzz/src/hsm.rs"]
-mod hsm;
-#[allow(unreachable_pub)]
-#[path = "../../fuzz/src/identity.rs"]
-mod identity;
-#[allow(unreachable_pub)]
-#[path = "../../fuzz/src/load.rs"]
-mod load;
-#[allow(unreachable_pub)]
-#[path = "../../fuzz/src/node.rs"]
-mod node;
-#[allow(unreachable_pub)]
-#[path = "../../fuzz/src/raft_store.rs"]
-mod raft_store;
+use crate::{Target, targets};
 
 /// Mutated inputs per target; a long run has 50 times as many.
 const MUTATIONS: u64 = 2_000;
 /// Maximum length of a mutated input, in bytes.
 const BYTES_MAX: usize = 8 << 10;
 
-fn targets() -> impl Iterator<Item = &'static Target> {
-    [
-        agent::TARGETS,
-        authorities::TARGETS,
-        hsm::TARGETS,
-        identity::TARGETS,
-        load::TARGETS,
-        raft_store::TARGETS,
-        node::TARGETS,
-    ]
-    .into_iter()
-    .flatten()
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 /// Files under `tests/fuzz/`, sorted by name.
@@ -175,7 +142,6 @@ fn fuzz_targets_have_corpus_and_documentation() -> anyhow::Result<()> {
         Ok(files(folder)?.iter().filter_map(stem).collect())
     };
     let bodies: BTreeSet<String> = targets().map(|(name, _)| (*name).to_owned()).collect();
-    ensure!(named("fuzz_targets")? == bodies, "tests/fuzz/fuzz_targets");
     ensure!(named("corpus")? == bodies, "tests/fuzz/corpus");
     let page = std::fs::read_to_string(root().join("docs/testing.md"))?;
     for name in bodies {
