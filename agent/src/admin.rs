@@ -6,6 +6,7 @@ use chancery_api::spire::api::agent::logger::v1 as logger;
 use chancery_api::spire::api::agent::logger::v1::logger_server::{Logger, LoggerServer};
 use chancery_api::spire::api::types::{self, LogLevel};
 use chancery_base::environment::Stopwatch;
+use chancery_grpc_service::grpc_service;
 use chancery_identity::bundle::subject;
 use chancery_identity::x509_svid::read_validity;
 use tonic::service::Routes;
@@ -26,7 +27,7 @@ struct DebugService {
     started: Stopwatch,
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Debug for DebugService {
     async fn get_info(
         &self,
@@ -74,7 +75,7 @@ impl LoggerService {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Logger for LoggerService {
     async fn get_logger(&self, _: Request<logger::GetLoggerRequest>) -> Levels {
         self.levels()

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::str::FromStr;
 
 use anyhow::Context as _;
+use chancery_base::NewFile;
 use chancery_identity::bundle::{pem, pem_certificate};
 use nix::unistd::{Group, User};
-use tempfile::TempPath;
 use zeroize::Zeroizing;
 
 /// Concatenated PEM certificates.
@@ -32,25 +32,23 @@ pub(crate) struct File {
 }
 
 impl File {
-    /// Writes it into `dir` under a temporary name. The file is never open to other users than its
+    /// Writes it beside `path` under a temporary name. The file is never open to other users than its
     /// final ones.
-    fn prepare(&self, dir: &Path) -> io::Result<TempPath> {
-        let mut new = tempfile::Builder::new().prefix(".new-").tempfile_in(dir)?;
-        new.write_all(&self.content)?;
-        new.as_file()
-            .set_permissions(Permissions::from_mode(0o600 & self.mode))?;
+    fn prepare(&self, path: &Path) -> io::Result<NewFile> {
+        let new = NewFile::beside(path, 0o600 & self.mode)?;
+        new.file().write_all(&self.content)?;
         let Owner { uid, gid } = self.owner;
         if uid.or(gid).is_some() {
-            fchown(new.as_file(), uid, gid).map_err(|error| {
+            fchown(new.file(), uid, gid).map_err(|error| {
                 let why = format!(
                     "cannot set the owner: {error}; only root can change the owner of a file"
                 );
                 io::Error::new(error.kind(), why)
             })?;
         }
-        new.as_file()
+        new.file()
             .set_permissions(Permissions::from_mode(self.mode))?;
-        Ok(new.into_temp_path())
+        Ok(new)
     }
 }
 
@@ -79,11 +77,10 @@ pub(crate) fn replace_all<'a>(
     let failed = |path: &Path| format!("cannot write {}", path.display());
     for file in files {
         let path = dir.join(&file.name);
-        prepared.push((file.prepare(dir).with_context(|| failed(&path))?, path));
+        prepared.push((file.prepare(&path).with_context(|| failed(&path))?, path));
     }
     for (new, path) in prepared {
-        let renamed = new.persist(&path).map_err(|failure| failure.error);
-        renamed.with_context(|| failed(&path))?;
+        new.keep_unsynced(&path).with_context(|| failed(&path))?;
     }
     Ok(())
 }

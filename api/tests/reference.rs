@@ -9,7 +9,7 @@ use prost_reflect::{
 };
 
 const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/commented.bin"));
-const AUTHORIZATION: &str = include_str!("../../node/src/authz/golden.txt");
+const AUTHORIZATION: &str = include_str!("../../node/admission/src/authz/golden.txt");
 
 const INTRODUCTION: &str = "\
 # gRPC methods
@@ -220,7 +220,7 @@ fn place(service: &ServiceDescriptor) -> Place {
         Place::Peer
     } else {
         panic!(
-            "{} is missing from node/src/authz/golden.txt; if only nodes call it, add it to PEER_SERVICES",
+            "{} is missing from node/admission/src/authz/golden.txt; if only nodes call it, add it to PEER_SERVICES",
             service.full_name()
         )
     }

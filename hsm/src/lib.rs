@@ -22,6 +22,7 @@ mod software;
 #[cfg(feature = "testing")]
 pub mod testing;
 
+use chancery_base::lock;
 pub use ckr::{Ckr, is_device_error};
 pub use disk::{DiskConfig, DiskSigner, KeyDirectoryProblem, KeyFileProblem};
 pub use error::{PinWarning, Retry, SignerError, SlotContent, SlotSeen, TokenName};
@@ -35,11 +36,3 @@ pub use signature::{Signature, verify};
 pub use signer::{
     BackendKind, Health, KeyId, KeyListing, KeyRef, KeySpec, KeyType, SignatureAlgorithm, Signer,
 };
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks a mutex even if a thread panicked while holding it. Its data must be valid between any two
-/// statements.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

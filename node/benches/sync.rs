@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_identity::id::TrustDomain;
-use chancery_node::service::entry::sync::Snapshot;
 use chancery_raft_store::model::{Entry, Selector};
+use chancery_spire_services::entry::sync::Snapshot;
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use prost::Message as _;
 

@@ -47,6 +47,7 @@ use chancery_base::process::no_core_dumps;
 use chancery_cluster::formation::VERSION;
 use chancery_conditions::catalogue::members::NOT_ISSUING;
 use chancery_conditions::log_upkeep;
+use chancery_server_config::{Config, Problem};
 use chancery_telemetry::{LogLevels, PrometheusHandle};
 use chancery_transport::Limits;
 use futures::FutureExt as _;
@@ -79,13 +80,11 @@ use self::recovery::replace_cluster;
 use self::running::{Removed, Running};
 use self::settings::formation_plan;
 pub(crate) use self::settings::key_type;
-pub use self::settings::pkcs11_config;
 use self::signals::StopSignals;
 use self::status_line::keep_status_line;
 use self::storage::{OpenStorage, make_room};
 use self::upstream_tasks::{parent, upstream_tasks};
 use self::web::serve_web;
-use crate::config::{Config, Problem};
 
 /// Calls that have not ended this long after the server began to stop are dropped.
 const STOP_LIMIT: Duration = Duration::from_secs(9);

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chancery_http2::pages::serve_once;
+use chancery_server_config::HealthPaths;
 use chancery_telemetry::PrometheusHandle;
 use chancery_transport::{Descriptors, Rank};
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
@@ -22,8 +23,6 @@ use http_body_util::Full;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-
-use crate::config::HealthPaths;
 
 /// Open connections. A further one is closed immediately.
 pub const CONNECTIONS_MAX: usize = 64;

@@ -1,12 +1,20 @@
 //! The `chancery` program. All other code is in the libraries.
 
 /// With the system's allocator, calls take up to 10 % longer, and creating entries even more.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Read in this file, because a new commit rebuilds the crate that reads it.
 const COMMIT: Option<&str> =
     chancery_cli::commit(option_env!("CHANCERY_COMMIT"), env!("CARGO_MANIFEST_DIR"));
+
+// `scripts/setup` sets the variable while it has built RocksDB only for development.
+#[cfg(not(debug_assertions))]
+const _: () = assert!(
+    option_env!("CHANCERY_ROCKSDB_FOR_DEVELOPMENT").is_none(),
+    "RocksDB is not optimised; use `make build`, or run `scripts/setup release` first"
+);
 
 fn main() {
     chancery_plugin::process::become_plugin_if_requested();

@@ -199,12 +199,16 @@ pub async fn eventually<T, F: Future<Output = anyhow::Result<Option<T>>>>(
     let deadline = Instant::now() + limit;
     let mut last = None;
     while Instant::now() < deadline {
+        let began = Instant::now();
         match check().await {
             Ok(Some(value)) => return Ok(value),
             Ok(None) => {}
             Err(error) => last = Some(error),
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        // A check that starts a program must leave the processors to the nodes that it waits for.
+        let pause =
+            (3 * began.elapsed()).clamp(Duration::from_millis(20), Duration::from_millis(250));
+        tokio::time::sleep(pause).await;
     }
     match last {
         Some(error) => Err(error.context(format!("timed out after {limit:?} waiting for {what}"))),

@@ -5,8 +5,7 @@
 //! configured file is new if it is newer than the state.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::{self};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
@@ -109,11 +108,7 @@ impl Used {
     }
 
     fn save(&self, digests: &Digests) -> io::Result<()> {
-        let part = self.path.with_extension("json.part");
-        let mut file = std::fs::OpenOptions::new();
-        let file = file.write(true).create(true).truncate(true).mode(0o600);
-        file.open(&part)?.write_all(&serde_json::to_vec(digests)?)?;
-        std::fs::rename(&part, &self.path)
+        chancery_base::replace_file(&self.path, &serde_json::to_vec(digests)?)
     }
 
     fn digests(&self) -> MutexGuard<'_, Digests> {

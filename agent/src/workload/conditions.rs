@@ -4,6 +4,7 @@ use chancery_api::chancery::cluster::v1::Condition;
 use chancery_api::chancery::workload::v1 as api;
 use chancery_api::chancery::workload::v1::conditions_server::Conditions;
 use chancery_base::{environment, folders};
+use chancery_grpc_service::grpc_service;
 use tonic::{Request, Response, Status};
 
 use super::connections::Connection;
@@ -13,7 +14,7 @@ pub(super) struct ConditionsService {
     pub(super) snapshots: Snapshots,
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Conditions for ConditionsService {
     async fn list_conditions(
         &self,

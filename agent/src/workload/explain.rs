@@ -8,6 +8,7 @@ use chancery_api::chancery::explain::v1::processes_server::Processes;
 use chancery_api::chancery::explain::v1::{ExplainProcessRequest, Explanation};
 use chancery_base::{environment, folders};
 use chancery_explain::{Candidate, Obstacle, Ranking};
+use chancery_grpc_service::grpc_service;
 use tonic::{Code, Request, Response, Status};
 
 use super::attest::AttestError;
@@ -17,7 +18,7 @@ use crate::snapshot::{Identity, Snapshot};
 
 pub(super) struct ProcessesService(pub(super) Arc<Workloads>);
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Processes for ProcessesService {
     async fn explain_process(
         &self,

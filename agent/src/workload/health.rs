@@ -7,6 +7,7 @@ use chancery_api::grpc::health::v1 as api;
 use chancery_api::grpc::health::v1::health_check_response::ServingStatus;
 use chancery_api::grpc::health::v1::health_server::Health;
 use chancery_base::environment;
+use chancery_grpc_service::grpc_service;
 use tonic::{Request, Response, Status};
 
 use crate::conditions::missing_svids;
@@ -20,7 +21,7 @@ pub(super) struct HealthService {
     pub(super) snapshots: Snapshots,
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Health for HealthService {
     type WatchStream = tokio_stream::Empty<Result<api::HealthCheckResponse, Status>>;
 

@@ -1,29 +1,31 @@
 //! Limits how often workloads call each method.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::num::NonZeroU32;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use chancery_base::environment::Stopwatch;
+use chancery_base::lock;
+use chancery_base::token_bucket::Buckets;
 use chancery_identity::selector::SelectorSet;
 use tonic::Status;
 
 /// Counts calls by method and selectors.
 pub(super) struct RateLimiter {
     since: Stopwatch,
-    /// When the calls so far no longer count against the rate, by method and selectors.
-    used_until: Mutex<HashMap<(&'static str, SelectorSet), Duration>>,
+    by_method: Mutex<HashMap<&'static str, Buckets<SelectorSet>>>,
 }
 
 impl RateLimiter {
     pub(super) fn new() -> Self {
         Self {
             since: Stopwatch::start(),
-            used_until: Mutex::default(),
+            by_method: Mutex::default(),
         }
     }
 
-    /// Counts a call of `method` (its full path).
+    /// Counts a call of `method` (its full path). A `rate` of 0 is no limit.
     ///
     /// # Errors
     /// There were more than `rate` calls a second. The text is SPIRE's.
@@ -33,7 +35,7 @@ impl RateLimiter {
         rate: u32,
         selectors: &SelectorSet,
     ) -> Result<(), Status> {
-        if rate == 0 || self.is_within_rate(method, rate, selectors, self.since.elapsed()) {
+        if self.is_within_rate(method, rate, selectors, self.since.elapsed()) {
             return Ok(());
         }
         crate::telemetry::rate_limited(method);
@@ -49,19 +51,12 @@ impl RateLimiter {
         selectors: &SelectorSet,
         now: Duration,
     ) -> bool {
-        let mut used_until = self
-            .used_until
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        // Callers without a call in the last second use nothing of their rate.
-        used_until.retain(|_, until| *until > now);
-        let until = used_until.entry((method, selectors.clone())).or_insert(now);
-        let next = *until + Duration::from_secs(1) / rate;
-        let is_admitted = next <= now + Duration::from_secs(1);
-        if is_admitted {
-            *until = next;
-        }
-        is_admitted
+        NonZeroU32::new(rate).is_none_or(|per_second| {
+            lock(&self.by_method)
+                .entry(method)
+                .or_insert_with(|| Buckets::new(per_second, rate))
+                .try_take(selectors.clone(), now)
+        })
     }
 }
 
@@ -84,8 +79,6 @@ mod tests {
         assert!(limiter.is_within_rate("/m", 4, &other, at(251)));
         assert!(limiter.is_within_rate("/n", 4, &one, at(251)));
         assert!(limiter.is_within_rate("/m", 4, &one, at(5_000)));
-        let left = limiter.used_until.lock().expect("is whole").len();
-        assert_eq!(left, 1, "who does not call is forgotten");
 
         assert!(limiter.check("/m", 0, &one).is_ok());
         limiter.check("/one", 1, &one).expect("the first");

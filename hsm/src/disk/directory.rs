@@ -6,10 +6,11 @@
 //! never ignored. The contents of the files are not interpreted here.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use chancery_base::NewFile;
 use chancery_base::own_files::{self, Closed, is_volume};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -260,30 +261,10 @@ impl Directory {
 
     /// Replaces the file of a key.
     pub(super) fn replace(&self, id: KeyId, bytes: &[u8]) -> Result<(), SignerError> {
-        let (path, part) = (self.path_of(id), self.part_of(id));
-        let written = self.write_part(&part, bytes).and_then(|()| {
-            fs::rename(&part, &path)?;
-            self.sync()
-        });
-        written.map_err(|error| {
-            // The file may or may not exist; the next start removes it too.
-            let _ = fs::remove_file(&part);
-            file_failed(&path, "written")(error)
-        })
-    }
-
-    fn write_part(&self, part: &Path, bytes: &[u8]) -> io::Result<()> {
-        match fs::remove_file(part) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(part)?;
-        file.write_all(bytes)?;
-        file.sync_all()
+        let path = self.path_of(id);
+        NewFile::create(self.part_of(id), 0o600)
+            .and_then(|part| part.finish(bytes, &path))
+            .map_err(file_failed(&path, "written"))
     }
 
     /// Removes the file of a key. A missing file counts as removed, so that a failed call can be

@@ -8,7 +8,9 @@
 //! | [`log_file`] | writes the log to a file that can be rotated, or to a pipe that may block |
 //! | [`unix_socket`] | creates a socket with given permissions |
 //! | [`own_files`] | resets permissions of a program's own files |
-//! | [`replace_file()`] | replaces a private file atomically |
+//! | [`replace_file()`], [`NewFile`] | replace a file atomically |
+//! | [`token_bucket`] | rate limits |
+//! | [`lock()`] | locks a mutex, also after a panic |
 //! | [`duration`], [`cidr`] | durations in Go's notation, and IP ranges |
 //! | [`process`] | disables core dumps and raises the limit of open files |
 //! | [`service_manager`] | notifies systemd |
@@ -27,6 +29,7 @@ pub mod errors;
 pub mod folders;
 #[cfg(any(test, feature = "testing"))]
 pub mod golden;
+mod lock;
 pub mod log_file;
 pub mod own_files;
 pub mod printable;
@@ -38,8 +41,10 @@ pub mod secrets;
 pub mod service_manager;
 mod snake_case;
 mod tls_signatures;
+pub mod token_bucket;
 pub mod unix_socket;
 
+pub use lock::lock;
 pub use printable::printable;
-pub use replace_file::replace_file;
+pub use replace_file::{NewFile, replace_file};
 pub use snake_case::spire_snake_case;

@@ -5,12 +5,13 @@
 //! so that a crash leaves either the old or the new state.
 
 use std::fs::DirBuilder;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use chancery_base::NewFile;
 use chancery_base::own_files;
 use chancery_base::secret_file::{SecretFile, SecretFileError, SecretFileProblem};
 use serde::{Deserialize, Serialize};
@@ -174,18 +175,7 @@ impl Store {
     }
 
     fn replace(&self, bytes: &[u8]) -> io::Result<()> {
-        let new = self.path.with_extension("json.part");
-        match std::fs::remove_file(&new) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = std::fs::OpenOptions::new();
-        let mut file = file.write(true).create_new(true).mode(0o600).open(&new)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&new, &self.path)?;
-        let dir = self.path.parent().unwrap_or(Path::new("/"));
-        std::fs::File::open(dir)?.sync_all()
+        NewFile::create(self.path.with_extension("json.part"), 0o600)?.finish(bytes, &self.path)
     }
 
     /// Deletes the stored state.

@@ -1,12 +1,14 @@
-//! Signed tokens in the compact form (RFC 7515 §7.1) whose header names their type (RFC 8725 §3.11).
+//! Signed tokens in the compact form (RFC 7515 §7.1). Every kind of token is parsed and verified here.
+//! The header of Chancery's own tokens names their type (RFC 8725 §3.11).
 
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 use crate::jwt_svid::{JwtAlgorithm, TOKEN_BYTES_MAX};
-use crate::key::PublicKey;
+use crate::key::{KeyError, PublicKey};
 
 /// Why a token is not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -50,10 +52,9 @@ struct Header {
     alg: String,
     #[serde(default, skip_serializing)]
     crit: Option<IgnoredAny>,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    kid: String,
-    #[serde(default)]
-    typ: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    kid: Option<String>,
+    typ: Option<String>,
 }
 
 /// The encoded header of tokens of type `typ`. An empty `kid` is left out.
@@ -62,8 +63,8 @@ pub fn header(typ: &str, algorithm: JwtAlgorithm, kid: &str) -> String {
     encode(&Header {
         alg: algorithm.name().to_owned(),
         crit: None,
-        kid: kid.to_owned(),
-        typ: typ.to_owned(),
+        kid: (!kid.is_empty()).then(|| kid.to_owned()),
+        typ: Some(typ.to_owned()),
     })
 }
 
@@ -138,13 +139,18 @@ impl<'a> Unverified<'a> {
     /// `typ` of the header; empty if it is missing.
     #[must_use]
     pub fn typ(&self) -> &str {
-        &self.header.typ
+        self.header.typ.as_deref().unwrap_or_default()
+    }
+
+    /// Whether the header has a `typ`, even an empty one.
+    pub(crate) fn has_typ(&self) -> bool {
+        self.header.typ.is_some()
     }
 
     /// `kid` of the header; empty if it is missing.
     #[must_use]
     pub fn kid(&self) -> &str {
-        &self.header.kid
+        self.header.kid.as_deref().unwrap_or_default()
     }
 
     /// `alg` of the header.
@@ -165,9 +171,38 @@ impl<'a> Unverified<'a> {
         if self.typ() != typ {
             return Err(TokenError::Type(typ));
         }
+        self.verify_by_any(std::slice::from_ref(key))
+    }
+
+    /// Returns the claims if one of `keys` signed the token. The caller checks `typ`.
+    ///
+    /// # Errors
+    /// [`TokenError`]. Nothing from the token may be used then.
+    pub fn verify_by_any<C: DeserializeOwned>(&self, keys: &[PublicKey]) -> Result<C, TokenError> {
+        if keys.is_empty() {
+            return Err(TokenError::UnknownKey);
+        }
+        if !keys.iter().any(|key| self.verify_signature(key).is_ok()) {
+            return Err(TokenError::Signature);
+        }
+        self.unverified_claims()
+    }
+
+    /// Identifies the token. The signature is left out, because anybody can turn an ECDSA signature
+    /// into a second valid one.
+    #[must_use]
+    pub fn sha256(&self) -> [u8; 32] {
+        let mut hash = [0; 32];
+        hash.copy_from_slice(digest(&SHA256, self.signing_input.as_bytes()).as_ref());
+        hash
+    }
+
+    pub(crate) fn verify_signature(&self, key: &PublicKey) -> Result<(), KeyError> {
         self.algorithm
             .verify(key, self.signing_input.as_bytes(), &self.signature)
-            .map_err(|_| TokenError::Signature)?;
+    }
+
+    pub(crate) fn unverified_claims<C: DeserializeOwned>(&self) -> Result<C, TokenError> {
         claims_of_input(self.signing_input)
     }
 }

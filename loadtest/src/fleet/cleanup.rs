@@ -1,7 +1,7 @@
 //! Tracks what a measurement creates on the servers, and removes it.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use chancery_api::chancery::swarm::v1::DeleteSwarmRequest;
@@ -11,6 +11,7 @@ use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::entry::v1::BatchDeleteEntryRequest;
 use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::types::Spiffeid;
+use chancery_base::lock;
 use futures::{StreamExt as _, stream};
 use tokio_util::task::TaskTracker;
 use tonic::{Code, Status};
@@ -160,8 +161,4 @@ async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, S
             "no answer within {PATIENCE:?}"
         )))
     })
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::task::{Context, Poll};
 
+use chancery_admin_client::RemoteCluster;
 use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
 use chancery_api::spire::api::types::Bundle;
-use chancery_server_cli::RemoteCluster;
 use futures::future::BoxFuture;
 use tonic::Status;
 use tonic::body::Body;

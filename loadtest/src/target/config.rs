@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use chancery_admin_client::{CliError, RemoteCluster};
 use chancery_client::workload::Socket;
-use chancery_server_cli::{CliError, RemoteCluster};
 use serde::Deserialize;
 
 use super::{AdminChannel, TargetError};

@@ -13,14 +13,16 @@ use crate::network::Network;
 
 /// A connection to an admin socket, or to the nodes of a cluster.
 #[derive(Clone)]
-pub(crate) enum Channel {
+pub enum Channel {
+    /// To the admin socket at this path.
     Socket(PathBuf, tonic::transport::Channel),
+    /// To a cluster on the network.
     Network(Arc<Network>),
 }
 
 impl Channel {
     /// The server of the last call, for messages: `unix:PATH` or `HOST:PORT`.
-    pub(crate) fn server(&self) -> String {
+    pub fn server(&self) -> String {
         match self {
             Self::Socket(path, _) => format!("unix:{}", path.display()),
             Self::Network(network) => network.server(),

@@ -14,9 +14,10 @@ use crate::error::CliError;
 use crate::host::Host;
 
 /// SPIRE's default, which Chancery's server shares.
-pub(crate) const DEFAULT_SOCKET: &str = "/tmp/spire-server/private/api.sock";
+pub const DEFAULT_SOCKET: &str = "/tmp/spire-server/private/api.sock";
 
-pub(crate) const SOCKET_VARIABLE: &str = "SPIRE_SERVER_PRIVATE_SOCKET";
+/// SPIRE's environment variable for the admin socket.
+pub const SOCKET_VARIABLE: &str = "SPIRE_SERVER_PRIVATE_SOCKET";
 const TEMPLATE_VARIABLE: &str = "SPIRE_SERVER_PRIVATE_SOCKET_TEMPLATE";
 
 /// Longest wait for a connection.
@@ -27,11 +28,7 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// [`CliError::Instance`] if `-instance` has no usable template.
-pub(crate) fn socket(
-    socket_path: &Path,
-    instance: &str,
-    host: &Host<'_>,
-) -> Result<PathBuf, CliError> {
+pub fn socket(socket_path: &Path, instance: &str, host: &Host<'_>) -> Result<PathBuf, CliError> {
     let variable = |name| (host.variable)(name).filter(|value| !value.is_empty());
     let from_instance = match (instance, variable(TEMPLATE_VARIABLE)) {
         ("", _) => None,
@@ -60,7 +57,7 @@ pub(crate) fn socket(
 ///
 /// # Errors
 /// [`CliError::Unreachable`] with the system's reason, within [`CONNECT_DEADLINE`].
-pub(crate) async fn connect(socket: &Path) -> Result<Channel, CliError> {
+pub async fn connect(socket: &Path) -> Result<Channel, CliError> {
     let unreachable = |cause: String| CliError::Unreachable {
         socket: socket.to_owned(),
         cause,
@@ -109,7 +106,7 @@ fn check_server(path: &Path, stream: &UnixStream) -> io::Result<()> {
 }
 
 /// The innermost cause. The transport wraps it in errors that add no information.
-pub(crate) fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
+pub fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     let mut cause = error;
     while let Some(deeper) = cause.source() {
         cause = deeper;

@@ -12,13 +12,13 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
 
+use crate::audit::{self, AuditEvent, TraceStep};
 use crate::channel::Channel;
 use crate::connect::DEFAULT_SOCKET;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::session::{Format, Session};
 use crate::target::{Remote, Target, absolute};
-use crate::verbs::audit::{self, AuditEvent, TraceStep};
 
 /// An admin socket, or a cluster on the network with the user's credentials. Errors are texts for people.
 #[derive(Clone)]

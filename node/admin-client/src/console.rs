@@ -19,7 +19,7 @@ use crate::target::{Scope, Target};
     chancery console -allContexts -port 8443\n\n\
     It prints an address, and runs until Ctrl-C. Anybody on this machine who knows that address can read what \
     you can.")]
-pub(crate) struct Flags {
+pub struct Flags {
     /// Port on 127.0.0.1; by default any free one
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     port: u16,
@@ -45,7 +45,8 @@ pub struct Console {
 }
 
 impl Flags {
-    pub(crate) fn resolve(self, host: &Host<'_>) -> Result<Console, CliError> {
+    /// Finds the clusters that the flags name.
+    pub fn resolve(self, host: &Host<'_>) -> Result<Console, CliError> {
         let mut clusters = vec![Connection::new(
             self.common.target.resolve(Scope::Cluster, host)?,
         )];

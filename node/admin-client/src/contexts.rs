@@ -29,32 +29,33 @@ const NAME_BYTES_MAX: usize = 128;
 /// How to reach a cluster, and how to recognise it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Context {
+pub struct Context {
     /// Addresses that the user gave.
-    pub(crate) servers: Vec<String>,
+    pub servers: Vec<String>,
     /// Trust domain of the servers.
-    pub(crate) trust_domain: Option<String>,
+    pub trust_domain: Option<String>,
     /// Verifies servers only while `nodes` is empty.
-    pub(crate) trust_bundle: Option<PathBuf>,
+    pub trust_bundle: Option<PathBuf>,
     /// The members, as the cluster last reported them.
-    pub(crate) nodes: Vec<Node>,
+    pub nodes: Vec<Node>,
     /// The Workload API that supplies an X.509-SVID, instead of a sign-in.
-    pub(crate) workload_socket: Option<String>,
+    pub workload_socket: Option<String>,
     /// Which of its SVIDs to use.
-    pub(crate) client_spiffe_id: Option<String>,
+    pub client_spiffe_id: Option<String>,
     /// CA certificates of the identity provider.
-    pub(crate) provider_ca_file: Option<PathBuf>,
+    pub provider_ca_file: Option<PathBuf>,
 }
 
 /// The configuration folder.
 #[derive(Debug, Clone)]
-pub(crate) struct Contexts(PathBuf);
+pub struct Contexts(PathBuf);
 
 /// The files of one context, which may not exist.
 #[derive(Debug, Clone)]
-pub(crate) struct ContextFiles {
+pub struct ContextFiles {
     contexts: Contexts,
-    pub(crate) name: String,
+    /// Name of the context.
+    pub name: String,
 }
 
 impl Contexts {
@@ -62,7 +63,7 @@ impl Contexts {
     ///
     /// # Errors
     /// The user has no home directory.
-    pub(crate) fn of(host: &Host<'_>) -> Result<Self, CliError> {
+    pub fn of(host: &Host<'_>) -> Result<Self, CliError> {
         let folder =
             |name| Some(PathBuf::from((host.variable)(name)?)).filter(|path| path.is_absolute());
         let config = folder("XDG_CONFIG_HOME").or_else(|| Some(folder("HOME")?.join(".config")));
@@ -77,7 +78,7 @@ impl Contexts {
     ///
     /// # Errors
     /// The name is invalid.
-    pub(crate) fn named(&self, name: &str) -> Result<ContextFiles, CliError> {
+    pub fn named(&self, name: &str) -> Result<ContextFiles, CliError> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         let begins_well = name.starts_with(|c: char| c.is_ascii_alphanumeric());
         if !begins_well || name.len() > NAME_BYTES_MAX || !name.chars().all(is_allowed) {
@@ -93,7 +94,7 @@ impl Contexts {
     }
 
     /// All contexts, by name.
-    pub(crate) fn all(&self) -> Vec<ContextFiles> {
+    pub fn all(&self) -> Vec<ContextFiles> {
         let entries = fs::read_dir(self.0.join("contexts")).into_iter().flatten();
         let mut all: Vec<_> = entries
             .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
@@ -108,7 +109,7 @@ impl Contexts {
     ///
     /// # Errors
     /// The file cannot be read.
-    pub(crate) fn current(&self) -> Result<Option<String>, CliError> {
+    pub fn current(&self) -> Result<Option<String>, CliError> {
         let path = self.current_path();
         let is_own =
             |path: &Path| fs::metadata(path).is_ok_and(|found| folders::is_own(found.uid()));
@@ -123,7 +124,7 @@ impl Contexts {
     ///
     /// # Errors
     /// [`CliError::Write`].
-    pub(crate) fn set_current(&self, name: Option<&str>) -> Result<(), CliError> {
+    pub fn set_current(&self, name: Option<&str>) -> Result<(), CliError> {
         match name {
             Some(name) => write(&self.current_path(), format!("{name}\n").as_bytes()),
             None => remove(&self.current_path()),
@@ -137,18 +138,20 @@ impl Contexts {
 
 /// Every method fails if a file cannot be read or written.
 impl ContextFiles {
-    pub(crate) fn exists(&self) -> bool {
+    /// Whether the context has been saved.
+    pub fn exists(&self) -> bool {
         self.path().exists()
     }
 
     /// Also fails if the context does not exist.
-    pub(crate) fn load(&self) -> Result<Context, CliError> {
+    pub fn load(&self) -> Result<Context, CliError> {
         let path = self.path();
         let bytes = read(&path)?.ok_or_else(|| self.missing())?;
         serde_json::from_slice(&bytes).map_err(|source| CliError::Json { path, source })
     }
 
-    pub(crate) fn save(&self, context: &Context) -> Result<(), CliError> {
+    /// Writes the context.
+    pub fn save(&self, context: &Context) -> Result<(), CliError> {
         let path = self.path();
         match serde_json::to_string_pretty(context) {
             Ok(json) => write(&path, (json + "\n").as_bytes()),
@@ -157,7 +160,7 @@ impl ContextFiles {
     }
 
     /// Deletes the context and its key. It is no longer the current one.
-    pub(crate) fn delete(&self) -> Result<(), CliError> {
+    pub fn delete(&self) -> Result<(), CliError> {
         if !self.exists() {
             return Err(self.missing());
         }
@@ -169,11 +172,12 @@ impl ContextFiles {
     }
 
     /// Whether it has the key of a sign-in, which may have ended.
-    pub(crate) fn has_key(&self) -> bool {
+    pub fn has_key(&self) -> bool {
         self.key_path().exists()
     }
 
-    pub(crate) fn load_key(&self) -> Result<Option<SignInKey>, CliError> {
+    /// The key of its sign-in, if there is one.
+    pub fn load_key(&self) -> Result<Option<SignInKey>, CliError> {
         let path = self.key_path();
         let Some(pem) = read(&path)? else {
             return Ok(None);
@@ -186,11 +190,13 @@ impl ContextFiles {
         })
     }
 
-    pub(crate) fn save_key(&self, key: &SignInKey) -> Result<(), CliError> {
+    /// Writes the key of a sign-in.
+    pub fn save_key(&self, key: &SignInKey) -> Result<(), CliError> {
         write(&self.key_path(), key.to_pem().as_bytes())
     }
 
-    pub(crate) fn delete_key(&self) -> Result<(), CliError> {
+    /// Deletes the key of its sign-in.
+    pub fn delete_key(&self) -> Result<(), CliError> {
         remove(&self.key_path())
     }
 
@@ -210,8 +216,8 @@ impl ContextFiles {
     }
 }
 
-/// Part of [`crate::read_as_every_input`].
-pub(crate) fn read_as_input(bytes: &[u8]) {
+/// Part of the command line's fuzz target.
+pub fn read_as_input(bytes: &[u8]) {
     let _ = serde_json::from_slice::<Context>(bytes);
     let _ = SignInKey::from_pem(bytes);
 }

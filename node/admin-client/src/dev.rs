@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chancery_base::duration::parse_duration;
 use chancery_identity::id::TrustDomain;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 
-use crate::flags;
 use crate::session::Format;
 
 /// `dev`. A flag that is absent takes its value from the folder of `-dir`, or its default.
@@ -43,7 +43,7 @@ pub struct Dev {
     #[arg(long = "softhsmModule", value_name = "FILE")]
     pub softhsm_module: Option<PathBuf>,
     /// Time until a node or agent that has ended starts again; with 0s it waits for SIGUSR1
-    #[arg(long = "restartAfter", value_name = "TIME", default_value = "1m", value_parser = flags::duration)]
+    #[arg(long = "restartAfter", value_name = "TIME", default_value = "1m", value_parser = parse_duration)]
     pub restart_after: Duration,
     /// Level of the log files of nodes and agents
     #[arg(long = "logLevel", value_name = "LEVEL", default_value = "info",

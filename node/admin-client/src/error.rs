@@ -119,7 +119,7 @@ pub enum CliError {
         /// How many.
         kept: usize,
     },
-    /// A [`LocalVerb`](crate::LocalVerb) failed.
+    /// A [`LocalVerb`](cli::LocalVerb) failed.
     #[error(transparent)]
     Local(anyhow::Error),
 
@@ -204,7 +204,7 @@ fn remedy(status: &tonic::Status) -> &'static str {
 
 impl CliError {
     /// For `map_err`: adds the action that failed.
-    pub(crate) fn during(doing: &'static str) -> impl FnOnce(CliError) -> CliError {
+    pub fn during(doing: &'static str) -> impl FnOnce(CliError) -> CliError {
         move |error| CliError::While {
             doing: doing.to_owned(),
             source: Box::new(error),
@@ -212,7 +212,7 @@ impl CliError {
     }
 
     /// The error for a call to `server` that ended with `status`.
-    pub(crate) fn of_call(server: String, status: tonic::Status) -> CliError {
+    pub fn of_call(server: String, status: tonic::Status) -> CliError {
         // A status that the server sent has no source. One of the transport always has.
         let Some(cause) = std::error::Error::source(&status) else {
             return CliError::Refused(Box::new(status));
@@ -227,7 +227,7 @@ impl CliError {
     }
 
     /// The error below all [`CliError::While`].
-    pub(crate) fn root(&self) -> &CliError {
+    pub fn root(&self) -> &CliError {
         match self {
             CliError::While { source, .. } => source.root(),
             error => error,
@@ -235,12 +235,12 @@ impl CliError {
     }
 
     /// A batch response has no result.
-    pub(crate) fn no_result() -> CliError {
+    pub fn no_result() -> CliError {
         CliError::Answer("it has no result".to_owned())
     }
 
     /// The error and its causes, separated by colons.
-    pub(crate) fn with_causes(&self) -> String {
+    pub fn with_causes(&self) -> String {
         let text = chancery_base::errors::chain(self);
         // Some of SPIRE's messages have several lines.
         let lines: Vec<_> = text.split('\n').map(printable).collect();

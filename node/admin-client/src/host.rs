@@ -16,17 +16,17 @@ pub struct Host<'a> {
     /// Standard input, for `-data -` and `-file -`.
     pub stdin: &'a mut dyn Read,
     /// Results.
-    pub(crate) stdout: &'a mut dyn Write,
+    pub stdout: &'a mut dyn Write,
     /// Whether standard output is a terminal.
-    pub(crate) stdout_is_terminal: bool,
+    pub stdout_is_terminal: bool,
     /// Whether standard output is a regular file.
-    pub(crate) stdout_is_file: bool,
+    pub stdout_is_file: bool,
     /// Errors, warnings and progress.
-    pub(crate) stderr: &'a mut dyn Write,
+    pub stderr: &'a mut dyn Write,
     /// Whether standard error is a terminal.
-    pub(crate) stderr_is_terminal: bool,
+    pub stderr_is_terminal: bool,
     /// Width of the [`Bar`] that the terminal shows; 0 if it shows none.
-    pub(crate) bar_width: usize,
+    pub bar_width: usize,
     /// The value of an environment variable, if it is set and valid UTF-8.
     pub variable: &'a dyn Fn(&str) -> Option<String>,
     /// The current time in Unix seconds.
@@ -61,18 +61,18 @@ impl Host<'_> {
     }
 
     /// The progress bar.
-    pub(crate) fn bar(&mut self) -> Bar<'_> {
+    pub fn bar(&mut self) -> Bar<'_> {
         self.stdin_and_bar().1
     }
 
     /// Standard input, and the progress bar for the time in which it is read.
-    pub(crate) fn stdin_and_bar(&mut self) -> (&mut dyn Read, Bar<'_>) {
+    pub fn stdin_and_bar(&mut self) -> (&mut dyn Read, Bar<'_>) {
         let bar = Bar::new(self.stderr, self.stderr_is_terminal, &mut self.bar_width);
         (self.stdin, bar)
     }
 
     /// Calls `body` with the process's own streams and environment.
-    pub(crate) fn with_process<T>(
+    pub fn with_process<T>(
         commit: Option<&'static str>,
         body: impl FnOnce(&mut Host<'_>) -> T,
     ) -> T {

@@ -18,7 +18,7 @@ const AGENTS_WATCHING: &str = "chancery-agents-watching";
 const AGENTS_HAVE: &str = "chancery-agents-have";
 
 /// The messages for standard error, the most important first.
-pub(crate) fn of(metadata: &MetadataMap) -> Vec<String> {
+pub fn of(metadata: &MetadataMap) -> Vec<String> {
     let value = |name| {
         let value = metadata.get(name)?.to_str().ok()?.trim();
         (!value.is_empty()).then_some(value)

@@ -16,16 +16,16 @@ use crate::error::CliError;
 ///
 /// # Errors
 /// [`CliError::Answer`] if `message` has another type.
-pub(crate) fn message_json(full_name: &str, message: &impl Message) -> Result<String, CliError> {
+pub fn message_json(full_name: &str, message: &impl Message) -> Result<String, CliError> {
     json_of(&descriptor(full_name)?, message)
 }
 
 /// The JSON of [`message_json`] in pieces, for a response with a long list.
-pub(crate) struct ListJson {
+pub struct ListJson {
     /// The text before the first item.
-    pub(crate) head: String,
+    pub head: String,
     /// The text after the last item.
-    pub(crate) tail: String,
+    pub tail: String,
     item: MessageDescriptor,
 }
 
@@ -35,11 +35,7 @@ impl ListJson {
     ///
     /// # Errors
     /// [`CliError::Answer`] if the response has no such list.
-    pub(crate) fn new(
-        full_name: &str,
-        response: &impl Message,
-        field: &str,
-    ) -> Result<Self, CliError> {
+    pub fn new(full_name: &str, response: &impl Message, field: &str) -> Result<Self, CliError> {
         let descriptor = descriptor(full_name)?;
         let mut head = json_of(&descriptor, response)?;
         let start = format!("\"{field}\":[");
@@ -55,7 +51,7 @@ impl ListJson {
     ///
     /// # Errors
     /// [`CliError::Answer`] if `item` has another type.
-    pub(crate) fn item(&self, at: usize, item: &impl Message) -> Result<String, CliError> {
+    pub fn item(&self, at: usize, item: &impl Message) -> Result<String, CliError> {
         let comma = if at == 0 { "" } else { "," };
         Ok(format!("{comma}{}", json_of(&self.item, item)?.trim_end()))
     }
@@ -75,7 +71,7 @@ pub fn value_json(value: &impl Serialize) -> Result<String, CliError> {
 ///
 /// # Errors
 /// [`CliError::Answer`] if the value has no JSON form.
-pub(crate) fn struct_json(value: &impl Serialize) -> Result<String, CliError> {
+pub fn struct_json(value: &impl Serialize) -> Result<String, CliError> {
     to_line(value).map_err(|error| CliError::Answer(error.to_string()))
 }
 

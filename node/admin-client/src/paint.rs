@@ -6,7 +6,7 @@ use crate::host::Host;
 
 /// Whether text gets colours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Paint {
+pub enum Paint {
     /// No colours: a pipe, a file, or a user who turned them off.
     Plain,
     /// A terminal.
@@ -15,7 +15,7 @@ pub(crate) enum Paint {
 
 /// The role of a piece of text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tone {
+pub enum Tone {
     /// Headings and names.
     Strong,
     /// Labels.
@@ -31,7 +31,7 @@ pub(crate) enum Tone {
 impl Paint {
     /// Colours in a terminal, unless `NO_COLOR` has a value (<https://no-color.org>) or `TERM` is
     /// `dumb`: such a terminal prints the escape sequences.
-    pub(crate) fn of(host: &Host<'_>) -> Self {
+    pub fn of(host: &Host<'_>) -> Self {
         let unwanted = (host.variable)("NO_COLOR").is_some_and(|value| !value.is_empty());
         let dumb = (host.variable)("TERM").is_some_and(|name| name == "dumb");
         if host.stdout_is_terminal && !unwanted && !dumb {
@@ -42,7 +42,7 @@ impl Paint {
     }
 
     /// `text` in the colour of `tone`.
-    pub(crate) fn apply(self, tone: Tone, text: &str) -> String {
+    pub fn apply(self, tone: Tone, text: &str) -> String {
         if self == Paint::Plain || text.is_empty() {
             return text.to_owned();
         }
@@ -57,14 +57,14 @@ impl Paint {
     }
 
     /// `label   : `, with the label padded to `width`.
-    pub(crate) fn label(self, label: &str, width: usize) -> String {
+    pub fn label(self, label: &str, width: usize) -> String {
         self.apply(Tone::Quiet, &format!("{label:<width$}:")) + " "
     }
 }
 
 /// Removes the escape sequences.
-#[cfg(test)]
-pub(crate) fn strip(painted: &str) -> String {
+#[cfg(any(test, feature = "testing"))]
+pub fn strip(painted: &str) -> String {
     let mut plain = String::new();
     let mut rest = painted;
     while let Some((before, sequence)) = rest.split_once("\u{1b}[") {

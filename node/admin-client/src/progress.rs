@@ -15,7 +15,7 @@ const BAR_WIDTH: u64 = 30;
 const FEW_ITEMS: usize = 2_000;
 
 /// The progress of one kind of items.
-pub(crate) struct Progress {
+pub struct Progress {
     what: &'static str,
     total: u64,
     done: u64,
@@ -25,7 +25,7 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// `total` is the expected count; more items may follow.
-    pub(crate) fn start(what: &'static str, total: u64, session: &Session<'_, '_>) -> Self {
+    pub fn start(what: &'static str, total: u64, session: &Session<'_, '_>) -> Self {
         Self {
             what,
             total,
@@ -36,11 +36,7 @@ impl Progress {
     }
 
     /// `count` more are done.
-    pub(crate) fn add(
-        &mut self,
-        count: usize,
-        session: &mut Session<'_, '_>,
-    ) -> Result<(), CliError> {
+    pub fn add(&mut self, count: usize, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         self.done += count as u64;
         if self.terminal {
             return session.err(&format!("\r{}", self.bar()));
@@ -53,7 +49,7 @@ impl Progress {
     }
 
     /// All items are done.
-    pub(crate) fn finish(mut self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+    pub fn finish(mut self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         self.total = self.total.max(self.done);
         if self.terminal {
             session.err(&format!("\r{}\n", self.bar()))
@@ -80,7 +76,7 @@ impl Progress {
 
 /// A progress bar for many items, if standard error is a terminal. Any other text on standard error
 /// erases it. Errors of the terminal are ignored, because they must not stop the work.
-pub(crate) struct Bar<'a> {
+pub struct Bar<'a> {
     stderr: &'a mut dyn Write,
     is_terminal: bool,
     /// Of the line on the screen.
@@ -88,7 +84,8 @@ pub(crate) struct Bar<'a> {
 }
 
 impl<'a> Bar<'a> {
-    pub(crate) fn new(stderr: &'a mut dyn Write, is_terminal: bool, width: &'a mut usize) -> Self {
+    /// `width` is that of the line on the screen.
+    pub fn new(stderr: &'a mut dyn Write, is_terminal: bool, width: &'a mut usize) -> Self {
         Self {
             stderr,
             is_terminal,
@@ -97,12 +94,12 @@ impl<'a> Bar<'a> {
     }
 
     /// Whether this number of items gets a bar.
-    pub(crate) fn is_shown_for(&self, count: usize) -> bool {
+    pub fn is_shown_for(&self, count: usize) -> bool {
         self.is_terminal && count > FEW_ITEMS
     }
 
     /// Shows that `done` of `total` items are done. `total` is 0 if it is unknown.
-    pub(crate) fn show(&mut self, what: &str, done: usize, total: usize) {
+    pub fn show(&mut self, what: &str, done: usize, total: usize) {
         if !self.is_shown_for(done.max(total)) {
             return;
         }
@@ -116,7 +113,7 @@ impl<'a> Bar<'a> {
     }
 
     /// Removes the bar from the screen.
-    pub(crate) fn erase(&mut self) {
+    pub fn erase(&mut self) {
         if *self.width > 0 {
             let blank = format!("\r{}\r", " ".repeat(std::mem::take(self.width)));
             let _ = self.stderr.write_all(blank.as_bytes());

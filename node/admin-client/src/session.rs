@@ -21,19 +21,20 @@ use crate::zone::Zone;
 use crate::{notices, output};
 
 /// Deadline of a call.
-pub(crate) const CALL_DEADLINE: Duration = Duration::from_secs(30);
+pub const CALL_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Largest response that is accepted, in bytes. Pages, bundles and entries are much smaller.
-pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
+pub const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// Flags that every verb has.
 #[derive(Debug, Args)]
-pub(crate) struct Common {
+pub struct Common {
+    #[allow(missing_docs, reason = "clap would show a doc comment in the help")]
     #[command(flatten)]
-    pub(crate) target: TargetFlags,
+    pub target: TargetFlags,
     /// Output format
     #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Pretty)]
-    pub(crate) output: Format,
+    pub output: Format,
 }
 
 /// The format of results.
@@ -49,7 +50,7 @@ pub enum Format {
 }
 
 /// The connection of one verb.
-pub(crate) struct Session<'h, 'p> {
+pub struct Session<'h, 'p> {
     host: &'h mut Host<'p>,
     format: Format,
     target: Target,
@@ -62,7 +63,7 @@ impl<'h, 'p> Session<'h, 'p> {
     ///
     /// # Errors
     /// The errors of `verb` and of the common flags.
-    pub(crate) fn run<T>(
+    pub fn run<T>(
         common: &Common,
         host: &'h mut Host<'p>,
         verb: impl AsyncFnOnce(&mut Session<'h, 'p>) -> Result<T, CliError>,
@@ -76,7 +77,7 @@ impl<'h, 'p> Session<'h, 'p> {
     ///
     /// # Errors
     /// As [`Session::run`].
-    pub(crate) fn run_on_one_node<T>(
+    pub fn run_on_one_node<T>(
         common: &Common,
         host: &'h mut Host<'p>,
         verb: impl AsyncFnOnce(&mut Session<'h, 'p>) -> Result<T, CliError>,
@@ -89,7 +90,7 @@ impl<'h, 'p> Session<'h, 'p> {
     ///
     /// # Errors
     /// The errors of `verb`.
-    pub(crate) fn run_at<T>(
+    pub fn run_at<T>(
         target: Target,
         format: Format,
         host: &'h mut Host<'p>,
@@ -110,7 +111,7 @@ impl<'h, 'p> Session<'h, 'p> {
     }
 
     /// A session for a caller that has a runtime already.
-    pub(crate) fn new(target: Target, format: Format, host: &'h mut Host<'p>) -> Self {
+    pub fn new(target: Target, format: Format, host: &'h mut Host<'p>) -> Self {
         Self {
             host,
             format,
@@ -124,7 +125,7 @@ impl<'h, 'p> Session<'h, 'p> {
     ///
     /// # Errors
     /// [`CliError::Unreachable`], [`CliError::NoNode`].
-    pub(crate) async fn channel(&self) -> Result<Channel, CliError> {
+    pub async fn channel(&self) -> Result<Channel, CliError> {
         self.target.channel().await
     }
 
@@ -133,7 +134,7 @@ impl<'h, 'p> Session<'h, 'p> {
     ///
     /// # Errors
     /// [`CliError::Refused`], [`CliError::Lost`], [`CliError::NoAnswer`].
-    pub(crate) async fn call<T>(
+    pub async fn call<T>(
         &mut self,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, CliError> {
@@ -164,17 +165,17 @@ impl<'h, 'p> Session<'h, 'p> {
     }
 
     /// The error for a call that ended with `status`.
-    pub(crate) fn failure(&self, status: Status) -> CliError {
+    pub fn failure(&self, status: Status) -> CliError {
         CliError::of_call(self.server(), status)
     }
 
     /// The server of the last call, for messages: `unix:PATH` or `HOST:PORT`.
-    pub(crate) fn server(&self) -> String {
+    pub fn server(&self) -> String {
         self.target.server()
     }
 
     /// The path of the admin socket; `None` over the network.
-    pub(crate) fn socket(&self) -> Option<&Path> {
+    pub fn socket(&self) -> Option<&Path> {
         match &self.target {
             Target::Socket(path) => Some(path),
             Target::Remote(_) => None,
@@ -182,37 +183,37 @@ impl<'h, 'p> Session<'h, 'p> {
     }
 
     /// The output format.
-    pub(crate) fn format(&self) -> Format {
+    pub fn format(&self) -> Format {
         self.format
     }
 
     /// Whether the format is JSON.
-    pub(crate) fn is_json(&self) -> bool {
+    pub fn is_json(&self) -> bool {
         self.format == Format::Json
     }
 
     /// Seconds since the Unix epoch.
-    pub(crate) fn now_unix_s(&self) -> i64 {
+    pub fn now_unix_s(&self) -> i64 {
         self.host.now_unix_s
     }
 
     /// The time zone of the process.
-    pub(crate) fn zone(&self) -> Zone {
+    pub fn zone(&self) -> Zone {
         Zone::local((self.host.variable)("TZ").as_deref())
     }
 
     /// Whether standard error is a terminal, which can show a progress bar.
-    pub(crate) fn stderr_is_terminal(&self) -> bool {
+    pub fn stderr_is_terminal(&self) -> bool {
         self.host.stderr_is_terminal
     }
 
     /// Whether output gets colours.
-    pub(crate) fn paint(&self) -> Paint {
+    pub fn paint(&self) -> Paint {
         Paint::of(self.host)
     }
 
     /// The process's streams and variables.
-    pub(crate) fn host(&mut self) -> &mut Host<'p> {
+    pub fn host(&mut self) -> &mut Host<'p> {
         self.host
     }
 
@@ -220,7 +221,7 @@ impl<'h, 'p> Session<'h, 'p> {
     ///
     /// # Errors
     /// [`CliError::Output`]; [`CliError::Answer`] if `message` has another type.
-    pub(crate) fn print(
+    pub fn print(
         &mut self,
         full_name: &str,
         message: &impl Message,
@@ -237,7 +238,7 @@ impl<'h, 'p> Session<'h, 'p> {
     ///
     /// # Errors
     /// [`CliError::Output`]; [`CliError::Answer`] if the value has no JSON form.
-    pub(crate) fn print_struct(
+    pub fn print_struct(
         &mut self,
         value: &impl Serialize,
         pretty: impl FnOnce() -> String,
@@ -253,7 +254,7 @@ impl<'h, 'p> Session<'h, 'p> {
     ///
     /// # Errors
     /// [`CliError::Output`].
-    pub(crate) fn out(&mut self, text: &str) -> Result<(), CliError> {
+    pub fn out(&mut self, text: &str) -> Result<(), CliError> {
         self.host.out(text)
     }
 
@@ -261,12 +262,12 @@ impl<'h, 'p> Session<'h, 'p> {
     ///
     /// # Errors
     /// [`CliError::Output`].
-    pub(crate) fn err(&mut self, text: &str) -> Result<(), CliError> {
+    pub fn err(&mut self, text: &str) -> Result<(), CliError> {
         self.host.err(text)
     }
 }
 
 /// A request that carries the call's deadline.
-pub(crate) fn request<T>(message: T) -> Request<T> {
+pub fn request<T>(message: T) -> Request<T> {
     wire::request(message, CALL_DEADLINE)
 }

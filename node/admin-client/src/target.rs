@@ -19,12 +19,14 @@ use crate::host::Host;
 use crate::input;
 use crate::network::{Credentials, Network};
 
-pub(crate) const SERVER_VARIABLE: &str = "CHANCERY_SERVER";
-pub(crate) const CONTEXT_VARIABLE: &str = "CHANCERY_CONTEXT";
+/// Environment variable for `-server`.
+pub const SERVER_VARIABLE: &str = "CHANCERY_SERVER";
+/// Environment variable for `-context`.
+pub const CONTEXT_VARIABLE: &str = "CHANCERY_CONTEXT";
 
 /// The flags that choose a server and the credentials.
 #[derive(Debug, Args)]
-pub(crate) struct TargetFlags {
+pub struct TargetFlags {
     /// Path to the server's admin socket; by default SPIRE_SERVER_PRIVATE_SOCKET, or /tmp/spire-server/private/api.sock
     #[arg(long = "socketPath", value_name = "PATH", help_heading = CONNECTION_FLAGS)]
     socket_path: Option<PathBuf>,
@@ -53,7 +55,7 @@ pub(crate) struct TargetFlags {
 
 /// What a verb is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub enum Scope {
     /// The cluster: any node can answer.
     Cluster,
     /// The node that it calls.
@@ -62,17 +64,20 @@ pub(crate) enum Scope {
 
 /// Where the calls of a verb go.
 #[derive(Clone)]
-pub(crate) enum Target {
+pub enum Target {
+    /// The admin socket at this path.
     Socket(PathBuf),
+    /// A cluster on the network.
     Remote(Remote),
 }
 
 /// A cluster on the network.
 #[derive(Clone)]
-pub(crate) struct Remote {
-    pub(crate) network: Arc<Network>,
+pub struct Remote {
+    /// Its nodes and the connection.
+    pub network: Arc<Network>,
     /// The context that describes it, if there is one.
-    pub(crate) files: Option<ContextFiles>,
+    pub files: Option<ContextFiles>,
 }
 
 impl TargetFlags {
@@ -80,7 +85,7 @@ impl TargetFlags {
     ///
     /// # Errors
     /// Flags contradict each other, or a context cannot be read.
-    pub(crate) fn resolve(&self, scope: Scope, host: &Host<'_>) -> Result<Target, CliError> {
+    pub fn resolve(&self, scope: Scope, host: &Host<'_>) -> Result<Target, CliError> {
         let names_socket = self.socket_path.is_some() || !self.instance.is_empty();
         let names_cluster = self.context.is_some() || !self.server.is_empty();
         if names_socket && names_cluster {
@@ -114,7 +119,7 @@ impl TargetFlags {
     ///
     /// # Errors
     /// Also if the target is a socket.
-    pub(crate) fn resolve_remote(&self, host: &Host<'_>) -> Result<Remote, CliError> {
+    pub fn resolve_remote(&self, host: &Host<'_>) -> Result<Remote, CliError> {
         match self.resolve(Scope::Cluster, host)? {
             Target::Remote(remote) => Ok(remote),
             Target::Socket(_) => Err(CliError::Flags(
@@ -128,7 +133,7 @@ impl TargetFlags {
     ///
     /// # Errors
     /// No server is given, or a flag that chooses another target.
-    pub(crate) fn new_context(&self, host: &Host<'_>) -> Result<Context, CliError> {
+    pub fn new_context(&self, host: &Host<'_>) -> Result<Context, CliError> {
         if self.socket_path.is_some() || !self.instance.is_empty() || self.context.is_some() {
             return Err(CliError::Flags(
                 "a new context takes -server, not -socketPath, -instance or -context",
@@ -256,7 +261,7 @@ impl Target {
     ///
     /// # Errors
     /// The context cannot be read.
-    pub(crate) fn of_context(files: ContextFiles) -> Result<Self, CliError> {
+    pub fn of_context(files: ContextFiles) -> Result<Self, CliError> {
         let context = files.load()?;
         let credentials = Credentials::of(&context, Some(&files));
         let network = Network::new(context, credentials, Scope::Cluster, false);
@@ -268,7 +273,7 @@ impl Target {
     ///
     /// # Errors
     /// [`CliError::Unreachable`], [`CliError::NoNode`].
-    pub(crate) async fn channel(&self) -> Result<Channel, CliError> {
+    pub async fn channel(&self) -> Result<Channel, CliError> {
         match self {
             Self::Socket(path) => connect::connect(path).await,
             Self::Remote(remote) => remote.channel().await,
@@ -276,7 +281,7 @@ impl Target {
     }
 
     /// The server of the last call, for messages: `unix:PATH` or `HOST:PORT`.
-    pub(crate) fn server(&self) -> String {
+    pub fn server(&self) -> String {
         match self {
             Self::Socket(path) => format!("unix:{}", path.display()),
             Self::Remote(remote) => remote.network.server(),
@@ -289,7 +294,7 @@ impl Remote {
     ///
     /// # Errors
     /// [`CliError::NoNode`].
-    pub(crate) async fn channel(&self) -> Result<Channel, CliError> {
+    pub async fn channel(&self) -> Result<Channel, CliError> {
         self.network.connect().await?;
         Ok(Channel::Network(Arc::clone(&self.network)))
     }
@@ -298,7 +303,7 @@ impl Remote {
     ///
     /// # Errors
     /// That of `result`, with advice.
-    pub(crate) fn finish<T>(
+    pub fn finish<T>(
         &self,
         result: Result<T, CliError>,
         host: &mut Host<'_>,
@@ -369,11 +374,11 @@ impl Remote {
 }
 
 /// A path that stays valid in another working directory.
-pub(crate) fn absolute(path: &Path) -> PathBuf {
+pub fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
 /// The value of an environment variable, unless it is empty.
-pub(crate) fn variable(host: &Host<'_>, name: &str) -> Option<String> {
+pub fn variable(host: &Host<'_>, name: &str) -> Option<String> {
     (host.variable)(name).filter(|value| !value.is_empty())
 }

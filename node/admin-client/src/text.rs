@@ -9,7 +9,7 @@ use time::OffsetDateTime;
 use crate::paint::{Paint, Tone};
 
 /// Go's name of a gRPC status code, as in SPIRE's messages.
-pub(crate) fn code_name(code: i32) -> String {
+pub fn code_name(code: i32) -> String {
     const NAMES: [&str; 17] = [
         "OK",
         "Canceled",
@@ -65,7 +65,7 @@ pub fn date(unix_s: i64) -> String {
 }
 
 /// Date and time without a zone.
-pub(crate) fn clock(at: OffsetDateTime) -> String {
+pub fn clock(at: OffsetDateTime) -> String {
     format!(
         "{:04}-{:02}-{:02} {:02}:{:02}:{:02}",
         at.year(),
@@ -105,7 +105,7 @@ pub fn duration(seconds: u64) -> String {
 }
 
 /// A duration, in milliseconds if it is below ten seconds.
-pub(crate) fn age(milliseconds: u64) -> String {
+pub fn age(milliseconds: u64) -> String {
     if milliseconds < 10_000 {
         format!("{milliseconds} ms")
     } else {
@@ -139,7 +139,7 @@ pub fn relative(unix_s: i64, now_unix_s: i64) -> String {
 
 /// One line `label : value` for each field, with aligned colons. Control characters in values are
 /// escaped.
-pub(crate) fn fields(fields: &[(&str, String)], paint: Paint) -> String {
+pub fn fields(fields: &[(&str, String)], paint: Paint) -> String {
     let width = fields.iter().map(|(label, _)| label.len() + 1).max();
     let line = |(label, value): &(&str, String)| {
         format!(
@@ -152,12 +152,12 @@ pub(crate) fn fields(fields: &[(&str, String)], paint: Paint) -> String {
 }
 
 /// `text`, or `otherwise` if it is empty.
-pub(crate) fn or(text: &str, otherwise: &str) -> String {
+pub fn or(text: &str, otherwise: &str) -> String {
     if text.is_empty() { otherwise } else { text }.to_owned()
 }
 
 /// A [`table`] with a row of headings.
-pub(crate) fn headed_table(
+pub fn headed_table(
     headings: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
     paint: Paint,
@@ -172,15 +172,12 @@ pub(crate) fn headed_table(
 
 /// A table: columns as wide as their widest cell, with two spaces between them. Control characters
 /// in cells are escaped.
-pub(crate) fn table(rows: &[Vec<String>]) -> String {
+pub fn table(rows: &[Vec<String>]) -> String {
     painted_table(rows, |_, _, cell| cell.to_owned())
 }
 
 /// [`table`] with colours: `paint` gets the row and the column, both from 0, and the cell.
-pub(crate) fn painted_table(
-    rows: &[Vec<String>],
-    paint: impl Fn(usize, usize, &str) -> String,
-) -> String {
+pub fn painted_table(rows: &[Vec<String>], paint: impl Fn(usize, usize, &str) -> String) -> String {
     let rows: Vec<Vec<_>> = rows
         .iter()
         .map(|row| row.iter().map(|cell| printable(cell)).collect())

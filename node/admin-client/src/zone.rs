@@ -9,14 +9,14 @@ use tz::TimeZone;
 use crate::text;
 
 /// A time zone; `None` is UTC.
-pub(crate) struct Zone(Option<TimeZone>);
+pub struct Zone(Option<TimeZone>);
 
 impl Zone {
     /// UTC.
-    pub(crate) const UTC: Zone = Zone(None);
+    pub const UTC: Zone = Zone(None);
 
     /// The zone of a process whose variable `TZ` has the value `tz`.
-    pub(crate) fn local(tz: Option<&str>) -> Self {
+    pub fn local(tz: Option<&str>) -> Self {
         let zone = match tz {
             None => TimeZone::local(),
             Some("") => return Zone::UTC,
@@ -30,7 +30,7 @@ impl Zone {
     }
 
     /// A date in Go's form, like `2019-03-12 18:04:26 +0100 CET`.
-    pub(crate) fn date(&self, unix_s: i64) -> String {
+    pub fn date(&self, unix_s: i64) -> String {
         self.local_date(unix_s)
             .unwrap_or_else(|| text::date(unix_s))
     }

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use chancery_attest::signed_here::{own_cas, signed_here};
 use chancery_cluster::state_handle::StateHandle;
-use chancery_cluster::status::Members;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_inspect::Contacts;
 use chancery_issuance::issue::BACKDATE_SECONDS;
@@ -20,7 +19,7 @@ use chancery_raft_store::model::{Agent, Department, Right, SignIn};
 use chancery_transport::{Caller, KeyCaller};
 use tonic::{Request, Status};
 
-use super::{Context, activator::Activator};
+use super::activator::Activator;
 use crate::authz::{
     Admitted, AgentStanding, CallDeadline, CallerFacts, Denial, EntryFlags, Gate, Member, Permit,
     authorize,
@@ -30,7 +29,6 @@ use crate::ratelimit::RateLimits;
 /// Authorizes calls by the replicated state on this node.
 pub struct LocalGate {
     state: StateHandle,
-    members: Members,
     trust_domain: TrustDomain,
     admin_ids: BTreeSet<SpiffeId>,
     limits: RateLimits,
@@ -41,21 +39,26 @@ pub struct LocalGate {
 impl LocalGate {
     /// `admin_ids` are administrators in addition to those with an admin entry. Starts background
     /// work on the current runtime.
-    pub fn new(context: &Context, admin_ids: impl IntoIterator<Item = SpiffeId>) -> Self {
+    pub fn new(
+        state: StateHandle,
+        trust_domain: TrustDomain,
+        admin_ids: impl IntoIterator<Item = SpiffeId>,
+        limits: RateLimits,
+        contacts: Contacts,
+    ) -> Self {
         Self {
-            state: context.state.clone(),
-            members: context.members.clone(),
-            trust_domain: context.issuer.trust_domain().clone(),
+            activator: Activator::start(state.clone()),
+            state,
+            trust_domain,
             admin_ids: admin_ids.into_iter().collect(),
-            limits: context.limits.clone(),
-            activator: Activator::start(context.state.clone()),
-            contacts: context.reports.contacts().clone(),
+            limits,
+            contacts,
         }
     }
 
     /// Authorizes by this node's state, without a barrier.
     fn authorize_locally(&self, method: &str, caller: &Caller) -> Result<Admitted, Denial> {
-        let now = caller_clock(caller, &self.state, &self.members);
+        let now = caller_clock(caller, &self.state);
         let directory = self.state.local();
         let facts = Facts {
             directory: &directory,
@@ -68,9 +71,9 @@ impl LocalGate {
     }
 
     /// The caller's role bindings, and whether it is an administrator without them.
-    pub(super) fn standing(&self, caller: &Caller) -> (Option<Member>, bool) {
+    pub fn standing(&self, caller: &Caller) -> (Option<Member>, bool) {
         let facts = Facts {
-            now: caller_clock(caller, &self.state, &self.members),
+            now: caller_clock(caller, &self.state),
             directory: &self.state.local(),
             caller,
             trust_domain: &self.trust_domain,
@@ -146,23 +149,27 @@ impl Gate for LocalGate {
 
 /// Authorizes a call again while it runs: the caller's SVID may have expired, and the state may
 /// have changed.
-pub(super) struct CallAuthorization {
+pub struct CallAuthorization {
     state: StateHandle,
-    members: Members,
     trust_domain: TrustDomain,
     method: &'static str,
     caller: Caller,
 }
 
 impl CallAuthorization {
+    /// For the call of this request.
+    ///
     /// # Errors
     /// `Internal` if the request did not pass through the transport and the gate: a bug.
-    pub(super) fn of<T>(context: &Context, request: &Request<T>) -> Result<Self, Status> {
+    pub fn of<T>(
+        state: &StateHandle,
+        trust_domain: &TrustDomain,
+        request: &Request<T>,
+    ) -> Result<Self, Status> {
         let caller = request.extensions().get::<Caller>();
         Ok(Self {
-            state: context.state.clone(),
-            members: context.members.clone(),
-            trust_domain: context.issuer.trust_domain().clone(),
+            state: state.clone(),
+            trust_domain: trust_domain.clone(),
             method: Permit::of(request.extensions())?.method(),
             caller: caller
                 .ok_or_else(|| Status::internal("caller is unknown"))?
@@ -174,7 +181,7 @@ impl CallAuthorization {
     ///
     /// # Errors
     /// The denial, confirmed after a read barrier; `Unavailable` without a quorum.
-    pub(super) async fn read<R>(&self, read: impl Fn(&Directory) -> R) -> Result<R, Status> {
+    pub async fn read<R>(&self, read: impl Fn(&Directory) -> R) -> Result<R, Status> {
         match self.authorize_locally(&read) {
             Err(denial) if denial.needs_barrier() => {
                 self.state.ensure_latest().await?;
@@ -185,7 +192,7 @@ impl CallAuthorization {
     }
 
     fn authorize_locally<R>(&self, read: impl Fn(&Directory) -> R) -> Result<R, Denial> {
-        let now = caller_clock(&self.caller, &self.state, &self.members);
+        let now = caller_clock(&self.caller, &self.state);
         let directory = self.state.local();
         let facts = Facts {
             directory: &directory,
@@ -201,11 +208,10 @@ impl CallAuthorization {
 }
 
 /// Whether this cluster signed the caller's SVID, for services that decide by its SPIFFE ID.
-pub(super) fn is_signed_here(context: &Context, caller: &Caller) -> bool {
-    let now = caller_clock(caller, &context.state, &context.members);
-    let trust_domain = context.issuer.trust_domain();
+pub fn is_signed_here(state: &StateHandle, trust_domain: &TrustDomain, caller: &Caller) -> bool {
+    let now = caller_clock(caller, state);
     let facts = Facts {
-        directory: &context.state.local(),
+        directory: &state.local(),
         caller,
         now,
         trust_domain,
@@ -215,9 +221,9 @@ pub(super) fn is_signed_here(context: &Context, caller: &Caller) -> bool {
 }
 
 /// Whether the caller has signed in as an administrator of the whole cluster.
-pub(super) fn is_administrator(context: &Context, caller: &KeyCaller) -> bool {
-    let now = context.state.own_clock();
-    let directory = context.state.local();
+pub fn is_administrator(state: &StateHandle, caller: &KeyCaller) -> bool {
+    let now = state.own_clock();
+    let directory = state.local();
     let rights =
         sign_in_of(&directory, caller, now).map(|s| directory.access().rights(s.subjects()));
     rights.is_some_and(|rights| rights.everywhere(Right::Administer))
@@ -237,16 +243,33 @@ fn sign_in_of<'a>(
 /// The time, in Unix seconds, at which the caller's certificate must be valid. It has expired only
 /// if this node's clock, the leader's and that of another member agree, so one fast clock does not
 /// lock out agents.
-fn caller_clock(caller: &Caller, state: &StateHandle, members: &Members) -> i64 {
+fn caller_clock(caller: &Caller, state: &StateHandle) -> i64 {
     let own = state.own_clock();
     match caller {
         Caller::Certificate(caller) if caller.not_after() < own => {
             let by_leader = state.earlier_clock();
-            let another = members.latest_other_clock_ms();
+            let another = state.members().latest_other_clock_ms();
             another.map_or(by_leader, |ms| by_leader.min(ms.div_euclid(1000)))
         }
         _ => own,
     }
+}
+
+/// Authorizes a request to `method` as one from the admin socket, for tests of services.
+#[cfg(feature = "testing")]
+pub fn admit_local<T>(method: &str, message: T) -> Result<Request<T>, Denial> {
+    let facts = Facts {
+        directory: &Directory::default(),
+        caller: &chancery_transport::caller_testing::local(),
+        now: 0,
+        trust_domain: &TrustDomain::parse("example.org").expect("the constant is a name"),
+        admin_ids: &BTreeSet::new(),
+    };
+    let mut request = Request::new(message);
+    authorize(method, facts.caller, facts.now, &facts)?
+        .permit
+        .pass(request.extensions_mut());
+    Ok(request)
 }
 
 /// What the state says about a caller.

@@ -31,13 +31,14 @@ mod writer;
 mod tests;
 
 use std::sync::atomic::{AtomicI64, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use chancery_audit_log::write::Log;
 pub use chancery_audit_log::{Event, Events, LogName, fingerprint};
 use chancery_audit_log::{PublicKey, SigningKey, Timestamp, Writer};
 use chancery_base::environment::{self, Stopwatch};
+use chancery_base::lock;
 use tonic::Status;
 
 pub use self::changes::Changes;
@@ -216,8 +217,4 @@ fn unavailable() -> Status {
 
 fn now() -> Timestamp {
     Timestamp::from_micros(environment::now_unix_us())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,6 +12,7 @@ use chancery_audit_log::{LogName, SegmentName, Timestamp};
 use chancery_cluster::peer_channels::PeerChannels;
 use chancery_cluster::server::PeerServer;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
@@ -199,7 +200,7 @@ impl PeerService {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl AuditPeer for PeerService {
     async fn read_own_events(
         &self,

@@ -2,11 +2,10 @@
 
 use std::fmt::Write as _;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::Session;
+use chancery_admin_client::text;
 use chancery_api::spire::api::types::Status;
-
-use crate::error::CliError;
-use crate::session::Session;
-use crate::text;
 
 /// The output of a batch.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -2,14 +2,13 @@
 //!
 //! `chancery_identity::bundle` has the rules. This module adds the errors of SPIRE's command.
 
+use chancery_admin_client::error::CliError;
 use chancery_api::spire::api::types::{self, JwtKey, WitKey, X509Certificate};
 use chancery_identity::bundle::{
     Bundle, JwtAuthority, KEYS_MAX, X509Authority, pem_certificate, split_certificates, subject,
 };
 use chancery_identity::id::TrustDomain;
 use chancery_identity::pem::{self, PemError};
-
-use crate::error::CliError;
 
 /// The format of a bundle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

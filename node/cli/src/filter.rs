@@ -1,11 +1,10 @@
 //! Parses flag values into fields of requests: IDs, selectors and match modes.
 
+use chancery_admin_client::error::CliError;
 use chancery_api::spire::api::types::{
     FederatesWithMatch, Selector, SelectorMatch, Spiffeid, federates_with_match, selector_match,
 };
 use chancery_identity::id::{IdError, SpiffeId};
-
-use crate::error::CliError;
 
 /// Parses a SPIFFE ID. `what` names it in the error.
 ///

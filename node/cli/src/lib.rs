@@ -7,13 +7,10 @@
 //! A command line passes through these modules:
 //!
 //! 1. `flags` rewrites SPIRE's spelling of flags for clap, which parses them.
-//! 2. `verbs` has one module for each noun. A verb calls a server through `session`. `target`
-//!    chooses the server: an admin socket (`connect`), or a cluster on the `network`, which one of
-//!    the `contexts` may describe.
+//! 2. `verbs` has one module for each noun. A verb calls a server through `chancery_admin_client`.
 //! 3. A verb that needs the server's own code goes as a [`LocalVerb`] to the function that [`main`]
 //!    received.
-//! 4. [`output`], [`text`] and `paint` format the result. A list that grows with the cluster waits in
-//!    a `spool`, and `long_list` prints it.
+//! 4. A list that grows with the cluster waits in a `spool`, and `long_list` prints it.
 //!
 //! Invariants:
 //!
@@ -27,30 +24,12 @@
 
 mod batch;
 mod bundle_file;
-mod channel;
-mod connect;
-mod connection;
-mod contexts;
-mod error;
 mod filter;
 mod flags;
-mod host;
-mod input;
 mod local_verb;
 mod long_list;
-mod network;
-mod notices;
-pub mod output;
-mod paint;
-mod part_file;
-mod progress;
-mod remote_cluster;
-mod session;
 mod spool;
-mod target;
-pub mod text;
 mod verbs;
-mod zone;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -60,28 +39,19 @@ mod tests;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
+use chancery_admin_client::{CliError, Console, Dev, Host, audit, console, contexts};
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-pub use chancery_explain::shell_word;
-pub use connection::{Connection, ConnectionChannel};
-pub use error::CliError;
-pub use host::Host;
 pub use local_verb::{
     BackupFile, BackupRestore, ClusterInit, ClusterRecover, ClusterRejoin, HsmBench, HsmCheck,
     HsmInit, KEY_TYPES, LocalVerb, MigrateConfig, ReceivedBackup, RunLocal, ServerFlags,
 };
-pub use remote_cluster::RemoteCluster;
-pub use session::Format;
-pub use verbs::audit::{AuditEvent, TraceStep};
-pub use verbs::cluster::tree::in_tree_order;
-pub use verbs::console::Console;
-pub use verbs::dev::{Dev, DevKeys};
 pub use verbs::k8s::{K8sCreateSecret, K8sValidate};
 use verbs::{
-    agent, audit, backup, bundle, cluster, completion, console, context, debug, department, entry,
-    explain, federation, healthcheck, hsm, issuance, k8s, localauthority, logger, login, man,
-    migrate, mint, oidc, role, server, set, signin, swarm, token, upstreamauthority, whoami,
+    agent, backup, bundle, cluster, completion, context, debug, department, entry, explain,
+    federation, healthcheck, hsm, issuance, k8s, localauthority, logger, login, man, migrate, mint,
+    oidc, role, server, set, signin, swarm, token, upstreamauthority, whoami,
 };
 
 /// Runs one command line, program name first, with the process's streams and environment. Returns

@@ -5,11 +5,11 @@
 
 use std::path::PathBuf;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::Format;
 use clap::Args;
 
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::Format;
 pub use crate::verbs::backup::ReceivedBackup;
 
 /// The function that carries out local verbs.

@@ -1,10 +1,9 @@
 //! Prints a list piece by piece, so that its text is never in memory as a whole.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::output::ListJson;
+use chancery_admin_client::session::Session;
 use prost::Message;
-
-use crate::error::CliError;
-use crate::output::ListJson;
-use crate::session::Session;
 
 /// Bytes that are collected for one write.
 const WRITE_BYTES: usize = 64 << 10;

@@ -11,11 +11,10 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::input;
 use prost::Message;
-
-use crate::error::CliError;
-use crate::host::Host;
-use crate::input;
 
 /// Bytes that are collected in memory before they are written to the file.
 const MEMORY_BYTES_MAX: usize = 4 << 20;

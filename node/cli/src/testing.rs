@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use chancery_admin_client::host::Host;
 use chancery_api::chancery::cluster::v1::{Authority, Member, OutagePart, StatusResponse};
 use futures::stream;
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -29,7 +30,6 @@ use tempfile::TempDir;
 use tokio::net::UnixListener;
 use tokio::sync::oneshot;
 
-use crate::host::Host;
 use crate::local_verb::{LocalVerb, RunLocal};
 
 /// The response to one call.

@@ -20,6 +20,7 @@ pub mod left_behind;
 mod member_conditions;
 pub mod membership;
 mod network;
+mod opaque;
 pub mod peer_channels;
 pub mod peer_keys;
 pub mod peers;
@@ -72,6 +73,7 @@ pub use propose::{ProposeError, Proposer};
 use crate::disk::Disk;
 use departed::Contacts;
 use group_commit::GroupCommit;
+use opaque::Opaque;
 use peers::{PeerError, PeerTransport};
 use regions::Regions;
 use rollback::RollbackGuard;
@@ -93,11 +95,11 @@ pub type Raft = openraft::Raft<Types, StateMachine>;
 /// Raft on this node. Cheap to clone.
 #[derive(Clone)]
 pub struct Consensus {
-    inner: Arc<Inner>,
+    inner: Opaque<Inner>,
 }
 
 struct Inner {
-    raft: Raft,
+    raft: Opaque<Raft>,
     registry: Registry,
     network: Network,
     clock: Arc<dyn Clock>,
@@ -290,7 +292,7 @@ impl Consensus {
         let start_ms = start.clock.now_unix_ms();
         let contacts = Contacts::start(start.node_id, start.clock.boottime());
         let inner = Inner {
-            raft,
+            raft: Opaque::new(raft),
             registry,
             network,
             clock: start.clock,
@@ -308,7 +310,7 @@ impl Consensus {
             regions: start.regions,
         };
         let consensus = Self {
-            inner: Arc::new(inner),
+            inner: Opaque::new(inner),
         };
         runtime::spawn(consensus.clone().watch_leadership());
         runtime::spawn(consensus.clone().run_timers());

@@ -13,6 +13,7 @@ use chancery_raft_store::command::{
     Actor, AttestAgent, Command, Outcome, Proposal, RenewAgent, VoterClock,
 };
 use chancery_raft_store::runtime;
+use futures::future::BoxFuture;
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -143,6 +144,16 @@ impl Proposer {
             .await
     }
 
+    /// Keeps openraft's types out of the futures of callers, which then compile faster.
+    fn run_boxed(
+        &self,
+        actor: Option<Actor>,
+        command: Command,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(Outcome, u64), ProposeError>> {
+        Box::pin(self.run(actor, command, deadline))
+    }
+
     async fn measured<F: Future<Output = Result<(), ProposeError>>>(
         &self,
         actor: Option<Actor>,
@@ -152,7 +163,7 @@ impl Proposer {
     ) -> Result<Outcome, ProposeError> {
         let name = command.name();
         let watch = Stopwatch::start();
-        let result = match self.run(actor, command, deadline).await {
+        let result = match self.run_boxed(actor, command, deadline).await {
             Ok((outcome, index)) => then(index).await.map(|()| outcome),
             Err(error) => Err(error),
         };

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_api::chancery::peer::v1::control_server::Control;
 use chancery_api::chancery::peer::v1::raft_server::Raft as RaftService;
+use chancery_grpc_service::grpc_service;
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::{History, Types, runtime};
 use chancery_transport::{GrpcService, PeerConnection, Services};
@@ -241,7 +242,7 @@ fn bad(error: convert::WireError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl RaftService for PeerServer {
     type CatchUpStream = StateChunks;
 
@@ -390,7 +391,7 @@ impl RaftService for PeerServer {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Control for PeerServer {
     async fn forward(
         &self,

@@ -95,6 +95,11 @@ impl StateHandle {
         &self.consensus
     }
 
+    /// What this node knows of the other members.
+    pub fn members(&self) -> &Members {
+        &self.members
+    }
+
     /// The local state, however old. For readers that tolerate this; see
     /// [`StateHandle::ensure_fresh`].
     pub fn local(&self) -> RwLockReadGuard<'_, Directory> {

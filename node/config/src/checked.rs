@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chancery_admission::pacing::RenewalWindow;
+use chancery_admission::ratelimit::settings::RateLimit;
 use chancery_base::cidr::Cidr;
 use chancery_config::HostPort;
 use chancery_identity::id::{SpiffeId, TrustDomain};
@@ -14,9 +16,7 @@ use serde::Deserialize;
 
 use super::keys::Keys;
 use super::node_attestors::NodeAttestors;
-use super::ratelimit::RateLimit;
 use super::web::Web;
-use crate::pacing::RenewalWindow;
 
 /// A checked configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -14,6 +14,7 @@
 //! | `environment` | checks against this machine: directories, files, modes |
 //! | `upstream_ca` | whether the configured upstream CA can sign |
 //! | `lifetimes` | lifetimes that are too long for the authorities |
+//! | [`migrate`] | converts SPIRE's configuration |
 
 mod built_in_attestors;
 mod checked;
@@ -23,13 +24,14 @@ mod environment;
 mod keys;
 mod kubernetes;
 mod lifetimes;
+pub mod migrate;
 mod node_attestors;
 mod overrides;
-mod ratelimit;
 mod raw;
 mod read;
 mod recovery;
 pub mod schema;
+mod token;
 mod upstream;
 mod upstream_ca;
 mod vault;
@@ -42,6 +44,7 @@ use chancery_config::spire::{Program, expand};
 use chancery_config::{ConfigFile, parse_toml, read_text};
 use chancery_plugin::{Kind, PluginConfig};
 
+pub use chancery_admission::ratelimit::settings::{RateLimit, RateRule};
 pub use chancery_config::{HostPort, Problem};
 pub use checked::{
     Agents, Api, CaKeyType, CaSubject, Cluster, Config, HealthPaths, Issuance, Pacing, Peer, Raft,
@@ -52,15 +55,15 @@ pub use keys::{DiskKeys, Keys, PinSource, Pkcs11, TokenName};
 pub use kubernetes::{BundleConfigMap, Kubernetes, StatefulSet};
 pub use node_attestors::{NodeAttestors, X509PopConfig, X509PopRoots};
 pub use overrides::{Overrides, Variables};
-pub use ratelimit::{RateLimit, RateRule};
 pub use recovery::Recovery;
+pub use token::pkcs11_config;
 pub use web::{BundleEndpoint, Oidc, OidcListener, ServingCertificate, Web};
 
 /// Reported instead of the TOML parser's error.
 const SPIRE_FORMAT: &str = "is in SPIRE's format; translate it with `chancery migrate config FILE -out \
                         chancery.toml`, then use -config chancery.toml; or call this program as `spire-server` to run it as a single node";
 /// Reported for SPIRE's `agent.conf`.
-pub(crate) const SPIRE_AGENT_FILE: &str = "is the configuration of SPIRE's agent, not of a server; convert it with \
+pub const SPIRE_AGENT_FILE: &str = "is the configuration of SPIRE's agent, not of a server; convert it with \
                         `chancery-agent migrate config FILE`, or call chancery-agent as `spire-agent` to run it";
 /// Reported instead of all the unknown keys.
 const AGENT_FILE: &str = "is the configuration of an agent, not of a server; use it with `chancery-agent run -config FILE`";
@@ -272,7 +275,7 @@ impl Pkcs11 {
 impl Config {
     /// What is wrong with `cluster.peers` for a node that belongs to no cluster yet: the list does
     /// not include it. Follows the name of the key.
-    pub(crate) fn unlisted(&self) -> Option<String> {
+    pub fn unlisted(&self) -> Option<String> {
         let own = &self.peer.advertise;
         let cluster = &self.cluster;
         if cluster.peers.is_empty()

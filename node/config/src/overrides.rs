@@ -86,7 +86,7 @@ impl Overrides {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::Config;
 
     fn file(text: &str) -> String {
         format!("trust_domain = \"example.org\"\ndata_dir = \"/var/lib/chancery\"\n{text}")

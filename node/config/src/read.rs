@@ -7,6 +7,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use chancery_admission::pacing::RenewalWindow;
+use chancery_admission::ratelimit::settings as ratelimit;
 use chancery_base::duration::format_duration;
 use chancery_config::{
     ConfigFile, DAY, HostPort, MINUTE, SECOND, address, addresses, bind, boolean, duration,
@@ -23,8 +25,7 @@ use super::checked::{
 };
 use super::keys::{self, Keys};
 use super::raw::RawWeb;
-use super::{enrolment, kubernetes, node_attestors, ratelimit, schema, upstream, web};
-use crate::pacing::RenewalWindow;
+use super::{enrolment, kubernetes, node_attestors, schema, upstream, web};
 
 /// Longest path of a Unix socket on Linux, in bytes.
 const SOCKET_PATH_BYTES_MAX: usize = 107;

@@ -3,10 +3,10 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
+use chancery_admin_client::{Connection, ConnectionChannel, shell_word};
 use chancery_api::chancery::access::v1::sign_ins_client::SignInsClient;
 use chancery_api::chancery::access::v1::{GetCallerRequest, GetCallerResponse};
 use chancery_base::environment::{self, Stopwatch};
-use chancery_server_cli::{Connection, ConnectionChannel, shell_word};
 use http::StatusCode;
 use tonic::{Code, Response, Status};
 

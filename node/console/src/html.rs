@@ -1,6 +1,6 @@
 //! The elements that all pages are made of.
 
-use chancery_server_cli::text;
+use chancery_admin_client::text;
 use maud::{Markup, Render, html};
 
 use crate::context::{Context, Problem};

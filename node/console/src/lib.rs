@@ -22,7 +22,7 @@ mod route;
 mod server;
 
 use anyhow::Context as _;
-use chancery_server_cli::{Console, Format, Host};
+use chancery_admin_client::{Console, Format, Host};
 use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::route::read_as_request;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use chancery_admin_client::Connection;
 use chancery_base::environment;
-use chancery_server_cli::Connection;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use http::header::{self, HeaderName, HeaderValue};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use chancery_base::token_bucket;
 use chancery_cluster::state_handle::breach_status;
 use chancery_conditions::catalogue::departments::DEPARTMENT_THROTTLED;
 use chancery_raft_store::Directory;
@@ -25,8 +26,8 @@ type Key = (bool, String);
 
 #[derive(Debug, Default)]
 struct Bucket {
-    /// When all signatures so far are paid for. A second's worth may be taken in advance.
-    paid_at: Duration,
+    /// Holds a second's worth of signatures.
+    tokens: token_bucket::Bucket,
     /// The second that `counts[1]` is for.
     second: u64,
     /// Signatures of the second before, and of this one.
@@ -94,7 +95,7 @@ impl Meter {
     /// Forgets departments that have signed nothing for a while.
     pub(crate) fn prune(&self, now: Duration) {
         self.buckets()
-            .retain(|_, bucket| bucket.paid_at + 2 * SECOND > now);
+            .retain(|_, bucket| bucket.tokens.full_at() + 2 * SECOND > now);
     }
 
     fn buckets(&self) -> MutexGuard<'_, BTreeMap<Key, Bucket>> {
@@ -107,14 +108,8 @@ impl Bucket {
     /// after which to retry.
     fn take(&mut self, rate: u32, count: u32, now: Duration) -> Result<(), Duration> {
         let cost = SECOND * count / rate.max(1);
-        let owed = self.paid_at.saturating_sub(now);
-        if let Some(pause) = (owed + cost.min(SECOND))
-            .checked_sub(SECOND)
-            .filter(|p| !p.is_zero())
-        {
-            return Err(pause);
-        }
-        self.paid_at = now + owed + cost;
+        self.tokens
+            .take(cost, cost.max(SECOND), now, Duration::ZERO)?;
         self.counts_at(now)[1] += u64::from(count);
         Ok(())
     }

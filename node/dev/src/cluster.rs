@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use chancery_admin_client::DevKeys;
 use chancery_api::chancery::cluster::v1::StatusResponse;
 use chancery_api::spire::api::types::{Entry, Selector, Spiffeid};
 use chancery_base::environment::{Stopwatch, random};
 use chancery_client::workload::{Client, Socket};
-use chancery_server_cli::DevKeys;
 use rustix::process::geteuid;
 
 use crate::attestation::Credential;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use chancery_server_cli::DevKeys;
+use chancery_admin_client::DevKeys;
 use toml::{Table, toml};
 
 use crate::attestation::{self, AGENT_PATH_TEMPLATE, Credential};

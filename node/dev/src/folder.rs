@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use chancery_admin_client::Host;
 use chancery_base::environment::{Stopwatch, random};
 use chancery_base::folders;
-use chancery_server_cli::Host;
 use rustix::process::geteuid;
 
 use crate::note;

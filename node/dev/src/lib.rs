@@ -31,9 +31,9 @@ mod summary;
 mod supervise;
 
 use anyhow::Context as _;
+use chancery_admin_client::{Connection, Dev, DevKeys, Format, Host};
 use chancery_base::environment::Stopwatch;
 use chancery_console::Server;
-use chancery_server_cli::{Connection, Dev, DevKeys, Format, Host};
 use futures::future::try_join_all;
 use rustix::fs::Mode;
 use tokio::task::JoinSet;

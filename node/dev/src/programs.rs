@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use chancery_server_cli::Dev;
+use chancery_admin_client::Dev;
 
 use crate::summary::shell_word;
 

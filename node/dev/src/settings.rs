@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
+use chancery_admin_client::{Dev, DevKeys};
 use chancery_identity::id::TrustDomain;
-use chancery_server_cli::{Dev, DevKeys};
 use serde::{Deserialize, Serialize};
 
 use crate::folder::write;

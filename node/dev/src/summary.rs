@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use chancery_admin_client::DevKeys;
 use chancery_base::printable;
-use chancery_server_cli::DevKeys;
 use serde_json::{Value, json};
 
 use crate::attestation::Credential;

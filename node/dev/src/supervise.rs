@@ -3,7 +3,7 @@
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use chancery_server_cli::Host;
+use chancery_admin_client::Host;
 
 use crate::cluster::Cluster;
 use crate::note;

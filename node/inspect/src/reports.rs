@@ -14,6 +14,7 @@ use chancery_cluster::server::PeerServer;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_conditions::catalogue::departments::DEPARTMENT_THROTTLED;
+use chancery_grpc_service::grpc_service;
 use futures::future::join_all;
 use tonic::{Request, Response, Status};
 
@@ -161,7 +162,7 @@ impl PeerService {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl InspectPeer for PeerService {
     async fn get_own_report(
         &self,

@@ -1,15 +1,14 @@
 //! The rate limits of the token endpoint. Each node counts alone.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::num::NonZeroU32;
+use std::sync::Mutex;
 use std::time::Duration;
 
+use chancery_base::lock;
+use chancery_base::token_bucket::Buckets;
 use chancery_conditions::catalogue::swarms::TOKEN_REQUESTS_LIMITED;
 
 use crate::Refusal;
-
-/// Most clients that are counted in one second. Further ones are refused.
-const CLIENTS_MAX: usize = 200_000;
 
 /// Time for which a refusal is a condition.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
@@ -23,38 +22,31 @@ pub struct Limits {
     pub per_agent: u32,
 }
 
-/// Counts the requests of each client in the current second.
+/// Counts the requests of each client.
 pub(crate) struct Limit<C> {
     /// The configuration key that sets it.
     key: &'static str,
     max: u32,
-    counts: Mutex<(u64, BTreeMap<C, u32>)>,
+    buckets: Mutex<Buckets<C>>,
 }
 
-impl<C: Ord> Limit<C> {
+impl<C: Ord + Clone> Limit<C> {
     pub(crate) fn new(key: &'static str, max: u32) -> Self {
         Self {
             key,
             max,
-            counts: Mutex::default(),
+            buckets: Mutex::new(Buckets::new(
+                NonZeroU32::new(max).unwrap_or(NonZeroU32::MIN),
+                max,
+            )),
         }
     }
 
     /// Counts a request at the time `now`.
     pub(crate) fn take(&self, client: C, now: Duration) -> Result<(), Refusal> {
-        let mut guard = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        let (second, counts) = &mut *guard;
-        if now.as_secs() > *second {
-            (*second, *counts) = (now.as_secs(), BTreeMap::new());
+        if lock(&self.buckets).try_take(client, now) {
+            return Ok(());
         }
-        if counts.len() < CLIENTS_MAX {
-            let count = counts.entry(client).or_default();
-            if *count < self.max {
-                *count += 1;
-                return Ok(());
-            }
-        }
-        drop(guard);
         let cause = format!("more than {} requests a second ({})", self.max, self.key);
         let text = format!("{cause}; keep each access token until it expires");
         TOKEN_REQUESTS_LIMITED.note_for(REPORTED_FOR, self.key, cause);
@@ -67,9 +59,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn take_over_limit_refuses_that_client_until_next_second() {
+    fn take_among_too_many_clients_admits_a_known_one() {
+        let limit = Limit::new("key", 1_000_000);
+        for client in 0..200_000 {
+            assert!(limit.take(client, Duration::ZERO).is_ok());
+        }
+        assert!(limit.take(0, Duration::ZERO).is_ok());
+    }
+
+    #[test]
+    fn take_over_limit_refuses_that_client_until_a_token_is_back() {
         let limit = Limit::new("key", 2);
-        let requests = [('a', 0), ('a', 1), ('a', 999), ('b', 999), ('a', 1_000)];
+        let requests = [('a', 0), ('a', 1), ('a', 499), ('b', 499), ('a', 500)];
         let taken =
             requests.map(|(client, ms)| limit.take(client, Duration::from_millis(ms)).is_ok());
         assert_eq!(taken, [true, true, false, true, true]);

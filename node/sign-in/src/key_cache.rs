@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use chancery_base::environment::Clock;
 use chancery_http_client::Client;
+use chancery_identity::jws::Unverified;
 use chancery_identity::key::PublicKey;
 
 use crate::discovery::{self, Discovery};
 use crate::key_set::KeySet;
-use crate::token::Token;
 
 /// Older keys are fetched again before they are used.
 pub(crate) const REFRESH_AFTER: Duration = Duration::from_secs(300);
@@ -56,7 +56,7 @@ impl KeyCache {
     /// No such key is known, and the last fetch failed.
     pub(crate) async fn keys_for(
         self: &Arc<Self>,
-        token: &Token<'_>,
+        token: &Unverified<'_>,
         refresh_after: Duration,
     ) -> Result<Vec<PublicKey>, String> {
         let keys = self.cached(token, refresh_after);
@@ -107,10 +107,10 @@ impl KeyCache {
         KeySet::parse(&discovery::get(&self.client, discovery.jwks).await?)
     }
 
-    fn cached(&self, token: &Token<'_>, age_max: Duration) -> Vec<PublicKey> {
+    fn cached(&self, token: &Unverified<'_>, age_max: Duration) -> Vec<PublicKey> {
         match &self.state().keys {
             Some((keys, at)) if self.age(*at) < age_max => {
-                keys.candidates(token.header.kid(), token.header.algorithm())
+                keys.candidates(token.kid(), token.algorithm())
             }
             _ => Vec::new(),
         }

@@ -6,7 +6,6 @@
 //! | `settings` | `[sign_in]` in the server's configuration |
 //! | `verifier` | [`Verifier`]: finds the provider and its key, and verifies a token |
 //! | `users` | [`UserTokens`]: verifies a user's access token |
-//! | `token` | the signature of a token |
 //! | `claims` | the rules for claims, as a pure function |
 //! | `key_set` | parses a provider's keys (JWKS) |
 //! | `key_cache` | keeps the keys, and limits how often they are fetched |
@@ -21,7 +20,6 @@ mod key_set;
 mod settings;
 #[cfg(test)]
 mod tests;
-mod token;
 mod users;
 mod verifier;
 
@@ -38,7 +36,7 @@ pub fn read_as_every_input(bytes: &[u8]) {
     let _ = discovery::Discovery::parse(ISSUER, bytes);
     let _ = key_set::KeySet::parse(bytes);
     if let Ok(text) = std::str::from_utf8(bytes) {
-        let _ = token::Token::parse(text);
+        let _ = chancery_identity::jws::Unverified::parse(text);
     }
     let Ok(claims) = serde_json::from_slice(bytes) else {
         return;

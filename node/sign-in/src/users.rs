@@ -5,14 +5,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use chancery_base::environment::Clock;
-use chancery_identity::jws::TokenError;
+use chancery_identity::jws::{TokenError, Unverified};
 use chancery_identity::jwt_svid::LEEWAY_SECONDS;
 use chancery_identity::swarm::{USER_BYTES_MAX, User};
 use tokio::task::JoinSet;
 
 use crate::claims::{Claims, is_spiffe_id, name, text, texts, time};
 use crate::key_cache::{AGE_MAX, KeyCache};
-use crate::token::Token;
 use crate::{VerifyError, discovery};
 
 /// Many providers give their access tokens the type of any JWT, or none.
@@ -69,7 +68,7 @@ impl UserTokens {
         token: &str,
         now: i64,
     ) -> Result<UserToken, VerifyError> {
-        let token = Token::parse(token.trim()).map_err(|error| match error {
+        let token = Unverified::parse(token.trim()).map_err(|error| match error {
             TokenError::Malformed => VerifyError::Refused(
                 "it is not a JWT; configure the provider to issue JWT access tokens".into(),
             ),
@@ -77,7 +76,7 @@ impl UserTokens {
         })?;
         if !TYPES
             .iter()
-            .any(|typ| typ.eq_ignore_ascii_case(token.header.typ()))
+            .any(|typ| typ.eq_ignore_ascii_case(token.typ()))
         {
             return Err(TokenError::Type("that of an access token").into());
         }
@@ -86,7 +85,7 @@ impl UserTokens {
             .map_err(VerifyError::Unavailable)?;
         // `refresh` replaces old keys, so that calls do not wait for a provider that is down.
         let keys = cache.keys_for(&token, AGE_MAX).await;
-        let claims = token.verify(&keys.map_err(VerifyError::Unavailable)?)?;
+        let claims: Claims = token.verify_by_any(&keys.map_err(VerifyError::Unavailable)?)?;
         check(wanted, &claims, now).map_err(VerifyError::Refused)
     }
 

@@ -6,12 +6,11 @@ use std::sync::Arc;
 
 use chancery_base::environment::{Clock, SystemClock};
 use chancery_base::printable;
-use chancery_identity::jws::TokenError;
+use chancery_identity::jws::{TokenError, Unverified};
 use tokio::task::JoinSet;
 
 use crate::key_cache::{KeyCache, REFRESH_AFTER};
 use crate::settings::Settings;
-use crate::token::Token;
 use crate::{claims, discovery};
 
 /// Verifies the tokens of the configured providers. Its clones share the cached keys.
@@ -112,14 +111,14 @@ impl Verifier {
             let name = format!("{:.64}", printable(provider));
             return Err(VerifyError::UnknownProvider(name));
         };
-        let token = Token::parse(token)?;
+        let token = Unverified::parse(token)?;
         // Access tokens and logout tokens have types of their own (RFC 8725 §3.11).
-        let typ = token.header.typ();
+        let typ = token.typ();
         if !provider.is_for_jobs() && !typ.is_empty() && !typ.eq_ignore_ascii_case("JWT") {
             return Err(TokenError::Type("that of an ID token").into());
         }
         let keys = cache.keys_for(&token, REFRESH_AFTER).await;
-        let claims = token.verify(&keys.map_err(VerifyError::Unavailable)?)?;
+        let claims = token.verify_by_any(&keys.map_err(VerifyError::Unavailable)?)?;
         let accepted =
             claims::check(provider, &claims, key_sha256, now_unix).map_err(VerifyError::Refused)?;
         Ok(Verified {

@@ -2,16 +2,21 @@
 
 use std::sync::Arc;
 
-use chancery_api::chancery::access::v1::roles_server::RolesServer;
-use chancery_api::chancery::access::v1::sign_ins_server::SignInsServer;
-use chancery_api::chancery::cluster::v1::cluster_server::ClusterServer;
-use chancery_api::chancery::kubernetes::v1::kubernetes_server::KubernetesServer;
-use chancery_api::chancery::oidc::v1::oidc_server::OidcServer;
-use chancery_api::chancery::region::v1::region_server::RegionServer;
-use chancery_api::chancery::set::v1::sets_server::SetsServer;
+use chancery_admin_services::{
+    AdminServices, KubernetesService, LastBackup, OidcService, RegionService,
+};
+use chancery_admission::authz::{GateLayer, GateService};
+use chancery_admission::gate::LocalGate;
+use chancery_admission::ratelimit::RateLimits;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
 use chancery_issuance::authority::{ManualRotation, UpstreamTasks};
+use chancery_issuance::signing::SvidSigner;
+use chancery_service::SigningQueues;
+use chancery_service::rebalance::Rebalance;
 use chancery_sign_in::Verifier;
+use chancery_spire_services::SpireServices;
+use chancery_spire_services::bundle::own::OwnBundleCache;
+use chancery_swarm_services::{MinterService, SwarmServices};
 use chancery_transport::{Limits, ListenError, Services, TcpPort, serve_agents};
 use tokio::net::TcpListener;
 use tokio::sync::broadcast::error::RecvError;
@@ -24,22 +29,13 @@ use super::attestors::{AttestorFiles, attestors};
 use super::parts::Parts;
 use super::plugins::with_plugin_attestors;
 use super::settings::pacing;
-use crate::authz::layer::{GateLayer, GateService};
 use crate::health::HealthService;
 use crate::http_status::{self, Endpoints};
-use crate::ratelimit::RateLimits;
-use crate::service::access::{RolesService, SignInsService};
-use crate::service::cluster::ClusterService;
-use crate::service::kubernetes::KubernetesService;
-use crate::service::oidc::OidcService;
-use crate::service::region::RegionService;
-use crate::service::set::SetsService;
-use crate::service::{self, gate::LocalGate};
 
 /// Services of the agent port and the admin socket, with the authorization in front of both.
 pub(super) struct Api {
     services: GateService<Services>,
-    context: service::Context,
+    minter: MinterService,
 }
 
 impl Api {
@@ -56,87 +52,107 @@ impl Api {
             issuance,
             ..
         } = parts;
-        let manual_rotation = ManualRotation::new(
-            cluster.state.clone(),
-            cluster.members.clone(),
-            issuance.ca_keys.clone(),
-        );
-        let built_in = attestors(config, attestor_files, &issuance.issuer, &cluster.state);
-        let context = service::Context::new(
-            cluster.state.clone(),
-            issuance.issuer.clone(),
-            manual_rotation,
-            cluster.members.clone(),
-            issuance.ledger.clone(),
-            RateLimits::new(config.ratelimit.clone(), config.trust_domain.clone()),
-            pacing(config),
-            parts.watches.clone(),
-            parts.swarms.clone(),
-            parts.meter.clone(),
-            parts.audit_reader.clone(),
-            parts.reports.clone(),
-        )
-        .with_attestors(with_plugin_attestors(parts, built_in))
-        .with_upstream(upstream)
-        .with_federation(parts.federation.clone());
-        let gate = Arc::new(LocalGate::new(&context, config.admin_ids.clone()));
-        let sign_ins = SignInsService::new(context.clone(), Arc::clone(&gate), verifier.clone());
-        let services = Self::services(parts, &context)
-            .with(SignInsServer::new(sign_ins))
-            .with(SetsServer::new(SetsService::new(
-                context.clone(),
-                verifier.clone(),
-            )))
-            .with(RolesServer::new(RolesService::new(
-                context.clone(),
-                verifier,
-            )));
+        let (state, issuer) = (&cluster.state, &issuance.issuer);
+        let audit = parts.audit_reader.audit();
+        let limits = RateLimits::new(config.ratelimit.clone(), config.trust_domain.clone());
+        let gate = Arc::new(LocalGate::new(
+            state.clone(),
+            config.trust_domain.clone(),
+            config.admin_ids.clone(),
+            limits.clone(),
+            parts.reports.contacts().clone(),
+        ));
+        let pacing = pacing(config);
+        let spire = SpireServices {
+            state: state.clone(),
+            issuer: issuer.clone(),
+            signer: SvidSigner::new(
+                state.clone(),
+                issuer.clone(),
+                issuance.ledger.clone(),
+                audit.clone(),
+            ),
+            queues: SigningQueues::new(
+                state.clone(),
+                issuer.clone(),
+                pacing.clone(),
+                parts.meter.clone(),
+            ),
+            pacing,
+            limits,
+            attestors: with_plugin_attestors(
+                parts,
+                attestors(config, attestor_files, issuer, state),
+            ),
+            audit: audit.clone(),
+            ledger: issuance.ledger.clone(),
+            manual_rotation: ManualRotation::new(
+                state.clone(),
+                cluster.members.clone(),
+                issuance.ca_keys.clone(),
+            ),
+            upstream_tasks: upstream,
+            federation: parts.federation.clone(),
+            watches: parts.watches.clone(),
+            own_bundle: OwnBundleCache::new(issuer.clone()),
+            rebalance: Rebalance::start(state, cluster.members.clone()),
+            log: parts.process.log.clone(),
+            uptime: parts.process.uptime,
+            server_svid: issuance.server_svid.clone(),
+        };
+        let swarm = SwarmServices {
+            state: state.clone(),
+            issuer: issuer.clone(),
+            swarms: parts.swarms.clone(),
+            signer: spire.signer.clone(),
+            queues: spire.queues.clone(),
+            audit: audit.clone(),
+        };
+        let admin = AdminServices {
+            state: state.clone(),
+            issuer: issuer.clone(),
+            ledger: issuance.ledger.clone(),
+            manual_rotation: spire.manual_rotation.clone(),
+            upstream_tasks: spire.upstream_tasks.clone(),
+            federation: parts.federation.clone(),
+            audit_reader: parts.audit_reader.clone(),
+            reports: parts.reports.clone(),
+            meter: parts.meter.clone(),
+            own_bundle: spire.own_bundle.clone(),
+            rebalance: spire.rebalance.clone(),
+            templates: swarm.templates(),
+            gate: Arc::clone(&gate),
+            verifier,
+            this: Arc::new(parts.health.clone()),
+            token: parts.keys.token.clone(),
+            finder: cluster.finder.clone(),
+            last_backup: LastBackup::load(&config.data_dir),
+            oidc: OidcService::new(
+                state.clone(),
+                config.issuance.jwt_issuer.as_deref(),
+                config.web.jwks_uri.as_deref(),
+                parts.oidc_keys.clone(),
+            ),
+            kubernetes: KubernetesService::new(state.clone(), config.kubernetes.registrars.clone()),
+            region: RegionService::new(config.region.clone()),
+        };
+        let health = HealthService::new(issuer.clone(), parts.agent_port.clone());
+        let services = admin
+            .add_to(swarm.add_to(spire.add_to(Services::default())))
+            .with(HealthServer::new(health));
         Self {
-            context,
+            minter: swarm.minter(),
             services: GateLayer::new(gate, parts.process.audit.clone()).layer(services),
         }
     }
 
     /// What issues the access tokens of the token endpoint.
-    pub(super) fn minter(&self) -> service::MinterService {
-        service::MinterService::new(self.context.clone())
+    pub(super) fn minter(&self) -> MinterService {
+        self.minter.clone()
     }
 
     pub(super) fn serve_admins(&self, port: AdminPort) -> JoinHandle<()> {
         port.serve(self.services.clone())
-    }
-
-    fn services(parts: &Parts, context: &service::Context) -> Services {
-        let process = service::Process {
-            log: parts.process.log.clone(),
-            uptime: parts.process.uptime,
-            server_svid: parts.issuance.server_svid.clone(),
-            last_backup: service::LastBackup::load(&parts.config.data_dir),
-        };
-        let cluster = ClusterService::new(
-            context.clone(),
-            Arc::new(parts.health.clone()),
-            parts.keys.token.clone(),
-            parts.cluster.finder.clone(),
-        );
-        let health = HealthService::new(parts.issuance.issuer.clone(), parts.agent_port.clone());
-        let oidc = OidcService::new(
-            context.clone(),
-            parts.config.issuance.jwt_issuer.as_deref(),
-            parts.config.web.jwks_uri.as_deref(),
-            parts.oidc_keys.clone(),
-        );
-        let kubernetes = KubernetesService::new(
-            parts.cluster.state.clone(),
-            parts.config.kubernetes.registrars.clone(),
-        );
-        let region = RegionService::new(parts.config.region.clone());
-        service::all(context, process)
-            .with(ClusterServer::new(cluster))
-            .with(HealthServer::new(health))
-            .with(KubernetesServer::new(kubernetes))
-            .with(OidcServer::new(oidc))
-            .with(RegionServer::new(region))
     }
 
     /// The port accepts connections once the server has an SVID.

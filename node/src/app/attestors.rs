@@ -11,9 +11,8 @@ use chancery_attest::x509pop::{KnownCas, OwnAuthorities, Roots, X509Pop};
 use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::pki::Certificate;
 use chancery_issuance::authority::Issuer;
+use chancery_server_config::{Config, X509PopConfig, X509PopRoots};
 use tonic::Status;
-
-use crate::config::{Config, X509PopConfig, X509PopRoots};
 
 /// What the attestors read from files.
 pub(super) struct AttestorFiles {

@@ -12,11 +12,12 @@ use chancery_hsm::{DiskSigner, MemorySigner, Metered, ReconnectingSigner, Signer
 use chancery_issuance::authority::Logins;
 use chancery_issuance::key_manager::PluginSigner;
 use chancery_plugin::{Kind, Plugins};
+use chancery_server_config::pkcs11_config;
+use chancery_server_config::{Config, Keys};
 
 use super::cluster::Cluster;
 use super::node::Node;
-use super::settings::{disk_config, pkcs11_config};
-use crate::config::{Config, Keys};
+use super::settings::disk_config;
 
 /// The configured key backend.
 pub(super) struct KeyBackend {

@@ -16,6 +16,7 @@ use chancery_cluster::peer_keys::PeerKeys;
 use chancery_cluster::peers::GrpcPeers;
 use chancery_cluster::{ConsensusError, Storage, conditions};
 use chancery_raft_store::identity_record::IdentityRecord;
+use chancery_server_config::Config;
 use chancery_transport::TcpPort;
 
 use super::admin_port::AdminPort;
@@ -23,7 +24,6 @@ use super::host::Host;
 use super::node::Node;
 use super::signals::StopSignals;
 use super::storage::OpenStorage;
-use crate::config::Config;
 
 /// Whether the server stopped because its disk is an older copy or its log has diverged.
 pub(super) fn must_start_again(error: &anyhow::Error) -> bool {

@@ -8,10 +8,10 @@ use chancery_base::errors::chain;
 use chancery_base::secrets::join_token;
 use chancery_cluster::token::NodeToken;
 use chancery_raft_store::identity_record::IdentityRecord;
+use chancery_server_config::{Config, Finding, Prevents, Problem};
 
 use super::node::{check_high_water, load_record};
 use super::ports;
-use crate::config::{Config, Finding, Prevents, Problem};
 
 /// What keeps the server from starting now, and what it starts without.
 ///

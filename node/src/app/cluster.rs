@@ -14,12 +14,12 @@ use chancery_cluster::status::Members;
 use chancery_cluster::{Barriers, Consensus, ConsensusError, Proposer, Start};
 use chancery_raft_store::journal::Journal;
 use chancery_raft_store::store::Store;
+use chancery_server_config::Config;
 use tokio::task::JoinHandle;
 
 use super::host::Host;
 use super::node::Node;
 use super::storage::OpenStorage;
-use crate::config::Config;
 
 pub(super) struct Cluster {
     pub(super) consensus: Consensus,

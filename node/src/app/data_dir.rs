@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, bail};
 use chancery_base::environment::uuid_v4;
 use chancery_raft_store::identity_record::IdentityRecord;
+use chancery_server_config::Config;
 
 use super::node::load_or_create_record;
 use super::own_files::{check_owner, give_to_owner};
-use crate::config::Config;
 
 /// File with the reason why no server may run on the data directory.
 pub(crate) const QUARANTINE: &str = "quarantine";

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_admin_services::estate_bundles;
 use chancery_conditions::catalogue::departments::SIGN_IN_PROVIDER_FAILING;
 use chancery_department::follow::Follower;
 use chancery_issuance::upstream::parent::Parent;
@@ -11,7 +12,6 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::parts::Parts;
-use crate::service::estate_bundles;
 
 /// How often the condition of the identity providers is updated.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

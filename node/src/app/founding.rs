@@ -10,10 +10,10 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_raft_store::command::{AnnounceMember, Command};
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::model::{AuthorityScope, IssuanceMode, Member};
+use chancery_server_config::{Config, Issuance};
 use tokio::task::JoinSet;
 
 use super::parts::Parts;
-use crate::config::{Config, Issuance};
 
 /// Pause between attempts while the founder elects itself.
 const FOUND_PAUSE: Duration = Duration::from_millis(50);

@@ -7,6 +7,7 @@ use chancery_issuance::authority::{CaKeys, Intermediates, Issuer, ServerSvid};
 use chancery_issuance::composer::Composers;
 use chancery_issuance::ledger::Ledger;
 use chancery_plugin::{Kind, Plugins};
+use chancery_server_config::Config;
 use chancery_transport::TlsState;
 use chancery_web::acme::AcmeStore;
 
@@ -15,7 +16,6 @@ use super::cluster::Cluster;
 use super::node::Node;
 use super::settings::{lifetimes, seconds};
 use super::web::acme_store;
-use crate::config::Config;
 
 pub(super) struct Issuance {
     pub(super) ca_keys: CaKeys,

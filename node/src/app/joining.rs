@@ -9,13 +9,13 @@ use chancery_base::secrets::join_token;
 use chancery_cluster::formation::{self, Ways};
 use chancery_cluster::progress::Progress;
 use chancery_cluster::token::{NodeToken, TEXT_BYTES_MAX};
+use chancery_server_config::Config;
 use chancery_transport::TcpPort;
 
 use super::admin_port::AdminPort;
 use super::host::Host;
 use super::node::Node;
 use super::signals::StopSignals;
-use crate::config::Config;
 
 impl Node {
     /// Joins a cluster or forms one, unless the node belongs to one already. Returns the peer port,

@@ -9,12 +9,12 @@ use chancery_cluster::stateful_set::PodMembership;
 use chancery_conditions::catalogue::server::{BUNDLE_NOT_PUBLISHED, REPLICAS_NOT_FOLLOWED};
 use chancery_issuance::authority::Issuer;
 use chancery_kubernetes::ApiServer;
+use chancery_server_config::{BundleConfigMap, StatefulSet};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::parts::Parts;
-use crate::config::{BundleConfigMap, StatefulSet};
 
 /// How often the bundle in memory is compared with the published one.
 const BUNDLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -2,8 +2,7 @@
 
 use anyhow::Context as _;
 use chancery_base::log_file::LogFile;
-
-use crate::config::Config;
+use chancery_server_config::Config;
 
 /// Opens the configured log file, or standard error.
 pub(super) fn log_file(config: &Config) -> anyhow::Result<LogFile> {

@@ -8,11 +8,11 @@ use anyhow::bail;
 use chancery_cluster::formation::Plan;
 use chancery_raft_store::high_water::{HighWater, Owner};
 use chancery_raft_store::identity_record::IdentityRecord;
+use chancery_server_config::Config;
 use chancery_transport::{PeerKey, PeerTls};
 
 use super::data_dir::{QUARANTINE, store_path};
 use super::host::Host;
-use crate::config::Config;
 
 /// This node among its peers.
 pub(super) struct Node {

@@ -4,10 +4,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use chancery_base::own_files::{OTHERS_WRITE, close, hand_over, unusable};
+use chancery_server_config::{Config, Keys};
 use rustix::process::geteuid;
 
 use super::data_dir::QUARANTINE;
-use crate::config::{Config, Keys};
 
 /// Names of files and folders in a data directory, without an extension.
 const NAMES: [&str; 12] = [

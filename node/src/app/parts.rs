@@ -8,6 +8,8 @@ use chancery_department::meter::Meter;
 use chancery_inspect::Reports;
 use chancery_issuance::upstream::Settings as Upstream;
 use chancery_plugin::Plugins;
+use chancery_server_config::Config;
+use chancery_spire_services::watch::Watches;
 use chancery_web::bundle::BundleSource;
 use chancery_web::federation::{Federation, MemberLink};
 use chancery_web::key_set::KeySet;
@@ -19,9 +21,7 @@ use super::cluster::Cluster;
 use super::host::Host;
 use super::issuance::Issuance;
 use super::node::Node;
-use crate::config::Config;
 use crate::health::{AgentPort, Health};
-use crate::service::watch::Watches;
 use chancery_swarm::Swarms;
 
 pub(super) struct Parts {

@@ -16,6 +16,7 @@ use chancery_cluster::formation::{self, Admission};
 use chancery_cluster::peers::MESSAGE_BYTES_MAX;
 use chancery_cluster::server::{PeerServer, pinned_only};
 use chancery_issuance::authority::Certifier;
+use chancery_spire_services::watch::AgentsKnown;
 use chancery_transport::{Limits, ListenError, Services, TcpPort, serve_peers};
 use chancery_web::acme::CertificateService;
 use chancery_web::federation::LeaderService;
@@ -24,7 +25,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::kubernetes::pod_membership;
 use super::parts::Parts;
-use crate::service::watch::AgentsKnown;
 use chancery_swarm::SwarmPeerService;
 
 /// Serves the port on the runtime of consensus, until `stop`.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use chancery_attest::Attestors;
 use chancery_plugin::{Host, Kind, Plugins, Program};
+use chancery_server_config::Config;
 use tokio::task::JoinSet;
 
 use super::parts::Parts;
-use crate::config::Config;
 use crate::plugins::{HostServices, PluginAttestor, Server, publish_bundles};
 
 /// The plugins of a server, with their host services.

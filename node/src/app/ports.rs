@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 
 use anyhow::Context as _;
 use chancery_base::errors::chain;
+use chancery_server_config::{Config, OidcListener, Problem};
 use chancery_transport::{AdminSocket, ListenError, TcpPort};
 use tokio::net::TcpListener;
 
 use super::web::WebPorts;
-use crate::config::{Config, OidcListener, Problem};
 use crate::http_status::Endpoints;
 
 /// Bound, but not served yet.

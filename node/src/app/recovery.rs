@@ -9,6 +9,7 @@ use anyhow::{Context as _, bail};
 use chancery_cluster::formation::{Next, Plan, Standby, stand_by};
 use chancery_cluster::progress::Progress;
 use chancery_raft_store::identity_record::IdentityRecord;
+use chancery_server_config::{Config, Recovery};
 use chancery_transport::TcpPort;
 
 use super::admin_port::AdminPort;
@@ -17,7 +18,6 @@ use super::host::Host;
 use super::node::Node;
 use super::signals::StopSignals;
 use crate::backup::{self, Renewed};
-use crate::config::{Config, Recovery};
 
 /// Who a new epoch records as its cause.
 const BY: &str = "[recovery] in the configuration";

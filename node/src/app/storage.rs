@@ -17,12 +17,12 @@ use chancery_raft_store::machine::stored_feature_level;
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::store::Store;
 use chancery_raft_store::store::rocks::RocksStore;
+use chancery_server_config::Config;
 use chancery_telemetry::MeteredStore;
 
 use super::data_dir::store_path;
 use super::host::Host;
 use super::node::Node;
-use crate::config::Config;
 
 /// A synced write that takes longer is a stall, at the earliest.
 const STALL_LIMIT_MIN: Duration = Duration::from_secs(1);

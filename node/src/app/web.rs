@@ -6,6 +6,8 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use chancery_base::errors::chain;
 use chancery_oauth::TokenEndpoint;
+use chancery_server_config::{Config, OidcListener, ServingCertificate};
+use chancery_swarm_services::MinterService;
 use chancery_transport::ListenError;
 use chancery_web::acme::{AcmeStore, Keeper, Members};
 use chancery_web::bundle::{BundleSite, BundleSource};
@@ -19,8 +21,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::parts::Parts;
 use super::ports::bind_error;
-use crate::config::{Config, OidcListener, ServingCertificate};
-use crate::service::MinterService;
 
 /// Folder below the data directory with certificates from an ACME server.
 const FOLDER: &str = "acme";

@@ -25,6 +25,7 @@ use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_raft_store::model::{EpochEnd, Member, PastEpoch};
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::store::rocks::RocksStore;
+use chancery_server_config::{Config, Issuance};
 use chancery_telemetry::rfc3339;
 use chancery_transport::PeerKey;
 
@@ -34,7 +35,6 @@ use self::exchange::{DataDir, SNAPSHOTS, STORE, StagedState, step};
 pub use self::input::{Depth, Input};
 pub use self::recovery::Recovery;
 use crate::app::LockedDataDir;
-use crate::config::{Config, Issuance};
 
 /// A data directory with a new epoch.
 #[derive(Clone, Debug)]

@@ -12,12 +12,12 @@ use chancery_raft_store::model::{EpochEnd, MemberRole};
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::store::Store;
 use chancery_raft_store::store::rocks::RocksStore;
+use chancery_server_config::Config;
 use chancery_transport::PeerKey;
 
 use super::exchange::{DataDir, SNAPSHOTS, STORE, step};
 use super::{BackupError, Renewed, beginning, install, new_store};
 use crate::app::LockedDataDir;
-use crate::config::Config;
 
 /// The surviving node, before it begins a new epoch of the cluster alone. Keeps its data directory
 /// locked.

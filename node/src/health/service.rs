@@ -2,15 +2,16 @@
 //! and whether agents can connect. Whether it can issue SVIDs is shown by `chancery cluster status`
 //! and the readiness endpoint.
 
+use chancery_admission::authz::Permit;
 use chancery_api::grpc::health::v1 as api;
 use chancery_api::grpc::health::v1::health_check_response::ServingStatus;
 use chancery_api::grpc::health::v1::health_server::Health;
+use chancery_grpc_service::grpc_service;
 use chancery_issuance::authority::Issuer;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::agent_port::AgentPort;
-use crate::authz::Permit;
 
 /// Serves `grpc.health.v1.Health`.
 pub struct HealthService {
@@ -41,7 +42,7 @@ fn not_implemented(method: &str) -> Status {
     Status::unimplemented(format!("method {method} not implemented"))
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Health for HealthService {
     type WatchStream = BoxStream<'static, Result<api::HealthCheckResponse, Status>>;
 

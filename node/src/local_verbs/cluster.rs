@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
-use chancery_server_cli::{ClusterInit, ClusterRejoin, Host};
+use chancery_admin_client::Host;
+use chancery_server_cli::{ClusterInit, ClusterRejoin};
+use chancery_server_config::{Config, Overrides};
 
 use crate::app;
-use crate::config::{Config, Overrides};
 
 pub(super) fn init(verb: &ClusterInit, host: &mut Host<'_>) -> anyhow::Result<()> {
     let config = load_config(&verb.config, verb.expand_env, host)?;

@@ -6,12 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
+use chancery_admin_client::Host;
 use chancery_hsm::pkcs11::{InitOutcome, Pace, init_token, pace};
 use chancery_hsm::{KeyId, KeyRef, KeyType, Pkcs11Config, SignerError};
-use chancery_server_cli::{Host, HsmBench, HsmInit};
+use chancery_server_cli::{HsmBench, HsmInit};
+use chancery_server_config::{Config, Keys};
 
 pub(super) use self::check::check;
-use crate::config::{Config, Keys};
 
 pub(super) fn init(verb: &HsmInit, host: &mut Host<'_>) -> anyhow::Result<()> {
     let (token, _) = configured(&verb.config)?;
@@ -68,7 +69,7 @@ fn configured(config: &Path) -> anyhow::Result<(Pkcs11Config, Config)> {
         |backend| anyhow!("there is no token: keys.backend is \"{backend}\", set it to \"pkcs11\"");
     match &config.keys {
         Keys::Pkcs11(token) => {
-            let token = crate::app::pkcs11_config(token, &config.data_dir)
+            let token = chancery_server_config::pkcs11_config(token, &config.data_dir)
                 .map_err(|problem| anyhow!("{problem}"))?;
             Ok((token, config))
         }

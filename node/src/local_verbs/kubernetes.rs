@@ -1,11 +1,11 @@
 //! `k8s validate` and `k8s create-secret`, which the Helm chart's hooks run.
 
 use anyhow::Context as _;
+use chancery_admin_client::Host;
 use chancery_kubernetes::{ApiServer, Error, Resource};
-use chancery_server_cli::{Host, K8sCreateSecret, K8sValidate};
+use chancery_server_cli::{K8sCreateSecret, K8sValidate};
+use chancery_server_config::{Config, Overrides};
 use serde_json::{Value, json};
-
-use crate::config::{Config, Overrides};
 
 /// The status of a request to create an object that exists.
 const CONFLICT: u16 = 409;

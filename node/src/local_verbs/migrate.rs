@@ -4,12 +4,12 @@ use std::fs::File;
 use std::io::{self, Read as _};
 
 use anyhow::{Context as _, bail};
+use chancery_admin_client::Host;
 use chancery_config::spire::{Program, Source, write_converted};
 use chancery_config::{hcl, read_text};
-use chancery_server_cli::{Host, MigrateConfig, ServerFlags};
-
-use crate::config::{ConfigErrors, SPIRE_AGENT_FILE};
-use crate::migrate::{self, SingleNode};
+use chancery_server_cli::{MigrateConfig, ServerFlags};
+use chancery_server_config::migrate::{self, SingleNode};
+use chancery_server_config::{ConfigErrors, SPIRE_AGENT_FILE};
 
 /// Writes our configuration from SPIRE's. Remarks go to standard error, as `FILE:LINE: key: text`;
 /// they do not make the verb fail.

@@ -13,7 +13,8 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-use chancery_server_cli::{Host, LocalVerb};
+use chancery_admin_client::Host;
+use chancery_server_cli::LocalVerb;
 
 /// Carries out one verb.
 ///

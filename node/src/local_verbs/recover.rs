@@ -5,13 +5,14 @@ use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use chancery_server_cli::{ClusterRecover, Host, text};
+use chancery_admin_client::{Host, text};
+use chancery_server_cli::ClusterRecover;
+use chancery_server_config::Config;
 
 use super::backup::print_renewed;
 use super::cluster::load_config;
 use super::operator;
 use crate::backup::{BackupError, Recovery};
-use crate::config::Config;
 
 /// Longest wait for a connection to another member's peer port.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(1);

@@ -4,12 +4,13 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use chancery_server_cli::{Host, ServerFlags};
+use chancery_admin_client::Host;
+use chancery_server_cli::ServerFlags;
+use chancery_server_config::migrate::SingleNode;
+use chancery_server_config::{Config, ConfigErrors, Overrides, Problem};
 
 use super::migrate::ServerConf;
 use crate::app;
-use crate::config::{Config, ConfigErrors, Overrides, Problem};
-use crate::migrate::SingleNode;
 
 /// Runs the server until it stops.
 pub(super) fn run(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Result<()> {

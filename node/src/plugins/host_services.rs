@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use chancery_grpc_service::grpc_service;
 use chancery_identity::id::SpiffeId;
 use chancery_plugin::sdk::agent_store::agent_store_server::{self, AgentStore, AgentStoreServer};
 use chancery_plugin::sdk::agent_store::{AgentInfo, GetAgentInfoRequest, GetAgentInfoResponse};
@@ -42,7 +43,7 @@ impl HostServices {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl AgentStore for HostServices {
     async fn get_agent_info(
         &self,
@@ -62,7 +63,7 @@ impl AgentStore for HostServices {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl IdentityProvider for HostServices {
     /// Returns a new SVID with the server's ID. The key of the agent port stays in the server.
     async fn fetch_x509_identity(

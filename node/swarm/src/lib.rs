@@ -1,4 +1,4 @@
-//! What a node keeps in memory for swarms. Their gRPC services are in `node/src/service/swarm`.
+//! What a node keeps in memory for swarms. Their gRPC services are in `node/services/swarm`.
 //!
 //! | module | contents |
 //! | --- | --- |

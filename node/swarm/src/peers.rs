@@ -11,6 +11,7 @@ use chancery_api::chancery::swarm::v1::swarm_peer_server::SwarmPeer;
 use chancery_cluster::peers::MESSAGE_BYTES_MAX;
 use chancery_cluster::server::PeerServer;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
 use chancery_raft_store::command::UseProof;
 use chancery_raft_store::model::Swarm;
 use chancery_web::federation::MemberLink;
@@ -135,7 +136,7 @@ impl SwarmPeerService {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl SwarmPeer for SwarmPeerService {
     async fn list_own_identities(
         &self,

@@ -16,11 +16,11 @@ use chancery_identity::id::TrustDomain;
 use chancery_identity::pki::Certificate;
 use chancery_issuance::issue::Subject;
 use chancery_issuance::ledger::unrecorded;
-use chancery_node::config::Config;
-use chancery_node::migrate::{expand, translate};
-use chancery_node::service::fuzzing;
-use chancery_node::service::page::PageRequest;
-use chancery_node::service::timestamp;
+use chancery_server_config::Config;
+use chancery_server_config::migrate::{expand, translate};
+use chancery_service::page::PageRequest;
+use chancery_service::timestamp;
+use chancery_spire_services::fuzzing;
 use chancery_template::{Data, OUTPUT_BYTES_MAX, Template};
 use chancery_transport::proxy::{HEADER_BYTES_MAX, Parsed, parse};
 
@@ -139,7 +139,7 @@ pub fn join_token(data: &[u8]) {
 
 /// The files of `entry`, `bundle` and `federation`, and the tokens of `jwt`.
 pub fn cli_input(data: &[u8]) {
-    chancery_node::cli::read_as_every_input(data);
+    chancery_server_cli::read_as_every_input(data);
 }
 
 /// Files of the audit log, kept checkpoints, and cursors.

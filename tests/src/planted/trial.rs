@@ -128,7 +128,14 @@ impl Trials {
             .env("CARGO_TARGET_DIR", self.copy.target(with_programs))
             // Line information is not needed; without it the build is faster.
             .env("CARGO_PROFILE_DEV_DEBUG", "false")
-            .args(["build", "--locked", "--workspace", "--features", FEATURES])
+            .args([
+                "build",
+                "--locked",
+                "--workspace",
+                "--no-default-features",
+                "--features",
+                FEATURES,
+            ])
             .args(["--test", &test.target])
             .arg("--message-format=json-render-diagnostics");
         if with_programs {

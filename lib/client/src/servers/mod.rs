@@ -15,10 +15,11 @@ mod dial;
 mod locate;
 mod names;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chancery_base::environment;
+use chancery_base::lock;
 use chancery_conditions::catalogue::agent::REGION_UNAVAILABLE;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -337,10 +338,6 @@ fn random_below(bound: usize) -> usize {
     )]
     let at = (environment::fraction() * bound as f64) as usize;
     at.min(bound - 1)
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

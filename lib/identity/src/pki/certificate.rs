@@ -233,6 +233,12 @@ impl Certificate {
         &self.key
     }
 
+    /// The same key as a SubjectPublicKeyInfo in DER.
+    #[must_use]
+    pub fn spki_der(&self) -> &[u8] {
+        &self.raw_key
+    }
+
     /// Number of CAs that may follow below it; `None` for any number (RFC 5280 §4.2.1.9).
     #[must_use]
     pub fn path_len(&self) -> Option<u32> {

@@ -18,7 +18,7 @@ use crate::session::{ANSWER_BYTES_MAX, Common, Session};
     chancery audit checkpoints -downstream -output json\n\n\
     Keep the output where the servers' administrators cannot change it, and give it to `audit verify \
     -checkpoints`. `audit export -log checkpoints` prints the earlier ones too.")]
-pub(crate) struct Checkpoints {
+pub struct Checkpoints {
     /// Prints those that downstream clusters have reported, in place of this cluster's
     #[arg(long)]
     downstream: bool,

@@ -30,7 +30,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
     chancery audit tail -limit 50\n  \
     chancery audit tail -follow -log admin\n  \
     chancery audit tail -follow -cursor /var/lib/siem/chancery.cursor >> /var/log/siem/chancery.jsonl")]
-pub(crate) struct Tail {
+pub struct Tail {
     /// Number of events to begin with, unless the cursor's file exists
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(..=100_000))]
     limit: u32,
@@ -45,7 +45,7 @@ pub(crate) struct Tail {
     chancery audit export -cursor /var/lib/siem/chancery.cursor >> /var/log/siem/chancery.jsonl\n\n\
     Without -log it prints all logs, with the checkpoints. The exit code is 1 if a node did not answer; the next \
     run with the same cursor gets its events.")]
-pub(crate) struct Export {
+pub struct Export {
     /// Earliest time: 2026-01-31T12:00:00Z, a day in UTC like 2026-01-31, or an age like 90m or 7d
     #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
     since: Option<Moment>,

@@ -13,18 +13,18 @@ mod verify;
 use clap::Subcommand;
 
 pub use self::newest::AuditEvent;
-pub(crate) use self::newest::newest;
+pub use self::newest::newest;
 use self::source::Place;
-pub(super) use self::source::Reading;
+pub use self::source::Reading;
 pub use self::trace::TraceStep;
-pub(crate) use self::trace::steps;
+pub use self::trace::steps;
 use crate::error::CliError;
 use crate::host::Host;
 use crate::session::Session;
 
 /// The verbs of `audit`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Verb {
+pub enum Verb {
     /// Finds events in the logs of all nodes
     Search(search::Search),
     /// Shows who received a certificate or token, and who allowed that
@@ -40,7 +40,8 @@ pub(crate) enum Verb {
 }
 
 impl Verb {
-    pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
+    /// Runs the verb.
+    pub fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
         match &self {
             Verb::Search(verb) => {
                 Session::run(&verb.place.common, host, async |s| verb.run(s).await)
@@ -58,8 +59,8 @@ impl Verb {
     }
 }
 
-/// Part of [`crate::read_as_every_input`].
-pub(crate) fn read_as_every_input(bytes: &[u8]) {
+/// Part of the command line's fuzz target.
+pub fn read_as_every_input(bytes: &[u8]) {
     let _ = trace::fingerprint_of(bytes);
     let text = String::from_utf8_lossy(bytes);
     let _ = (times::Moment::parse(&text), search::serials(&text));

@@ -38,7 +38,7 @@ struct Flags {
 }
 
 /// Without any condition, it reads only the ends of the logs.
-pub(crate) async fn newest(
+pub async fn newest(
     session: &mut Session<'_, '_>,
     flags: &[(&str, &str)],
     count: usize,

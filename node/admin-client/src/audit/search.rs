@@ -12,9 +12,9 @@ use super::source::{log_name, logs_or_default};
 use super::times::Moment;
 use super::{Place, pretty};
 use crate::error::CliError;
+use crate::estate;
 use crate::input;
 use crate::session::{Session, request};
-use crate::verbs::department;
 
 /// Fields with the SPIFFE ID that an event is about.
 const ID_FIELDS: [&str; 2] = ["id", "spiffe_id"];
@@ -29,7 +29,7 @@ const DEPARTMENT_FIELDS: [&str; 4] = ["department", "id", "spiffe_id", "prefix"]
     chancery audit search -actor uid:1000 -since 7d -output json\n\n\
     An event must meet all flags. With a flag that names an identity, a credential or an entry, -since also \
     finds SVIDs that were issued earlier and were still valid then. The exit code is 1 if a node did not answer.")]
-pub(crate) struct Search {
+pub struct Search {
     /// SPIFFE ID that was issued, registered or attested
     #[arg(long = "spiffeID", value_name = "ID")]
     spiffe_id: Option<String>,
@@ -194,7 +194,7 @@ impl Search {
 
 /// Matches the events that name a department, or a SPIFFE ID below its prefix.
 async fn of_department(session: &mut Session<'_, '_>, name: &str) -> Result<Match, CliError> {
-    let department = department::get(session, name)
+    let department = estate::department(session, name)
         .await
         .map_err(CliError::during(
             "cannot read the department (for a deleted one, use -spiffeIDPrefix)",

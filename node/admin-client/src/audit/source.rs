@@ -25,12 +25,12 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// Flags that say where the events are.
 #[derive(Debug, Args)]
-pub(crate) struct Place {
+pub(super) struct Place {
     /// Reads the audit directories at or below this path, and no server; may be repeated
     #[arg(long = "dir", value_name = "PATH")]
     dirs: Vec<PathBuf>,
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub common: Common,
 }
 
 impl Place {
@@ -63,7 +63,7 @@ impl std::fmt::Display for Holder {
 }
 
 /// Events that are being read.
-pub(crate) struct Reading {
+pub struct Reading {
     client: Option<AuditClient<Channel>>,
     directories: Vec<PathBuf>,
     merge: Merge,
@@ -78,16 +78,15 @@ pub(crate) struct Reading {
 }
 
 impl Reading {
-    pub(crate) async fn of_server(
-        session: &Session<'_, '_>,
-        cursor: Cursor,
-    ) -> Result<Self, CliError> {
+    /// Reads from the session's server.
+    pub async fn of_server(session: &Session<'_, '_>, cursor: Cursor) -> Result<Self, CliError> {
         let client = AuditClient::new(session.channel().await?);
         let client = client.max_decoding_message_size(ANSWER_BYTES_MAX);
         Ok(Self::new(Some(client), Vec::new(), cursor))
     }
 
-    pub(crate) fn of_directories(paths: &[PathBuf], cursor: Cursor) -> Result<Self, CliError> {
+    /// Reads copies of audit directories.
+    pub fn of_directories(paths: &[PathBuf], cursor: Cursor) -> Result<Self, CliError> {
         Ok(Self::new(None, directories(paths)?, cursor))
     }
 
@@ -109,12 +108,13 @@ impl Reading {
     }
 
     /// For a caller that reports missing nodes itself.
-    pub(crate) fn quiet(self) -> Self {
+    pub fn quiet(self) -> Self {
         let is_quiet = true;
         Self { is_quiet, ..self }
     }
 
-    pub(crate) fn is_of_server(&self) -> bool {
+    /// Whether it reads from a server.
+    pub fn is_of_server(&self) -> bool {
         self.client.is_some()
     }
 
@@ -124,7 +124,7 @@ impl Reading {
     }
 
     /// Reads these logs up to their current ends: from where they were left, or else from `start`.
-    pub(crate) async fn begin(
+    pub async fn begin(
         &mut self,
         session: &mut Session<'_, '_>,
         logs: &[LogName],
@@ -165,10 +165,7 @@ impl Reading {
     }
 
     /// The next events; none at the end. [`Reading::cursor`] is after them.
-    pub(crate) async fn next(
-        &mut self,
-        session: &mut Session<'_, '_>,
-    ) -> Result<Vec<Record>, CliError> {
+    pub async fn next(&mut self, session: &mut Session<'_, '_>) -> Result<Vec<Record>, CliError> {
         loop {
             let records: Vec<_> = std::iter::from_fn(|| self.merge.pop()).collect();
             let needed = self.merge.needed();
@@ -191,7 +188,7 @@ impl Reading {
     }
 
     /// Whether this node has answered, and has all events that were asked for.
-    pub(crate) fn is_complete(&self, node: u64) -> bool {
+    pub fn is_complete(&self, node: u64) -> bool {
         let holder = Holder::Node(node);
         let start = format!("{holder},");
         self.streams.values().any(|(read, _)| *read == holder)

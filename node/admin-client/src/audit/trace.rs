@@ -15,9 +15,9 @@ use super::pretty::{self, field};
 use super::{Place, Reading};
 use crate::error::CliError;
 use crate::input;
+use crate::input::find_token;
 use crate::session::Session;
 use crate::text::rfc3339;
-use crate::verbs::mint::find_token;
 
 /// Events of one object that are kept: the first one, and the latest ones.
 const HISTORY_MAX: usize = 1_000;
@@ -29,7 +29,7 @@ const HISTORY_MAX: usize = 1_000;
     chancery-agent api fetch jwt -audience db | chancery audit trace\n  \
     chancery audit trace -jti 3Zt0vQ8hRkWm1cXy7bN2aA\n\n\
     Only a hash of the certificate or token is sent to the server.")]
-pub(crate) struct Trace {
+pub struct Trace {
     /// A file with a certificate (PEM or DER; the first of a chain) or a token, or the token itself; by
     /// default standard input, because other users of this machine can see a command line
     #[arg(
@@ -106,7 +106,7 @@ pub struct TraceStep {
 }
 
 /// The trace of the credential with this fingerprint, decimal serial number or `jti`.
-pub(crate) async fn steps(
+pub async fn steps(
     session: &mut Session<'_, '_>,
     credential: &str,
 ) -> Result<Vec<TraceStep>, CliError> {

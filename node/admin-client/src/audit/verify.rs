@@ -23,7 +23,7 @@ use crate::{output, text};
     chancery audit verify /var/lib/chancery/audit -partial\n\n\
     The exit code is 1 if there is a problem. A user with a node's data directory can sign a changed log again; \
     only checkpoints that were kept elsewhere show that.")]
-pub(crate) struct Verify {
+pub struct Verify {
     /// Copies of the audit directories of all nodes, or folders that contain them
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<PathBuf>,

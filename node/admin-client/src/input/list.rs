@@ -22,7 +22,7 @@ const ITEM_BYTES_MAX: u64 = FILE_BYTES_MAX;
 ///
 /// # Errors
 /// [`CliError::File`], [`CliError::Json`].
-pub(crate) fn read<L, T: DeserializeOwned>(
+pub fn read<L, T: DeserializeOwned>(
     reader: &mut dyn Read,
     path: &str,
     member: &str,

@@ -1,6 +1,6 @@
 //! Reads the files that flags name, up to a size limit, and parses JSON by Go's rules for names.
 
-pub(crate) mod list;
+pub mod list;
 mod utf_8;
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ const UNKNOWN_FIELDS_MAX: usize = 100;
 ///
 /// # Errors
 /// [`CliError::File`], [`CliError::FileTooLarge`].
-pub(crate) fn file(path: &str) -> Result<Vec<u8>, CliError> {
+pub fn file(path: &str) -> Result<Vec<u8>, CliError> {
     read_limited(&mut open(path)?, path)
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn file(path: &str) -> Result<Vec<u8>, CliError> {
 ///
 /// # Errors
 /// [`CliError::File`], [`CliError::FileTooLarge`], with the path `-`.
-pub(crate) fn standard_input(host: &mut Host<'_>) -> Result<Vec<u8>, CliError> {
+pub fn standard_input(host: &mut Host<'_>) -> Result<Vec<u8>, CliError> {
     read_limited(host.stdin, "-")
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn standard_input(host: &mut Host<'_>) -> Result<Vec<u8>, CliError> {
 ///
 /// # Errors
 /// [`CliError::File`], [`CliError::FileTooLarge`].
-pub(crate) fn file_or_standard_input(path: &str, host: &mut Host<'_>) -> Result<Vec<u8>, CliError> {
+pub fn file_or_standard_input(path: &str, host: &mut Host<'_>) -> Result<Vec<u8>, CliError> {
     if path == "-" {
         return standard_input(host);
     }
@@ -50,7 +50,7 @@ pub(crate) fn file_or_standard_input(path: &str, host: &mut Host<'_>) -> Result<
 ///
 /// # Errors
 /// [`CliError::File`], and the errors of `read`.
-pub(crate) fn stream<T>(
+pub fn stream<T>(
     path: &str,
     host: &mut Host<'_>,
     read: impl FnOnce(&mut dyn io::Read, &mut Bar<'_>) -> Result<T, CliError>,
@@ -68,7 +68,7 @@ pub(crate) fn stream<T>(
 ///
 /// # Errors
 /// [`CliError::File`].
-pub(crate) fn open(path: &str) -> Result<File, CliError> {
+pub fn open(path: &str) -> Result<File, CliError> {
     File::open(path).map_err(|source| CliError::File {
         path: path.into(),
         source,
@@ -97,7 +97,7 @@ fn read_limited(reader: &mut dyn io::Read, path: &str) -> Result<Vec<u8>, CliErr
 ///
 /// # Errors
 /// If `bytes` are not a JSON object.
-pub(crate) fn object(bytes: &[u8]) -> serde_json::Result<Value> {
+pub fn object(bytes: &[u8]) -> serde_json::Result<Value> {
     match serde_json::from_slice(&to_utf_8(bytes))? {
         value @ Value::Object(_) => Ok(value),
         _ => Err(serde::de::Error::custom("not an object")),
@@ -106,12 +106,12 @@ pub(crate) fn object(bytes: &[u8]) -> serde_json::Result<Value> {
 
 /// Fields of a data file that no verb reads. Each is reported once, however often it occurs.
 #[derive(Debug, Default)]
-pub(crate) struct UnknownFields(BTreeMap<String, (usize, usize)>);
+pub struct UnknownFields(BTreeMap<String, (usize, usize)>);
 
 impl UnknownFields {
     /// Notes the members of `item`, the item with this number, whose names are not in `known`. Null
     /// counts as absent, and the case of names does not matter.
-    pub(crate) fn note(&mut self, item: &Value, number: usize, known: &[&str]) {
+    pub fn note(&mut self, item: &Value, number: usize, known: &[&str]) {
         let Value::Object(members) = item else { return };
         let is_known = |name: &str| known.iter().any(|known| known.eq_ignore_ascii_case(name));
         for (name, _) in members
@@ -125,7 +125,7 @@ impl UnknownFields {
     }
 
     /// One warning for each field. `similar` returns the field that was probably meant.
-    pub(crate) fn warnings(&self, similar: impl Fn(&str) -> Option<&'static str>) -> Vec<String> {
+    pub fn warnings(&self, similar: impl Fn(&str) -> Option<&'static str>) -> Vec<String> {
         let warning = |(name, (first, count)): (&String, &(usize, usize))| {
             let place = match *count {
                 1 => format!("in item {first}"),
@@ -142,7 +142,7 @@ impl UnknownFields {
 ///
 /// # Errors
 /// [`CliError::Output`].
-pub(crate) fn warn(warnings: &[String], host: &mut Host<'_>) -> Result<(), CliError> {
+pub fn warn(warnings: &[String], host: &mut Host<'_>) -> Result<(), CliError> {
     let lines: String = warnings
         .iter()
         .map(|text| format!("warning: {text}\n"))
@@ -152,12 +152,12 @@ pub(crate) fn warn(warnings: &[String], host: &mut Host<'_>) -> Result<(), CliEr
 
 /// Lower-cases the names of an object's members, and removes members that are null. Go ignores the
 /// case of names and treats null as absent.
-pub(crate) fn go_names(value: Value) -> Value {
+pub fn go_names(value: Value) -> Value {
     renamed(value, &|value| value)
 }
 
 /// [`go_names`] at every depth.
-pub(crate) fn go_names_everywhere(value: Value) -> Value {
+pub fn go_names_everywhere(value: Value) -> Value {
     match value {
         Value::Array(items) => Value::Array(items.into_iter().map(go_names_everywhere).collect()),
         value => renamed(value, &go_names_everywhere),
@@ -173,6 +173,21 @@ fn renamed(value: Value, inner: &dyn Fn(Value) -> Value) -> Value {
         }
         plain => plain,
     }
+}
+
+/// The first JWT in a text, which may be a header, or what a command printed.
+pub fn find_token(text: &str) -> Option<&str> {
+    let is_part = |part: &str| {
+        !part.is_empty()
+            && part
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+    };
+    let is_word = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    let mut words = text.split(|c| !is_word(c));
+    words.find(|word| {
+        word.starts_with("ey") && word.split('.').count() == 3 && word.split('.').all(is_part)
+    })
 }
 
 #[cfg(test)]

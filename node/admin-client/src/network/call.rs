@@ -47,7 +47,7 @@ enum Outcome {
 
 impl Network {
     /// Sends a call with one request message.
-    pub(crate) async fn call(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+    pub async fn call(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let (head, body) = request.into_parts();
         let message = body.collect().await?.to_bytes();
         let is_repeatable = is_repeatable(head.uri.path());

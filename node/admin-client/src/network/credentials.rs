@@ -24,7 +24,7 @@ const WORKLOAD_API_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Where the client's certificate comes from.
 #[derive(Clone)]
-pub(crate) enum Credentials {
+pub enum Credentials {
     /// The client has none.
     None,
     /// The key that `chancery login` stored in this context, if there is one.
@@ -33,19 +33,23 @@ pub(crate) enum Credentials {
     Key(SignInKey),
     /// The Workload API at `socket`.
     Workload {
+        /// Address of the Workload API.
         socket: String,
+        /// Selects one of several SVIDs.
         spiffe_id: Option<String>,
     },
     /// This X.509-SVID, and the trust bundle that came with it.
     Svid {
+        /// Certificate chain and key.
         identity: ClientIdentity,
+        /// What verifies the servers.
         trust: Trust,
     },
 }
 
 /// The private key of a sign-in.
 #[derive(Clone)]
-pub(crate) struct SignInKey(Arc<KeyPair>);
+pub struct SignInKey(Arc<KeyPair>);
 
 /// Credentials as they are now.
 #[derive(Default)]
@@ -57,7 +61,7 @@ pub(super) struct Presented {
 
 impl Credentials {
     /// The credentials of `context`, which is stored in `files`.
-    pub(crate) fn of(context: &Context, files: Option<&ContextFiles>) -> Self {
+    pub fn of(context: &Context, files: Option<&ContextFiles>) -> Self {
         match (&context.workload_socket, files) {
             (Some(socket), _) => Self::Workload {
                 socket: socket.clone(),
@@ -106,23 +110,25 @@ impl SignInKey {
     ///
     /// # Errors
     /// The system has no random numbers.
-    pub(crate) fn generate() -> Result<Self, CliError> {
+    pub fn generate() -> Result<Self, CliError> {
         let pair =
             KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| key_failed(&error))?;
         Ok(Self(Arc::new(pair)))
     }
 
-    pub(crate) fn from_pem(pem: &[u8]) -> Option<Self> {
+    /// Reads a key that [`SignInKey::to_pem`] wrote.
+    pub fn from_pem(pem: &[u8]) -> Option<Self> {
         let pair = KeyPair::from_pem(std::str::from_utf8(pem).ok()?).ok()?;
         Some(Self(Arc::new(pair)))
     }
 
-    pub(crate) fn to_pem(&self) -> Zeroizing<String> {
+    /// The private key as PEM.
+    pub fn to_pem(&self) -> Zeroizing<String> {
         Zeroizing::new(self.0.serialize_pem())
     }
 
     /// SHA-256 of the SubjectPublicKeyInfo in hex: the nonce that binds an ID token to this key.
-    pub(crate) fn nonce(&self) -> String {
+    pub fn nonce(&self) -> String {
         hex::encode(digest(&SHA256, &self.0.subject_public_key_info()))
     }
 

@@ -21,25 +21,26 @@ use chancery_base::printable;
 use serde::{Deserialize, Serialize};
 
 use self::connection::Connection;
-pub(crate) use self::credentials::{Credentials, SignInKey};
+pub use self::credentials::{Credentials, SignInKey};
 use crate::contexts::Context;
 use crate::error::CliError;
 use crate::target::Scope;
 
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Node {
-    pub(crate) id: String,
+pub struct Node {
+    /// Its node ID.
+    pub id: String,
     /// `HOST:PORT` of its API.
-    pub(crate) address: String,
+    pub address: String,
     /// SHA-256 of its SubjectPublicKeyInfo, in lower-case hex.
-    pub(crate) key_sha256: String,
+    pub key_sha256: String,
 }
 
 /// No node could be called, so nothing was sent.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct NoNode(String);
+pub struct NoNode(String);
 
 impl From<NoNode> for CliError {
     fn from(error: NoNode) -> Self {
@@ -48,10 +49,11 @@ impl From<NoNode> for CliError {
 }
 
 /// The nodes of a cluster, and the connection to one of them.
-pub(crate) struct Network {
+pub struct Network {
     /// The context as the command began, with its flags applied.
-    pub(crate) context: Context,
-    pub(crate) scope: Scope,
+    pub context: Context,
+    /// Whether calls may move to another node.
+    pub scope: Scope,
     /// Only the addresses in `context.servers` are called.
     is_fixed: bool,
     state: Mutex<State>,
@@ -71,7 +73,7 @@ struct State {
 
 impl Network {
     /// With `is_fixed`, no other addresses than the context's `servers` are called.
-    pub(crate) fn new(
+    pub fn new(
         context: Context,
         credentials: Credentials,
         scope: Scope,
@@ -96,7 +98,7 @@ impl Network {
     ///
     /// # Errors
     /// [`NoNode`].
-    pub(crate) async fn connect(&self) -> Result<(), NoNode> {
+    pub async fn connect(&self) -> Result<(), NoNode> {
         self.connection(&[]).await.map(drop)
     }
 
@@ -104,7 +106,7 @@ impl Network {
     ///
     /// # Errors
     /// [`CliError::NoNode`], [`CliError::Refused`].
-    pub(crate) async fn discovery(&self) -> Result<Option<GetDiscoveryResponse>, CliError> {
+    pub async fn discovery(&self) -> Result<Option<GetDiscoveryResponse>, CliError> {
         let connection = self.connection(&[]).await?;
         let discovery = connection.discovery.as_ref().clone();
         discovery.map_err(|status| CliError::Refused(Box::new(status)))
@@ -114,7 +116,7 @@ impl Network {
     ///
     /// # Errors
     /// As [`Self::discovery`].
-    pub(crate) async fn discovered_context(&self) -> Result<Context, CliError> {
+    pub async fn discovered_context(&self) -> Result<Context, CliError> {
         let mut context = self.context.clone();
         if let Some(discovery) = self.discovery().await? {
             context.trust_domain = Some(discovery.trust_domain);
@@ -126,23 +128,24 @@ impl Network {
         Ok(context)
     }
 
-    pub(crate) fn credentials(&self) -> Credentials {
+    /// What the client presents to servers.
+    pub fn credentials(&self) -> Credentials {
         self.state().credentials.clone()
     }
 
     /// Later calls use these credentials.
-    pub(crate) fn set_credentials(&self, credentials: Credentials) {
+    pub fn set_credentials(&self, credentials: Credentials) {
         let mut state = self.state();
         (state.credentials, state.is_usable) = (credentials, false);
     }
 
     /// The members, if they differ from those in the context.
-    pub(crate) fn changed_nodes(&self) -> Option<Vec<Node>> {
+    pub fn changed_nodes(&self) -> Option<Vec<Node>> {
         Some(self.state().nodes.clone()).filter(|nodes| *nodes != self.context.nodes)
     }
 
     /// The address of the last call; before that, the addresses that the user gave.
-    pub(crate) fn server(&self) -> String {
+    pub fn server(&self) -> String {
         match &self.state().last {
             Some(last) => last.address.clone(),
             None => self.context.servers.join(", "),
@@ -150,7 +153,7 @@ impl Network {
     }
 
     /// The node of the last call, such as `node 2 at 10.0.0.2:8081`.
-    pub(crate) fn last_node(&self) -> Option<String> {
+    pub fn last_node(&self) -> Option<String> {
         let state = self.state();
         let Connection {
             address,
@@ -169,7 +172,7 @@ impl Network {
     }
 
     /// Whether the last call was a write that must not be repeated.
-    pub(crate) fn was_writing(&self) -> bool {
+    pub fn was_writing(&self) -> bool {
         self.state().was_writing
     }
 

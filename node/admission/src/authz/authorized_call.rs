@@ -36,7 +36,7 @@ impl Permit {
     }
 
     /// Authorizes a request with a deadline of one minute, for tests of services.
-    #[cfg(test)]
+    #[cfg(feature = "testing")]
     pub(crate) fn pass(self, extensions: &mut Extensions) {
         let deadline = CallDeadline::in_time(std::time::Duration::from_secs(60));
         extensions.insert(AuthorizedCall::new(self, deadline));

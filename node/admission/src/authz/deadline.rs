@@ -22,7 +22,7 @@ impl CallDeadline {
     }
 
     /// A deadline after `left`, for a request that is not a gRPC call.
-    pub(crate) fn in_time(left: Duration) -> Self {
+    pub fn in_time(left: Duration) -> Self {
         Self(Instant::now() + left)
     }
 

@@ -10,7 +10,7 @@ use super::table::{self, Row};
 
 /// Permissions of an ID by its registration entries. Those of several entries add up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct EntryFlags {
+pub(crate) struct EntryFlags {
     /// Is an administrator.
     pub admin: bool,
     /// Is a downstream server.
@@ -19,7 +19,7 @@ pub struct EntryFlags {
 
 /// State of an agent in the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AgentStanding<'a> {
+pub(crate) enum AgentStanding<'a> {
     /// Not attested, or evicted.
     Absent,
     /// Banned: a record without a serial number.
@@ -34,7 +34,7 @@ pub enum AgentStanding<'a> {
 }
 
 /// Configuration and registry, as far as the decision needs them.
-pub trait CallerFacts {
+pub(crate) trait CallerFacts {
     /// The cluster's trust domain.
     fn trust_domain(&self) -> &TrustDomain;
     /// Whether the ID is in `admin_ids`.
@@ -51,7 +51,7 @@ pub trait CallerFacts {
 
 /// The caller, as far as the decision needs it.
 #[derive(Clone, Copy, Debug)]
-pub enum CallerKind<'a> {
+pub(crate) enum CallerKind<'a> {
     /// Through the admin socket.
     Local,
     /// Over TCP, without a certificate.
@@ -90,7 +90,7 @@ impl<'a> From<&'a Caller> for CallerKind<'a> {
 /// # Errors
 /// A [`Denial`]. If it [needs a barrier](Denial::needs_barrier), wait for one and decide again
 /// before you return it.
-pub fn authorize(
+pub(crate) fn authorize(
     method: &str,
     caller: &Caller,
     now: i64,

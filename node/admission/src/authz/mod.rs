@@ -1,9 +1,9 @@
 //! Authorization: may this caller call this method?
 //!
 //! Permissions are in one reviewed table (`table.rs`); everything else is denied. Services require
-//! a [`Permit`], which only [`authorize`] creates, so no service can skip the check.
+//! a [`Permit`], which only `authorize` creates, so no service can skip the check.
 //!
-//! - [`authorize`] is a pure function, and can be called again with newer state.
+//! - `authorize` is a pure function, and can be called again with newer state.
 //!   [`Denial::needs_barrier`] says whether newer state could change a denial; the [`Gate`] gets
 //!   that state.
 //! - Typed reasons are those that SPIRE's agents know. An agent drops its identity for some of
@@ -22,11 +22,11 @@ pub mod layer;
 mod measured;
 mod permit;
 mod roles;
-pub(crate) mod served;
-mod table;
+mod served;
+pub(crate) mod table;
 
 pub use deadline::CallDeadline;
-pub use decide::{AgentStanding, CallerFacts, CallerKind, EntryFlags, authorize};
+pub(crate) use decide::{AgentStanding, CallerFacts, EntryFlags, authorize};
 pub use denial::{Denial, Reason, SIGN_IN_AGAIN, typed_denial};
 pub use layer::{Gate, GateLayer, GateService};
 pub use permit::{Admitted, Permit, Role};

@@ -52,7 +52,7 @@ impl Role {
     }
 }
 
-/// Proof that one call was authorized. Only [`super::authorize`] creates it, it cannot be copied,
+/// Proof that one call was authorized. Only `authorize` creates it, it cannot be copied,
 /// and every service requires it.
 #[derive(Debug)]
 pub struct Permit {
@@ -152,7 +152,7 @@ impl Permit {
         self.id.as_ref().filter(|_| self.role == role)
     }
 
-    /// A permit without a decision, for tests of services.
+    /// A permit without a decision, for tests of the layer.
     #[cfg(test)]
     pub(crate) fn for_tests(method: &'static str, role: Role, id: Option<SpiffeId>) -> Self {
         Self::new(method, role, id)

@@ -1,5 +1,4 @@
-//! The methods that the server implements. The compiler checks that the tables of authorization and
-//! rate limits have a row for each.
+//! The methods that the server implements. The compiler checks that the table has a row for each.
 
 use chancery_api::METHODS;
 

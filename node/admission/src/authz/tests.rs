@@ -7,6 +7,7 @@ use chancery_audit::calls::Audited;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_raft_store::model;
 
+use super::decide::CallerKind;
 use super::decide::decide;
 use super::table::{TABLE, Target};
 use super::*;
@@ -234,7 +235,7 @@ fn golden() -> String {
 
 #[test]
 fn decide_for_every_method_and_caller_equals_the_reviewed_table() {
-    chancery_base::golden::check_file("node/src/authz/golden.txt", &golden());
+    chancery_base::golden::check_file("node/admission/src/authz/golden.txt", &golden());
 }
 
 /// Head of the golden file of roles.
@@ -314,7 +315,7 @@ fn decide_for_every_method_and_role_equals_the_reviewed_table() {
         };
         text += &line(row.method, callers.iter().map(cell).collect());
     }
-    chancery_base::golden::check_file("node/src/authz/golden_roles.txt", &text);
+    chancery_base::golden::check_file("node/admission/src/authz/golden_roles.txt", &text);
 }
 
 #[test]

@@ -8,29 +8,32 @@
 //!   only after its deadline, or never. A call that stops waiting returns its tokens.
 //! - Callers of the admin socket are not limited.
 //! - Memory is bounded for any number of addresses.
-//! - Every method needs a row in `table`, or the server does not compile.
+//! - Every method needs a row in the table of methods, or the server does not compile.
 //! - Each node has its own limits.
 
-mod bucket;
-pub mod names;
-mod table;
+pub(crate) mod group;
+mod names;
+pub mod settings;
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chancery_base::environment::Stopwatch;
+use chancery_base::lock;
+use chancery_base::token_bucket::{self, Refused, Reservation};
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_transport::pushback;
 use chancery_transport::{self, Caller};
 use tokio::time::Instant;
 use tonic::Status;
 
-use self::bucket::{Buckets, Refused, Reservation};
-use self::table::{Group, Rule};
-use crate::authz::CallDeadline;
-use crate::config::{self, RateRule};
+use self::group::{Group, Rule};
+use self::settings::{RateLimit, RateRule};
+use crate::authz::{CallDeadline, table};
+
+type Buckets = token_bucket::Buckets<IpAddr>;
 
 /// The rate limits of one node. Clones share the buckets.
 #[derive(Clone, Debug)]
@@ -82,7 +85,7 @@ impl Shared {
 
 impl RateLimits {
     /// Creates the limits. Rules with `ids` match SPIFFE IDs of `trust_domain`.
-    pub fn new(config: config::RateLimit, trust_domain: TrustDomain) -> Self {
+    pub fn new(config: RateLimit, trust_domain: TrustDomain) -> Self {
         let limit = |group: Group, wanted: bool| {
             let per_second = group.per_second();
             wanted.then(|| Mutex::new(Buckets::new(per_second, per_second.get())))
@@ -233,7 +236,7 @@ impl Allowance {
 struct TokenRequest<'a> {
     shared: &'a Shared,
     method: &'static str,
-    /// EpochParameters of the error message.
+    /// Start of the error message.
     refusal: &'static str,
     address: Option<IpAddr>,
     deadline: CallDeadline,
@@ -286,7 +289,7 @@ async fn wait(
 /// Returns the tokens if the call is cancelled while it waits.
 struct Waiting<'a> {
     buckets: &'a Mutex<Buckets>,
-    reservation: Option<Reservation>,
+    reservation: Option<Reservation<IpAddr>>,
 }
 
 impl Drop for Waiting<'_> {
@@ -295,10 +298,6 @@ impl Drop for Waiting<'_> {
             lock(self.buckets).give_back(reservation);
         }
     }
-}
-
-fn lock(buckets: &Mutex<Buckets>) -> std::sync::MutexGuard<'_, Buckets> {
-    buckets.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

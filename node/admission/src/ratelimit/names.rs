@@ -1,6 +1,7 @@
 //! Names of methods in `ratelimit.rules`: those of SPIRE's API, and names of groups.
 
-use super::table::{Group, TABLE};
+use super::group::Group;
+use crate::authz::table::TABLE;
 
 /// Names of groups: those of the keys `ratelimit.attestation` and `ratelimit.signing`.
 const GROUPS: [(&str, &[Group]); 2] = [
@@ -11,13 +12,13 @@ const GROUPS: [(&str, &[Group]); 2] = [
 const PACKAGES: &str = "/spire.api.server.";
 
 /// All names: groups first, then methods.
-pub fn all() -> impl Iterator<Item = &'static str> {
+pub(super) fn all() -> impl Iterator<Item = &'static str> {
     let groups = GROUPS.iter().map(|(name, _)| *name);
     groups.chain(limitable().map(|(method, _)| short(method)))
 }
 
 /// gRPC paths of the methods with this name; `None` for an unknown name.
-pub fn methods(name: &str) -> Option<Vec<&'static str>> {
+pub(super) fn methods(name: &str) -> Option<Vec<&'static str>> {
     let group = GROUPS.iter().find(|(group, _)| *group == name);
     let is_meant = |method, group_of: Option<Group>| match group {
         Some((_, groups)) => group_of.is_some_and(|of| groups.contains(&of)),

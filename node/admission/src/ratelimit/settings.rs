@@ -83,7 +83,7 @@ struct RawRateRule {
 
 /// Reads `[ratelimit]`.
 #[rustfmt::skip]
-pub(super) fn read(file: &mut ConfigFile) -> RateLimit {
+pub fn read(file: &mut ConfigFile) -> RateLimit {
     let attestation = file.or("ratelimit.attestation", boolean(), "true",
         "Limits each source IP address to one attestation per second. Further calls wait until their deadline.");
     let signing = file.or("ratelimit.signing", boolean(), "true",

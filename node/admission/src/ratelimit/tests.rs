@@ -13,7 +13,7 @@ const BATCH: &str = "/spire.api.server.svid.v1.SVID/BatchNewX509SVID";
 const JWT: &str = "/spire.api.server.svid.v1.SVID/NewJWTSVID";
 
 fn limits(attestation: bool, signing: bool) -> RateLimits {
-    let config = config::RateLimit {
+    let config = RateLimit {
         attestation,
         signing,
         rules: Vec::new(),
@@ -23,10 +23,10 @@ fn limits(attestation: bool, signing: bool) -> RateLimits {
 
 /// The limits of a file with this section.
 fn configured(section: &str) -> RateLimits {
-    let text =
-        format!("trust_domain = 'a'\ndata_dir = '/a'\n[api]\naddress = '127.0.0.1:1'\n{section}");
-    let config = config::Config::parse(&text, "test.toml").unwrap();
-    RateLimits::new(config.ratelimit, config.trust_domain)
+    let mut file = chancery_config::ConfigFile::new(chancery_config::parse_toml(section).unwrap());
+    let config = settings::read(&mut file);
+    assert_eq!(file.finish(), []);
+    RateLimits::new(config, TrustDomain::parse("a").unwrap())
 }
 
 fn from(last: u8) -> Caller {

@@ -2,31 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use aws_lc_rs::signature::RSA_PKCS1_2048_8192_SHA256;
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chancery_client::attest::gcp_iit::AUDIENCE;
+use chancery_identity::jws::{TokenError, Unverified};
+use chancery_identity::jwt_svid::JwtAlgorithm;
+use chancery_identity::key::PublicKey;
 use chancery_identity::pem;
-use chancery_identity::pki::{Certificate, SubjectKey};
+use chancery_identity::pki::Certificate;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::AttestError;
-use crate::evidence::{Context as _, denied, invalid, json, verify_rsa};
+use crate::evidence::{Context as _, denied, invalid, json};
 
 /// Allowed difference between Google's clock and this node's, in seconds.
 const LEEWAY: i64 = 60;
 
 /// Google's keys by their IDs.
-pub(super) type Keys = BTreeMap<String, SubjectKey>;
+pub(super) type Keys = BTreeMap<String, Certificate>;
 
 /// A token whose signature is not verified yet.
-pub(crate) struct Token<'a> {
-    key_id: String,
-    signed: &'a str,
-    claims: Vec<u8>,
-    signature: Vec<u8>,
-}
+pub(crate) struct Token<'a>(Unverified<'a>);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -60,38 +55,26 @@ impl<'a> Token<'a> {
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, String> {
         const MALFORMED: &str = "compact JWS format must have three parts in base64url";
         let text = std::str::from_utf8(bytes).map_err(|_| MALFORMED)?;
-        let (signed, signature) = text.trim().rsplit_once('.').ok_or(MALFORMED)?;
-        let (header, claims) = signed.split_once('.').ok_or(MALFORMED)?;
-        let decode = |part| URL_SAFE_NO_PAD.decode(part).map_err(|_| MALFORMED);
-        let header: Value = json(&decode(header)?)?;
-        if header["alg"] != "RS256" || header.get("crit").is_some() {
-            return Err("unexpected signature algorithm or critical header; expected RS256".into());
+        match Unverified::parse(text.trim()) {
+            Ok(token) if token.algorithm() == JwtAlgorithm::Rs256 => Ok(Self(token)),
+            Ok(_) | Err(TokenError::Algorithm | TokenError::Critical) => {
+                Err("unexpected signature algorithm or critical header; expected RS256".into())
+            }
+            Err(_) => Err(MALFORMED.into()),
         }
-        Ok(Self {
-            key_id: header["kid"].as_str().unwrap_or_default().to_owned(),
-            signed,
-            claims: decode(claims)?,
-            signature: decode(signature)?,
-        })
     }
 
     pub(super) fn verify(&self, keys: &Keys, now: i64) -> Result<Claims, AttestError> {
         const FAILED: &str = "failed to validate the identity token signature";
-        let key = keys
-            .get(&self.key_id)
+        let certificate = keys
+            .get(self.0.kid())
             .ok_or("no key with the token's kid")
             .or_invalid(FAILED)?;
-        if !verify_rsa(
-            key,
-            &RSA_PKCS1_2048_8192_SHA256,
-            self.signed.as_bytes(),
-            &self.signature,
-        ) {
-            return Err(invalid(format!(
-                "{FAILED}: error in cryptographic primitive"
-            )));
-        }
-        let claims: Claims = json(&self.claims).or_invalid(FAILED)?;
+        let key = PublicKey::from_spki_der(certificate.spki_der()).or_invalid(FAILED)?;
+        let claims: Claims = self.0.verify_by_any(&[key]).map_err(|error| match error {
+            TokenError::Signature => invalid(format!("{FAILED}: error in cryptographic primitive")),
+            error => invalid(format!("{FAILED}: {error}")),
+        })?;
         let audiences = claims
             .aud
             .as_array()
@@ -117,7 +100,7 @@ impl<'a> Token<'a> {
 pub(crate) fn read_keys(page: &[u8]) -> Result<Keys, String> {
     let key = |(id, text): (String, String)| {
         let block = pem::certificates(text.as_bytes()).ok()?.pop()?;
-        Some((id, Certificate::parse(&block.der).ok()?.key().clone()))
+        Some((id, Certificate::parse(&block.der).ok()?))
     };
     let keys: Option<Keys> = json::<BTreeMap<_, _>>(page)?.into_iter().map(key).collect();
     keys.ok_or_else(|| "unable to unmarshal certificate response: malformed certificate PEM".into())

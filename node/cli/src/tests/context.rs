@@ -2,12 +2,12 @@
 
 use std::os::unix::fs::MetadataExt as _;
 
+use chancery_admin_client::target::{Scope, Target};
 use chancery_api::spire::api::server::entry::v1::CountEntriesResponse;
 use chancery_api::workload::{X509svid, X509svidResponse};
 
 use super::COUNT;
 use super::fake_node::{Cluster, Mode};
-use crate::target::{Scope, Target};
 use crate::testing::{Answer, FakeServer};
 
 /// The socket that a command with these flags would use. It does not connect.
@@ -15,7 +15,7 @@ fn socket_of(cluster: &Cluster, program: &str, flags: &[&str]) -> Option<String>
     #[derive(clap::Parser)]
     struct Line {
         #[command(flatten)]
-        flags: crate::target::TargetFlags,
+        flags: chancery_admin_client::target::TargetFlags,
     }
     let line = <Line as clap::Parser>::parse_from([&[program], flags].concat());
     let folder = cluster.folder.path().display().to_string();
@@ -130,7 +130,7 @@ fn resolve_socket_beats_a_damaged_current_context() {
     std::fs::write(cluster.path("chancery/contexts/prod.json"), "{").unwrap();
     assert!(cluster.run("entry count").err.contains("prod.json"));
 
-    let default = crate::connect::DEFAULT_SOCKET;
+    let default = chancery_admin_client::connect::DEFAULT_SOCKET;
     assert_eq!(
         socket_of(&cluster, "chancery", &["--socketPath", default]).unwrap(),
         default

@@ -1,5 +1,7 @@
 //! Lists that need many pages or requests, against a scripted server.
 
+use chancery_admin_client::host::Host;
+use chancery_admin_client::output::message_json;
 use chancery_api::spire::api::server::agent::v1::ListAgentsResponse;
 use chancery_api::spire::api::server::entry::v1::{
     BatchCreateEntryRequest, BatchCreateEntryResponse, BatchDeleteEntryRequest,
@@ -10,8 +12,6 @@ use chancery_api::spire::api::types::{Agent, Entry};
 
 use super::entry::{CREATE, DELETE, LIST, UPDATE, entry};
 use super::{COUNT, id, status};
-use crate::host::Host;
-use crate::output::message_json;
 use crate::testing::{Answer, FakeServer, no_local_verbs, run_in};
 
 const IDS: &str =

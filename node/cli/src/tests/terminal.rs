@@ -1,12 +1,12 @@
 //! Colours: only in a terminal, never in a pipe, a file or JSON.
 
+use chancery_admin_client::paint::strip;
 use chancery_api::spire::api::server::agent::v1::ListAgentsResponse;
 use chancery_api::spire::api::server::entry::v1::ListEntriesResponse;
 use chancery_api::spire::api::types::{Agent, Entry};
 use prost::Message;
 
 use super::{id, selector};
-use crate::paint::strip;
 use crate::testing::{Answer, FakeServer, cluster_status};
 
 const ESCAPE: char = '\u{1b}';

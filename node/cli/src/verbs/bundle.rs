@@ -1,5 +1,11 @@
 //! `bundle`: the trust bundle, and those of federated trust domains.
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::pages::Pages;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use chancery_admin_client::{input, text};
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
 use chancery_api::spire::api::server::bundle::v1::{
     AppendBundleRequest, BatchDeleteFederatedBundleRequest, BatchSetFederatedBundleRequest,
@@ -11,11 +17,6 @@ use clap::{Args, Subcommand};
 
 use crate::batch::failed;
 use crate::bundle_file::{self, Form};
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
-use crate::{input, text};
 
 /// The verbs of `bundle`.
 #[derive(Debug, Subcommand)]
@@ -194,8 +195,8 @@ impl List {
             });
         }
         let mut listed = ListFederatedBundlesResponse::default();
-        let mut page_token = String::new();
-        loop {
+        let mut pages = Pages::default();
+        while let Some(page_token) = pages.token() {
             // Without a page size, a server that has no limit returns everything at once.
             let call = client.list_federated_bundles(request(ListFederatedBundlesRequest {
                 output_mask: None,
@@ -204,10 +205,7 @@ impl List {
             }));
             let page = session.call(call).await?;
             listed.bundles.extend(page.bundles);
-            if page.next_page_token.is_empty() {
-                break;
-            }
-            page_token = page.next_page_token;
+            pages.advance(page.next_page_token)?;
         }
         session.print(
             "spire.api.server.bundle.v1.ListFederatedBundlesResponse",

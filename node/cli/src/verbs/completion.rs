@@ -1,11 +1,11 @@
 //! `completion`.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
 use chancery_cli::{Flags, Shell};
 use clap::{Args, CommandFactory as _};
 
 use crate::CommandLine;
-use crate::error::CliError;
-use crate::host::Host;
 
 /// `completion`.
 #[derive(Debug, Args)]

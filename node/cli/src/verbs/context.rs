@@ -2,18 +2,19 @@
 
 use std::path::PathBuf;
 
+use chancery_admin_client::connect::SOCKET_VARIABLE;
+use chancery_admin_client::contexts::{Context, ContextFiles, Contexts};
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::network::{Credentials, Network};
+use chancery_admin_client::paint::Paint;
+use chancery_admin_client::session::{Common, Format, Session};
+use chancery_admin_client::target::{
+    CONTEXT_VARIABLE, Remote, SERVER_VARIABLE, Scope, Target, absolute, variable,
+};
+use chancery_admin_client::{input, output, text};
 use clap::{Args, Subcommand};
 use serde_json::json;
-
-use crate::connect::SOCKET_VARIABLE;
-use crate::contexts::{Context, ContextFiles, Contexts};
-use crate::error::CliError;
-use crate::host::Host;
-use crate::network::{Credentials, Network};
-use crate::paint::Paint;
-use crate::session::{Common, Format, Session};
-use crate::target::{CONTEXT_VARIABLE, Remote, SERVER_VARIABLE, Scope, Target, absolute, variable};
-use crate::{input, output, text};
 
 /// The verbs of `context`.
 #[derive(Debug, Subcommand)]

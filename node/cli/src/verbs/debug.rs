@@ -2,14 +2,13 @@
 
 use std::fmt::Write as _;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use chancery_admin_client::text;
 use chancery_api::spire::api::server::debug::v1::debug_client::DebugClient;
 use chancery_api::spire::api::server::debug::v1::{GetInfoRequest, GetInfoResponse};
 use clap::{Args, Subcommand};
-
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
-use crate::text;
 
 /// The verbs of `debug`.
 #[derive(Debug, Subcommand)]

@@ -1,14 +1,14 @@
 //! `explain`.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::inspect::v1::GetExplanationRequest;
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use clap::Args;
 use tonic::Code;
 
-use crate::error::CliError;
 use crate::filter;
-use crate::host::Host;
-use crate::session::{Common, Session, request};
 
 /// `explain`.
 #[derive(Debug, Args)]

@@ -1,13 +1,12 @@
 //! `healthcheck`.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::grpc::health::v1::HealthCheckRequest;
 use chancery_api::grpc::health::v1::health_check_response::ServingStatus;
 use chancery_api::grpc::health::v1::health_client::HealthClient;
 use clap::Args;
-
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{Common, Session, request};
 
 /// `healthcheck`.
 #[derive(Debug, Args)]

@@ -5,15 +5,15 @@
 
 mod keys;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::output;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{RetryLoginRequest, RetryLoginResponse};
 use clap::{Args, Subcommand};
 
-use crate::error::CliError;
-use crate::host::Host;
 use crate::local_verb::{HsmBench, HsmCheck, HsmInit, LocalVerb, RunLocal};
-use crate::output;
-use crate::session::{Common, Session, request};
 
 /// The verbs of `hsm`.
 #[derive(Debug, Subcommand)]

@@ -1,13 +1,12 @@
 //! `issuance`: which keys sign X.509-SVIDs.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::output;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{SetIssuanceModeRequest, StatusRequest};
 use clap::{Args, Subcommand};
-
-use crate::error::CliError;
-use crate::host::Host;
-use crate::output;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 
 /// The verbs of `issuance`.
 #[derive(Debug, Subcommand)]

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_api::chancery::kubernetes::v1::CheckPodRequest;
 use chancery_api::chancery::kubernetes::v1::kubernetes_client::KubernetesClient;
 use chancery_base::printable::printable;
 use clap::{Args, Subcommand};
 
-use crate::error::CliError;
-use crate::host::Host;
 use crate::local_verb::{LocalVerb, RunLocal};
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 
 /// The verbs of `k8s`.
 #[derive(Debug, Subcommand)]

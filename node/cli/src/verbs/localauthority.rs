@@ -5,16 +5,16 @@ pub(super) mod downstream;
 mod holders;
 mod migrate;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{Common, Session};
+use chancery_admin_client::text;
 use chancery_api::spire::api::server::localauthority::v1::AuthorityState;
 use clap::{Args, Command, Subcommand};
 use prost::Message;
 
 use self::holders::Holders;
 use self::migrate::Migrate;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{Common, Session};
-use crate::text;
 
 /// The subcommands of `localauthority`.
 #[derive(Debug, Subcommand)]

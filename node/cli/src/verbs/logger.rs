@@ -1,16 +1,15 @@
 //! `logger`: the server's log level.
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::spire::api::server::logger::v1::logger_client::LoggerClient;
 use chancery_api::spire::api::server::logger::v1::{
     GetLoggerRequest, ResetLogLevelRequest, SetLogLevelRequest,
 };
 use chancery_api::spire::api::types::{LogLevel, Logger};
 use clap::{Args, Subcommand};
-
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{Common, Session, request};
 
 /// The verbs of `logger`.
 #[derive(Debug, Subcommand)]

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use chancery_admin_client::error::CliError;
 use chancery_cli::Flags;
 use clap::{Args, CommandFactory as _};
 
 use crate::CommandLine;
-use crate::error::CliError;
 
 /// `man`.
 #[derive(Debug, Args)]

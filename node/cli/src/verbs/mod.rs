@@ -1,16 +1,13 @@
 //! One module for each noun of the command line.
 
 pub(crate) mod agent;
-pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod bundle;
 pub(crate) mod cluster;
 pub(crate) mod completion;
-pub(crate) mod console;
 pub(crate) mod context;
 pub(crate) mod debug;
 pub(crate) mod department;
-pub(crate) mod dev;
 pub(crate) mod entry;
 pub(crate) mod explain;
 pub(crate) mod federation;

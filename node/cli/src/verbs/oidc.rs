@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_api::chancery::oidc::v1::GetDiscoveryRequest;
 use chancery_api::chancery::oidc::v1::oidc_client::OidcClient;
 use clap::{Args, Subcommand};
 
 use super::mint::{Readers, write};
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 
 /// The discovery document, below the issuer's URL (OpenID Connect Discovery §4).
 pub(super) const CONFIGURATION_PATH: &str = ".well-known/openid-configuration";

@@ -1,5 +1,10 @@
 //! `role`: who may do what, in which department.
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use chancery_admin_client::text;
 use chancery_api::chancery::access::v1::roles_client::RolesClient;
 use chancery_api::chancery::access::v1::{
     BindRequest, Binding, ListBindingsRequest, UnbindRequest,
@@ -8,12 +13,6 @@ use chancery_base::printable;
 use chancery_identity::id::SpiffeId;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
-
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
-use crate::text;
 
 /// The verbs of `role`.
 #[derive(Debug, Subcommand)]

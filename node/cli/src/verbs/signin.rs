@@ -1,19 +1,16 @@
 //! `signin`: the sign-ins of all people and CI jobs.
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::pages::Pages;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use chancery_admin_client::text;
 use chancery_api::chancery::access::v1::sign_ins_client::SignInsClient;
 use chancery_api::chancery::access::v1::{
     EndSignInsRequest, ListSignInsRequest, ListSignInsResponse,
 };
 use clap::{ArgGroup, Args, Subcommand};
-
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
-use crate::text;
-
-/// Ends a list whose pages never end.
-const PAGES_MAX: usize = 10_000;
 
 /// The verbs of `signin`.
 #[derive(Debug, Subcommand)]
@@ -114,18 +111,13 @@ async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
 
 async fn all_pages(session: &mut Session<'_, '_>) -> Result<ListSignInsResponse, CliError> {
     let mut client = client(session).await?;
-    let (mut all, mut page_token) = (ListSignInsResponse::default(), String::new());
-    for _ in 0..PAGES_MAX {
+    let (mut all, mut pages) = (ListSignInsResponse::default(), Pages::default());
+    while let Some(page_token) = pages.token() {
         let page = session
             .call(client.list_sign_ins(request(ListSignInsRequest { page_token })))
             .await?;
         all.sign_ins.extend(page.sign_ins);
-        page_token = page.next_page_token;
-        if page_token.is_empty() {
-            return Ok(all);
-        }
+        pages.advance(page.next_page_token)?;
     }
-    Err(CliError::Answer(format!(
-        "the list has more than {PAGES_MAX} pages"
-    )))
+    Ok(all)
 }

@@ -1,13 +1,13 @@
 //! `token`: join tokens.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::spire::api::server::agent::v1::CreateJoinTokenRequest;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use clap::{Args, Subcommand};
 
-use crate::error::CliError;
 use crate::filter;
-use crate::host::Host;
-use crate::session::{Common, Session, request};
 
 /// The verbs of `token`.
 #[derive(Debug, Subcommand)]

@@ -1,5 +1,9 @@
 //! `upstreamauthority`: the upstream CAs of this trust domain.
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_api::spire::api::server::localauthority::v1::local_authority_client::LocalAuthorityClient;
 use chancery_api::spire::api::server::localauthority::v1::{
     RevokeX509UpstreamAuthorityRequest, TaintX509UpstreamAuthorityRequest,
@@ -7,10 +11,6 @@ use chancery_api::spire::api::server::localauthority::v1::{
 use clap::{Args, Subcommand};
 
 use super::localauthority::downstream::warn_without_root;
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 
 /// The verbs of `upstreamauthority`.
 #[derive(Debug, Subcommand)]

@@ -1,13 +1,13 @@
 //! `whoami`.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{Common, Session, request};
+use chancery_admin_client::text;
 use chancery_api::chancery::access::v1::{GetCallerRequest, GetCallerResponse};
 use clap::Args;
 
 use super::signin::client;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{Common, Session, request};
-use crate::text;
 
 /// `whoami`.
 #[derive(Debug, Args)]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_api::chancery::peer::v1::bootstrap_server::Bootstrap;
+use chancery_grpc_service::grpc_service;
 use chancery_raft_store::command::{AdmitMember, Command, FEATURE_LEVEL, Refusal};
 use chancery_transport::{PeerConnection, Role, proof, verify_proof};
 use tonic::{Request, Response, Status};
@@ -41,7 +42,7 @@ pub(super) struct NonMember {
     pub(super) standby: Option<Standby>,
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Bootstrap for NonMember {
     async fn hello(
         &self,
@@ -174,7 +175,7 @@ impl Admission {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Bootstrap for Admission {
     async fn hello(
         &self,

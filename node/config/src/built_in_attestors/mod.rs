@@ -170,7 +170,7 @@ fn agent_path(
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     const HEAD: &str =
         "trust_domain = 'example.org'\ndata_dir = '/d'\n[api]\naddress = '127.0.0.1:1'\n";

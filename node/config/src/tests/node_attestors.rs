@@ -1,7 +1,7 @@
 //! `[node_attestors]`: text in, problems out.
 
 use super::*;
-use crate::config::{X509PopConfig, X509PopRoots};
+use crate::{X509PopConfig, X509PopRoots};
 
 fn x509pop(keys: &str) -> Result<X509PopConfig, Vec<String>> {
     let text = with("", &format!("[node_attestors.x509pop]\n{keys}"));

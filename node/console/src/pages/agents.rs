@@ -1,10 +1,10 @@
 //! The search over agents, and one agent with `explain`.
 
+use chancery_admin_client::text;
 use chancery_api::chancery::explain::v1::{Explanation, Finding};
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use chancery_api::chancery::inspect::v1::{AgentDetails, GetAgentRequest, GetExplanationRequest};
 use chancery_api::spire::api::types::Agent;
-use chancery_server_cli::text;
 use maud::{Markup, html};
 
 use super::{Content, Page, identities};

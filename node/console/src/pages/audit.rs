@@ -1,8 +1,8 @@
 //! The audit logs: search, trace, and each node's verification of its own log.
 
+use chancery_admin_client::{AuditEvent, text};
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use chancery_api::chancery::inspect::v1::{GetAuditChecksRequest, NodeReport};
-use chancery_server_cli::{AuditEvent, text};
 use maud::{Markup, html};
 
 use super::{Content, Page};

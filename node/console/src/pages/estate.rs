@@ -1,8 +1,8 @@
 //! All clusters as a tree: those that the console calls, and those that report to them.
 
+use chancery_admin_client::in_tree_order;
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{Child, ClusterReport, ListChildrenRequest};
-use chancery_server_cli::in_tree_order;
 use futures::future::join_all;
 use maud::{Markup, html};
 

@@ -1,9 +1,9 @@
 //! The search over entries, and one SPIFFE ID.
 
+use chancery_admin_client::text;
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use chancery_api::chancery::inspect::v1::{EntryDetails, GetIdentityRequest, SearchRequest};
 use chancery_api::spire::api::types::Entry;
-use chancery_server_cli::text;
 use maud::{Markup, html};
 
 use super::{Content, Page, agents, audit};

@@ -5,12 +5,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_admission::call::permit;
 use chancery_api::chancery::backup::v1 as api;
 use chancery_api::chancery::backup::v1::backup_server::Backup;
 use chancery_audit::events;
 use chancery_cluster::formation::VERSION;
 use chancery_cluster::state_handle::Freshness;
+use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::consensus::BACKUP_FAILED;
+use chancery_grpc_service::grpc_service;
 use chancery_raft_store::machine::BackupMaker;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -18,8 +21,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-
-use super::{Context, permit};
 
 /// Bytes of one message.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -62,24 +63,24 @@ impl LastBackup {
     }
 }
 
-pub(super) struct BackupService {
-    context: Context,
+pub(crate) struct BackupService {
+    state: StateHandle,
     last: LastBackup,
     /// One backup at a time: each reads the whole store.
     slot: Arc<Semaphore>,
 }
 
 impl BackupService {
-    pub(super) fn new(context: Context, last: LastBackup) -> Self {
+    pub(super) fn new(state: StateHandle, last: LastBackup) -> Self {
         Self {
-            context,
+            state,
             last,
             slot: Arc::new(Semaphore::new(1)),
         }
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Backup for BackupService {
     type SaveStream = BoxStream<'static, Message>;
 
@@ -91,19 +92,19 @@ impl Backup for BackupService {
         let slot = Arc::clone(&self.slot).try_acquire_owned().map_err(|_| {
             Status::resource_exhausted("another backup of this node is running; try again later")
         })?;
-        let freshness = self.context.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let stale_ms = stale_ms(freshness);
         if stale_ms.is_some() && !request.get_ref().stale_ok {
             return Err(unconfirmed(freshness));
         }
         events::backup(permit.actor(), stale_ms);
         let maker = BackupMaker {
-            created_at_ms: self.context.state.consensus().clock().now_unix_ms(),
-            node_id: self.context.state.consensus().me(),
+            created_at_ms: self.state.consensus().clock().now_unix_ms(),
+            node_id: self.state.consensus().me(),
             program_version: VERSION.into(),
             stale_ms,
         };
-        let registry = self.context.state.registry().clone();
+        let registry = self.state.registry().clone();
         let last = self.last.clone();
         let (sender, receiver) = mpsc::channel(QUEUE_MAX);
         let runtime = Handle::current();

@@ -2,16 +2,23 @@
 
 use std::sync::Arc;
 
+use chancery_admission::call::permit;
 use chancery_api::chancery::cluster::v1 as api;
 use chancery_api::chancery::cluster::v1::cluster_server::Cluster;
 use chancery_api::chancery::peer::v1::Pin as WirePin;
 use chancery_audit::events;
 use chancery_base::environment::random;
 use chancery_cluster::addresses::MemberFinder;
+use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::SelfStatus;
 use chancery_cluster::token::{NodeToken, SECRET_BYTES};
+use chancery_config::HostPort;
+use chancery_grpc_service::grpc_service;
 use chancery_hsm::ReconnectingSigner;
 use chancery_hsm::pkcs11::RetryOutcome;
+use chancery_issuance::authority::Issuer;
+use chancery_issuance::authority::ManualRotation;
+use chancery_issuance::authority::UpstreamTasks;
 use chancery_issuance::authority::plan;
 use chancery_raft_store::command::{
     ChangeMembers, Command, CreateNodeToken, SetAuthorityScope, SetClock, SetIssuanceMode,
@@ -20,13 +27,12 @@ use chancery_raft_store::identity_record::Pin;
 use chancery_raft_store::model::{
     AuthorityKind, AuthorityScope, IssuanceMode, NodeToken as TokenRecord,
 };
+use chancery_service::status;
 use chancery_transport::Caller;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
 use super::nested::children;
-use super::{Context, permit, status};
-use crate::config::HostPort;
 
 /// Default lifetime of a node token, in seconds.
 const TTL_DEFAULT: i64 = 3_600;
@@ -36,38 +42,25 @@ const TTL_MAX: i64 = 604_800;
 const IDS_MAX: usize = 64;
 
 /// Serves `chancery.cluster.v1.Cluster`.
-pub struct ClusterService {
-    context: Context,
-    this: Arc<dyn SelfStatus>,
-    token: Option<Arc<ReconnectingSigner>>,
-    finder: MemberFinder,
+pub(crate) struct ClusterService {
+    pub(crate) state: StateHandle,
+    pub(crate) issuer: Issuer,
+    pub(crate) manual_rotation: ManualRotation,
+    pub(crate) upstream_tasks: Option<UpstreamTasks>,
+    pub(crate) this: Arc<dyn SelfStatus>,
+    pub(crate) token: Option<Arc<ReconnectingSigner>>,
+    pub(crate) finder: MemberFinder,
 }
 
 impl ClusterService {
-    /// `this` is the status of this node; `token` is its PKCS#11 token, if it has one. `finder`
-    /// connects to members whose address changed.
-    pub fn new(
-        context: Context,
-        this: Arc<dyn SelfStatus>,
-        token: Option<Arc<ReconnectingSigner>>,
-        finder: MemberFinder,
-    ) -> Self {
-        Self {
-            context,
-            this,
-            token,
-            finder,
-        }
-    }
-
     /// The remaining steps until only authorities of the configured scope sign.
     fn pending_scope_steps(&self) -> Vec<String> {
-        let seen = self.context.members.seen_ago();
-        let now = self.context.state.consensus().clock().now_unix_ms();
+        let seen = self.state.members().seen_ago();
+        let now = self.state.consensus().clock().now_unix_ms();
         let now = now.div_euclid(1000);
-        let own = self.context.manual_rotation.ca_keys().signer().kind();
-        let tokenless = self.context.members.without_token(own.as_str());
-        let state = self.context.state.local();
+        let own = self.manual_rotation.ca_keys().signer().kind();
+        let tokenless = self.state.members().without_token(own.as_str());
+        let state = self.state.local();
         let seen = seen
             .into_iter()
             .filter(|(node_id, _)| state.member(*node_id).is_some())
@@ -86,10 +79,10 @@ impl ClusterService {
 
     /// Status of the upstream CA, if there is one.
     fn upstream(&self) -> Option<api::Upstream> {
-        let upstream_tasks = self.context.upstream_tasks.as_ref()?;
-        let state = &self.context.state;
+        let upstream_tasks = self.upstream_tasks.as_ref()?;
+        let state = &self.state;
         let seen = state.local().cluster().upstream;
-        let certified_until = self.context.issuer.upstream_certified_until();
+        let certified_until = self.issuer.upstream_certified_until();
         // Only the leader calls the upstream CA; a former leader's last error is out of date.
         let trouble = upstream_tasks
             .current_error()
@@ -105,7 +98,7 @@ impl ClusterService {
     /// Checks that every reachable voter has its keys in a token. Learners do not need one: other
     /// nodes certify their intermediate CAs.
     fn check_tokens(&self) -> Result<(), Status> {
-        let report = self.context.members.report(&*self.this);
+        let report = self.state.members().report(&*self.this);
         let members = report.members.iter();
         let others: Vec<_> = members
             .filter(|m| m.role != "learner" && !m.key_backend.is_empty())
@@ -130,7 +123,7 @@ impl ClusterService {
 
     /// The error with which the token rejected the PIN of another node, if it still applies.
     fn refusal_elsewhere(&self, serial: &str) -> String {
-        let state = self.context.state.local();
+        let state = self.state.local();
         let refusal = state.token_login(serial).and_then(|l| l.refusal.as_ref());
         refusal.map_or_else(String::new, |refused| {
             format!("node {}: {}", refused.node_id, refused.why)
@@ -139,8 +132,8 @@ impl ClusterService {
 
     /// Another node whose PIN a token rejected. This node probably has the same PIN.
     fn node_with_refused_pin(&self) -> Option<u64> {
-        let state = self.context.state.local();
-        let me = self.context.state.consensus().me();
+        let state = self.state.local();
+        let me = self.state.consensus().me();
         let refused = state.token_logins().filter_map(|l| l.refusal.as_ref());
         let refused = refused.filter(|r| !chancery_hsm::is_device_error(&r.why));
         refused.map(|r| r.node_id).find(|node| *node != me)
@@ -149,8 +142,8 @@ impl ClusterService {
     /// Checks that a majority of the remaining voters is reachable. Without it the change could not
     /// be completed, and nothing could be written any more.
     fn check_majority(&self, change: &ChangeMembers) -> Result<(), Status> {
-        let seen = self.context.members.answering();
-        let state = self.context.state.local();
+        let seen = self.state.members().answering();
+        let state = self.state.local();
         let founding = &state.cluster().founding_peers;
         let voters: Vec<u64> = state
             .members()
@@ -193,13 +186,13 @@ fn node_id(text: &str) -> Result<u64, Status> {
     })
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Cluster for ClusterService {
     async fn status(
         &self,
         _: Request<api::StatusRequest>,
     ) -> Result<Response<api::StatusResponse>, Status> {
-        let mut report = self.context.members.survey(&*self.this).await;
+        let mut report = self.state.members().survey(&*self.this).await;
         report.scope_left = self.pending_scope_steps();
         report.upstream = self.upstream();
         Ok(Response::new(report))
@@ -239,7 +232,7 @@ impl Cluster for ClusterService {
             }),
             ttl,
         };
-        let state = &self.context.state;
+        let state = &self.state;
         let outcome = state
             .write(permit.actor(), Command::CreateNodeToken(command))
             .await?;
@@ -248,7 +241,7 @@ impl Cluster for ClusterService {
             .map_err(|refusal| status::refused(refusal, &format!("node {replaces}")))?;
         let token = NodeToken {
             cluster_id: state.consensus().cluster_id().to_owned(),
-            trust_domain: self.context.issuer.trust_domain().as_str().to_owned(),
+            trust_domain: self.issuer.trust_domain().as_str().to_owned(),
             secret,
             members: state.consensus().pins().into_iter().map(peer_key).collect(),
         };
@@ -288,15 +281,14 @@ impl Cluster for ClusterService {
             )));
         }
         // The checks below need the current members.
-        self.context.state.ensure_latest().await?;
+        self.state.ensure_latest().await?;
         for node_id in &named {
-            if self.context.state.local().member(*node_id).is_none() {
+            if self.state.local().member(*node_id).is_none() {
                 return Err(Status::not_found(format!("node {node_id} is not a member")));
             }
         }
         self.check_majority(&change)?;
         let outcome = self
-            .context
             .state
             .write(permit.actor(), Command::ChangeMembers(change.clone()))
             .await?;
@@ -317,13 +309,13 @@ impl Cluster for ClusterService {
         let address = request.peer_address.parse::<HostPort>();
         let address =
             address.map_err(|why| Status::invalid_argument(format!("the address {why}")))?;
-        if node_id == self.context.state.consensus().me() {
+        if node_id == self.state.consensus().me() {
             return Err(Status::invalid_argument(format!(
                 "node {node_id} received this request; change peer.advertise in its configuration and restart it, then run \
                  this command on another member"
             )));
         }
-        if self.context.state.local().member(node_id).is_none() {
+        if self.state.local().member(node_id).is_none() {
             return Err(Status::not_found(format!("node {node_id} is not a member")));
         }
         let connected = self.finder.connect(node_id, address.as_str()).await;
@@ -337,7 +329,7 @@ impl Cluster for ClusterService {
         request: Request<api::SetClockRequest>,
     ) -> Result<Response<api::SetClockResponse>, Status> {
         let permit = permit(&request)?;
-        let state = &self.context.state;
+        let state = &self.state;
         state.ensure_latest().await?;
         let clock_ms = match request.get_ref().unix_ms {
             0 => state.consensus().clock().now_unix_ms(),
@@ -422,7 +414,7 @@ impl Cluster for ClusterService {
                 "unknown issuance mode {name:?}; use \"direct\" or \"intermediate\""
             ))
         })?;
-        let state = &self.context.state;
+        let state = &self.state;
         state.ensure_latest().await?;
         let before = state.local().cluster().issuance_mode();
         let command = SetIssuanceMode { mode: mode.into() };
@@ -453,7 +445,7 @@ impl Cluster for ClusterService {
         if scope == AuthorityScope::Shared {
             self.check_tokens()?;
         }
-        let state = &self.context.state;
+        let state = &self.state;
         state.ensure_latest().await?;
         let before = state.local().cluster().authority_scope();
         let command = SetAuthorityScope {
@@ -477,10 +469,10 @@ impl Cluster for ClusterService {
         request: Request<api::ListChildrenRequest>,
     ) -> Result<Response<api::ListChildrenResponse>, Status> {
         permit(&request)?;
-        let state = &self.context.state;
+        let state = &self.state;
         let freshness = state.linearizable().await;
         let now = state.own_clock();
-        let trust_domain = self.context.issuer.trust_domain().as_str();
+        let trust_domain = self.issuer.trust_domain().as_str();
         let response = children::list(trust_domain, &state.local(), now);
         Ok(freshness.mark(Response::new(response)))
     }
@@ -491,7 +483,8 @@ impl Cluster for ClusterService {
     ) -> Result<Response<api::RetireChildResponse>, Status> {
         let permit = permit(&request)?;
         let child = &request.get_ref().child;
-        let retired = children::retire(&self.context, permit, child).await?;
+        let retired =
+            children::retire(&self.state, self.issuer.trust_domain(), permit, child).await?;
         Ok(Response::new(retired))
     }
 
@@ -504,7 +497,7 @@ impl Cluster for ClusterService {
             "" => None,
             text => Some(node_id(text)?),
         };
-        let leader = self.context.state.consensus().transfer_leader(to).await?;
+        let leader = self.state.consensus().transfer_leader(to).await?;
         events::leader_transferred(permit.actor(), leader);
         Ok(Response::new(api::TransferLeaderResponse {
             leader: leader.to_string(),

@@ -2,23 +2,31 @@
 
 use std::time::Duration;
 
+use chancery_admission::call::permit;
 use chancery_api::chancery::department::v1 as api;
 use chancery_api::chancery::department::v1::departments_server::Departments;
 use chancery_base::environment::random;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_department::meter::Meter;
 use chancery_department::{enrol, health, observe, record};
+use chancery_grpc_service::grpc_service;
+use chancery_issuance::authority::Issuer;
 use chancery_raft_store::command::{DepartmentName, UpdateDepartment};
 use chancery_raft_store::model::Department;
 use chancery_raft_store::{Command, Directory, Refusal};
+use chancery_service::{propagation, sight, status};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
-
-use super::{Context, permit, propagation, sight, status};
 
 /// How long `suspend` waits for the reports of a department's clusters, and how often it looks.
 const CLUSTERS_WAIT: Duration = Duration::from_secs(2);
 const CLUSTERS_INTERVAL: Duration = Duration::from_millis(25);
 
-pub(super) struct DepartmentsService(pub(super) Context);
+pub(crate) struct DepartmentsService {
+    pub(crate) state: StateHandle,
+    pub(crate) issuer: Issuer,
+    pub(crate) meter: Meter,
+}
 
 type Answer = Result<Response<api::Department>, Status>;
 
@@ -30,7 +38,7 @@ impl DepartmentsService {
         department: &Department,
         is_own: bool,
     ) -> api::Department {
-        let Context { state, meter, .. } = &self.0;
+        let Self { state, meter, .. } = self;
         let clock = state.consensus().clock();
         let mut usage = observe::usage(directory, meter, department, is_own, clock.boottime());
         let records = directory.departments().health();
@@ -53,7 +61,7 @@ impl DepartmentsService {
     }
 
     fn read(&self, name: &str) -> Answer {
-        let directory = self.0.state.local();
+        let directory = self.state.local();
         let department = directory
             .departments()
             .get(name)
@@ -68,11 +76,7 @@ impl DepartmentsService {
         command: Command,
     ) -> Result<i64, Status> {
         check_name(name)?;
-        let outcome = self
-            .0
-            .state
-            .write(permit(request)?.actor(), command)
-            .await?;
+        let outcome = self.state.write(permit(request)?.actor(), command).await?;
         Ok(outcome
             .accepted()
             .map_err(|refusal| refused(refusal, name))?
@@ -96,13 +100,13 @@ impl DepartmentsService {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Departments for DepartmentsService {
     async fn create_department(&self, request: Request<api::CreateDepartmentRequest>) -> Answer {
-        let own = self.0.state.local().departments().own().cloned();
+        let own = self.state.local().departments().own().cloned();
         let message = request.get_ref().department.clone().unwrap_or_default();
         let above = own.as_ref().map_or("", |own| &own.prefix);
-        let draft = record::draft(self.0.issuer.trust_domain(), above, message);
+        let draft = record::draft(self.issuer.trust_domain(), above, message);
         let draft = Department {
             page_key: random::<32>().to_vec(),
             ..draft.map_err(Status::invalid_argument)?
@@ -116,12 +120,12 @@ impl Departments for DepartmentsService {
     async fn get_department(&self, request: Request<api::DepartmentName>) -> Answer {
         let name = &request.get_ref().name;
         check_name(name)?;
-        let freshness = self.0.state.linearizable().await;
-        if !sight(&self.0, &request)?.has_department(name) {
+        let freshness = self.state.linearizable().await;
+        if !sight(&self.state, &request)?.has_department(name) {
             return Err(freshness.mark_error(refused(Refusal::NotFound, name)));
         }
         let own = {
-            let directory = self.0.state.local();
+            let directory = self.state.local();
             let own = directory
                 .departments()
                 .own()
@@ -136,9 +140,9 @@ impl Departments for DepartmentsService {
         &self,
         request: Request<api::ListDepartmentsRequest>,
     ) -> Result<Response<api::ListDepartmentsResponse>, Status> {
-        let freshness = self.0.state.linearizable().await;
-        let sight = sight(&self.0, &request)?;
-        let directory = self.0.state.local();
+        let freshness = self.state.linearizable().await;
+        let sight = sight(&self.state, &request)?;
+        let directory = self.state.local();
         let seen = directory
             .departments()
             .all()
@@ -157,7 +161,7 @@ impl Departments for DepartmentsService {
             limits,
         } = request.get_ref();
         let limits = record::limits(
-            self.0.issuer.trust_domain(),
+            self.issuer.trust_domain(),
             limits.clone().unwrap_or_default(),
         );
         let command = Command::UpdateDepartment(UpdateDepartment {
@@ -172,7 +176,7 @@ impl Departments for DepartmentsService {
     async fn suspend_department(&self, request: Request<api::DepartmentName>) -> Answer {
         self.act(&request, Command::SuspendDepartment).await?;
         let (name, limit) = (&request.get_ref().name, Instant::now() + CLUSTERS_WAIT);
-        let metadata = propagation::wait(&self.0, Response::new(()))
+        let metadata = propagation::wait(&self.state, Response::new(()))
             .await
             .into_parts()
             .0;
@@ -197,7 +201,7 @@ impl Departments for DepartmentsService {
     }
 
     async fn delete_department(&self, request: Request<api::DepartmentName>) -> Answer {
-        self.0.state.ensure_latest().await?;
+        self.state.ensure_latest().await?;
         let last = self.read(&request.get_ref().name);
         self.act(&request, Command::DeleteDepartment).await?;
         last
@@ -209,10 +213,10 @@ impl Departments for DepartmentsService {
     ) -> Result<Response<api::EnrolDepartmentResponse>, Status> {
         let name = &request.get_ref().name;
         check_name(name)?;
-        self.0.state.ensure_latest().await?;
-        let bundle = self.0.issuer.bundle();
+        self.state.ensure_latest().await?;
+        let bundle = self.issuer.bundle();
         let (enrolment, command) = {
-            let directory = self.0.state.local();
+            let directory = self.state.local();
             let department = directory
                 .departments()
                 .get(name)

@@ -2,12 +2,17 @@
 
 use std::sync::Arc;
 
+use chancery_admission::call::permit;
 use chancery_api::chancery::explain::v1::Explanation;
 use chancery_api::chancery::inspect::v1 as api;
 use chancery_api::chancery::inspect::v1::inspect_server::Inspect;
+use chancery_cluster::state_handle::StateHandle;
 use chancery_department::sight::Sight;
+use chancery_grpc_service::grpc_service;
 use chancery_identity::id::SpiffeId;
+use chancery_identity::id::TrustDomain;
 use chancery_identity::selector;
+use chancery_inspect::Reports;
 use chancery_inspect::explain::{Process, explain};
 use chancery_inspect::search::{self, PAGE_SIZE, Query};
 use chancery_issuance::authority::plan;
@@ -16,33 +21,37 @@ use chancery_raft_store::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, Entry, Selector,
 };
 use chancery_raft_store::view::Table;
+use chancery_service::batch::ResponseBudget;
+use chancery_service::sight;
+use chancery_spire_services::{agent, entry};
 use tonic::{Request, Response, Status};
-
-use super::batch::ResponseBudget;
-use super::{Context, agent, entry, permit, sight};
 
 const TEXT_BYTES_MAX: usize = 2_048;
 const SELECTORS_MAX: usize = 1_000;
 /// Entries in a response about one identity or agent.
 const ENTRIES_MAX: usize = 100;
 
-pub(super) struct InspectService(pub(super) Context);
+pub(crate) struct InspectService {
+    pub(crate) state: StateHandle,
+    pub(crate) trust_domain: TrustDomain,
+    pub(crate) reports: Reports,
+}
 
 type Answer<T> = Result<Response<T>, Status>;
 
 impl InspectService {
     /// Anybody with the address of a console can read these answers, so they contain no credential.
     fn sight<T>(&self, request: &Request<T>) -> Result<Sight, Status> {
-        sight(&self.0, request).map(Sight::without_tokens)
+        sight(&self.state, request).map(Sight::without_tokens)
     }
 
     fn root(&self) -> String {
-        self.0.issuer.trust_domain().id_string()
+        self.trust_domain.id_string()
     }
 
     /// The path of a SPIFFE ID of this trust domain. A path stands for itself.
     fn path(&self, text: &str) -> Result<String, Status> {
-        let (own, text) = (self.0.issuer.trust_domain(), text.trim());
+        let (own, text) = (&self.trust_domain, text.trim());
         let id = match text.starts_with('/') {
             true => SpiffeId::new(own, text),
             false => SpiffeId::parse(text).and_then(|id| id.require_member(own).map(|()| id)),
@@ -54,7 +63,7 @@ impl InspectService {
 
     fn find_agent(&self, sight: &Sight, text: &str) -> Result<Arc<Agent>, Status> {
         let path = self.path(text)?;
-        let agent = search::agent(&self.0.state.local(), sight, &path).cloned();
+        let agent = search::agent(&self.state.local(), sight, &path).cloned();
         agent.ok_or_else(|| {
             Status::not_found(
                 "agent not found: it has not attested, or was evicted; `chancery agent list` shows the agents",
@@ -64,8 +73,8 @@ impl InspectService {
 
     /// As many as fit into a response.
     fn entries(&self, sight: &Sight, entries: &[Arc<Entry>]) -> Vec<api::EntryDetails> {
-        let (directory, own) = (self.0.state.local(), self.0.issuer.trust_domain());
-        let mut budget = ResponseBudget::new();
+        let (directory, own) = (self.state.local(), &self.trust_domain);
+        let mut budget = ResponseBudget::default();
         let details = |found: &Arc<Entry>| {
             let department = directory.departments().of_path(&found.spiffe_path);
             budget.take(api::EntryDetails {
@@ -88,14 +97,10 @@ impl InspectService {
     async fn agents(&self, sight: &Sight, agents: &[Arc<Agent>]) -> Vec<api::AgentDetails> {
         let agents = &agents[..agents.len().min(PAGE_SIZE)];
         let paths = agents.iter().map(|agent| agent.path.clone()).collect();
-        let contacts = self.0.reports.of_agents(paths).await.contacts;
-        let (directory, root) = (self.0.state.local(), self.root());
+        let contacts = self.reports.of_agents(paths).await.contacts;
+        let (directory, root) = (self.state.local(), self.root());
         let details = |found: &Arc<Agent>| api::AgentDetails {
-            agent: Some(agent::filter::message(
-                self.0.issuer.trust_domain(),
-                found,
-                None,
-            )),
+            agent: Some(agent::filter::message(&self.trust_domain, found, None)),
             name: search::name_of(&directory, sight, &found.path)
                 .map_or_else(String::new, |path| format!("{root}{path}")),
             department: found.department.clone(),
@@ -169,13 +174,13 @@ fn authority(authority: &Authority) -> Option<api::AuthorityDetails> {
     })
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Inspect for InspectService {
     async fn list_entries(
         &self,
         request: Request<api::SearchRequest>,
     ) -> Answer<api::ListEntriesResponse> {
-        let (sight, state) = (self.sight(&request)?, &self.0.state);
+        let (sight, state) = (self.sight(&request)?, &self.state);
         let after = start(&sight, request.get_ref())?;
         let freshness = state.linearizable().await;
         let query = Query::new(&request.get_ref().text, &self.root());
@@ -193,7 +198,7 @@ impl Inspect for InspectService {
         &self,
         request: Request<api::SearchRequest>,
     ) -> Answer<api::ListAgentsResponse> {
-        let (sight, state) = (self.sight(&request)?, &self.0.state);
+        let (sight, state) = (self.sight(&request)?, &self.state);
         let after = start(&sight, request.get_ref())?;
         let freshness = state.linearizable().await;
         let query = Query::new(&request.get_ref().text, &self.root());
@@ -215,9 +220,9 @@ impl Inspect for InspectService {
             self.sight(&request)?,
             self.path(&request.get_ref().spiffe_id)?,
         );
-        let freshness = self.0.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let (entries, agents): (Vec<_>, Vec<_>) = {
-            let directory = self.0.state.local();
+            let directory = self.state.local();
             let named = directory
                 .entries_named(&path)
                 .filter(|_| sight.has_path(&path));
@@ -235,10 +240,10 @@ impl Inspect for InspectService {
 
     async fn get_agent(&self, request: Request<api::GetAgentRequest>) -> Answer<api::Holdings> {
         let sight = self.sight(&request)?;
-        let freshness = self.0.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let agent = self.find_agent(&sight, &request.get_ref().agent_id);
         let agent = agent.map_err(|status| freshness.mark_error(status))?;
-        let mut entries = self.0.state.local().authorized_entries(&agent.path);
+        let mut entries = self.state.local().authorized_entries(&agent.path);
         entries.retain(|entry| sight.has_path(&entry.spiffe_path));
         Ok(freshness.mark(Response::new(
             self.holdings(&sight, &entries, &[agent]).await,
@@ -271,14 +276,14 @@ impl Inspect for InspectService {
             .collect::<Result<_, _>>()?;
         let wanted = Some(&request.spiffe_id).filter(|id| !id.is_empty());
         let path = wanted.map(|id| self.path(id)).transpose()?;
-        let freshness = self.0.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let agent = self.find_agent(&sight, &request.agent_id);
         let process = Process {
             agent: agent.map_err(|status| freshness.mark_error(status))?,
             selectors,
             path,
         };
-        let explanation = explain(&self.0.state, &self.0.reports, &sight, &process).await;
+        let explanation = explain(&self.state, &self.reports, &sight, &process).await;
         Ok(freshness.mark(Response::new(explanation)))
     }
 
@@ -291,8 +296,8 @@ impl Inspect for InspectService {
             with_activity: true,
             ..api::GetOwnReportRequest::default()
         };
-        let nodes = self.0.reports.of_members(&wanted).await;
-        let directory = self.0.state.local();
+        let nodes = self.reports.of_members(&wanted).await;
+        let directory = self.state.local();
         Ok(Response::new(api::GetActivityResponse {
             nodes,
             entries: directory.entry_count() as u64,
@@ -305,8 +310,8 @@ impl Inspect for InspectService {
         request: Request<api::ListAuthoritiesRequest>,
     ) -> Answer<api::ListAuthoritiesResponse> {
         permit(&request)?;
-        let freshness = self.0.state.linearizable().await;
-        let directory = self.0.state.local();
+        let freshness = self.state.linearizable().await;
+        let directory = self.state.local();
         let all = AuthorityKind::ALL
             .into_iter()
             .flat_map(|kind| directory.authorities(kind));
@@ -323,7 +328,7 @@ impl Inspect for InspectService {
             with_audit_check: true,
             ..api::GetOwnReportRequest::default()
         };
-        let reports = self.0.reports.of_members(&wanted).await;
+        let reports = self.reports.of_members(&wanted).await;
         let report = |node_id| {
             let found = reports.iter().find(|report| report.node_id == node_id);
             api::NodeReport {
@@ -332,7 +337,7 @@ impl Inspect for InspectService {
                 ..api::NodeReport::default()
             }
         };
-        let directory = self.0.state.local();
+        let directory = self.state.local();
         let nodes = directory
             .members()
             .map(|member| report(member.node_id))

@@ -2,45 +2,50 @@
 
 use std::sync::Arc;
 
+use chancery_admission::authz::Permit;
+use chancery_admission::call::permit;
 use chancery_api::chancery::keys::v1 as api;
 use chancery_api::chancery::keys::v1::keys_server::Keys;
 use chancery_audit::events;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
 use chancery_hsm::{KeyId, KeyListing, KeyRef, SignerError};
 use chancery_issuance::authority::CaKeys;
+use chancery_issuance::authority::ManualRotation;
 use chancery_issuance::authority::keys::{Known, LABELS, Owner, cluster_of};
 use chancery_raft_store::command::{AdoptKeys, Command};
 use chancery_raft_store::model::{Authority, AuthorityStatus};
+use chancery_service::status;
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
-
-use super::{Context, permit, status};
-use crate::authz::Permit;
 
 /// Most keys that one call deletes.
 const SWEPT_MAX: usize = 1_000;
 
-pub(super) struct KeysService {
-    context: Context,
+pub(crate) struct KeysService {
+    state: StateHandle,
+    manual_rotation: ManualRotation,
     /// Held while a call deletes keys.
     sweep_lock: Mutex<()>,
 }
 
 impl KeysService {
-    pub(super) fn new(context: Context) -> Self {
+    pub(super) fn new(state: StateHandle, manual_rotation: ManualRotation) -> Self {
         Self {
-            context,
+            state,
+            manual_rotation,
             sweep_lock: Mutex::new(()),
         }
     }
 
     fn ca_keys(&self) -> &CaKeys {
-        self.context.manual_rotation.ca_keys()
+        self.manual_rotation.ca_keys()
     }
 
     /// Node IDs whose authorities have keys in this backend: this node, and in a PKCS#11 token also
     /// 0, which stands for shared authorities.
     fn owners(&self) -> Vec<u64> {
-        let me = self.context.state.consensus().me();
+        let me = self.state.consensus().me();
         if self.ca_keys().has_token() {
             vec![0, me]
         } else {
@@ -53,12 +58,12 @@ impl KeysService {
     async fn read_keys(&self) -> Result<(Vec<KeyListing>, Known), Status> {
         let signer = self.ca_keys().signer();
         let listed = signer.list(LABELS).await.map_err(|e| list_failed(&e))?;
-        self.context.state.ensure_latest().await?;
-        Ok((listed, Known::of(&self.context.state.local())))
+        self.state.ensure_latest().await?;
+        Ok((listed, Known::of(&self.state.local())))
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Keys for KeysService {
     async fn list(
         &self,
@@ -155,7 +160,7 @@ impl Keys for KeysService {
             let command = Command::AdoptKeys(AdoptKeys {
                 cluster_ids: cluster_ids.clone(),
             });
-            let outcome = self.context.state.write(permit.actor(), command).await?;
+            let outcome = self.state.write(permit.actor(), command).await?;
             outcome
                 .accepted()
                 .map_err(|refusal| status::refused(refusal, "a former cluster ID"))?;

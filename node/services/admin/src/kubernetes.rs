@@ -1,13 +1,13 @@
 //! `chancery.kubernetes.v1.Kubernetes`: diagnostics for the registrar.
 
+use chancery_admission::call::permit;
 use chancery_api::chancery::kubernetes::v1 as api;
 use chancery_api::chancery::kubernetes::v1::kubernetes_server::Kubernetes;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
 use chancery_kubernetes::Error;
 use chancery_registrar::{Settings, check_pod};
 use tonic::{Code, Request, Response, Status};
-
-use super::permit;
 
 /// Checks pods of the clusters that have a registrar.
 pub struct KubernetesService {
@@ -41,7 +41,7 @@ impl KubernetesService {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Kubernetes for KubernetesService {
     async fn check_pod(
         &self,

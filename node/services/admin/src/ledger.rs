@@ -6,29 +6,28 @@ mod names;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use chancery_admission::call::permit;
 use chancery_api::chancery::ledger::v1 as api;
 use chancery_api::chancery::ledger::v1::ledger_server::Ledger;
 use chancery_cluster::state_handle::Freshness;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
+use chancery_identity::id::TrustDomain;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
 use tonic::{Request, Response, Status};
 
 use self::names::HolderNames;
-use super::{Context, permit};
 
 /// Holders of one authority that one response names.
 const NAMES_MAX: usize = 1_000;
 
-pub(super) struct LedgerService {
-    context: Context,
+pub(crate) struct LedgerService {
+    pub(crate) state: StateHandle,
+    pub(crate) trust_domain: TrustDomain,
+    pub(crate) ledger: chancery_issuance::ledger::Ledger,
 }
 
-impl LedgerService {
-    pub(super) fn new(context: Context) -> Self {
-        Self { context }
-    }
-}
-
-#[tonic::async_trait]
+#[grpc_service]
 impl Ledger for LedgerService {
     async fn get_holders(
         &self,
@@ -48,17 +47,16 @@ impl Ledger for LedgerService {
                 "names is {names}; at most {NAMES_MAX} can be requested at a time"
             )));
         }
-        let context = &self.context;
-        let freshness = context.state.linearizable().await;
-        let survey = context.ledger.survey(&context.members, kind).await;
+        let freshness = self.state.linearizable().await;
+        let survey = self.ledger.survey(self.state.members(), kind).await;
         let unheard = match freshness {
             Freshness::Linearizable => survey.unheard.iter().map(u64::to_string).collect(),
             // Without a quorum this node's own data may be incomplete too.
-            Freshness::Stale(_) => vec![context.state.consensus().me().to_string()],
+            Freshness::Stale(_) => vec![self.state.consensus().me().to_string()],
         };
-        let now = context.state.earlier_clock();
-        let trust_domain = context.issuer.trust_domain();
-        let directory = context.state.local();
+        let now = self.state.earlier_clock();
+        let trust_domain = &self.trust_domain;
+        let directory = self.state.local();
         let selected: Vec<Arc<Authority>> = directory
             .authorities(kind)
             .into_iter()

@@ -1,49 +1,45 @@
 //! `chancery.migrate.v1.Migration`: imports data of a SPIRE server for which SPIRE's API has no
 //! method.
 
+use chancery_admission::call::actor;
 use chancery_api::chancery::migrate::v1 as api;
 use chancery_api::chancery::migrate::v1::migration_server::Migration;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::command::{Command, ImportBan};
+use chancery_service::{propagation, status, wire};
 use tonic::{Request, Response, Status};
-
-use super::{Context, propagation, status, wire};
 
 /// Longest attestation type, in bytes.
 const ATTESTATION_TYPE_BYTES_MAX: usize = 255;
 /// Most selectors per agent.
 const SELECTORS_MAX: usize = 1_000;
 
-pub(super) struct MigrationService {
-    context: Context,
+pub(crate) struct MigrationService {
+    pub(crate) state: StateHandle,
+    pub(crate) trust_domain: TrustDomain,
 }
 
-impl MigrationService {
-    pub(super) fn new(context: Context) -> Self {
-        Self { context }
-    }
-}
-
-#[tonic::async_trait]
+#[grpc_service]
 impl Migration for MigrationService {
     async fn import_agent_ban(
         &self,
         request: Request<api::ImportAgentBanRequest>,
     ) -> Result<Response<()>, Status> {
-        let actor = super::actor(&request)?;
-        let command = import_ban(self.context.issuer.trust_domain(), request.into_inner())?;
+        let actor = actor(&request)?;
+        let command = import_ban(&self.trust_domain, request.into_inner())?;
         let path = command.path.clone();
         let outcome = self
-            .context
             .state
             .write(&actor, Command::ImportBan(command))
             .await?;
         outcome
             .accepted()
             .map_err(|refusal| status::refused(refusal, "agent"))?;
-        let trust_domain = self.context.issuer.trust_domain();
+        let trust_domain = &self.trust_domain;
         tracing::info!(spiffe_id = %format_args!("spiffe://{trust_domain}{path}"), "Agent banned");
-        Ok(propagation::wait(&self.context, Response::new(())).await)
+        Ok(propagation::wait(&self.state, Response::new(())).await)
     }
 }
 

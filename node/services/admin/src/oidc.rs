@@ -1,19 +1,20 @@
 //! `chancery.oidc.v1.Oidc`: the documents of OIDC discovery, for static web hosts.
 
+use chancery_admission::call::permit;
 use chancery_api::chancery::oidc::v1 as api;
 use chancery_api::chancery::oidc::v1::oidc_server::Oidc;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
 use chancery_web::key_set::KeySet;
 use chancery_web::oidc::Discovery;
 use tonic::{Request, Response, Status};
-
-use super::{Context, permit};
 
 /// Metadata with a warning, which the command line prints.
 const WARNING: &str = "chancery-warning";
 
 /// Serves the documents of the configured issuer.
 pub struct OidcService {
-    context: Context,
+    state: StateHandle,
     /// Or why there are none.
     discovery: Result<Discovery, String>,
     keys: KeySet,
@@ -22,7 +23,7 @@ pub struct OidcService {
 impl OidcService {
     /// `issuer` and `jwks_uri` as configured.
     pub fn new(
-        context: Context,
+        state: StateHandle,
         issuer: Option<&str>,
         jwks_uri: Option<&str>,
         keys: KeySet,
@@ -33,14 +34,14 @@ impl OidcService {
                 .map_err(|error| format!("issuance.jwt_issuer or oidc.jwks_uri {error}")),
         };
         Self {
-            context,
+            state,
             discovery,
             keys,
         }
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Oidc for OidcService {
     async fn get_discovery(
         &self,
@@ -51,7 +52,7 @@ impl Oidc for OidcService {
             .discovery
             .as_ref()
             .map_err(Status::failed_precondition)?;
-        let freshness = self.context.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let keys = self.keys.current();
         let mut response = Response::new(api::GetDiscoveryResponse {
             issuer: discovery.issuer().to_owned(),

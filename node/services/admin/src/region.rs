@@ -1,10 +1,10 @@
 //! `chancery.region.v1.Region`: the region of this node.
 
+use chancery_admission::call::permit;
 use chancery_api::chancery::region::v1::region_server::Region;
 use chancery_api::chancery::region::v1::{GetRegionRequest, GetRegionResponse};
+use chancery_grpc_service::grpc_service;
 use tonic::{Request, Response, Status};
-
-use super::permit;
 
 /// Clients measure their distance by these calls, so it never waits for state or for other nodes.
 pub struct RegionService {
@@ -20,7 +20,7 @@ impl RegionService {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Region for RegionService {
     async fn get_region(
         &self,

@@ -21,12 +21,12 @@ const COMMAND_BYTES_MAX: usize = 512 << 10;
 const ITEM_OVERHEAD: usize = 192;
 
 /// Rejects a batch whose response would be too large for clients, before anything is written.
-pub(super) fn check_size<M: Message>(items: &[M]) -> Result<(), Status> {
+pub fn check_size<M: Message>(items: &[M]) -> Result<(), Status> {
     check_bytes(items.iter().map(page::field_bytes))
 }
 
 /// The same check for a batch of names.
-pub(super) fn check_names(names: &[String]) -> Result<(), Status> {
+pub fn check_names(names: &[String]) -> Result<(), Status> {
     check_bytes(names.iter().map(String::len))
 }
 
@@ -35,7 +35,7 @@ fn check_bytes(items: impl Iterator<Item = usize>) -> Result<(), Status> {
 }
 
 /// Rejects a batch whose response would have so many bytes.
-pub(super) fn check_response_size(response_bytes: usize) -> Result<(), Status> {
+pub fn check_response_size(response_bytes: usize) -> Result<(), Status> {
     if response_bytes > RESPONSE_BYTES_MAX {
         return Err(Status::resource_exhausted(format!(
             "the response to this batch would be larger than {RESPONSE_BYTES_MAX} bytes; send \
@@ -47,16 +47,18 @@ pub(super) fn check_response_size(response_bytes: usize) -> Result<(), Status> {
 
 /// Bytes left in a response for stored records, which may be much larger than the request. A record
 /// that does not fit is omitted; its item keeps its status.
-pub(super) struct ResponseBudget(usize);
+pub struct ResponseBudget(usize);
 
-impl ResponseBudget {
+impl Default for ResponseBudget {
     /// An empty response.
-    pub(super) fn new() -> Self {
+    fn default() -> Self {
         Self(PAGE_BYTES_MAX)
     }
+}
 
+impl ResponseBudget {
     /// Returns the message if it still fits.
-    pub(super) fn take<M: Message>(&mut self, message: M) -> Option<M> {
+    pub fn take<M: Message>(&mut self, message: M) -> Option<M> {
         let left = self.0.checked_sub(page::field_bytes(&message))?;
         self.0 = left;
         Some(message)
@@ -64,14 +66,14 @@ impl ResponseBudget {
 }
 
 /// A validated batch: a result for each item of the request, and the valid items with their index.
-pub(super) struct Batch<T, R> {
+pub struct Batch<T, R> {
     results: Vec<Result<(T, R), Status>>,
     valid: Vec<(usize, T)>,
 }
 
 impl<T: Clone, R> Batch<T, R> {
     /// Validates each item. An invalid one gets its error as result.
-    pub(super) fn validate<Raw>(items: Vec<Raw>, check: impl Fn(Raw) -> Result<T, Status>) -> Self {
+    pub fn validate<Raw>(items: Vec<Raw>, check: impl Fn(Raw) -> Result<T, Status>) -> Self {
         let mut batch = Self {
             results: Vec::with_capacity(items.len()),
             valid: Vec::new(),
@@ -87,13 +89,13 @@ impl<T: Clone, R> Batch<T, R> {
     }
 
     /// The valid items, each with its index in the request.
-    pub(super) fn valid(&self) -> &[(usize, T)] {
+    pub fn valid(&self) -> &[(usize, T)] {
         &self.valid
     }
 
     /// Writes the valid items. Returns one result per item, in the order of the request. `subject`
     /// names the kind of item in the error of a whole command.
-    pub(super) async fn write(
+    pub async fn write(
         mut self,
         state: &StateHandle,
         actor: &Actor,
@@ -155,7 +157,8 @@ fn chunks<T>(items: Vec<(usize, T)>, size: impl Fn(&T) -> usize) -> Vec<Vec<(usi
     chunks
 }
 
-pub(super) fn not_written() -> Status {
+/// The result of an item that was not written.
+pub fn not_written() -> Status {
     Status::unavailable(
         "this item of the batch was not confirmed; check whether it was applied before you retry",
     )
@@ -226,7 +229,7 @@ mod tests {
 
     #[test]
     fn response_budget_exceeded_omits_message() {
-        let mut budget = ResponseBudget::new();
+        let mut budget = ResponseBudget::default();
         let large = "x".repeat(1 << 20);
         let fits = |budget: &mut ResponseBudget, text: &str| budget.take(text.to_owned()).is_some();
         assert!((0..3).all(|_| fits(&mut budget, &large)));

@@ -13,9 +13,9 @@ use prost::Message;
 use tonic::Status;
 
 /// Largest response that stock clients accept: gRPC's default.
-pub(super) const RESPONSE_BYTES_MAX: usize = 4 << 20;
+pub const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Size limit of the records of a page; leaves room for the other fields of the response.
-pub(super) const PAGE_BYTES_MAX: usize = 7 << 19;
+pub const PAGE_BYTES_MAX: usize = 7 << 19;
 /// Records read while the registry is locked.
 const CHUNK: usize = 512;
 
@@ -33,12 +33,13 @@ pub enum PageRequest {
     },
 }
 
+/// One page of a list.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Page<W> {
+pub struct Page<W> {
     /// The records that match the filter.
-    pub(super) items: Vec<W>,
+    pub items: Vec<W>,
     /// Token for the next page; empty after the last record.
-    pub(super) next: String,
+    pub next: String,
 }
 
 impl PageRequest {
@@ -65,12 +66,7 @@ impl PageRequest {
     }
 
     /// The same for a caller that may have received a sealed token.
-    pub(super) fn of_caller(
-        sight: &Sight,
-        what: &str,
-        size: i32,
-        token: &str,
-    ) -> Result<Self, Status> {
+    pub fn of_caller(sight: &Sight, what: &str, size: i32, token: &str) -> Result<Self, Status> {
         let foreign = || {
             Status::invalid_argument(format!("{what}: the token is not that of an earlier page"))
         };
@@ -83,7 +79,7 @@ impl PageRequest {
 
     /// Collects the page. `next` returns records after a sequence number, in order, up to a limit.
     /// `convert` returns the message of a record, or `None` if the filter excludes it.
-    pub(super) async fn collect<R, W: Message>(
+    pub async fn collect<R, W: Message>(
         self,
         next: impl Fn(u64, usize) -> Vec<R>,
         sequence: impl Fn(&R) -> u64,
@@ -132,7 +128,7 @@ impl PageRequest {
 }
 
 /// Counts matching records; reads them in chunks as [`PageRequest::collect`] does.
-pub(super) async fn count<R>(
+pub async fn count<R>(
     next: impl Fn(u64, usize) -> Vec<R>,
     sequence: impl Fn(&R) -> u64,
     matches: impl Fn(&R) -> bool,
@@ -151,7 +147,7 @@ pub(super) async fn count<R>(
 }
 
 /// Encoded size of a message as an item of a repeated field, with a tag of one byte.
-pub(super) fn field_bytes<W: Message>(message: &W) -> usize {
+pub fn field_bytes<W: Message>(message: &W) -> usize {
     let length = message.encoded_len();
     1 + prost::length_delimiter_len(length) + length
 }

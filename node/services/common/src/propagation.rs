@@ -15,23 +15,21 @@
 
 use std::time::Duration;
 
+use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Holds;
 use tonic::Response;
 use tonic::metadata::MetadataMap;
-
-use super::Context;
 
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Waits for the members to apply the last write of this call, and adds the headers to the
 /// response.
-pub(super) async fn wait<T>(context: &Context, mut response: Response<T>) -> Response<T> {
-    let state = &context.state;
+pub async fn wait<T>(state: &StateHandle, mut response: Response<T>) -> Response<T> {
     // The write has returned, so its log index is not higher than this one.
     let index = state.registry().applied_index();
     let stale_limit = state.stale_limit();
-    let holds = context
-        .members
+    let holds = state
+        .members()
         .applied_everywhere(index, WAIT_MAX, stale_limit);
     let holds = holds.await;
     let now_ms = state.consensus().clock().now_unix_ms();

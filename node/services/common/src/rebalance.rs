@@ -27,14 +27,14 @@ const WINDOW_PER_STREAM: Duration = Duration::from_millis(10);
 
 /// Notices members that return. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Rebalance {
+pub struct Rebalance {
     /// Changes with each return, to the time over which streams end.
     windows: watch::Sender<Duration>,
 }
 
 impl Rebalance {
     /// Watches the members on the current runtime.
-    pub(super) fn start(state: &StateHandle, members: Members) -> Self {
+    pub fn start(state: &StateHandle, members: Members) -> Self {
         let windows = watch::Sender::new(WINDOW);
         let rebalance = Self {
             windows: windows.clone(),
@@ -54,7 +54,7 @@ impl Rebalance {
     }
 
     /// The timer of a new stream.
-    pub(super) fn timer(&self) -> RebalanceTimer {
+    pub fn timer(&self) -> RebalanceTimer {
         RebalanceTimer {
             windows: self.windows.subscribe(),
             end_at: None,
@@ -63,14 +63,14 @@ impl Rebalance {
 }
 
 /// Says when one stream ends.
-pub(super) struct RebalanceTimer {
+pub struct RebalanceTimer {
     windows: watch::Receiver<Duration>,
     end_at: Option<Instant>,
 }
 
 impl RebalanceTimer {
     /// Resolves when the stream must end. It keeps its time if it is cancelled.
-    pub(super) async fn expired(&mut self) {
+    pub async fn expired(&mut self) {
         if self.end_at.is_none() && self.windows.changed().await.is_ok() {
             let wait = self.windows.borrow().mul_f64(environment::fraction());
             self.end_at = Some(Instant::now() + DELAY + wait);

@@ -3,6 +3,7 @@
 //! Messages are SPIRE's where it has one: clients show them, and some compare them. [`refused`]
 //! maps every [`Refusal`] of a command to its status.
 
+use chancery_admission::authz::typed_denial;
 use chancery_api::spire::api::types;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_cluster::state_handle::breach_status;
@@ -13,10 +14,8 @@ use chancery_raft_store::command::EntryResult;
 use chancery_raft_store::model::{Department, Revocation, Swarm};
 use tonic::{Code, Status};
 
-use crate::authz::typed_denial;
-
 /// The status of a refused item of a batch of entries.
-pub(super) fn of_entry(result: &EntryResult) -> Status {
+pub fn of_entry(result: &EntryResult) -> Status {
     result
         .breach
         .as_ref()
@@ -24,7 +23,7 @@ pub(super) fn of_entry(result: &EntryResult) -> Status {
 }
 
 /// The status of a refused command; `subject` names what it was about, such as `agent` or `entry`.
-pub(super) fn refused(refusal: Refusal, subject: &str) -> Status {
+pub fn refused(refusal: Refusal, subject: &str) -> Status {
     match refusal {
         Refusal::AlreadyExists => Status::already_exists(format!("{subject} already exists")),
         Refusal::NotFound => Status::not_found(format!("{subject} not found")),
@@ -146,12 +145,12 @@ pub(super) fn refused(refusal: Refusal, subject: &str) -> Status {
 }
 
 /// The error for a join token that does not exist.
-pub(super) fn token_unknown() -> Status {
+pub fn token_unknown() -> Status {
     Status::invalid_argument("failed to attest: join token does not exist or has already been used")
 }
 
 /// The error for an agent that tries to renew although it can attest again.
-pub(super) fn must_reattest() -> Status {
+pub fn must_reattest() -> Status {
     typed_denial(
         Reason::AgentMustReattest,
         "agent must reattest instead of renew",
@@ -159,7 +158,7 @@ pub(super) fn must_reattest() -> Status {
 }
 
 /// Status of a successful batch item. It is always set, because agents read it without a nil check.
-pub(super) fn item_ok() -> Option<types::Status> {
+pub fn item_ok() -> Option<types::Status> {
     Some(types::Status {
         code: Code::Ok.into(),
         message: "OK".into(),
@@ -168,7 +167,7 @@ pub(super) fn item_ok() -> Option<types::Status> {
 
 /// Logs an error as SPIRE does, so that log queries for SPIRE keep working: the cause is in the
 /// field `error`, the rest is the message.
-pub(super) fn log(status: &Status, subject: Subject<'_>) {
+pub fn log(status: &Status, subject: Subject<'_>) {
     let (what, error) = match status.message().split_once(": ") {
         // SPIRE logs no cause if something is not found.
         Some((what, error)) if status.code() != Code::NotFound => (what, Some(error)),
@@ -197,37 +196,37 @@ pub(super) fn log(status: &Status, subject: Subject<'_>) {
 
 /// What an error is about, as far as it is known.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Subject<'a> {
+pub struct Subject<'a> {
     /// ID of a registration entry.
-    pub(super) entry_id: Option<&'a str>,
+    pub entry_id: Option<&'a str>,
     /// SPIFFE ID of an agent or an entry.
-    pub(super) spiffe_id: Option<&'a str>,
+    pub spiffe_id: Option<&'a str>,
     /// Trust domain of a bundle or a relationship.
-    pub(super) trust_domain_id: Option<&'a str>,
+    pub trust_domain_id: Option<&'a str>,
     /// ID of an authority.
-    pub(super) local_authority_id: Option<&'a str>,
+    pub local_authority_id: Option<&'a str>,
 }
 
 /// Logs a status and returns it.
-pub(super) fn logged(status: Status) -> Status {
+pub fn logged(status: Status) -> Status {
     logged_of(status, Subject::default())
 }
 
 /// Logs a status with its subject and returns it.
-pub(super) fn logged_of(status: Status, subject: Subject<'_>) -> Status {
+pub fn logged_of(status: Status, subject: Subject<'_>) -> Status {
     log(&status, subject);
     status
 }
 
 /// The text with its first letter in upper case, as log messages have it.
-pub(super) fn capitalized(text: &str) -> String {
+pub fn capitalized(text: &str) -> String {
     let mut characters = text.chars();
     let first = characters.next().map(|c| c.to_ascii_uppercase());
     first.into_iter().chain(characters).collect()
 }
 
 /// Status of a failed batch item.
-pub(super) fn item(status: &Status) -> Option<types::Status> {
+pub fn item(status: &Status) -> Option<types::Status> {
     Some(types::Status {
         code: status.code().into(),
         message: status.message().to_owned(),

@@ -12,7 +12,7 @@ use tonic::Status;
 
 /// Why a message is not the expected kind of SPIFFE ID. The texts are SPIRE's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum WireIdError {
+pub enum WireIdError {
     /// The message is missing.
     #[error("request must specify SPIFFE ID")]
     Missing,
@@ -22,14 +22,14 @@ pub(super) enum WireIdError {
 }
 
 /// Parses any SPIFFE ID.
-pub(super) fn spiffe_id(id: Option<&types::Spiffeid>) -> Result<SpiffeId, WireIdError> {
+pub fn spiffe_id(id: Option<&types::Spiffeid>) -> Result<SpiffeId, WireIdError> {
     let id = id.ok_or(WireIdError::Missing)?;
     let trust_domain = TrustDomain::parse_name_or_id(&id.trust_domain)?;
     Ok(SpiffeId::new(&trust_domain, &id.path)?)
 }
 
 /// Parses an ID with a path in `trust_domain`.
-pub(super) fn member_id(
+pub fn member_id(
     trust_domain: &TrustDomain,
     id: Option<&types::Spiffeid>,
 ) -> Result<SpiffeId, WireIdError> {
@@ -39,7 +39,7 @@ pub(super) fn member_id(
 }
 
 /// Parses an ID that a workload of `trust_domain` may have.
-pub(super) fn workload_id(
+pub fn workload_id(
     trust_domain: &TrustDomain,
     id: Option<&types::Spiffeid>,
 ) -> Result<SpiffeId, WireIdError> {
@@ -49,7 +49,7 @@ pub(super) fn workload_id(
 }
 
 /// Parses an ID that an agent of `trust_domain` may have.
-pub(super) fn agent_id(
+pub fn agent_id(
     trust_domain: &TrustDomain,
     id: Option<&types::Spiffeid>,
 ) -> Result<SpiffeId, WireIdError> {
@@ -59,7 +59,7 @@ pub(super) fn agent_id(
 }
 
 /// The SPIFFE ID message for `path` in `trust_domain`.
-pub(super) fn id_message(trust_domain: &TrustDomain, path: &str) -> types::Spiffeid {
+pub fn id_message(trust_domain: &TrustDomain, path: &str) -> types::Spiffeid {
     types::Spiffeid {
         trust_domain: trust_domain.to_string(),
         path: path.to_owned(),
@@ -67,7 +67,7 @@ pub(super) fn id_message(trust_domain: &TrustDomain, path: &str) -> types::Spiff
 }
 
 /// Parses selectors and keeps their order.
-pub(super) fn selectors(messages: &[types::Selector]) -> Result<Vec<Selector>, SelectorError> {
+pub fn selectors(messages: &[types::Selector]) -> Result<Vec<Selector>, SelectorError> {
     let one = |message: &types::Selector| {
         let valid = selector::Selector::new(message.r#type.clone(), message.value.clone())?;
         Ok(Selector {
@@ -78,7 +78,8 @@ pub(super) fn selectors(messages: &[types::Selector]) -> Result<Vec<Selector>, S
     messages.iter().map(one).collect()
 }
 
-pub(super) fn selector_messages(selectors: &[Selector]) -> Vec<types::Selector> {
+/// Selectors as the API returns them.
+pub fn selector_messages(selectors: &[Selector]) -> Vec<types::Selector> {
     let one = |s: &Selector| types::Selector {
         r#type: s.kind.clone(),
         value: s.value.clone(),
@@ -87,7 +88,7 @@ pub(super) fn selector_messages(selectors: &[Selector]) -> Vec<types::Selector> 
 }
 
 /// The error text of a CSR without its prefix: SPIRE's methods use different prefixes.
-pub(super) fn csr_detail(error: CsrError) -> String {
+pub fn csr_detail(error: CsrError) -> String {
     let text = error.to_string();
     let known = ["malformed CSR: ", "invalid CSR signature: "];
     let detail = known.iter().find_map(|prefix| text.strip_prefix(prefix));
@@ -96,7 +97,7 @@ pub(super) fn csr_detail(error: CsrError) -> String {
 
 /// How the set of a filter (F) must relate to the set of a record (R).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MatchRule {
+pub enum MatchRule {
     /// R equals F.
     Exact,
     /// R is not empty and is a subset of F.
@@ -109,7 +110,7 @@ pub(super) enum MatchRule {
 
 /// A filter by a set. Callers reject empty sets before they make one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SetFilter<T> {
+pub struct SetFilter<T> {
     rule: MatchRule,
     set: BTreeSet<T>,
 }
@@ -117,7 +118,7 @@ pub(super) struct SetFilter<T> {
 impl<T: Ord> SetFilter<T> {
     /// `rule` is the number in the request, which is the same for selectors and trust domains;
     /// `what` is the prefix of the error message.
-    pub(super) fn new(what: &str, rule: i32, set: BTreeSet<T>) -> Result<Self, Status> {
+    pub fn new(what: &str, rule: i32, set: BTreeSet<T>) -> Result<Self, Status> {
         use types::selector_match::MatchBehavior;
         let rule = match MatchBehavior::try_from(rule) {
             Ok(MatchBehavior::MatchExact) => MatchRule::Exact,
@@ -133,7 +134,8 @@ impl<T: Ord> SetFilter<T> {
         Ok(Self { rule, set })
     }
 
-    pub(super) fn matches(&self, record: &[T]) -> bool {
+    /// Whether the values of a record pass the filter.
+    pub fn matches(&self, record: &[T]) -> bool {
         let in_filter = |item: &T| self.set.contains(item);
         let in_record = || {
             let record: BTreeSet<&T> = record.iter().collect();

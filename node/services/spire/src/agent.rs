@@ -1,53 +1,64 @@
 //! `spire.api.server.agent.v1.Agent`: attestation, renewal, listing and removal of agents.
 
 mod attest;
-pub(super) mod filter;
+pub mod filter;
 mod renew;
 mod versions;
 
 use std::sync::Arc;
 
+use chancery_admission::authz::Permit;
+use chancery_admission::call::{actor, allowance, calling_agent, deadline, permit};
+use chancery_admission::pacing::Class;
+use chancery_admission::ratelimit::RateLimits;
 use chancery_api::spire::api::server::agent::v1 as api;
 use chancery_api::spire::api::server::agent::v1::agent_server::Agent;
 use chancery_api::spire::api::types;
+use chancery_attest::Attestors;
 use chancery_attest::join_token::JoinToken;
+use chancery_audit::Audit;
 use chancery_base::environment::uuid_v4;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
 use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_issuance::signing::SvidSigner;
 use chancery_raft_store::command::{AgentPath, Command, CreateJoinToken};
 use chancery_raft_store::model::{
     Agent as Record, AuthorityKind, Entry, JoinToken as StoredToken, Right,
 };
+use chancery_service::SigningQueues;
+use chancery_service::page::{self, PageRequest};
+use chancery_service::status::{self, Subject};
+use chancery_service::{propagation, sight, wire};
 use chancery_transport::Caller;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::filter::Filter;
 pub(super) use self::versions::AgentVersions;
-use super::page::{self, PageRequest};
-use super::status::{self, Subject};
-use super::{Context, permit, propagation, sight, wire};
-use crate::authz::Permit;
-use crate::pacing::Class;
 use chancery_housekeeping::events;
 
-pub(super) struct AgentService {
-    context: Context,
+#[derive(Clone)]
+pub(crate) struct AgentService {
+    pub(crate) state: StateHandle,
+    pub(crate) trust_domain: TrustDomain,
+    pub(crate) signer: SvidSigner,
+    pub(crate) queues: SigningQueues,
+    pub(crate) limits: RateLimits,
+    pub(crate) attestors: Attestors,
+    pub(crate) audit: Audit,
+    pub(crate) agent_versions: AgentVersions,
 }
 
 impl AgentService {
-    pub(super) fn new(context: Context) -> Self {
-        Self { context }
-    }
-
     fn trust_domain(&self) -> &TrustDomain {
-        self.context.issuer.trust_domain()
+        &self.trust_domain
     }
 
     /// Reads agents after a sequence number, up to a limit.
     fn records(&self) -> impl Fn(u64, usize) -> Vec<Arc<Record>> {
         |after, limit| {
-            self.context
-                .state
+            self.state
                 .local()
                 .agents_after(after)
                 .take(limit)
@@ -71,17 +82,17 @@ impl AgentService {
         command: Command,
         done: &'static str,
     ) -> Result<Response<()>, Status> {
-        let outcome = self.context.state.write(permit.actor(), command).await?;
+        let outcome = self.state.write(permit.actor(), command).await?;
         outcome
             .accepted()
             .map_err(|refusal| refused(id, status::refused(refusal, "agent")))?;
         tracing::info!(spiffe_id = %id, "{done}");
-        Ok(propagation::wait(&self.context, Response::new(())).await)
+        Ok(propagation::wait(&self.state, Response::new(())).await)
     }
 
     /// The entries that are deleted together with this agent: aliases made for its join token.
     fn aliases(&self, agent: &SpiffeId) -> Vec<Arc<Entry>> {
-        let directory = self.context.state.local();
+        let directory = self.state.local();
         let by_token = |agent: &Arc<Record>| agent.attestation_type == Record::JOIN_TOKEN;
         if !directory.agent(agent.path()).is_some_and(by_token) {
             return Vec::new();
@@ -104,7 +115,7 @@ fn refused(agent: &SpiffeId, status: Status) -> Status {
     status
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Agent for AgentService {
     type AttestAgentStream = BoxStream<'static, Result<api::AttestAgentResponse, Status>>;
 
@@ -112,13 +123,13 @@ impl Agent for AgentService {
         &self,
         request: Request<api::CountAgentsRequest>,
     ) -> Result<Response<api::CountAgentsResponse>, Status> {
-        let sight = sight(&self.context, &request)?;
+        let sight = sight(&self.state, &request)?;
         let filter = match request.into_inner().filter {
             Some(filter) => Filter::parse("failed to count agents", filter::of_count(filter))
                 .map_err(status::logged)?,
             None => Filter::default(),
         };
-        let freshness = self.context.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let count = page::count(
             self.records(),
             |a| a.sequence,
@@ -133,7 +144,7 @@ impl Agent for AgentService {
         request: Request<api::ListAgentsRequest>,
     ) -> Result<Response<api::ListAgentsResponse>, Status> {
         const WHAT: &str = "failed to list agents";
-        let sight = sight(&self.context, &request)?;
+        let sight = sight(&self.state, &request)?;
         let request = request.into_inner();
         let filter = match request.filter {
             Some(filter) => Filter::parse(WHAT, filter).map_err(status::logged)?,
@@ -141,7 +152,7 @@ impl Agent for AgentService {
         };
         let pages = PageRequest::of_caller(&sight, WHAT, request.page_size, &request.page_token)
             .map_err(status::logged)?;
-        let freshness = self.context.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let (trust_domain, mask) = (self.trust_domain(), request.output_mask.as_ref());
         let convert = |a: &Arc<Record>| {
             (sight.has_department(&a.department) && filter.matches(a))
@@ -161,11 +172,11 @@ impl Agent for AgentService {
         &self,
         request: Request<api::GetAgentRequest>,
     ) -> Result<Response<types::Agent>, Status> {
-        let sight = sight(&self.context, &request)?;
+        let sight = sight(&self.state, &request)?;
         let request = request.into_inner();
         let id = self.parse_id(request.id.as_ref())?;
-        let freshness = self.context.state.linearizable().await;
-        let record = self.context.state.local().agent(id.path()).cloned();
+        let freshness = self.state.linearizable().await;
+        let record = self.state.local().agent(id.path()).cloned();
         let record = record.filter(|agent| sight.has_department(&agent.department));
         let record = record.ok_or_else(|| {
             freshness.mark_error(refused(&id, Status::not_found("agent not found")))
@@ -185,7 +196,7 @@ impl Agent for AgentService {
         let command = Command::DeleteAgent(AgentPath { path });
         let response = self.revoke(permit, &id, command, "Agent deleted").await?;
         for alias in aliases {
-            if self.context.state.local().entry(&alias.id).is_none() {
+            if self.state.local().entry(&alias.id).is_none() {
                 events::cascade_deleted(self.trust_domain(), &alias);
             }
         }
@@ -208,18 +219,18 @@ impl Agent for AgentService {
         request: Request<Streaming<api::AttestAgentRequest>>,
     ) -> Result<Response<Self::AttestAgentStream>, Status> {
         permit(&request)?;
-        super::allowance(&self.context, &request)?.take(1).await?;
-        let deadline = super::deadline(&request)?;
+        allowance(&self.limits, &request)?.take(1).await?;
+        let deadline = deadline(&request)?;
         // Overload is reported before attestation, which costs more than a signature.
-        let queue = self.context.signing_queue(AuthorityKind::X509);
+        let queue = self.queues.of(AuthorityKind::X509);
         drop(queue.admit(Class::Attestation, 1, deadline)?);
         let caller = request.extensions().get::<Caller>();
         let call = attest::CallInfo {
-            actor: super::actor(&request)?,
+            actor: actor(&request)?,
             address: caller.and_then(Caller::address),
             deadline,
         };
-        let responses = attest::start(self.context.clone(), call, request.into_inner());
+        let responses = attest::start(self.clone(), call, request.into_inner());
         Ok(Response::new(responses.await?))
     }
 
@@ -227,12 +238,12 @@ impl Agent for AgentService {
         &self,
         request: Request<api::RenewAgentRequest>,
     ) -> Result<Response<api::RenewAgentResponse>, Status> {
-        super::allowance(&self.context, &request)?.take(1).await?;
-        let caller = super::calling_agent(&request)?.clone();
-        let deadline = super::deadline(&request)?;
-        let actor = super::actor(&request)?;
+        allowance(&self.limits, &request)?.take(1).await?;
+        let caller = calling_agent(&request)?.clone();
+        let deadline = deadline(&request)?;
+        let actor = actor(&request)?;
         let params = request.into_inner().params;
-        let svid = renew::renew(&self.context, &caller, &actor, params, deadline).await?;
+        let svid = renew::renew(self, &caller, &actor, params, deadline).await?;
         Ok(Response::new(api::RenewAgentResponse { svid: Some(svid) }))
     }
 
@@ -240,7 +251,7 @@ impl Agent for AgentService {
         &self,
         request: Request<api::CreateJoinTokenRequest>,
     ) -> Result<Response<types::JoinToken>, Status> {
-        let actor = super::actor(&request)?;
+        let actor = actor(&request)?;
         let rights = permit(&request)?.rights();
         // A chosen token could be somebody else's, and the error would show that.
         if rights.is_some_and(|(rights, _)| !rights.everywhere(Right::Administer))
@@ -254,7 +265,6 @@ impl Agent for AgentService {
         let (value, command) =
             new_join_token(self.trust_domain(), &request).map_err(status::logged)?;
         let outcome = self
-            .context
             .state
             .write(&actor, Command::CreateJoinToken(command))
             .await?;
@@ -275,8 +285,8 @@ impl Agent for AgentService {
         &self,
         request: Request<api::PostStatusRequest>,
     ) -> Result<Response<api::PostStatusResponse>, Status> {
-        super::allowance(&self.context, &request)?.take(1).await?;
-        let agent = super::calling_agent(&request)?.clone();
+        allowance(&self.limits, &request)?.take(1).await?;
+        let agent = calling_agent(&request)?.clone();
         let version = request.into_inner().agent_version;
         if version.len() > versions::VERSION_BYTES_MAX {
             let text = "agent version is too long (max 255 characters)";
@@ -284,9 +294,7 @@ impl Agent for AgentService {
         }
         if !version.is_empty() {
             tracing::debug!(spiffe_id = %agent, agent_version = %version, "Agent status updated");
-            self.context
-                .agent_versions
-                .report(agent.path().to_owned(), version);
+            self.agent_versions.report(agent.path().to_owned(), version);
         }
         Ok(Response::new(api::PostStatusResponse {}))
     }

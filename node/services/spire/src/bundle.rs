@@ -4,39 +4,45 @@
 //! Agents fetch the cluster's bundle without an identity when they start. Before it has a root, the
 //! bundle is not found.
 
-pub(super) mod convert;
+pub mod convert;
 mod federated;
-pub(super) mod own;
+pub mod own;
 
+use chancery_admission::call::{actor, allowance, deadline, permit};
+use chancery_admission::ratelimit::RateLimits;
 use chancery_api::spire::api::server::bundle::v1 as api;
 use chancery_api::spire::api::server::bundle::v1::bundle_server::Bundle;
 use chancery_api::spire::api::types;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
 use chancery_identity::id::TrustDomain;
+use chancery_issuance::authority::Issuer;
+use chancery_issuance::authority::UpstreamTasks;
 use chancery_issuance::upstream::OMIT_KEYS_METADATA;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{Actor, AppendBundle, Command};
 use chancery_raft_store::model::{AuthorityKind, BundleAuthority, FederatedBundle};
+use chancery_service::cluster_id::cluster_of;
+use chancery_service::page::PageRequest;
+use chancery_service::{batch, propagation, status};
 use tonic::{Code, Request, Response, Status};
 
-use super::nested::cluster_of;
-use super::page::PageRequest;
-use super::{Context, batch, permit, propagation, status, trust_domain_error};
+use super::trust_domain_error;
 
-pub(super) struct BundleService {
-    context: Context,
+pub(crate) struct BundleService {
+    pub(crate) state: StateHandle,
+    pub(crate) issuer: Issuer,
+    pub(crate) limits: RateLimits,
+    pub(crate) upstream_tasks: Option<UpstreamTasks>,
 }
 
 impl BundleService {
-    pub(super) fn new(context: Context) -> Self {
-        Self { context }
-    }
-
     fn own(&self) -> &TrustDomain {
-        self.context.issuer.trust_domain()
+        self.issuer.trust_domain()
     }
 
     fn stored(&self, trust_domain: &TrustDomain) -> Option<types::Bundle> {
-        let directory = self.context.state.local();
+        let directory = self.state.local();
         let bundle = directory.federation().bundle(trust_domain.as_str())?;
         Some(convert::federated_message(bundle, None))
     }
@@ -49,7 +55,7 @@ impl BundleService {
         message: &str,
     ) -> Result<(), Status> {
         let command = Command::AppendBundle(AppendBundle { authorities });
-        let outcome = self.context.state.write(actor, command).await?;
+        let outcome = self.state.write(actor, command).await?;
         let own = self.own().as_str();
         match outcome.accepted() {
             Ok(_) => Ok(()),
@@ -81,7 +87,7 @@ impl BundleService {
         request: &Request<T>,
         key: Option<types::JwtKey>,
     ) -> Result<types::Bundle, Status> {
-        super::allowance(&self.context, request)?.take(1).await?;
+        allowance(&self.limits, request)?.take(1).await?;
         let (own, title) = (self.own().as_str(), kind.title());
         let publisher = permit(request)?.downstream();
         let publisher =
@@ -91,7 +97,7 @@ impl BundleService {
         let invalid = format!("invalid {title} authority");
         let keys = convert::jwt_authorities(&[key.ok_or_else(missing)?])
             .map_err(|error| trust_domain_error::invalid_because(own, &invalid, error))?;
-        let now_ms = self.context.state.consensus().clock().now_unix_ms();
+        let now_ms = self.state.consensus().clock().now_unix_ms();
         for key in keys {
             convert::check_expiry(&key, now_ms.div_euclid(1000))
                 .map_err(|error| trust_domain_error::invalid_because(own, &invalid, error))?;
@@ -102,7 +108,7 @@ impl BundleService {
             let failed = format!("failed to publish {title} key");
             self.append(permit(request)?.actor(), vec![record], &failed)
                 .await?;
-            if let Some(upstream_tasks) = &self.context.upstream_tasks {
+            if let Some(upstream_tasks) = &self.upstream_tasks {
                 upstream_tasks.publish(kind, &key).await.map_err(|error| {
                     let (text, why) = (format!("{failed} upstream"), error.to_string());
                     trust_domain_error::error_because(Code::Unavailable, own, &text, why)
@@ -112,7 +118,7 @@ impl BundleService {
         if request.metadata().contains_key(OMIT_KEYS_METADATA) {
             return Ok(types::Bundle::default());
         }
-        Ok(convert::whole_message(&self.context.issuer.bundle(), None))
+        Ok(convert::whole_message(&self.issuer.bundle(), None))
     }
 }
 
@@ -140,7 +146,7 @@ fn foreign_bundle(
     })
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Bundle for BundleService {
     async fn get_bundle(
         &self,
@@ -151,13 +157,13 @@ impl Bundle for BundleService {
         // bundle on another node just before, so they get the current state.
         let is_exact = convert::may_administer(self.own(), request.extensions().get());
         let freshness = if is_exact {
-            Some(self.context.state.linearizable().await)
+            Some(self.state.linearizable().await)
         } else {
-            self.context.state.ensure_fresh().await?;
+            self.state.ensure_fresh().await?;
             None
         };
         let message = convert::own_message(
-            &self.context.issuer.bundle(),
+            &self.issuer.bundle(),
             request.get_ref().output_mask.as_ref(),
         );
         let message = message.ok_or_else(|| {
@@ -175,9 +181,9 @@ impl Bundle for BundleService {
         request: Request<api::CountBundlesRequest>,
     ) -> Result<Response<api::CountBundlesResponse>, Status> {
         permit(&request)?;
-        let freshness = self.context.state.linearizable().await;
-        let own = convert::has_root(&self.context.issuer.bundle());
-        let others = self.context.state.local().federation().bundle_count();
+        let freshness = self.state.linearizable().await;
+        let own = convert::has_root(&self.issuer.bundle());
+        let others = self.state.local().federation().bundle_count();
         let count = i32::try_from(others).unwrap_or(i32::MAX);
         let count = count.saturating_add(own.into());
         Ok(freshness.mark(Response::new(api::CountBundlesResponse { count })))
@@ -187,7 +193,7 @@ impl Bundle for BundleService {
         &self,
         request: Request<api::AppendBundleRequest>,
     ) -> Result<Response<types::Bundle>, Status> {
-        let actor = super::actor(&request)?;
+        let actor = actor(&request)?;
         let request = request.into_inner();
         let own = self.own().as_str();
         if request.jwt_authorities.is_empty() && request.x509_authorities.is_empty() {
@@ -204,7 +210,7 @@ impl Bundle for BundleService {
         let authorities = roots.chain(keys).collect();
         self.append(&actor, authorities, "failed to append bundle")
             .await?;
-        let bundle = self.context.issuer.bundle();
+        let bundle = self.issuer.bundle();
         let message = convert::whole_message(&bundle, request.output_mask.as_ref());
         Ok(Response::new(message))
     }
@@ -225,7 +231,7 @@ impl Bundle for BundleService {
         request: Request<api::PublishWitAuthorityRequest>,
     ) -> Result<Response<api::PublishWitAuthorityResponse>, Status> {
         permit(&request)?;
-        super::check_wit_enabled(&self.context)?;
+        super::check_wit_enabled(&self.issuer)?;
         let key = request
             .get_ref()
             .wit_authority
@@ -246,9 +252,9 @@ impl Bundle for BundleService {
         let (size, token) = (request.page_size, &request.page_token);
         let pages =
             PageRequest::new("failed to list bundles", size, token).map_err(status::logged)?;
-        let freshness = self.context.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let next = |after, limit| {
-            let directory = self.context.state.local();
+            let directory = self.state.local();
             let bundles = directory.federation().bundles_after(after);
             bundles.take(limit).cloned().collect::<Vec<_>>()
         };
@@ -278,17 +284,17 @@ impl Bundle for BundleService {
         let trust_domain = foreign(self.own(), &request.trust_domain, not_allowed)?;
         let mut freshness = None;
         let stored = if by_agent {
-            self.context.state.ensure_fresh().await?;
+            self.state.ensure_fresh().await?;
             let mut stored = self.stored(&trust_domain);
             // If the bundle is not found, the agent removes it from its workloads. Read again after
             // a barrier: this node may only lag behind.
             if stored.is_none() {
-                self.context.state.ensure_latest().await?;
+                self.state.ensure_latest().await?;
                 stored = self.stored(&trust_domain);
             }
             stored
         } else {
-            freshness = Some(self.context.state.linearizable().await);
+            freshness = Some(self.state.linearizable().await);
             self.stored(&trust_domain)
         };
         let mut message = stored.ok_or_else(|| {
@@ -310,10 +316,10 @@ impl Bundle for BundleService {
         &self,
         request: Request<api::BatchCreateFederatedBundleRequest>,
     ) -> Result<Response<api::BatchCreateFederatedBundleResponse>, Status> {
-        let actor = super::actor(&request)?;
+        let actor = actor(&request)?;
         let request = request.into_inner();
         batch::check_size(&request.bundle)?;
-        let (state, mask) = (&self.context.state, request.output_mask.as_ref());
+        let (state, mask) = (&self.state, request.output_mask.as_ref());
         let results = federated::create(state, &actor, self.own(), request.bundle, mask).await?;
         Ok(Response::new(api::BatchCreateFederatedBundleResponse {
             results,
@@ -324,14 +330,14 @@ impl Bundle for BundleService {
         &self,
         request: Request<api::BatchUpdateFederatedBundleRequest>,
     ) -> Result<Response<api::BatchUpdateFederatedBundleResponse>, Status> {
-        let actor = super::actor(&request)?;
+        let actor = actor(&request)?;
         let request = request.into_inner();
         batch::check_size(&request.bundle)?;
         let masks = federated::Masks {
             input: request.input_mask.as_ref(),
             output: request.output_mask.as_ref(),
         };
-        let state = &self.context.state;
+        let state = &self.state;
         let results = federated::update(state, &actor, self.own(), request.bundle, masks).await?;
         Ok(Response::new(api::BatchUpdateFederatedBundleResponse {
             results,
@@ -342,10 +348,10 @@ impl Bundle for BundleService {
         &self,
         request: Request<api::BatchSetFederatedBundleRequest>,
     ) -> Result<Response<api::BatchSetFederatedBundleResponse>, Status> {
-        let actor = super::actor(&request)?;
+        let actor = actor(&request)?;
         let request = request.into_inner();
         batch::check_size(&request.bundle)?;
-        let (state, mask) = (&self.context.state, request.output_mask.as_ref());
+        let (state, mask) = (&self.state, request.output_mask.as_ref());
         let results = federated::set(state, &actor, self.own(), request.bundle, mask).await?;
         Ok(Response::new(api::BatchSetFederatedBundleResponse {
             results,
@@ -356,19 +362,19 @@ impl Bundle for BundleService {
         &self,
         request: Request<api::BatchDeleteFederatedBundleRequest>,
     ) -> Result<Response<api::BatchDeleteFederatedBundleResponse>, Status> {
-        let actor = super::actor(&request)?;
-        let deadline = super::deadline(&request)?;
+        let actor = actor(&request)?;
+        let deadline = deadline(&request)?;
         let request = request.into_inner();
         let mode = federated::delete_mode(request.mode)?;
         batch::check_names(&request.trust_domains)?;
-        let state = &self.context.state;
+        let state = &self.state;
         let names = request.trust_domains;
         let results = federated::delete(state, &actor, self.own(), names, mode, deadline).await?;
         let ok = status::item_ok();
         let any = results.iter().any(|result| result.status == ok);
         let response = Response::new(api::BatchDeleteFederatedBundleResponse { results });
         Ok(if any {
-            propagation::wait(&self.context, response).await
+            propagation::wait(&self.state, response).await
         } else {
             response
         })

@@ -2,36 +2,30 @@
 //!
 //! SPIRE caches its response for five seconds; this one is always current.
 
+use chancery_admission::call::permit;
 use chancery_api::spire::api::server::debug::v1 as api;
 use chancery_api::spire::api::server::debug::v1::debug_server::Debug;
 use chancery_api::spire::api::server::debug::v1::get_info_response::Cert;
 use chancery_base::environment::Stopwatch;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::pki::Certificate;
 use chancery_identity::x509_svid::{IssuerFacts, Purpose, verify_chain};
+use chancery_issuance::authority::Issuer;
 use chancery_issuance::authority::ServerSvid;
 use chancery_issuance::issue::Subject;
+use chancery_service::wire;
 use rustls_pki_types::CertificateDer;
 use tonic::{Request, Response, Status};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::{Context, permit, wire};
-
-pub(super) struct DebugService {
-    context: Context,
-    server_svid: ServerSvid,
-    uptime: Stopwatch,
-}
-
-impl DebugService {
-    pub(super) fn new(context: Context, server_svid: ServerSvid, uptime: Stopwatch) -> Self {
-        Self {
-            context,
-            server_svid,
-            uptime,
-        }
-    }
+pub(crate) struct DebugService {
+    pub(crate) state: StateHandle,
+    pub(crate) issuer: Issuer,
+    pub(crate) server_svid: ServerSvid,
+    pub(crate) uptime: Stopwatch,
 }
 
 /// The verified chain of the server SVID, from the leaf to its root. SPIRE's response includes the
@@ -104,25 +98,25 @@ fn count(items: usize) -> i32 {
     i32::try_from(items).unwrap_or(i32::MAX)
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Debug for DebugService {
     async fn get_info(
         &self,
         request: Request<api::GetInfoRequest>,
     ) -> Result<Response<api::GetInfoResponse>, Status> {
         permit(&request)?;
-        let freshness = self.context.state.linearizable().await;
-        let bundle = self.context.issuer.bundle();
+        let freshness = self.state.linearizable().await;
+        let bundle = self.issuer.bundle();
         if bundle.x509_authorities.is_empty() {
             return Err(Status::not_found("trust domain bundle not found"));
         }
-        let now = self.context.state.consensus().clock().now_unix_ms() / 1000;
+        let now = self.state.consensus().clock().now_unix_ms() / 1000;
         // Without an SVID yet, the other fields are still useful.
         let svid_chain = match self.server_svid.chain() {
             Some(chain) => chain_message(&chain, &bundle, now)?,
             None => Vec::new(),
         };
-        let directory = self.context.state.local();
+        let directory = self.state.local();
         let info = api::GetInfoResponse {
             svid_chain,
             uptime: i32::try_from(self.uptime.elapsed().as_secs()).unwrap_or(i32::MAX),

@@ -2,7 +2,7 @@
 //! for.
 
 mod batch;
-pub(super) mod convert;
+pub mod convert;
 mod encoder;
 mod filter;
 mod recreated;
@@ -11,38 +11,55 @@ pub mod sync;
 
 use std::sync::Arc;
 
+use chancery_admission::call::{actor, calling_agent};
+use chancery_admission::gate::CallAuthorization;
 use chancery_api::spire::api::server::entry::v1 as api;
 use chancery_api::spire::api::server::entry::v1::entry_server::Entry;
 use chancery_api::spire::api::types;
+use chancery_cluster::state_handle::StateHandle;
 use chancery_department::sight::Sight;
+use chancery_grpc_service::grpc_service;
 use chancery_identity::id::TrustDomain;
 use chancery_identity::swarm::is_within;
 use chancery_raft_store::model::Entry as Record;
+use chancery_service::page::{self, PageRequest, RESPONSE_BYTES_MAX};
+use chancery_service::status::{self, Subject};
+use chancery_service::{propagation, sight};
+use chancery_web::federation::Federation;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::filter::Filter;
 use self::recreated::Recreated;
 use self::response_cache::ResponseCache;
-use super::gate::CallAuthorization;
-use super::page::{self, PageRequest, RESPONSE_BYTES_MAX};
-use super::status::{self, Subject};
-use super::{Context, propagation, sight, watch};
+use super::watch;
+use crate::watch::Watches;
 
 /// Metadata of `ListEntries`: lists only the entries with this SPIFFE path or one below it.
 const PATH_PREFIX: &str = "chancery-path-prefix";
 
-pub(super) struct EntryService {
-    context: Context,
+pub(crate) struct EntryService {
+    state: StateHandle,
+    trust_domain: TrustDomain,
+    federation: Federation,
+    watches: Watches,
     response_cache: ResponseCache,
     recreated: Recreated,
 }
 
 impl EntryService {
-    pub(super) fn new(context: Context) -> Self {
+    pub(super) fn new(
+        state: StateHandle,
+        trust_domain: TrustDomain,
+        federation: Federation,
+        watches: Watches,
+    ) -> Self {
         Self {
-            recreated: Recreated::start(context.state.clone()),
-            context,
+            recreated: Recreated::start(state.clone()),
+            state,
+            trust_domain,
+            federation,
+            watches,
             response_cache: ResponseCache::default(),
         }
     }
@@ -50,12 +67,12 @@ impl EntryService {
     /// An agent that polls may have asked another node before. With an older version of an entry, it would
     /// give the SVID of the new version to the processes of the old one.
     async fn ensure_current(&self) -> Result<(), Status> {
-        self.context.state.ensure_fresh().await?;
-        self.context.state.ensure_seen(0).await
+        self.state.ensure_fresh().await?;
+        self.state.ensure_seen(0).await
     }
 
     fn trust_domain(&self) -> &TrustDomain {
-        self.context.issuer.trust_domain()
+        &self.trust_domain
     }
 
     fn message(
@@ -64,13 +81,13 @@ impl EntryService {
         entry: &Record,
         mask: Option<&types::EntryMask>,
     ) -> types::Entry {
-        let entry = sight.entry(&self.context.state, entry);
+        let entry = sight.entry(&self.state, entry);
         convert::message(self.trust_domain(), &entry, mask)
     }
 
     /// Reads entries after a sequence number that may match the filter, up to a limit.
     fn records(&self, filter: &Filter) -> impl Fn(u64, usize) -> Vec<Arc<Record>> {
-        |after, limit| filter.candidates(&self.context.state.local(), after, limit)
+        |after, limit| filter.candidates(&self.state.local(), after, limit)
     }
 }
 
@@ -82,15 +99,13 @@ fn single(response: api::SyncAuthorizedEntriesResponse) -> SyncResponses {
 }
 
 /// An administrator may create an entry right after the relationship that it needs.
-async fn wait_for_first_bundles(context: &Context, entries: &[types::Entry]) {
-    if let Ok(federation) = context.federation() {
-        let names = entries.iter().flat_map(|entry| &entry.federates_with);
-        let names: Vec<&str> = names.map(String::as_str).collect();
-        federation.wait_for_first_bundles(&names).await;
-    }
+async fn wait_for_first_bundles(federation: &Federation, entries: &[types::Entry]) {
+    let names = entries.iter().flat_map(|entry| &entry.federates_with);
+    let names: Vec<&str> = names.map(String::as_str).collect();
+    federation.wait_for_first_bundles(&names).await;
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Entry for EntryService {
     type SyncAuthorizedEntriesStream = SyncResponses;
 
@@ -98,15 +113,15 @@ impl Entry for EntryService {
         &self,
         request: Request<api::CountEntriesRequest>,
     ) -> Result<Response<api::CountEntriesResponse>, Status> {
-        let sight = sight(&self.context, &request)?;
+        let sight = sight(&self.state, &request)?;
         let filter = match request.into_inner().filter {
             Some(filter) => Filter::parse(self.trust_domain(), filter::of_count(filter))
                 .map_err(status::logged)?,
             None => Filter::default(),
         };
-        let freshness = self.context.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let count = if filter == Filter::default() && sight.is_whole() {
-            i32::try_from(self.context.state.local().entry_count()).unwrap_or(i32::MAX)
+            i32::try_from(self.state.local().entry_count()).unwrap_or(i32::MAX)
         } else {
             let is_counted = |e: &Arc<Record>| sight.has_path(&e.spiffe_path) && filter.matches(e);
             page::count(self.records(&filter), |e| e.sequence, is_counted).await
@@ -118,7 +133,7 @@ impl Entry for EntryService {
         &self,
         request: Request<api::ListEntriesRequest>,
     ) -> Result<Response<api::ListEntriesResponse>, Status> {
-        let sight = sight(&self.context, &request)?;
+        let sight = sight(&self.state, &request)?;
         let prefix = request.metadata().get(PATH_PREFIX);
         let prefix = prefix
             .and_then(|value| value.to_str().ok())
@@ -135,7 +150,7 @@ impl Entry for EntryService {
             &request.page_token,
         )
         .map_err(status::logged)?;
-        let freshness = self.context.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let mask = request.output_mask.as_ref();
         let convert = |e: &Arc<Record>| {
             let is_below = prefix
@@ -158,13 +173,13 @@ impl Entry for EntryService {
         &self,
         request: Request<api::GetEntryRequest>,
     ) -> Result<Response<types::Entry>, Status> {
-        let sight = sight(&self.context, &request)?;
+        let sight = sight(&self.state, &request)?;
         let request = request.into_inner();
         if request.id.is_empty() {
             return Err(status::logged(Status::invalid_argument("missing ID")));
         }
-        let freshness = self.context.state.linearizable().await;
-        let entry = self.context.state.local().entry(&request.id).cloned();
+        let freshness = self.state.linearizable().await;
+        let entry = self.state.local().entry(&request.id).cloned();
         let entry = entry.filter(|entry| sight.has_path(&entry.spiffe_path));
         let entry = entry.ok_or_else(|| {
             let status = Status::not_found("entry not found");
@@ -183,15 +198,15 @@ impl Entry for EntryService {
         &self,
         request: Request<api::BatchCreateEntryRequest>,
     ) -> Result<Response<api::BatchCreateEntryResponse>, Status> {
-        let actor = super::actor(&request)?;
-        let sight = sight(&self.context, &request)?;
+        let actor = actor(&request)?;
+        let sight = sight(&self.state, &request)?;
         let wait = watch::requested_wait(request.metadata())?;
         let request = request.into_inner();
         batch::check_size(&request.entries)?;
-        wait_for_first_bundles(&self.context, &request.entries).await;
+        wait_for_first_bundles(&self.federation, &request.entries).await;
         let mask = request.output_mask.as_ref();
         let results = batch::create(
-            &self.context.state,
+            &self.state,
             &actor,
             self.trust_domain(),
             request.entries,
@@ -208,7 +223,7 @@ impl Entry for EntryService {
         let response = Response::new(api::BatchCreateEntryResponse { results });
         Ok(match wait {
             Some(limit) if !created.is_empty() => {
-                watch::wait_for_agents(&self.context, created, limit, response).await
+                watch::wait_for_agents(&self.state, &self.watches, created, limit, response).await
             }
             _ => response,
         })
@@ -218,12 +233,12 @@ impl Entry for EntryService {
         &self,
         request: Request<api::BatchUpdateEntryRequest>,
     ) -> Result<Response<api::BatchUpdateEntryResponse>, Status> {
-        let actor = super::actor(&request)?;
-        let sight = sight(&self.context, &request)?;
+        let actor = actor(&request)?;
+        let sight = sight(&self.state, &request)?;
         let request = request.into_inner();
-        wait_for_first_bundles(&self.context, &request.entries).await;
+        wait_for_first_bundles(&self.federation, &request.entries).await;
         let results = batch::update(
-            &self.context.state,
+            &self.state,
             &actor,
             self.trust_domain(),
             request.entries,
@@ -239,12 +254,12 @@ impl Entry for EntryService {
         &self,
         request: Request<api::BatchDeleteEntryRequest>,
     ) -> Result<Response<api::BatchDeleteEntryResponse>, Status> {
-        let actor = super::actor(&request)?;
-        let results = batch::delete(&self.context.state, &actor, request.into_inner().ids).await?;
+        let actor = actor(&request)?;
+        let results = batch::delete(&self.state, &actor, request.into_inner().ids).await?;
         let any = batch::any_deleted(&results);
         let response = Response::new(api::BatchDeleteEntryResponse { results });
         Ok(if any {
-            propagation::wait(&self.context, response).await
+            propagation::wait(&self.state, response).await
         } else {
             response
         })
@@ -254,15 +269,15 @@ impl Entry for EntryService {
         &self,
         request: Request<api::GetAuthorizedEntriesRequest>,
     ) -> Result<Response<api::GetAuthorizedEntriesResponse>, Status> {
-        let caller = super::calling_agent(&request)?.clone();
-        let authorization = CallAuthorization::of(&self.context, &request)?;
+        let caller = calling_agent(&request)?.clone();
+        let authorization = CallAuthorization::of(&self.state, &self.trust_domain, &request)?;
         let mask = request.into_inner().output_mask;
         self.ensure_current().await?;
         let mut authorized = authorization
             .read(|directory| directory.authorized_entries(caller.path()))
             .await?;
         self.recreated
-            .revise(&mut authorized, self.context.state.own_clock());
+            .revise(&mut authorized, self.state.own_clock());
         let mut bytes = 0;
         let mut entries = Vec::new();
         for entry in &authorized {
@@ -282,8 +297,8 @@ impl Entry for EntryService {
         &self,
         request: Request<Streaming<api::SyncAuthorizedEntriesRequest>>,
     ) -> Result<Response<Self::SyncAuthorizedEntriesStream>, Status> {
-        let caller = super::calling_agent(&request)?.clone();
-        let authorization = CallAuthorization::of(&self.context, &request)?;
+        let caller = calling_agent(&request)?.clone();
+        let authorization = CallAuthorization::of(&self.state, &self.trust_domain, &request)?;
         let mut requests = request.into_inner();
         let Some(first) = sync::next_request(&mut requests).await? else {
             return Ok(Response::new(Box::pin(futures::stream::empty())));
@@ -302,9 +317,7 @@ impl Entry for EntryService {
             Ok(response) => return Ok(Response::new(single(response))),
             Err(entries) => entries,
         };
-        let is_final = self
-            .recreated
-            .revise(&mut entries, self.context.state.own_clock());
+        let is_final = self.recreated.revise(&mut entries, self.state.own_clock());
         let snapshot = sync::Snapshot {
             trust_domain: self.trust_domain().clone(),
             entries,

@@ -13,12 +13,19 @@ mod wit;
 
 use std::time::Duration;
 
+use chancery_admission::call::{deadline, permit};
 use chancery_api::spire::api::server::localauthority::v1 as api;
 use chancery_api::spire::api::server::localauthority::v1::local_authority_server::LocalAuthority;
 use chancery_cluster::state_handle::Freshness;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
+use chancery_issuance::authority::Issuer;
+use chancery_issuance::authority::ManualRotation;
 use chancery_issuance::authority::{OtherKey, Slot, StepFailed};
 use chancery_raft_store::Refusal;
 use chancery_raft_store::model::AuthorityKind;
+use chancery_service::propagation;
+use chancery_service::status::{Subject, logged_of};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -26,9 +33,8 @@ use self::targets::{
     activation_target, check_self_signed, failed, initializing, may_be_other_key,
     revocation_target, state, states, taint_target, upstream_missing, upstream_root_target,
 };
-use super::status::{Subject, logged_of};
+use super::check_wit_enabled;
 use super::svid::check_enabled;
-use super::{Context, check_wit_enabled, permit, propagation};
 
 /// Time limit for generating a key and recording it.
 const PREPARE_LIMIT: Duration = Duration::from_secs(30);
@@ -37,29 +43,29 @@ const MEMBERS_LIMIT: Duration = Duration::from_secs(10);
 /// Reserved before the caller's deadline for sending the response.
 const RESPONSE_TIME: Duration = Duration::from_millis(300);
 
-pub(super) struct LocalAuthorityService {
-    context: Context,
+#[derive(Clone)]
+pub(crate) struct LocalAuthorityService {
+    pub(crate) state: StateHandle,
+    pub(crate) issuer: Issuer,
+    pub(crate) manual_rotation: ManualRotation,
 }
 
 impl LocalAuthorityService {
-    pub(super) fn new(context: Context) -> Self {
-        Self { context }
-    }
-
     /// The checks that every method starts with.
     fn begin<T>(&self, kind: AuthorityKind, request: &Request<T>) -> Result<(), Status> {
         permit(request)?;
         match kind {
-            AuthorityKind::Wit => check_wit_enabled(&self.context),
-            kind => check_enabled(&self.context, kind),
+            AuthorityKind::Wit => check_wit_enabled(&self.issuer),
+            kind => check_enabled(&self.issuer, kind),
         }
     }
 
     /// The service for one call, whose steps the audit log attributes to the caller.
     fn for_caller<T>(&self, request: &Request<T>) -> Result<Self, Status> {
-        let mut context = self.context.clone();
-        context.manual_rotation = context.manual_rotation.by(permit(request)?.actor());
-        Ok(Self { context })
+        Ok(Self {
+            manual_rotation: self.manual_rotation.by(permit(request)?.actor()),
+            ..self.clone()
+        })
     }
 
     /// The active, prepared and old authority of a kind.
@@ -67,8 +73,8 @@ impl LocalAuthorityService {
         &self,
         kind: AuthorityKind,
     ) -> Result<(Freshness, [Option<api::AuthorityState>; 3]), Status> {
-        let freshness = self.context.state.linearizable().await;
-        Ok((freshness, states(&self.context.manual_rotation.slot(kind))?))
+        let freshness = self.state.linearizable().await;
+        Ok((freshness, states(&self.manual_rotation.slot(kind))?))
     }
 
     /// Takes a rotation step with the authority `id`, which is empty for [`Step::Prepare`]; returns
@@ -105,8 +111,8 @@ impl LocalAuthorityService {
 
     /// The authorities of a kind, read after a barrier: includes every acknowledged change.
     async fn latest_slot(&self, kind: AuthorityKind) -> Result<Slot, Status> {
-        self.context.state.ensure_latest().await?;
-        Ok(self.context.manual_rotation.slot(kind))
+        self.state.ensure_latest().await?;
+        Ok(self.manual_rotation.slot(kind))
     }
 
     async fn prepare(
@@ -117,7 +123,7 @@ impl LocalAuthorityService {
         let slot = self.latest_slot(kind).await?;
         slot.active.ok_or_else(initializing)?;
         let what = format!("failed to prepare {} authority", kind.title());
-        let made = self.context.manual_rotation.prepare(kind, until).await;
+        let made = self.manual_rotation.prepare(kind, until).await;
         let authority = made.map_err(|e| failed(kind, &what, &e))?;
         Ok(state(&authority))
     }
@@ -131,11 +137,7 @@ impl LocalAuthorityService {
         let slot = self.latest_slot(kind).await?;
         let authority = activation_target(&slot, id)?;
         let what = format!("failed to activate {} authority", kind.title());
-        let done = self
-            .context
-            .manual_rotation
-            .activate(authority, until)
-            .await;
+        let done = self.manual_rotation.activate(authority, until).await;
         done.map_err(|e| failed(kind, &what, &e))?;
         Ok(state(authority))
     }
@@ -144,7 +146,7 @@ impl LocalAuthorityService {
         let slot = self.latest_slot(kind).await?;
         check_self_signed(kind, &slot, "tainted")?;
         let what = format!("failed to taint {} authority", kind.title());
-        let manual_rotation = &self.context.manual_rotation;
+        let manual_rotation = &self.manual_rotation;
         let (done, tainted) = match taint_target(&slot, id) {
             Ok(authority) => (manual_rotation.taint(authority).await, state(authority)),
             Err(unknown) if kind.signs_tokens() && may_be_other_key(&slot, id) => {
@@ -172,7 +174,7 @@ impl LocalAuthorityService {
         let slot = self.latest_slot(kind).await?;
         check_self_signed(kind, &slot, "revoked")?;
         let what = format!("failed to revoke {} authority", kind.title());
-        let manual_rotation = &self.context.manual_rotation;
+        let manual_rotation = &self.manual_rotation;
         let done = match revocation_target(kind, &slot, id) {
             Ok(authority) => manual_rotation.revoke(authority, until).await,
             // As in SPIRE, any other JWT key of the bundle can be revoked if it is tainted.
@@ -223,7 +225,7 @@ impl LocalAuthorityService {
             return Err(upstream_missing());
         }
         let root = upstream_root_target(&slot, active, id)?;
-        let manual_rotation = &self.context.manual_rotation;
+        let manual_rotation = &self.manual_rotation;
         let upstream_error = |what: &str, error: &StepFailed| {
             let what = format!("failed to {what} upstream authority");
             failed(AuthorityKind::X509, &what, error)
@@ -260,12 +262,12 @@ enum Step {
 
 /// The end of a wait of at most `limit`, but early enough to answer before the caller's deadline.
 fn until<T>(request: &Request<T>, limit: Duration) -> Result<Instant, Status> {
-    let theirs = super::deadline(request)?.instant();
+    let theirs = deadline(request)?.instant();
     let theirs = theirs.checked_sub(RESPONSE_TIME).unwrap_or(theirs);
     Ok(theirs.min(Instant::now() + limit))
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl LocalAuthority for LocalAuthorityService {
     async fn get_jwt_authority_state(
         &self,
@@ -324,7 +326,7 @@ impl LocalAuthority for LocalAuthorityService {
         let response = Response::new(api::TaintJwtAuthorityResponse {
             tainted_authority: state,
         });
-        Ok(propagation::wait(&self.context, response).await)
+        Ok(propagation::wait(&self.state, response).await)
     }
 
     async fn revoke_jwt_authority(
@@ -338,7 +340,7 @@ impl LocalAuthority for LocalAuthorityService {
         let response = Response::new(api::RevokeJwtAuthorityResponse {
             revoked_authority: state,
         });
-        Ok(propagation::wait(&self.context, response).await)
+        Ok(propagation::wait(&self.state, response).await)
     }
 
     async fn get_x509_authority_state(
@@ -393,7 +395,7 @@ impl LocalAuthority for LocalAuthorityService {
         let response = Response::new(api::TaintX509AuthorityResponse {
             tainted_authority: state,
         });
-        Ok(propagation::wait(&self.context, response).await)
+        Ok(propagation::wait(&self.state, response).await)
     }
 
     async fn revoke_x509_authority(
@@ -407,7 +409,7 @@ impl LocalAuthority for LocalAuthorityService {
         let response = Response::new(api::RevokeX509AuthorityResponse {
             revoked_authority: state,
         });
-        Ok(propagation::wait(&self.context, response).await)
+        Ok(propagation::wait(&self.state, response).await)
     }
 
     async fn taint_x509_upstream_authority(
@@ -419,7 +421,7 @@ impl LocalAuthority for LocalAuthorityService {
         let response = Response::new(api::TaintX509UpstreamAuthorityResponse {
             upstream_authority_subject_key_id: id,
         });
-        Ok(propagation::wait(&self.context, response).await)
+        Ok(propagation::wait(&self.state, response).await)
     }
 
     async fn revoke_x509_upstream_authority(
@@ -431,7 +433,7 @@ impl LocalAuthority for LocalAuthorityService {
         let response = Response::new(api::RevokeX509UpstreamAuthorityResponse {
             upstream_authority_subject_key_id: id,
         });
-        Ok(propagation::wait(&self.context, response).await)
+        Ok(propagation::wait(&self.state, response).await)
     }
 
     async fn get_wit_authority_state(

@@ -1,15 +1,15 @@
 //! `spire.api.server.logger.v1.Logger` on the admin socket: the log level of this process. A change
 //! lasts until the next change or restart.
 
+use chancery_admission::authz::Permit;
+use chancery_admission::call::permit;
 use chancery_api::spire::api::server::logger::v1 as api;
 use chancery_api::spire::api::server::logger::v1::logger_server::Logger;
 use chancery_api::spire::api::types;
+use chancery_grpc_service::grpc_service;
 use chancery_telemetry::LogLevel;
 use chancery_telemetry::LogLevels;
 use tonic::{Request, Response, Status};
-
-use super::permit;
-use crate::authz::Permit;
 
 pub(super) struct LoggerService {
     levels: LogLevels,
@@ -65,7 +65,7 @@ fn from_wire(level: i32) -> Result<LogLevel, Status> {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Logger for LoggerService {
     async fn get_logger(
         &self,
@@ -101,12 +101,10 @@ impl Logger for LoggerService {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::authz::{Permit, Role};
 
     fn local<T>(message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        Permit::for_tests("/x/Y", Role::Local, None).pass(request.extensions_mut());
-        request
+        let method = "/spire.api.server.logger.v1.Logger/SetLogLevel";
+        chancery_admission::gate::admit_local(method, message).unwrap()
     }
 
     #[tokio::test]

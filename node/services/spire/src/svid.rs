@@ -13,22 +13,28 @@ mod x509;
 
 use std::sync::Arc;
 
+use chancery_admission::authz::CallDeadline;
+use chancery_admission::call::{actor, allowance, calling_agent, deadline, permit};
+use chancery_admission::pacing::{Admission, Class, Slots};
+use chancery_admission::ratelimit::RateLimits;
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::svid_server::Svid;
 use chancery_api::spire::api::types;
 use chancery_client::seen;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
 use chancery_identity::entry::EntryId;
 use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_issuance::authority::Issuer;
 use chancery_issuance::authority::{IssueFailed, SignedToken, X509Svid};
 use chancery_issuance::signing::Holder;
+use chancery_issuance::signing::SvidSigner;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{AuthorityKind, Entry};
+use chancery_service::SigningQueues;
+use chancery_service::cluster_id::cluster_of;
+use chancery_service::wire;
 use tonic::{Code, Request, Response, Status};
-
-use super::nested::cluster_of;
-use super::{Context, actor, permit, wire};
-use crate::authz::CallDeadline;
-use crate::pacing::{Admission, Class, Slots};
 
 /// SVIDs of one call that are signed concurrently.
 const SIGNING_MAX: usize = 32;
@@ -36,24 +42,21 @@ const SIGNING_MAX: usize = 32;
 const AUDIENCE_BYTES_MAX: usize = 16 << 10;
 
 /// The service.
-pub(super) struct SvidService {
-    context: Context,
+pub(crate) struct SvidService {
+    pub(crate) state: StateHandle,
+    pub(crate) issuer: Issuer,
+    pub(crate) signer: SvidSigner,
+    pub(crate) queues: SigningQueues,
+    pub(crate) limits: RateLimits,
 }
 
-impl SvidService {
-    /// A service over the node's state and its issuer.
-    pub(super) fn new(context: Context) -> Self {
-        Self { context }
-    }
-}
-
-#[tonic::async_trait]
+#[grpc_service]
 impl Svid for SvidService {
     async fn mint_x509svid(
         &self,
         request: Request<api::MintX509svidRequest>,
     ) -> Result<Response<api::MintX509svidResponse>, Status> {
-        let svid = mint::x509(&self.context, permit(&request)?, request.get_ref()).await?;
+        let svid = mint::x509(self, permit(&request)?, request.get_ref()).await?;
         let svid = Some(svid);
         Ok(Response::new(api::MintX509svidResponse { svid }))
     }
@@ -62,7 +65,7 @@ impl Svid for SvidService {
         &self,
         request: Request<api::MintJwtsvidRequest>,
     ) -> Result<Response<api::MintJwtsvidResponse>, Status> {
-        let svid = mint::jwt(&self.context, permit(&request)?, request.get_ref()).await?;
+        let svid = mint::jwt(self, permit(&request)?, request.get_ref()).await?;
         let svid = Some(svid);
         Ok(Response::new(api::MintJwtsvidResponse { svid }))
     }
@@ -71,7 +74,7 @@ impl Svid for SvidService {
         &self,
         request: Request<api::MintWitsvidRequest>,
     ) -> Result<Response<api::MintWitsvidResponse>, Status> {
-        let svid = wit::mint(&self.context, permit(&request)?, request.get_ref()).await?;
+        let svid = wit::mint(self, permit(&request)?, request.get_ref()).await?;
         let svid = Some(svid);
         Ok(Response::new(api::MintWitsvidResponse { svid }))
     }
@@ -88,28 +91,28 @@ impl Svid for SvidService {
         &self,
         request: Request<api::NewJwtsvidRequest>,
     ) -> Result<Response<api::NewJwtsvidResponse>, Status> {
-        let (agent, actor) = (super::calling_agent(&request)?.clone(), actor(&request)?);
-        super::allowance(&self.context, &request)?.take(1).await?;
-        let deadline = super::deadline(&request)?;
+        let (agent, actor) = (calling_agent(&request)?.clone(), actor(&request)?);
+        allowance(&self.limits, &request)?.take(1).await?;
+        let deadline = deadline(&request)?;
         let seen = seen::index(request.metadata());
         let request = request.into_inner();
-        check_enabled(&self.context, AuthorityKind::Jwt)?;
-        let signing = self.context.signer.begin(&actor).await?;
+        check_enabled(&self.issuer, AuthorityKind::Jwt)?;
+        let signing = self.signer.begin(&actor).await?;
         let mut entries = self
             .authorized_entries(&agent, seen, &[&request.entry_id])
             .await?;
         let entry = entries
             .pop()
             .ok_or_else(|| Status::internal("the entry was not looked up"))??;
-        let trust_domain = self.context.issuer.trust_domain();
+        let trust_domain = self.issuer.trust_domain();
         let id = SpiffeId::new(trust_domain, &entry.spiffe_path)
             .map_err(|e| Status::invalid_argument(format!("invalid SPIFFE ID: {e}")))?;
         check_workload(trust_domain, &id)?;
         let audience = check_audience(request.audience)?;
 
-        let queue = self.context.signing_queue(AuthorityKind::Jwt);
+        let queue = self.queues.of(AuthorityKind::Jwt);
         let admission =
-            queue.admit_in(self.context.lane(id.path()), Class::Workload, 1, deadline)?;
+            queue.admit_in(self.queues.lane(id.path()), Class::Workload, 1, deadline)?;
         let slot = admission.slot().await?;
         let svid = signing.workload_jwt(&id, entry, audience).await;
         drop(slot);
@@ -127,20 +130,20 @@ impl Svid for SvidService {
         &self,
         request: Request<api::BatchNewWitsvidRequest>,
     ) -> Result<Response<api::BatchNewWitsvidResponse>, Status> {
-        let (agent, actor) = (super::calling_agent(&request)?.clone(), actor(&request)?);
-        let allowance = super::allowance(&self.context, &request)?;
-        let deadline = super::deadline(&request)?;
+        let (agent, actor) = (calling_agent(&request)?.clone(), actor(&request)?);
+        let allowance = allowance(&self.limits, &request)?;
+        let deadline = deadline(&request)?;
         let seen = seen::index(request.metadata());
         let items = request.into_inner().params;
         if items.is_empty() {
             return Err(Status::invalid_argument("missing parameters"));
         }
         allowance.take(items.len()).await?;
-        let signing = self.context.signer.begin(&actor).await?;
+        let signing = self.signer.begin(&actor).await?;
         let ids: Vec<&str> = items.iter().map(|item| item.entry_id.as_str()).collect();
         let entries = self.authorized_entries(&agent, seen, &ids).await?;
         let items = items.into_iter().zip(entries).collect();
-        let results = wit::batch(&self.context, signing, &agent, items, deadline).await?;
+        let results = wit::batch(self, signing, &agent, items, deadline).await?;
         Ok(Response::new(api::BatchNewWitsvidResponse { results }))
     }
 
@@ -148,10 +151,10 @@ impl Svid for SvidService {
         &self,
         request: Request<api::NewDownstreamX509caRequest>,
     ) -> Result<Response<api::NewDownstreamX509caResponse>, Status> {
-        super::allowance(&self.context, &request)?.take(1).await?;
+        allowance(&self.limits, &request)?.take(1).await?;
         let cluster_id = cluster_of(request.metadata())?;
         let permit = permit(&request)?;
-        let answer = downstream::sign(&self.context, permit, cluster_id, request.get_ref()).await?;
+        let answer = downstream::sign(self, permit, cluster_id, request.get_ref()).await?;
         Ok(Response::new(answer))
     }
 }
@@ -169,9 +172,9 @@ impl SvidService {
         seen: Option<u64>,
         ids: &[&str],
     ) -> Result<Vec<Result<Arc<Entry>, Status>>, Status> {
-        self.context.state.ensure_seen(seen.unwrap_or(0)).await?;
+        self.state.ensure_seen(seen.unwrap_or(0)).await?;
         let look_up = || {
-            let directory = self.context.state.local();
+            let directory = self.state.local();
             ids.iter()
                 .map(|id| look_up_entry(&directory, agent, id))
                 .collect::<Vec<_>>()
@@ -179,7 +182,7 @@ impl SvidService {
         let local = look_up();
         let needs_barrier = local.iter().any(|entry| matches!(entry, Lookup::Missing));
         let newer = if needs_barrier {
-            Some(self.context.state.ensure_latest().await.map(|()| look_up()))
+            Some(self.state.ensure_latest().await.map(|()| look_up()))
         } else {
             None
         };
@@ -187,7 +190,7 @@ impl SvidService {
             // A downstream server must stay attached, also during a suspension.
             true => Ok(entry),
             false => self
-                .context
+                .queues
                 .take_signatures(&entry.spiffe_path, 1)
                 .map(|()| entry),
         };
@@ -198,13 +201,15 @@ impl SvidService {
 
 /// Admits the items of a batch that have an entry, in the lane of the first.
 fn admit<'a, 'e>(
-    context: &Context,
+    service: &SvidService,
     queue: &'a Slots,
     entries: impl IntoIterator<Item = &'e Result<Arc<Entry>, Status>>,
     deadline: CallDeadline,
 ) -> Result<Admission<'a>, Status> {
     let mut found = entries.into_iter().flatten().peekable();
-    let lane = found.peek().map(|entry| context.lane(&entry.spiffe_path));
+    let lane = found
+        .peek()
+        .map(|entry| service.queues.lane(&entry.spiffe_path));
     queue.admit_in(
         lane.unwrap_or_default(),
         Class::Workload,
@@ -278,13 +283,9 @@ fn signing_error(what: &str, failed: IssueFailed) -> Status {
 }
 
 /// An error if this server issues no credentials of this kind.
-pub(super) fn check_enabled(context: &Context, kind: AuthorityKind) -> Result<(), Status> {
+pub(super) fn check_enabled(issuer: &Issuer, kind: AuthorityKind) -> Result<(), Status> {
     let disabled = || Status::unimplemented(format!("{} functionality is disabled", kind.title()));
-    context
-        .issuer
-        .issues(kind)
-        .then_some(())
-        .ok_or_else(disabled)
+    issuer.issues(kind).then_some(()).ok_or_else(disabled)
 }
 
 /// A token is for a workload, whatever path an entry has.

@@ -3,11 +3,18 @@
 //! `chancery_web::federation` fetches the bundles. A bundle that is sent with a relationship is
 //! stored like any other.
 
-pub(super) mod convert;
+pub mod convert;
 mod url;
 
 use std::sync::Arc;
 
+use chancery_grpc_service::grpc_service;
+use chancery_web::federation::Federation;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_service::status;
+use chancery_admission::call::{permit, actor};
+use chancery_service::page::PageRequest;
+use chancery_service::batch::{self, Batch, ResponseBudget};
 use chancery_api::spire::api::server::trustdomain::v1 as api;
 use chancery_api::spire::api::server::trustdomain::v1::batch_create_federation_relationship_response::Result as Created;
 use chancery_api::spire::api::server::trustdomain::v1::batch_delete_federation_relationship_response::Result as Deleted;
@@ -24,9 +31,7 @@ use chancery_raft_store::model::{EndpointProfile, FederatedBundle, FederationRel
 use prost::Message;
 use tonic::{Code, Request, Response, Status};
 
-use super::batch::{self, Batch, ResponseBudget};
-use super::page::PageRequest;
-use super::{Context, permit, status, trust_domain_error};
+use super::trust_domain_error;
 
 /// Names the kind of item in errors of whole commands.
 const SUBJECT: &str = "federation relationship";
@@ -34,17 +39,15 @@ const SUBJECT: &str = "federation relationship";
 /// The result of an item: what was written, and the result of applying it.
 type Done<T> = Result<(T, RelationshipResult), Status>;
 
-pub(super) struct TrustDomainService {
-    context: Context,
+pub(crate) struct TrustDomainService {
+    pub(crate) state: StateHandle,
+    pub(crate) trust_domain: TrustDomain,
+    pub(crate) federation: Federation,
 }
 
 impl TrustDomainService {
-    pub(super) fn new(context: Context) -> Self {
-        Self { context }
-    }
-
     fn own(&self) -> &TrustDomain {
-        self.context.issuer.trust_domain()
+        &self.trust_domain
     }
 
     /// The message of a stored relationship with its bundle.
@@ -53,7 +56,7 @@ impl TrustDomainService {
         name: &str,
         mask: Option<&types::FederationRelationshipMask>,
     ) -> Option<types::FederationRelationship> {
-        let directory = self.context.state.local();
+        let directory = self.state.local();
         let federation = directory.federation();
         let relationship = federation.relationship(name)?;
         let bundle = federation.bundle(name).map(Arc::as_ref);
@@ -72,7 +75,7 @@ impl TrustDomainService {
             return;
         };
         let trust_domain = endpoint.trust_domain();
-        let directory = self.context.state.local();
+        let directory = self.state.local();
         if trust_domain != *self.own()
             && directory
                 .federation()
@@ -134,7 +137,7 @@ impl TrustDomainService {
             let message = "failed to update federation relationship";
             match result.refusal() {
                 Refusal::None => {
-                    let has_bundle = self.context.state.local();
+                    let has_bundle = self.state.local();
                     let has_bundle = has_bundle.federation().bundle(&name).is_some();
                     self.warn_of_missing_bundle(&draft, has_bundle);
                     tracing::debug!(trust_domain_id = name, "Federation relationship updated");
@@ -182,7 +185,8 @@ fn draft(message: types::FederationRelationship) -> Result<RelationshipDraft, St
     })
 }
 
-pub(super) fn new_draft(
+/// Checks a relationship that is to be created.
+pub fn new_draft(
     own: &TrustDomain,
     message: types::FederationRelationship,
 ) -> Result<RelationshipDraft, Status> {
@@ -255,7 +259,7 @@ fn item<T>(done: Result<T, Status>) -> (Option<types::Status>, Option<T>) {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Api for TrustDomainService {
     async fn list_federation_relationships(
         &self,
@@ -269,10 +273,10 @@ impl Api for TrustDomainService {
             &request.page_token,
         )
         .map_err(status::logged)?;
-        let freshness = self.context.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let mask = request.output_mask.as_ref();
         let next = |after, limit| {
-            let directory = self.context.state.local();
+            let directory = self.state.local();
             let federation = directory.federation();
             let with_bundle = |relationship: &Arc<FederationRelationship>| {
                 let bundle = federation.bundle(&relationship.trust_domain);
@@ -304,7 +308,7 @@ impl Api for TrustDomainService {
         permit(&request)?;
         let request = request.into_inner();
         let trust_domain = parse(&request.trust_domain)?;
-        let freshness = self.context.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let relationship = self.stored(trust_domain.as_str(), request.output_mask.as_ref());
         let relationship = relationship.ok_or_else(|| {
             let message = "federation relationship does not exist";
@@ -320,7 +324,7 @@ impl Api for TrustDomainService {
         &self,
         request: Request<api::BatchCreateFederationRelationshipRequest>,
     ) -> Result<Response<api::BatchCreateFederationRelationshipResponse>, Status> {
-        let actor = super::actor(&request)?;
+        let actor = actor(&request)?;
         let request = request.into_inner();
         batch::check_size(&request.federation_relationships)?;
         let batch = Batch::validate(request.federation_relationships, |message| {
@@ -329,7 +333,7 @@ impl Api for TrustDomainService {
         let command = |drafts| Command::CreateRelationships(Relationships { drafts });
         let size = RelationshipDraft::encoded_len;
         let results = batch
-            .write(&self.context.state, &actor, SUBJECT, size, command, |o| {
+            .write(&self.state, &actor, SUBJECT, size, command, |o| {
                 o.relationships
             })
             .await?;
@@ -346,7 +350,7 @@ impl Api for TrustDomainService {
         &self,
         request: Request<api::BatchUpdateFederationRelationshipRequest>,
     ) -> Result<Response<api::BatchUpdateFederationRelationshipResponse>, Status> {
-        let actor = super::actor(&request)?;
+        let actor = actor(&request)?;
         let request = request.into_inner();
         batch::check_size(&request.federation_relationships)?;
         let batch = Batch::validate(request.federation_relationships, draft);
@@ -354,11 +358,11 @@ impl Api for TrustDomainService {
         let command = |drafts| Command::UpdateRelationships(UpdateRelationships { drafts, fields });
         let size = RelationshipDraft::encoded_len;
         let results = batch
-            .write(&self.context.state, &actor, SUBJECT, size, command, |o| {
+            .write(&self.state, &actor, SUBJECT, size, command, |o| {
                 o.relationships
             })
             .await?;
-        let (mask, mut budget) = (request.output_mask.as_ref(), ResponseBudget::new());
+        let (mask, mut budget) = (request.output_mask.as_ref(), ResponseBudget::default());
         let results = results
             .into_iter()
             .map(|r| self.updated(r, mask, &mut budget));
@@ -373,20 +377,15 @@ impl Api for TrustDomainService {
         &self,
         request: Request<api::BatchDeleteFederationRelationshipRequest>,
     ) -> Result<Response<api::BatchDeleteFederationRelationshipResponse>, Status> {
-        let actor = super::actor(&request)?;
+        let actor = actor(&request)?;
         let names = request.into_inner().trust_domains;
         batch::check_names(&names)?;
         let batch = Batch::validate(names.clone(), parse_name);
         let command = |names| Command::DeleteRelationships(TrustDomains { names });
         let results = batch
-            .write(
-                &self.context.state,
-                &actor,
-                SUBJECT,
-                String::len,
-                command,
-                |o| o.relationships,
-            )
+            .write(&self.state, &actor, SUBJECT, String::len, command, |o| {
+                o.relationships
+            })
             .await?;
         let results = names.into_iter().zip(results);
         let results = results.map(|(name, result)| deleted(name, result));
@@ -405,8 +404,8 @@ impl Api for TrustDomainService {
         let trust_domain = parse(&request.get_ref().trust_domain)?;
         let name = trust_domain.as_str();
         // A relationship that was just created here must be known to the leader.
-        self.context.state.linearizable().await;
-        let refreshed = self.context.federation()?.refresh(name).await;
+        self.state.linearizable().await;
+        let refreshed = self.federation.refresh(name).await;
         refreshed.map_err(|status| match status.code() {
             Code::NotFound => trust_domain_error::not_found(name, status.message()),
             code => trust_domain_error::error_because(

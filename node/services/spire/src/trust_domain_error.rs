@@ -5,9 +5,8 @@
 
 use std::fmt::Display;
 
+use chancery_service::status::{Subject, logged_of};
 use tonic::{Code, Status};
-
-use super::status::{Subject, logged_of};
 
 pub(super) fn invalid(trust_domain: &str, message: &str) -> Status {
     error(Code::InvalidArgument, trust_domain, message)

@@ -2,15 +2,20 @@
 
 use std::sync::Arc;
 
+use chancery_admission::call::actor;
 use chancery_api::chancery::swarm::v1 as api;
 use chancery_api::chancery::swarm::v1::swarms_server::Swarms;
 use chancery_cluster::state_handle::Freshness;
+use chancery_cluster::state_handle::StateHandle;
 use chancery_department::sight::Sight;
+use chancery_grpc_service::grpc_service;
 use chancery_identity::swarm::is_within;
+use chancery_issuance::authority::Issuer;
 use chancery_raft_store::Actor;
 use chancery_raft_store::command::SetSwarm;
 use chancery_raft_store::model::Swarm;
 use chancery_raft_store::{Command, Refusal};
+use chancery_service::{sight, status};
 use chancery_web::Document;
 use tonic::{Request, Response, Status};
 
@@ -18,25 +23,23 @@ use super::{
     default_prefix, find, not_found, record, revocation_message, revoke, rights, template,
     wait_for_members,
 };
-use crate::service::actor;
-use crate::service::{Context, sight, status};
 
 /// Most revocations that are shown with a swarm.
 const REVOCATIONS_MAX: usize = 1_000;
 
-pub(in crate::service) struct SwarmsService {
-    context: Context,
+/// Administers the templates of swarms.
+#[derive(Clone)]
+pub struct SwarmsService {
+    pub(crate) state: StateHandle,
+    pub(crate) issuer: Issuer,
+    pub(crate) swarms: chancery_swarm::Swarms,
 }
 
 impl SwarmsService {
-    pub(in crate::service) fn new(context: Context) -> Self {
-        Self { context }
-    }
-
     /// The swarm of this name after a read barrier, or from local state without a quorum.
     async fn read(&self, sight: &Sight, name: &str) -> Result<(Arc<Swarm>, Freshness), Status> {
-        let freshness = self.context.state.linearizable().await;
-        let swarm = find(&self.context.state.local(), name);
+        let freshness = self.state.linearizable().await;
+        let swarm = find(&self.state.local(), name);
         let swarm = swarm.and_then(|swarm| {
             sight
                 .has_path(&swarm.prefix)
@@ -49,8 +52,8 @@ impl SwarmsService {
     /// Names an entry that a new swarm's prefix would cover. `apply` refuses that too, but cannot name
     /// the entry, and takes much longer to find it.
     async fn check_entries(&self, draft: &Swarm) -> Result<(), Status> {
-        self.context.state.ensure_latest().await?;
-        let directory = self.context.state.local();
+        self.state.ensure_latest().await?;
+        let directory = self.state.local();
         let is_new = directory.swarms().get(&draft.name).is_none();
         match directory.entry_within(&draft.prefix).filter(|_| is_new) {
             None => Ok(()),
@@ -74,7 +77,6 @@ impl SwarmsService {
     ) -> Result<Response<api::Swarm>, Status> {
         let swarm = Some(draft.clone());
         let outcome = self
-            .context
             .state
             .write(caller, command(SetSwarm { swarm }))
             .await?;
@@ -83,14 +85,14 @@ impl SwarmsService {
             refusal => status::refused(refusal, &format!("swarm {:?}", draft.name)),
         })?;
         chancery_audit::events::swarm_template(event, caller, &draft);
-        let swarm = find(&self.context.state.local(), &draft.name)?;
+        let swarm = find(&self.state.local(), &draft.name)?;
         // A member that does not confirm it needs a new lease soon, and has the template then.
-        wait_for_members(&self.context).await;
+        wait_for_members(self).await;
         Ok(Response::new(self.details(&swarm)))
     }
 
     fn message(&self, swarm: &Swarm) -> api::Swarm {
-        let issuer = self.context.swarms.issuers.issuer(&swarm.name);
+        let issuer = self.swarms.issuers.issuer(&swarm.name);
         api::Swarm {
             template: Some(template::message(swarm)),
             revision: swarm.revision,
@@ -98,7 +100,6 @@ impl SwarmsService {
             revoked: swarm.revoked,
             issuer: issuer.unwrap_or_default(),
             access_issuer: self
-                .context
                 .swarms
                 .issuers
                 .access_issuer(&swarm.name)
@@ -110,8 +111,8 @@ impl SwarmsService {
 
     /// The message with quotas and revocations.
     fn details(&self, swarm: &Swarm) -> api::Swarm {
-        let now = self.context.state.earlier_clock();
-        let directory = self.context.state.local();
+        let now = self.state.earlier_clock();
+        let directory = self.state.local();
         let quota = directory.swarms().quota(&swarm.name);
         let shares = quota.iter().flat_map(|quota| &quota.shares);
         let shares = shares.filter(|share| share.live > 0 && share.until >= now);
@@ -127,7 +128,7 @@ impl SwarmsService {
             .filter(|r| is_within(&r.path, &swarm.prefix) || is_within(&swarm.prefix, &r.path))
             .filter(|revocation| revocation.until >= now && !revocation.is_withdrawn())
             .take(REVOCATIONS_MAX)
-            .map(|revocation| revocation_message(self.context.issuer.trust_domain(), revocation));
+            .map(|revocation| revocation_message(self.issuer.trust_domain(), revocation));
         api::Swarm {
             quotas,
             revocations: revocations.collect(),
@@ -136,23 +137,23 @@ impl SwarmsService {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Swarms for SwarmsService {
     async fn create_swarm(
         &self,
         request: Request<api::CreateSwarmRequest>,
     ) -> Result<Response<api::Swarm>, Status> {
-        let (caller, sight) = (actor(&request)?, sight(&self.context, &request)?);
+        let (caller, sight) = (actor(&request)?, sight(&self.state, &request)?);
         let mut template = request.into_inner().template.unwrap_or_default();
         if template.prefix.is_empty() {
-            template.prefix = default_prefix(&self.context, &sight, &template.name, &[]);
+            template.prefix = default_prefix(self, &sight, &template.name, &[]);
         }
-        let draft = record(&self.context, template)?;
+        let draft = record(self, template)?;
         if sight.has_path(&draft.prefix) {
             self.check_entries(&draft).await?;
             if !sight.is_whole() {
-                let now = self.context.state.earlier_clock();
-                revoke::check_department(&self.context.state.local(), &draft.prefix, now)?;
+                let now = self.state.earlier_clock();
+                revoke::check_department(&self.state.local(), &draft.prefix, now)?;
             }
         }
         self.write(&caller, "swarm_created", Command::CreateSwarm, draft)
@@ -163,9 +164,9 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::ListSwarmsRequest>,
     ) -> Result<Response<api::ListSwarmsResponse>, Status> {
-        let sight = sight(&self.context, &request)?;
-        let freshness = self.context.state.linearizable().await;
-        let directory = self.context.state.local();
+        let sight = sight(&self.state, &request)?;
+        let freshness = self.state.linearizable().await;
+        let directory = self.state.local();
         let swarms = directory
             .swarms()
             .all()
@@ -180,7 +181,7 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::GetSwarmRequest>,
     ) -> Result<Response<api::Swarm>, Status> {
-        let sight = sight(&self.context, &request)?;
+        let sight = sight(&self.state, &request)?;
         let (swarm, freshness) = self.read(&sight, &request.get_ref().name).await?;
         Ok(freshness.mark(Response::new(self.details(&swarm))))
     }
@@ -189,7 +190,7 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::UpdateSwarmRequest>,
     ) -> Result<Response<api::Swarm>, Status> {
-        let (caller, sight) = (actor(&request)?, sight(&self.context, &request)?);
+        let (caller, sight) = (actor(&request)?, sight(&self.state, &request)?);
         let request = request.into_inner();
         let mut template = request.template.unwrap_or_default();
         let (before, _) = self.read(&sight, &template.name).await?;
@@ -206,7 +207,7 @@ impl Swarms for SwarmsService {
         let draft = Swarm {
             instance: before.instance,
             revision: request.revision,
-            ..record(&self.context, template)?
+            ..record(self, template)?
         };
         self.write(&caller, "swarm_updated", Command::UpdateSwarm, draft)
             .await
@@ -218,47 +219,47 @@ impl Swarms for SwarmsService {
     ) -> Result<Response<api::RevokeResponse>, Status> {
         let (caller, name) = (actor(&request)?, &request.get_ref().name);
         template::check_name(name)?;
-        revoke::delete(&self.context, &caller, name).await
+        revoke::delete(self, &caller, name).await
     }
 
     async fn revoke(
         &self,
         request: Request<api::RevokeRequest>,
     ) -> Result<Response<api::RevokeResponse>, Status> {
-        let (caller, sight) = (actor(&request)?, sight(&self.context, &request)?);
+        let (caller, sight) = (actor(&request)?, sight(&self.state, &request)?);
         let (swarm, _) = self.read(&sight, &request.get_ref().swarm).await?;
         if !sight.is_whole() && !request.get_ref().all {
-            let state = &self.context.state;
+            let state = &self.state;
             let now = state.earlier_clock();
             revoke::check_department(&state.local(), &swarm.prefix, now)?;
         }
-        revoke::revoke(&self.context, &caller, None, &swarm, request.get_ref()).await
+        revoke::revoke(self, &caller, None, &swarm, request.get_ref()).await
     }
 
     async fn unrevoke(
         &self,
         request: Request<api::UnrevokeRequest>,
     ) -> Result<Response<api::UnrevokeResponse>, Status> {
-        let sight = sight(&self.context, &request)?;
+        let sight = sight(&self.state, &request)?;
         let (caller, request) = (actor(&request)?, request.get_ref());
         let swarm = match request.id.is_empty() {
             true => Some(self.read(&sight, &request.swarm).await?.0),
             false => None,
         };
-        revoke::withdraw(&self.context, &caller, &sight, swarm.as_deref(), request).await
+        revoke::withdraw(self, &caller, &sight, swarm.as_deref(), request).await
     }
 
     async fn list_identities(
         &self,
         request: Request<api::ListIdentitiesRequest>,
     ) -> Result<Response<api::ListIdentitiesResponse>, Status> {
-        let sight = sight(&self.context, &request)?;
+        let sight = sight(&self.state, &request)?;
         let request = request.get_ref();
         if !request.task.is_empty() {
             rights::check_task(&request.task)?;
         }
         let (swarm, freshness) = self.read(&sight, &request.swarm).await?;
-        let page = self.context.swarms.peers.list(&swarm, request).await;
+        let page = self.swarms.peers.list(&swarm, request).await;
         Ok(freshness.mark(Response::new(page)))
     }
 
@@ -266,9 +267,9 @@ impl Swarms for SwarmsService {
         &self,
         request: Request<api::GetDiscoveryRequest>,
     ) -> Result<Response<api::GetDiscoveryResponse>, Status> {
-        let sight = sight(&self.context, &request)?;
+        let sight = sight(&self.state, &request)?;
         let (swarm, freshness) = self.read(&sight, &request.get_ref().swarm).await?;
-        let issuers = &self.context.swarms.issuers;
+        let issuers = &self.swarms.issuers;
         let text = |keys: Document| String::from_utf8_lossy(keys.body()).into_owned();
         let access_issuer = issuers.access_issuer(&swarm.name);
         Ok(freshness.mark(Response::new(api::GetDiscoveryResponse {

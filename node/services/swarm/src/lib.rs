@@ -7,8 +7,9 @@ mod admin;
 mod minter;
 mod revoke;
 mod rights;
+mod routes;
 mod sign;
-pub(super) mod template;
+pub mod template;
 mod watch;
 
 use std::sync::Arc;
@@ -22,27 +23,27 @@ use chancery_raft_store::model::{AuthorityKind, Department, Revocation, Swarm};
 use chancery_raft_store::quota::LEASE;
 use tonic::Status;
 
-pub(super) use self::admin::SwarmsService;
+pub use self::admin::SwarmsService;
 pub use self::minter::MinterService;
-pub(super) use self::revoke::{check_department, finish_deletions};
-pub(super) use self::watch::RevocationsService;
-use super::Context;
+pub use self::revoke::{check_department, finish_deletions};
+pub use self::routes::SwarmServices;
 
 /// Longest wait for the other members to apply a template or a withdrawal.
 const MEMBERS_WAIT: Duration = Duration::from_secs(1);
 
 /// Waits briefly until the other members have applied what this node has applied.
-async fn wait_for_members(context: &Context) {
-    let index = context.state.registry().applied_index();
-    context
-        .members
+async fn wait_for_members(service: &SwarmsService) {
+    let index = service.state.registry().applied_index();
+    service
+        .state
+        .members()
         .applied_everywhere(index, MEMBERS_WAIT, LEASE)
         .await;
 }
 
 /// The record of a template, for the kinds of credentials that this server issues.
-pub(super) fn record(context: &Context, template: api::Template) -> Result<Swarm, Status> {
-    let issuer = &context.issuer;
+pub fn record(service: &SwarmsService, template: api::Template) -> Result<Swarm, Status> {
+    let issuer = &service.issuer;
     let mut issued = AuthorityKind::ALL.to_vec();
     issued.retain(|kind| issuer.issues(*kind));
     template::record(issuer.trust_domain(), &issued, template)
@@ -50,13 +51,13 @@ pub(super) fn record(context: &Context, template: api::Template) -> Result<Swarm
 
 /// The prefix of a swarm without one: in the department that its name begins with, or in that of the
 /// whole cluster. `planned` are departments that are created with the swarm.
-pub(super) fn default_prefix(
-    context: &Context,
+pub fn default_prefix(
+    service: &SwarmsService,
     sight: &Sight,
     name: &str,
     planned: &[Arc<Department>],
 ) -> String {
-    let directory = context.state.local();
+    let directory = service.state.local();
     let departments = directory.departments();
     let mut seen = departments
         .all()
@@ -70,7 +71,7 @@ pub(super) fn default_prefix(
         .or(seen.next().filter(|_| !sight.is_whole()))
         .or(departments.own());
     let above = department.map_or("", |department| &department.prefix);
-    match context.swarms.is_downstream {
+    match service.swarms.is_downstream {
         true => format!(
             "{above}{}",
             template::downstream_prefix(&directory.cluster().id, name)

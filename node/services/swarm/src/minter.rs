@@ -8,17 +8,27 @@ mod user;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use chancery_admission::authz::CallDeadline;
+use chancery_admission::call::{actor, deadline, permit};
+use chancery_admission::gate;
 use chancery_api::chancery::swarm::v1 as api;
 use chancery_api::chancery::swarm::v1::minter_server::Minter;
+use chancery_audit::Audit;
 use chancery_base::environment;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::swarm::{BATCH_MAX, LOCAL_MINTER, MINT_METHOD, RENEW_METHOD, segment};
 use chancery_identity::wit_svid::Confirmation;
 use chancery_identity::wpt::request_hash;
+use chancery_issuance::authority::Issuer;
+use chancery_issuance::signing::SvidSigner;
 use chancery_issuance::signing::{Holder, Signing};
 use chancery_raft_store::model::Swarm;
 use chancery_raft_store::quota::Demand;
 use chancery_raft_store::{Actor, Directory};
+use chancery_service::SigningQueues;
+use chancery_swarm::Swarms;
 use chancery_telemetry::rfc3339;
 use chancery_transport::Caller;
 use prost::Message as _;
@@ -27,13 +37,19 @@ use tonic::{Code, Request, Response, Status};
 use super::rights::{self, Creator, Plan, Server};
 use super::sign::{self, Key};
 use super::{find, revoke, template};
-use crate::authz::CallDeadline;
-use crate::service::{Context, deadline, gate, permit};
+use crate::SwarmsService;
 use chancery_swarm::{Member, MintCall, ProvedRequest};
 
 /// Mints, renews and exchanges credentials.
+#[derive(Clone)]
 pub struct MinterService {
-    context: Context,
+    pub(crate) state: StateHandle,
+    pub(crate) issuer: Issuer,
+    pub(crate) swarms: Swarms,
+    pub(crate) signer: SvidSigner,
+    pub(crate) queues: SigningQueues,
+    pub(crate) audit: Audit,
+    pub(crate) templates: SwarmsService,
 }
 
 /// An authenticated caller.
@@ -49,7 +65,7 @@ enum Principal {
 impl Principal {
     /// The caller of a request. An agent with a proof token is not the one who made the connection.
     fn actor<T>(&self, request: &Request<T>) -> Result<Actor, Status> {
-        let actor = crate::service::actor(request)?;
+        let actor = actor(request)?;
         let id = self.id().map_or(actor.id, SpiffeId::to_string);
         Ok(Actor { id, ..actor })
     }
@@ -84,7 +100,7 @@ struct Approved {
     now: i64,
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Minter for MinterService {
     async fn mint(
         &self,
@@ -107,10 +123,10 @@ impl Minter for MinterService {
             minter => Creator::Minter(minter.name(), token.as_ref()),
         };
         let plan = |swarm: &Swarm, server: Server<'_>| rights::mint(swarm, creator, asked, server);
-        let signing = self.context.signer.begin(&actor).await?;
+        let signing = self.signer.begin(&actor).await?;
         let approved = self.approve(&caller, &actor, &asked.swarm, plan).await?;
 
-        let trust_domain = self.context.issuer.trust_domain();
+        let trust_domain = self.issuer.trust_domain();
         let name = |key| {
             let path = format!("{}/{}", approved.plan.path, segment(environment::random()));
             let id = SpiffeId::new(trust_domain, &path);
@@ -150,7 +166,7 @@ impl Minter for MinterService {
         };
         let plan = |swarm: &Swarm, server: Server<'_>| rights::renew(swarm, member, asked, server);
         let actor = caller.actor(&request)?;
-        let signing = self.context.signer.begin(&actor).await?;
+        let signing = self.signer.begin(&actor).await?;
         let approved = self
             .approve(&caller, &actor, &member.membership.name, plan)
             .await?;
@@ -192,19 +208,14 @@ impl Minter for MinterService {
         });
         let swarm = swarm.await?;
         if caller.id().is_some() {
-            let now = self.context.state.earlier_clock();
-            revoke::check_department(&self.context.state.local(), &swarm.prefix, now)?;
+            let now = self.state.earlier_clock();
+            revoke::check_department(&self.state.local(), &swarm.prefix, now)?;
         }
-        revoke::revoke(&self.context, &actor, caller.id(), &swarm, asked).await
+        revoke::revoke(&self.templates, &actor, caller.id(), &swarm, asked).await
     }
 }
 
 impl MinterService {
-    /// The service of a node.
-    pub fn new(context: Context) -> Self {
-        Self { context }
-    }
-
     /// The agent that a proof authenticates, for the request with this hash, and its key.
     async fn agent(
         &self,
@@ -212,7 +223,7 @@ impl MinterService {
         hash: String,
         kinds: &[i32],
     ) -> Result<(Principal, Confirmation), Status> {
-        let Context { swarms, issuer, .. } = &self.context;
+        let Self { swarms, issuer, .. } = self;
         let request = ProvedRequest { hash, kinds };
         let (member, key) = swarms
             .proofs
@@ -223,16 +234,17 @@ impl MinterService {
 
     /// The caller that the connection authenticates.
     fn minter<T>(&self, request: &Request<T>) -> Result<Principal, Status> {
-        let context = &self.context;
         match request.extensions().get::<Caller>() {
             Some(Caller::Local(_)) => Ok(Principal::Local),
-            Some(caller @ Caller::Certificate(svid)) if gate::is_signed_here(context, caller) => {
+            Some(caller @ Caller::Certificate(svid))
+                if gate::is_signed_here(&self.state, self.issuer.trust_domain(), caller) =>
+            {
                 Ok(Principal::Workload(svid.id().clone()))
             }
             Some(Caller::Certificate(_)) => Err(Status::permission_denied(
                 "another cluster signed the caller's X.509-SVID; a minter needs one of this cluster",
             )),
-            Some(Caller::Key(caller)) if gate::is_administrator(context, caller) => {
+            Some(Caller::Key(caller)) if gate::is_administrator(&self.state, caller) => {
                 Ok(Principal::Local)
             }
             Some(Caller::Key(_)) => Err(Status::permission_denied(
@@ -252,12 +264,12 @@ impl MinterService {
         swarm: &str,
         plan: impl Fn(&Swarm, Server<'_>) -> Result<Plan, Status>,
     ) -> Result<Approved, Status> {
-        let Context {
+        let Self {
             state,
             issuer,
             swarms,
             ..
-        } = &self.context;
+        } = self;
         let access_issuer = swarms.issuers.access_issuer(swarm);
         let approved = self.decide(actor, swarm, |directory, swarm| {
             let now = state.own_clock();
@@ -288,7 +300,7 @@ impl MinterService {
         swarm: &str,
         decision: impl Fn(&Directory, &Arc<Swarm>) -> Result<T, Status>,
     ) -> Result<T, Status> {
-        let state = &self.context.state;
+        let state = &self.state;
         let decide = || {
             let directory = state.local();
             decision(&directory, &find(&directory, swarm)?)
@@ -300,9 +312,7 @@ impl MinterService {
         state.ensure_latest().await?;
         decide().inspect_err(|status| {
             if status.code() == Code::PermissionDenied {
-                self.context
-                    .audit
-                    .swarm_denied(actor, swarm, status.message());
+                self.audit.swarm_denied(actor, swarm, status.message());
             }
         })
     }
@@ -353,7 +363,7 @@ impl MinterService {
     }
 
     fn check_path(&self, directory: &Directory, path: &str) -> Result<(), Status> {
-        let now = self.context.state.earlier_clock();
+        let now = self.state.earlier_clock();
         let Some(revocation) = directory.swarms().revocation_of(path, now) else {
             return Ok(());
         };
@@ -361,7 +371,7 @@ impl MinterService {
         Err(Status::permission_denied(format!(
             "{}spiffe://{}{} is revoked until {}",
             if is_user { "the user " } else { "" },
-            self.context.issuer.trust_domain(),
+            self.issuer.trust_domain(),
             revocation.path,
             rfc3339(revocation.until)
         )))
@@ -377,19 +387,20 @@ impl MinterService {
         how: &'static str,
         deadline: CallDeadline,
     ) -> Result<api::MintResponse, Status> {
-        let (context, are_new) = (&self.context, how == "minted");
+        let are_new = how == "minted";
         let (count, end) = (identities.len() as u32, plan.membership.end);
         let demand = Demand {
             permits: count,
             identities: if are_new { count } else { 0 },
             end,
         };
-        context.take_signatures(&plan.path, count * plan.credentials.kinds.len() as u32)?;
-        let taken = context.swarms.quotas.take(&swarm, demand).await?;
+        self.queues
+            .take_signatures(&plan.path, count * plan.credentials.kinds.len() as u32)?;
+        let taken = self.swarms.quotas.take(&swarm, demand).await?;
 
-        let signed = sign::all(context, &signing, &plan, how, identities, now, deadline).await?;
+        let signed = sign::all(self, &signing, &plan, how, identities, now, deadline).await?;
         let is_still_approved = || {
-            let directory = context.state.local();
+            let directory = self.state.local();
             let current = find(&directory, &swarm.name)?;
             self.check_caller(&directory, &current, caller)?;
             self.check_not_revoked(&directory, &current, &plan.path)?;
@@ -398,7 +409,7 @@ impl MinterService {
                 return Err(Status::unavailable(text));
             }
             drop(directory);
-            taken.keep(&context.state)
+            taken.keep(&self.state)
         };
         let holder = Holder::Minted(&swarm.prefix);
         let mut released = signing.finish_if(holder, is_still_approved).await?;
@@ -414,7 +425,7 @@ impl MinterService {
                 end,
             };
             let ids: Vec<_> = signed.iter().map(|signed| signed.id.clone()).collect();
-            context.swarms.identities.add(call, &ids);
+            self.swarms.identities.add(call, &ids);
         }
         let identities = signed
             .into_iter()

@@ -15,11 +15,12 @@ use chancery_raft_store::command::{
 use chancery_raft_store::model::{Revocation, Swarm};
 use chancery_raft_store::quota::{LEASE, LEASE_ELSEWHERE};
 use chancery_raft_store::{Actor, Command, Directory, Refusal};
+use chancery_service::status;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
+use super::SwarmsService;
 use super::{not_found, revocation_message, rights, wait_for_members};
-use crate::service::{Context, status};
 
 const REASON_BYTES_MAX: usize = 256;
 const DELETED: &str = "the swarm was deleted";
@@ -30,7 +31,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 /// Revokes what the request names. `caller` may do that; `minter` is its ID unless it acts as an
 /// administrator.
 pub(super) async fn revoke(
-    context: &Context,
+    service: &SwarmsService,
     caller: &Actor,
     minter: Option<&SpiffeId>,
     swarm: &Swarm,
@@ -41,15 +42,15 @@ pub(super) async fn revoke(
         name: swarm.name.clone(),
         instance: swarm.instance,
         path: path(
-            context,
+            service,
             swarm,
             (&request.task, &request.agent, &request.user, request.all),
         )?,
         minter: minter.map(SpiffeId::to_string).unwrap_or_default(),
     });
-    let revoked = write(context, caller, &swarm.name, command).await?;
+    let revoked = write(service, caller, &swarm.name, command).await?;
     Ok(finish(
-        context,
+        service,
         caller,
         &swarm.name,
         &request.user,
@@ -61,30 +62,26 @@ pub(super) async fn revoke(
 
 /// Deletes a swarm, which revokes its live identities.
 pub(super) async fn delete(
-    context: &Context,
+    service: &SwarmsService,
     caller: &Actor,
     name: &str,
 ) -> Result<Response<api::RevokeResponse>, Status> {
     let command = Command::DeleteSwarm(DeleteSwarm { name: name.into() });
-    let revoked = write(context, caller, name, command).await?;
+    let revoked = write(service, caller, name, command).await?;
     events::swarm_deleted(caller, name);
-    Ok(finish(context, caller, name, "", DELETED, revoked).await)
+    Ok(finish(service, caller, name, "", DELETED, revoked).await)
 }
 
 /// Records the revocations of swarms that a set has deleted, and waits until no node mints for them.
-pub(in crate::service) async fn finish_deletions(
-    context: &Context,
-    caller: &Actor,
-    swarms: &[Arc<Swarm>],
-) {
+pub async fn finish_deletions(service: &SwarmsService, caller: &Actor, swarms: &[Arc<Swarm>]) {
     if swarms.is_empty() {
         return;
     }
     let leases: Vec<_> = {
-        let (now, directory) = (context.state.earlier_clock(), context.state.local());
+        let (now, directory) = (service.state.earlier_clock(), service.state.local());
         for swarm in swarms {
             if let Some(revocation) = directory.swarms().revocation_of(&swarm.prefix, now) {
-                let revocation = revocation_message(context.issuer.trust_domain(), revocation);
+                let revocation = revocation_message(service.issuer.trust_domain(), revocation);
                 events::swarm_revoked(caller, &swarm.name, &revocation, "", DELETED);
             }
         }
@@ -95,16 +92,12 @@ pub(in crate::service) async fn finish_deletions(
         };
         directory.members().map(|m| lease(m.node_id)).collect()
     };
-    wait_for_nodes(context, &leases).await;
+    wait_for_nodes(service, &leases).await;
 }
 
 /// Refuses more revocations, or another swarm, in a department that has reached its limit. Otherwise
 /// its members could use up the cluster's limit, or fill the agents with withdrawals.
-pub(in crate::service) fn check_department(
-    directory: &Directory,
-    path: &str,
-    now: i64,
-) -> Result<(), Status> {
+pub fn check_department(directory: &Directory, path: &str, now: i64) -> Result<(), Status> {
     let (swarms, most) = (directory.swarms(), Revocation::COUNT_OF_DEPARTMENT_MAX);
     match directory.departments().of_path(path) {
         Some(own) if swarms.has_revocations(most, now, |path| own.contains(path)) => {
@@ -120,17 +113,17 @@ pub(in crate::service) fn check_department(
 
 /// Withdraws the revocation that the request names: in `swarm`, or without one by its ID.
 pub(super) async fn withdraw(
-    context: &Context,
+    service: &SwarmsService,
     caller: &Actor,
     sight: &Sight,
     swarm: Option<&Swarm>,
     request: &api::UnrevokeRequest,
 ) -> Result<Response<api::UnrevokeResponse>, Status> {
     check_reason(&request.reason)?;
-    let trust_domain = context.issuer.trust_domain();
+    let trust_domain = service.issuer.trust_domain();
     let target = (&*request.task, &*request.agent, &*request.user, request.all);
     let path = match swarm {
-        Some(swarm) => path(context, swarm, target)?,
+        Some(swarm) => path(service, swarm, target)?,
         None => {
             let is_alone = target == ("", "", "", false) && request.swarm.is_empty();
             let id = SpiffeId::parse(&request.id).ok();
@@ -144,9 +137,9 @@ pub(super) async fn withdraw(
     };
     let id = format!("spiffe://{trust_domain}{path}");
     let command = Command::WithdrawRevocation(WithdrawRevocation { path: path.clone() });
-    let outcome = context.state.write(caller, command).await?.accepted();
+    let outcome = service.state.write(caller, command).await?.accepted();
     let (swarm, still_covered_by) = {
-        let (now, directory) = (context.state.earlier_clock(), context.state.local());
+        let (now, directory) = (service.state.earlier_clock(), service.state.local());
         let swarm = directory.swarms().of_path(&path).map(|s| s.name.clone());
         let covering = directory.swarms().revocation_of(&path, now);
         (
@@ -165,7 +158,7 @@ pub(super) async fn withdraw(
         (refusal, _) => status::refused(refusal, "revocation"),
     })?;
     events::swarm_unrevoked(caller, &swarm.unwrap_or_default(), &id, &request.reason);
-    wait_for_members(context).await;
+    wait_for_members(service).await;
     Ok(Response::new(api::UnrevokeResponse {
         id,
         still_covered_by,
@@ -182,7 +175,7 @@ fn check_reason(reason: &str) -> Result<(), Status> {
 
 /// The path that the fields `task`, `agent`, `user` and `all` of a request name.
 fn path(
-    context: &Context,
+    service: &SwarmsService,
     swarm: &Swarm,
     target: (&str, &str, &str, bool),
 ) -> Result<String, Status> {
@@ -204,7 +197,7 @@ fn path(
             Ok(format!("{}/{task}", swarm.prefix))
         }
         ("", agent, "", false) if !agent.is_empty() => {
-            let trust_domain = context.issuer.trust_domain();
+            let trust_domain = service.issuer.trust_domain();
             let is_agent = |id: &SpiffeId| {
                 id.is_member_of(trust_domain) && Lineage::of(&swarm.prefix, id.path()).is_some()
             };
@@ -223,12 +216,12 @@ fn path(
 }
 
 async fn write(
-    context: &Context,
+    service: &SwarmsService,
     caller: &Actor,
     swarm: &str,
     command: Command,
 ) -> Result<Revoked, Status> {
-    match context.state.write(caller, command).await?.accepted() {
+    match service.state.write(caller, command).await?.accepted() {
         Ok(outcome) => Ok(outcome.revoked.unwrap_or_default()),
         Err(Refusal::NotFound) => Err(not_found(swarm)),
         Err(refusal) => Err(status::refused(refusal, "swarm")),
@@ -236,20 +229,20 @@ async fn write(
 }
 
 async fn finish(
-    context: &Context,
+    service: &SwarmsService,
     caller: &Actor,
     swarm: &str,
     user: &str,
     reason: &str,
     Revoked { revocation, leases }: Revoked,
 ) -> Response<api::RevokeResponse> {
-    let revocation = revocation.map(|r| revocation_message(context.issuer.trust_domain(), &r));
+    let revocation = revocation.map(|r| revocation_message(service.issuer.trust_domain(), &r));
     if let Some(revocation) = &revocation {
         events::swarm_revoked(caller, swarm, revocation, user, reason);
     }
     Response::new(api::RevokeResponse {
         revocation,
-        unreachable_nodes: wait_for_nodes(context, &leases).await,
+        unreachable_nodes: wait_for_nodes(service, &leases).await,
     })
 }
 
@@ -258,16 +251,16 @@ async fn finish(
 ///
 /// A node that has not applied it got its last lease before. So it stops when that lease ends, and
 /// within [`LEASE_ELSEWHERE`] at the latest.
-async fn wait_for_nodes(context: &Context, leases: &[Lease]) -> Vec<u64> {
-    let (began, members) = (Instant::now(), &context.members);
+async fn wait_for_nodes(service: &SwarmsService, leases: &[Lease]) -> Vec<u64> {
+    let (began, members) = (Instant::now(), service.state.members());
     // The write has returned, so its log index is not higher than this one.
-    let index = context.state.registry().applied_index();
+    let index = service.state.registry().applied_index();
     loop {
         let holds = members.applied_everywhere(index, CHECK_EVERY, LEASE).await;
         let (waited, seen_ago) = (began.elapsed(), members.seen_ago());
         let has_stopped = |node: &u64| {
             let silent_for = seen_ago.get(node).copied();
-            let silent_for = silent_for.unwrap_or_else(|| context.swarms.started.elapsed());
+            let silent_for = silent_for.unwrap_or_else(|| service.swarms.started.elapsed());
             let mut own = leases.iter().filter(|lease| lease.node_id == *node);
             silent_for >= LEASE_ELSEWHERE
                 && own.all(|lease| waited >= Duration::from_millis(lease.left_ms))

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use chancery_admission::authz::CallDeadline;
+use chancery_admission::pacing::Class;
 use chancery_api::chancery::swarm::v1 as api;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::key::PublicKey;
@@ -12,10 +14,8 @@ use chancery_raft_store::model::AuthorityKind;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tonic::Status;
 
+use super::MinterService;
 use super::rights::Plan;
-use crate::authz::CallDeadline;
-use crate::pacing::Class;
-use crate::service::Context;
 
 /// Identities of one call that are signed concurrently.
 const SIGNING_MAX: usize = 32;
@@ -100,7 +100,7 @@ impl Signed {
 /// Signs the credentials of all identities, in the order of the signing queue. `how` is `minted`,
 /// `renewed` or `exchanged`, and `now` is the time of the plan.
 pub(super) async fn all(
-    context: &Context,
+    service: &MinterService,
     signing: &Signing<'_>,
     plan: &Plan,
     how: &'static str,
@@ -110,9 +110,9 @@ pub(super) async fn all(
 ) -> Result<Vec<Signed>, Status> {
     // Tokens come last, and may need the HSM when X.509-SVIDs do not.
     let slowest = plan.credentials.kinds.last().copied().unwrap_or_default();
-    let queue = context.signing_queue(slowest);
+    let queue = service.queues.of(slowest);
     let admission = &queue.admit_in(
-        context.lane(&plan.path),
+        service.queues.lane(&plan.path),
         Class::Workload,
         identities.len(),
         deadline,
@@ -124,8 +124,8 @@ pub(super) async fn all(
         user: plan.user.clone(),
         generation: plan.generation,
         grant: plan.credentials.grant.clone(),
-        access_issuer: context.swarms.issuers.access_issuer(&plan.membership.name),
-        issuer: context.swarms.issuers.issuer(&plan.membership.name),
+        access_issuer: service.swarms.issuers.access_issuer(&plan.membership.name),
+        issuer: service.swarms.issuers.issuer(&plan.membership.name),
         term: Term {
             now,
             ttl: plan.credentials.ttl,

@@ -54,7 +54,7 @@ pub(super) fn downstream_prefix(cluster_id: &str, name: &str) -> String {
 
 /// The record of a template, without instance and revision. `issued` are the kinds of credentials
 /// that this server issues.
-pub(in crate::service) fn record(
+pub(crate) fn record(
     trust_domain: &TrustDomain,
     issued: &[AuthorityKind],
     template: api::Template,
@@ -124,7 +124,7 @@ pub(in crate::service) fn record(
 }
 
 /// The message of a template.
-pub(in crate::service) fn message(swarm: &Swarm) -> api::Template {
+pub fn message(swarm: &Swarm) -> api::Template {
     api::Template {
         name: swarm.name.clone(),
         prefix: swarm.prefix.clone(),

@@ -3,17 +3,21 @@
 
 use std::time::Duration;
 
+use chancery_admission::call::permit;
+use chancery_admission::gate::CallAuthorization;
 use chancery_api::chancery::swarm::v1 as api;
 use chancery_api::chancery::swarm::v1::revocations_server::Revocations;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
+use chancery_identity::id::TrustDomain;
 use chancery_raft_store::quota::LEASE;
+use chancery_swarm::Swarms;
 use chancery_transport::Leaving;
 use futures::stream::BoxStream;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use super::revocation_message;
-use crate::service::gate::CallAuthorization;
-use crate::service::{Context, permit};
 
 /// Most revocations in one message.
 const MESSAGE_MAX: usize = 1_000;
@@ -24,17 +28,14 @@ const HEARTBEAT: Duration = Duration::from_secs(2);
 /// Time for this node to confirm that its state is current.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(in crate::service) struct RevocationsService {
-    context: Context,
+#[derive(Clone)]
+pub(crate) struct RevocationsService {
+    pub(crate) state: StateHandle,
+    pub(crate) trust_domain: TrustDomain,
+    pub(crate) swarms: Swarms,
 }
 
-impl RevocationsService {
-    pub(in crate::service) fn new(context: Context) -> Self {
-        Self { context }
-    }
-}
-
-#[tonic::async_trait]
+#[grpc_service]
 impl Revocations for RevocationsService {
     type WatchStream = BoxStream<'static, Result<api::WatchRevocationsResponse, Status>>;
 
@@ -43,15 +44,15 @@ impl Revocations for RevocationsService {
         request: Request<api::WatchRevocationsRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let agent = permit(&request)?.agent();
-        let agent = agent.map(|_| CallAuthorization::of(&self.context, &request));
+        let agent = agent.map(|_| CallAuthorization::of(&self.state, &self.trust_domain, &request));
         let leaving = request.extensions().get::<Leaving>().cloned();
-        let barrier = self.context.state.barrier(BARRIER_TIMEOUT).await;
+        let barrier = self.state.barrier(BARRIER_TIMEOUT).await;
         barrier.map_err(|_| no_quorum())?;
         let stream = Stream {
-            context: self.context.clone(),
+            service: self.clone(),
             agent: agent.transpose()?,
             leaving: leaving.unwrap_or_default(),
-            revoked: self.context.swarms.revoked.subscribe(),
+            revoked: self.swarms.revoked.subscribe(),
             sent: 0,
             is_current: false,
         };
@@ -65,7 +66,7 @@ impl Revocations for RevocationsService {
 
 /// The stream of one client.
 struct Stream {
-    context: Context,
+    service: RevocationsService,
     /// An agent's stream ends when it is banned.
     agent: Option<CallAuthorization>,
     leaving: Leaving,
@@ -84,7 +85,7 @@ impl Stream {
                 _ = tokio::time::timeout(HEARTBEAT, self.revoked.changed()) => {}
             }
         }
-        let state = &self.context.state;
+        let state = &self.service.state;
         if state.age().is_none_or(|age| age >= LEASE) {
             return Err(no_quorum());
         }
@@ -93,7 +94,7 @@ impl Stream {
                 Status::unavailable("the agent's authorization has changed; open a new stream")
             })?;
         }
-        let (now, trust_domain) = (state.earlier_clock(), self.context.issuer.trust_domain());
+        let (now, trust_domain) = (state.earlier_clock(), &self.service.trust_domain);
         let directory = state.local();
         let mut later = directory.swarms().revocations_after(self.sent);
         let (mut revocations, mut withdrawals) = (Vec::new(), Vec::new());
@@ -119,7 +120,7 @@ impl Stream {
             current: self.is_current,
             stale: false,
             issuer_prefix: self
-                .context
+                .service
                 .swarms
                 .issuers
                 .issuer_prefix()

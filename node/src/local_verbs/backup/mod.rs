@@ -2,13 +2,14 @@
 
 mod report;
 
-use chancery_server_cli::{BackupFile, BackupRestore, Format, Host, ReceivedBackup, output, text};
+use chancery_admin_client::{Format, Host, output, text};
+use chancery_server_cli::{BackupFile, BackupRestore, ReceivedBackup};
+use chancery_server_config::Config;
 
 use self::report::Report;
 use super::cluster::load_config;
 use super::operator;
 use crate::backup::{self, BackupError, Depth, Input, Renewed};
-use crate::config::Config;
 
 /// Verifies a backup that `backup save` or `copy` received, and only then gives the file its name.
 pub(super) fn keep(received: ReceivedBackup, host: &mut Host<'_>) -> anyhow::Result<()> {

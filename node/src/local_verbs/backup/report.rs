@@ -5,9 +5,9 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use chancery_admin_client::text;
 use chancery_raft_store::snapshot::Survey;
 use chancery_raft_store::view::Table;
-use chancery_server_cli::text;
 use serde::Serialize;
 
 use crate::backup::ended;

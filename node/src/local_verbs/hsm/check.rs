@@ -4,13 +4,14 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail};
+use chancery_admin_client::Host;
 use chancery_hsm::pkcs11::{Survey, Trial, sign_once, survey, try_key_type};
 use chancery_hsm::{KeyId, KeyRef, KeyType, Pkcs11Config, Pkcs11Signer};
-use chancery_server_cli::{Host, HsmCheck};
+use chancery_server_cli::HsmCheck;
+use chancery_server_config::Config;
 
 use super::{configured, millis, runtime, with_advice};
 use crate::app::key_type;
-use crate::config::Config;
 
 /// Prefix of the labels of all authorities' keys, of any cluster.
 const LABELS: &str = "chancery/";

@@ -1,7 +1,8 @@
 //! `migrate config`.
 
+use chancery_server_config::Config;
+
 use super::run;
-use crate::config::Config;
 
 #[test]
 fn migrate_config_out_is_written_once() {

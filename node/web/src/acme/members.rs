@@ -10,6 +10,7 @@ use chancery_api::chancery::web::v1::web_certificates_server::WebCertificates;
 use chancery_cluster::peer_keys::PeerKeys;
 use chancery_cluster::server::PeerServer;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
 use chancery_transport::PeerTls;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -155,7 +156,7 @@ fn refused(error: &StoreError) -> Status {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl WebCertificates for CertificateService {
     async fn get(
         &self,

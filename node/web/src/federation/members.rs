@@ -11,6 +11,7 @@ use chancery_cluster::Consensus;
 use chancery_cluster::peer_keys::PeerKeys;
 use chancery_cluster::peers::MESSAGE_BYTES_MAX;
 use chancery_cluster::server::PeerServer;
+use chancery_grpc_service::grpc_service;
 use chancery_transport::PeerTls;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -120,7 +121,7 @@ impl LeaderService {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl FederationLeader for LeaderService {
     async fn report(
         &self,

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chancery_api::chancery::federation::v1 as api;
 use chancery_api::spire::api::types;
 use chancery_base::environment::{Clock, Stopwatch, fraction};
+use chancery_base::lock;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::server::{
     FEDERATION_CONFIG_DIFFERS, FEDERATION_FAILING, FEDERATION_KEYS_IGNORED,
@@ -98,10 +99,6 @@ struct Progress {
     older_since: Option<Duration>,
     /// The bundle that a failed attempt authenticated the endpoint with.
     tried_with: Option<Arc<FederatedBundle>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Federation {

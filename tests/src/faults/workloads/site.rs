@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use anyhow::{Context as _, bail};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{Condition, StatusRequest};
 use chancery_api::chancery::workload::v1::conditions_client::ConditionsClient;
 use chancery_api::spire::api::types;
+pub(super) use chancery_base::lock;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 use tokio::task::JoinSet;
@@ -187,8 +188,4 @@ fn check_empty(socket: &Path, conditions: &[Condition]) -> anyhow::Result<()> {
         Some(Condition { name, cause, .. }) => bail!("{name} at {}: {cause}", socket.display()),
         None => Ok(()),
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

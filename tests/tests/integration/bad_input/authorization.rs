@@ -38,9 +38,9 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(15);
 const STREAM_LIMIT: Duration = Duration::from_secs(1);
 const UNLIMITED: &str = "[ratelimit]\nattestation = false\n";
 
-/// `node/src/authz/golden.txt`: for each method, the cells by column name.
+/// `node/admission/src/authz/golden.txt`: for each method, the cells by column name.
 fn golden() -> anyhow::Result<BTreeMap<String, BTreeMap<String, String>>> {
-    let text = std::fs::read_to_string(root().join("node/src/authz/golden.txt"))?;
+    let text = std::fs::read_to_string(root().join("node/admission/src/authz/golden.txt"))?;
     let mut lines = text.lines().filter(|line| !line.starts_with('#'));
     let words =
         |line: &str| -> Vec<String> { line.split_whitespace().map(str::to_owned).collect() };

@@ -15,7 +15,7 @@ const ONCE: &str = "
     lib/base/src/service_manager.rs lib/client/src/state.rs hsm/src/pkcs11/mod.rs node/cluster/src/disk/reserve.rs
     node/cluster/src/lib.rs node/src/app/ca_keys.rs node/src/app/data_dir.rs
     node/src/app/faults.rs node/src/app/founding.rs node/src/app/joining.rs node/src/app/own_files.rs
-    node/src/app/recovery.rs node/src/service/keys.rs node/src/service/trust_domain.rs
+    node/src/app/recovery.rs node/services/admin/src/keys.rs node/services/spire/src/trust_domain.rs
     node/transport/src/limits.rs node/web/src/acme/store.rs raft-store/src/log/mod.rs
     raft-store/src/store/tail.rs node/cluster/src/stateful_set.rs node/attest/src/aws_iid/endpoints.rs";
 
@@ -23,9 +23,9 @@ const ONCE: &str = "
 const OF_A_REQUEST: &str = "
     agent/src/workload/broker/endpoint.rs agent/src/workload/broker/mod.rs node/attest/src/x509pop/selectors.rs
     agent/src/workload/unregistered.rs
-    node/src/authz/authorized_call.rs node/src/authz/denial.rs node/src/authz/layer.rs node/src/ratelimit/mod.rs
-    node/src/service/agent/attest.rs node/src/service/batch.rs node/src/service/gate.rs
-    node/src/service/status.rs node/audit/src/refusals.rs";
+    node/admission/src/authz/authorized_call.rs node/admission/src/authz/denial.rs node/admission/src/authz/layer.rs node/admission/src/ratelimit/mod.rs
+    node/services/spire/src/agent/attest.rs node/services/common/src/batch.rs node/admission/src/gate.rs
+    node/services/common/src/status.rs node/audit/src/refusals.rs";
 
 /// Conditions that other code raises for the same cause.
 const COVERED: &[(&str, &str)] = &[

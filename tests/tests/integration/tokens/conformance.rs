@@ -11,8 +11,7 @@ use anyhow::{Context as _, ensure};
 use chancery_hsm::pkcs11::{end_process, sign_once};
 use chancery_hsm::testing::conformance_with;
 use chancery_hsm::{KeyId, KeyRef, KeySpec, KeyType, Pkcs11Config, Pkcs11Signer, Signer as _};
-use chancery_node::app::pkcs11_config;
-use chancery_node::config::{Config, Keys};
+use chancery_server_config::{Config, Keys, pkcs11_config};
 use chancery_tests::bench::LIMIT;
 use chancery_tests::cluster::{bin_dir, eventually, root, text};
 

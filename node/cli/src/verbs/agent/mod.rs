@@ -4,6 +4,15 @@ mod purge;
 
 use std::fmt::Write as _;
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::output::ListJson;
+use chancery_admin_client::pages::Pages;
+use chancery_admin_client::paint::{Paint, Tone};
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use chancery_admin_client::text;
+use chancery_admin_client::zone::Zone;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::agent::v1::{
     BanAgentRequest, CountAgentsRequest, CountAgentsResponse, DeleteAgentRequest, GetAgentRequest,
@@ -14,15 +23,8 @@ use chancery_base::printable;
 use clap::{Args, Subcommand};
 use time::format_description::parse_borrowed;
 
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::output::ListJson;
-use crate::paint::{Paint, Tone};
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use crate::spool::{self, Spool};
-use crate::zone::Zone;
-use crate::{filter, long_list, text};
+use crate::{filter, long_list};
 
 /// Agents in one response. It stays below 4 MiB with any realistic number of selectors.
 const PAGE_SIZE: i32 = 1_000;
@@ -155,8 +157,8 @@ async fn list_all(
 ) -> Result<Spool<Agent>, CliError> {
     let mut agents = Spool::new(&spool::folder(session.host()));
     let (mut received, mut total) = (0, None);
-    let mut page_token = String::new();
-    loop {
+    let mut pages = Pages::default();
+    while let Some(page_token) = pages.token() {
         let call = client.list_agents(request(ListAgentsRequest {
             filter: Some(filter.clone()),
             output_mask,
@@ -167,12 +169,9 @@ async fn list_all(
         received += page.agents.len();
         let mut wanted = page.agents.iter().filter(|agent| is_wanted(agent));
         wanted.try_for_each(|agent| agents.push(agent))?;
-        if page.next_page_token.is_empty() {
-            session.host().bar().erase();
-            agents.warn(session.host())?;
-            return Ok(agents);
-        }
-        if total.is_none() && session.host().bar().is_shown_for(received) {
+        pages.advance(page.next_page_token)?;
+        if total.is_none() && pages.token().is_some() && session.host().bar().is_shown_for(received)
+        {
             // Only the bar needs the total, so an error does not matter.
             let counted = count(session, client, filter.clone())
                 .await
@@ -183,8 +182,10 @@ async fn list_all(
             .host()
             .bar()
             .show("agents received", received, total.unwrap_or(0));
-        page_token = page.next_page_token;
     }
+    session.host().bar().erase();
+    agents.warn(session.host())?;
+    Ok(agents)
 }
 
 async fn count(
@@ -404,7 +405,7 @@ mod tests {
     use chancery_api::spire::api::types::Selector;
 
     use super::*;
-    use crate::paint::strip;
+    use chancery_admin_client::paint::strip;
 
     /// Plain output, one second before the agent's SVID expires.
     const PLAIN: Page = Page {

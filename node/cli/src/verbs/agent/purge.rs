@@ -3,16 +3,16 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::{Common, Session, request};
+use chancery_admin_client::text;
 use chancery_api::spire::api::server::agent::v1::{DeleteAgentRequest, list_agents_request};
 use chancery_api::spire::api::types::{Agent, AgentMask};
 use clap::Args;
 use serde::Serialize;
 
 use super::{client, list_all};
-use crate::error::CliError;
 use crate::flags::duration;
-use crate::session::{Common, Session, request};
-use crate::text;
 
 /// `agent purge`.
 #[derive(Debug, Args)]

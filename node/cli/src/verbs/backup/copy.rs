@@ -2,13 +2,13 @@
 
 use std::io::{self, Read};
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::input;
+use chancery_admin_client::session::Format;
 use clap::Args;
 
 use super::destination::{Destination, ReceivedBackup};
-use crate::error::CliError;
-use crate::host::Host;
-use crate::input;
-use crate::session::Format;
 
 const CHUNK_BYTES: usize = 256 << 10;
 

@@ -6,13 +6,13 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::part_file::Part;
+use chancery_admin_client::session::Format;
 use clap::Args;
 
 use super::directory;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::part_file::Part;
-use crate::session::Format;
 
 /// The flags that choose the destination.
 #[derive(Debug, Clone, Args)]
@@ -89,7 +89,7 @@ impl Destination {
 impl Writer {
     pub(super) fn write(&mut self, bytes: &[u8], host: &mut Host<'_>) -> Result<(), CliError> {
         match &mut self.part {
-            Some(part) => part.file.write_all(bytes).map_err(part.write_error()),
+            Some(part) => part.file().write_all(bytes).map_err(part.write_error()),
             None => host.stdout.write_all(bytes).map_err(CliError::Output),
         }
     }
@@ -104,7 +104,7 @@ impl Writer {
             host.stdout.flush().map_err(CliError::Output)?;
             return Ok(None);
         };
-        part.file.sync_all().map_err(part.write_error())?;
+        part.file().sync_all().map_err(part.write_error())?;
         Ok(Some(ReceivedBackup {
             part,
             destination: self.destination,
@@ -117,7 +117,7 @@ impl ReceivedBackup {
     /// The temporary file.
     #[must_use]
     pub fn path(&self) -> &Path {
-        &self.part.path
+        self.part.path()
     }
 
     /// The format of the report on it.

@@ -8,10 +8,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use crate::error::CliError;
-use crate::host::Host;
-use crate::part_file::Part;
-use crate::text::rfc3339;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::part_file::Part;
+use chancery_admin_client::text::rfc3339;
 
 const PREFIX: &str = "chancery-";
 /// The beginning of the names of temporary files.

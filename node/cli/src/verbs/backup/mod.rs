@@ -7,11 +7,11 @@ mod destination;
 mod directory;
 mod save;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
 use clap::Subcommand;
 
 pub use self::destination::ReceivedBackup;
-use crate::error::CliError;
-use crate::host::Host;
 use crate::local_verb::{BackupFile, BackupRestore, LocalVerb, RunLocal};
 
 /// The verbs of `backup`.

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{Common, Session, request};
+use chancery_admin_client::text::size;
 use chancery_api::chancery::backup::v1::backup_client::BackupClient;
 use chancery_api::chancery::backup::v1::{SaveRequest, SaveResponse};
 use clap::Args;
 use tonic::Streaming;
 
 use super::destination::{Destination, ReceivedBackup, Writer};
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{Common, Session, request};
-use crate::text::size;
 
 /// Longest wait for the next part of the stream.
 const CHUNK_DEADLINE: Duration = Duration::from_secs(60);

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::output;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{ChangeMembersRequest, Member, StatusResponse};
 use clap::Args;
 
 use super::{client, get_status};
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::output;
-use crate::session::{Common, Session, request};
 
 /// Time between two requests for the progress of a change.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

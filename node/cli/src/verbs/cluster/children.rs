@@ -1,5 +1,9 @@
 //! `cluster children` and `cluster retire-child`: downstream clusters and servers.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::paint::{Paint, Tone};
+use chancery_admin_client::session::{Common, Session, request};
+use chancery_admin_client::{output, text};
 use chancery_api::chancery::cluster::v1::{
     Child, ListChildrenRequest, RetireChildRequest, RetireChildResponse,
 };
@@ -9,11 +13,6 @@ use serde::Serialize;
 use super::pretty::{headings, painted};
 use super::report::present;
 use super::{client, tree};
-use crate::error::CliError;
-use crate::output;
-use crate::paint::{Paint, Tone};
-use crate::session::{Common, Session, request};
-use crate::text;
 
 /// Characters of an authority ID that are shown; they distinguish it.
 const ID_CHARS: usize = 12;

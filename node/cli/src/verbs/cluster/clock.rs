@@ -1,14 +1,13 @@
 //! `cluster clock`: the replicated time, by which records in the cluster's state begin and expire.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{Common, Session, request};
+use chancery_admin_client::{output, text};
 use chancery_api::chancery::cluster::v1::SetClockRequest;
 use clap::{Args, Subcommand};
 
 use super::{client, get_status};
-use crate::error::CliError;
-use crate::host::Host;
-use crate::output;
-use crate::session::{Common, Session, request};
-use crate::text;
 
 /// The verbs of `cluster clock`.
 #[derive(Debug, Subcommand)]

@@ -2,11 +2,10 @@
 
 use std::fmt::Write as _;
 
+use chancery_admin_client::paint::{Paint, Tone};
+use chancery_admin_client::text;
 use chancery_api::chancery::cluster::v1::{Condition, StatusResponse};
 use chancery_base::printable;
-
-use crate::paint::{Paint, Tone};
-use crate::text;
 
 /// The last lines of the output.
 pub(super) fn verdict(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {

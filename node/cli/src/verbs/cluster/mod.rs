@@ -12,19 +12,18 @@ mod pretty;
 mod report;
 pub(crate) mod tree;
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use chancery_admin_client::{output, text};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{
     CreateTokenRequest, StatusRequest, StatusResponse, TransferLeaderRequest, UpdateMemberRequest,
 };
 use clap::{Args, Subcommand};
 
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::host::Host;
 use crate::local_verb::{ClusterInit, ClusterRecover, ClusterRejoin, LocalVerb, RunLocal};
-use crate::output;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
-use crate::text;
 
 /// The verbs of `cluster`.
 #[derive(Debug, Subcommand)]

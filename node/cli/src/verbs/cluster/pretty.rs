@@ -3,11 +3,11 @@
 
 use std::fmt::Write as _;
 
+use chancery_admin_client::paint::{Paint, Tone};
+use chancery_admin_client::text;
 use chancery_api::chancery::cluster::v1::{Authority, Member, StatusResponse, Upstream};
 
 use super::conditions;
-use crate::paint::{Paint, Tone};
-use crate::text;
 
 /// Characters of a digest that are shown, enough to compare two.
 const DIGEST_CHARS: usize = 12;
@@ -287,8 +287,8 @@ mod tests {
     use chancery_api::chancery::cluster::v1::OutagePart;
 
     use super::*;
-    use crate::paint::strip;
     use crate::testing::cluster_status;
+    use chancery_admin_client::paint::strip;
 
     fn status(status: &StatusResponse, now_unix_s: i64) -> String {
         super::status(status, now_unix_s, Paint::Plain)

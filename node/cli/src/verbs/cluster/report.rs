@@ -205,8 +205,8 @@ pub(super) fn present(text: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output;
     use crate::testing::cluster_status;
+    use chancery_admin_client::output;
 
     #[test]
     fn report_has_numbers_and_nulls() {

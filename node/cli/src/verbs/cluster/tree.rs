@@ -2,17 +2,15 @@
 
 use std::fmt::Write as _;
 
+use chancery_admin_client::estate::in_tree_order;
+use chancery_admin_client::paint::{Paint, Tone};
+use chancery_admin_client::text;
 use chancery_api::chancery::cluster::v1::ClusterReport;
 use chancery_base::printable;
 use serde_json::{Value, json};
 
 use super::pretty::{headings, painted};
 use super::report::present;
-use crate::paint::{Paint, Tone};
-use crate::text;
-
-/// Most reports of one list that are shown. A cluster sends no more.
-const REPORTS_MAX: usize = 256;
 
 const HEALTH_COLUMN: usize = 3;
 
@@ -88,31 +86,6 @@ pub(super) fn json(report: &ClusterReport) -> Value {
         "suspended": report.suspended,
         "age_seconds": report.age_seconds,
     })
-}
-
-/// Each report once, with its depth, and after that of its parent. A report whose parent is missing
-/// or part of a cycle begins a tree of its own.
-#[must_use]
-pub fn in_tree_order(reports: &[ClusterReport]) -> Vec<(usize, &ClusterReport)> {
-    let mut left: Vec<_> = reports.iter().take(REPORTS_MAX).collect();
-    let mut ordered = Vec::new();
-    while !left.is_empty() {
-        let is_root = |report: &&ClusterReport| {
-            !left
-                .iter()
-                .any(|other| other.cluster_id == report.parent_cluster_id)
-        };
-        let root = left.iter().position(is_root).unwrap_or(0);
-        let mut stack = vec![(0, left.remove(root))];
-        while let Some((depth, report)) = stack.pop() {
-            ordered.push((depth, report));
-            let children: Vec<_> = left
-                .extract_if(.., |child| child.parent_cluster_id == report.cluster_id)
-                .collect();
-            stack.extend(children.into_iter().rev().map(|child| (depth + 1, child)));
-        }
-    }
-    ordered
 }
 
 fn row(depth: usize, report: &ClusterReport) -> Vec<String> {

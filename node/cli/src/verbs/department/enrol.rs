@@ -2,6 +2,11 @@
 
 use std::path::PathBuf;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::part_file::Part;
+use chancery_admin_client::session::{Common, Session, request};
+use chancery_admin_client::target::absolute;
+use chancery_admin_client::{output, text};
 use chancery_api::chancery::department::v1::{EnrolDepartmentRequest, EnrolDepartmentResponse};
 use chancery_base::printable;
 use chancery_config::HostPort;
@@ -9,12 +14,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::client;
-use crate::error::CliError;
 use crate::flags::seconds;
-use crate::part_file::Part;
-use crate::session::{Common, Session, request};
-use crate::target::absolute;
-use crate::{output, text};
 
 /// `department enrol`.
 #[derive(Debug, Args)]

@@ -1,5 +1,7 @@
 //! `department create` and `department update`.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::department::v1::{
     CreateDepartmentRequest, Department, Limits, UpdateDepartmentRequest,
 };
@@ -10,9 +12,7 @@ use clap::Args;
 use tonic::Code;
 
 use super::{ESTATE, client, name, print};
-use crate::error::CliError;
 use crate::flags::{seconds, values};
-use crate::session::{Common, Session, request};
 
 /// Attempts of an update while others change the same department.
 const UPDATE_ATTEMPTS: usize = 5;

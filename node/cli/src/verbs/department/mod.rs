@@ -4,15 +4,15 @@ mod enrol;
 mod limits;
 mod pretty;
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::estate::department as get;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_api::chancery::department::v1::departments_client::DepartmentsClient;
 use chancery_api::chancery::department::v1::{Department, DepartmentName, ListDepartmentsRequest};
 use chancery_base::printable;
 use clap::{Args, Subcommand};
-
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 
 /// The name that stands for all trust domains of the estate, wherever one can federate.
 pub(crate) const ESTATE: &str = "estate.invalid";
@@ -128,15 +128,6 @@ fn name(name: &str) -> tonic::Request<DepartmentName> {
     request(DepartmentName {
         name: name.to_owned(),
     })
-}
-
-/// Reads one department.
-pub(super) async fn get(
-    session: &mut Session<'_, '_>,
-    named: &str,
-) -> Result<Department, CliError> {
-    let mut client = client(session).await?;
-    session.call(client.get_department(name(named))).await
 }
 
 async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use chancery_admin_client::paint::Paint;
+use chancery_admin_client::text;
 use chancery_api::chancery::department::v1::{Department, ListDepartmentsResponse};
 use chancery_base::duration::format_duration;
 
 use super::ESTATE;
-use crate::paint::Paint;
-use crate::text;
 use crate::verbs::cluster::tree;
 
 /// One department, with its use beside each quota, and its clusters.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::spire::api::server::entry::v1::BatchCreateEntryRequest;
 use chancery_api::spire::api::types::{Entry, Spiffeid, entry::AdditionalAttributes};
 use chancery_base::duration::parse_duration;
@@ -10,9 +12,7 @@ use tonic::metadata::AsciiMetadataValue;
 
 use super::fields::Fields;
 use super::{client, data, parts, pretty};
-use crate::error::CliError;
 use crate::filter;
-use crate::session::{Common, Session, request};
 use crate::spool::Spool;
 
 /// `entry create`.

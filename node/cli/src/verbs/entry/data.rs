@@ -10,6 +10,11 @@
 use std::io::Read;
 use std::path::Path;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::input;
+use chancery_admin_client::input::UnknownFields;
+use chancery_admin_client::progress::Bar;
 use chancery_api::spire::api::types::{Entry, Selector, entry::AdditionalAttributes};
 use chancery_identity::id::TrustDomain;
 use prost::Message;
@@ -17,12 +22,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::error::CliError;
-use crate::host::Host;
-use crate::input::UnknownFields;
-use crate::progress::Bar;
+use crate::filter;
 use crate::spool::{self, Spool};
-use crate::{filter, input};
 
 /// Entries between two updates of the progress bar.
 const PROGRESS_ENTRIES: usize = 1_000;
@@ -433,7 +434,7 @@ mod tests {
             next_page_token: String::new(),
         };
         let name = "spire.api.server.entry.v1.ListEntriesResponse";
-        let json = crate::output::message_json(name, &response).unwrap();
+        let json = chancery_admin_client::output::message_json(name, &response).unwrap();
         let mut warnings = Vec::new();
         let read = with_warnings(json.as_bytes(), "-", &mut warnings).unwrap();
         assert_eq!((read, warnings), (vec![shown], vec![]));

@@ -1,9 +1,9 @@
 //! The common flags of `entry create` and `entry update`.
 
+use chancery_admin_client::error::CliError;
 use chancery_api::spire::api::types::{Entry, Spiffeid, entry::AdditionalAttributes};
 use clap::Args;
 
-use crate::error::CliError;
 use crate::filter;
 use crate::verbs::department::ESTATE;
 

@@ -9,6 +9,13 @@ mod sorted;
 mod update;
 mod warnings;
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::output::ListJson;
+use chancery_admin_client::pages::Pages;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use chancery_admin_client::text;
 use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::server::entry::v1::{
     BatchDeleteEntryRequest, CountEntriesRequest, CountEntriesResponse, GetEntryRequest,
@@ -21,13 +28,8 @@ use clap::{Args, Subcommand};
 pub(crate) use self::data::read_as_every_input;
 use self::sorted::Sorter;
 pub(crate) use self::warnings::SelectorWarnings;
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::output::ListJson;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use crate::spool::{self, Spool};
-use crate::{filter, long_list, text};
+use crate::{filter, long_list};
 
 /// Entries in one response, as in SPIRE's command.
 const PAGE_SIZE: i32 = 500;
@@ -199,7 +201,7 @@ fn warn_of_selectors(
             _ => format!("entry {number}: {warning}"),
         });
     }
-    crate::input::warn(&warnings.finish(), session.host())
+    chancery_admin_client::input::warn(&warnings.finish(), session.host())
 }
 
 impl Matching {
@@ -297,7 +299,7 @@ impl Show {
         let filter = self.matching.list_filter()?;
         let mut client = client(session).await?;
         let (mut received, mut total) = (0, None);
-        let mut page_token = String::new();
+        let mut pages = Pages::default();
         let prefix = self
             .prefix
             .as_deref()
@@ -312,7 +314,7 @@ impl Show {
             }
             (prefix, _) => prefix.is_none(),
         };
-        loop {
+        while let Some(page_token) = pages.token() {
             let mut request = request(ListEntriesRequest {
                 filter: Some(filter.clone()),
                 output_mask: None,
@@ -332,11 +334,12 @@ impl Show {
                 .into_iter()
                 .filter(is_wanted)
                 .try_for_each(|entry| sorter.push(entry))?;
-            if page.next_page_token.is_empty() {
-                session.host().bar().erase();
-                return Ok(());
-            }
-            if total.is_none() && prefix.is_none() && session.host().bar().is_shown_for(received) {
+            pages.advance(page.next_page_token)?;
+            if total.is_none()
+                && pages.token().is_some()
+                && prefix.is_none()
+                && session.host().bar().is_shown_for(received)
+            {
                 // Only the bar needs the total, so an error does not matter.
                 let counted = self.matching.count(session).await.unwrap_or_default();
                 total = Some(usize::try_from(counted.count).unwrap_or(0));
@@ -345,8 +348,9 @@ impl Show {
                 .host()
                 .bar()
                 .show("entries received", received, total.unwrap_or(0));
-            page_token = page.next_page_token;
         }
+        session.host().bar().erase();
+        Ok(())
     }
 }
 

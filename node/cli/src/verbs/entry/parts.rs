@@ -3,15 +3,15 @@
 //! Results are printed after the last request. So a reader that is slow or closes the pipe does not
 //! leave the work half done.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::output::ListJson;
+use chancery_admin_client::session::Session;
 use chancery_api::spire::api::server::entry::v1::batch_create_entry_response::Result as Written;
 use chancery_api::spire::api::types::{Entry, Status};
 use prost::Message;
 
 use crate::batch::{Batch, failed};
-use crate::error::CliError;
 use crate::long_list;
-use crate::output::ListJson;
-use crate::session::Session;
 use crate::spool::{self, Spool};
 
 /// Servers refuse larger requests, and requests whose response would be larger. It is gRPC's limit.

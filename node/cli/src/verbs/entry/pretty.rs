@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use chancery_admin_client::paint::{Paint, Tone};
+use chancery_admin_client::text;
 use chancery_api::spire::api::server::entry::v1::batch_create_entry_response::Result as Written;
 use chancery_api::spire::api::server::entry::v1::batch_delete_entry_response::Result as Deleted;
 use chancery_api::spire::api::types::Entry;
@@ -9,8 +11,6 @@ use chancery_base::printable;
 
 use super::parts::Wording;
 use crate::batch::{Batch, failed};
-use crate::paint::{Paint, Tone};
-use crate::text;
 use crate::verbs::department::ESTATE;
 
 /// The output of `entry create`.
@@ -152,7 +152,7 @@ mod tests {
     use chancery_api::spire::api::types::{Selector, Spiffeid, Status};
 
     use super::*;
-    use crate::paint::strip;
+    use chancery_admin_client::paint::strip;
 
     fn id(path: &str) -> Option<Spiffeid> {
         Some(Spiffeid {

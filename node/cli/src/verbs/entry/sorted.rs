@@ -5,10 +5,10 @@ use std::collections::BinaryHeap;
 use std::ops::Range;
 use std::path::Path;
 
+use chancery_admin_client::error::CliError;
 use chancery_api::spire::api::types::{Entry, Selector, Spiffeid};
 use prost::Message as _;
 
-use crate::error::CliError;
 use crate::spool::Spool;
 
 /// Encoded size of the entries that are sorted in memory. Decoded, they take several times as much.

@@ -1,14 +1,14 @@
 //! `entry update`.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::spire::api::server::entry::v1::{BatchUpdateEntryRequest, GetEntryRequest};
 use chancery_api::spire::api::types::{Entry, entry::AdditionalAttributes};
 use clap::Args;
 
 use super::fields::Fields;
 use super::{client, data, parts, pretty};
-use crate::error::CliError;
 use crate::filter;
-use crate::session::{Common, Session, request};
 use crate::spool::Spool;
 
 /// `entry update`.

@@ -3,6 +3,11 @@
 mod pretty;
 mod relationship;
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::pages::Pages;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_api::chancery::federation::v1::federation_client::FederationClient;
 use chancery_api::chancery::federation::v1::{GetStatusRequest, GetStatusResponse};
 use chancery_api::spire::api::server::trustdomain::v1::trust_domain_client::TrustDomainClient;
@@ -15,10 +20,6 @@ use chancery_api::spire::api::types::{FederationRelationship, Status};
 use clap::{Args, Subcommand};
 
 use crate::batch::{Batch, failed};
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use relationship::Fields;
 
 /// The verbs of `federation`.
@@ -273,8 +274,8 @@ async fn status(
 async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
     let mut client = client(session).await?;
     let mut listed = ListFederationRelationshipsResponse::default();
-    let mut page_token = String::new();
-    loop {
+    let mut pages = Pages::default();
+    while let Some(page_token) = pages.token() {
         // Without a page size, a server that has no limit returns everything at once.
         let call =
             client.list_federation_relationships(request(ListFederationRelationshipsRequest {
@@ -289,10 +290,7 @@ async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
         listed
             .federation_relationships
             .extend(page.federation_relationships);
-        if page.next_page_token.is_empty() {
-            break;
-        }
-        page_token = page.next_page_token;
+        pages.advance(page.next_page_token)?;
     }
     session.print(
         "spire.api.server.trustdomain.v1.ListFederationRelationshipsResponse",

@@ -2,11 +2,10 @@
 
 use std::fmt::Write as _;
 
+use chancery_admin_client::text;
 use chancery_api::chancery::federation::v1::GetStatusResponse;
 use chancery_api::spire::api::types::FederationRelationship;
 use chancery_api::spire::api::types::federation_relationship::BundleEndpointProfile;
-
-use crate::text;
 
 /// The output of `federation list`.
 pub(super) fn list(relationships: &[FederationRelationship]) -> String {

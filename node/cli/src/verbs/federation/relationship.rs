@@ -4,6 +4,9 @@
 //! named as the flags. It includes the bundle itself: PEM as a string, a SPIFFE bundle document as
 //! an object.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::input::{self, UnknownFields};
 use chancery_api::spire::api::types::federation_relationship::BundleEndpointProfile;
 use chancery_api::spire::api::types::{
     Bundle, FederationRelationship, HttpsWebProfile, HttpsspiffeProfile,
@@ -14,9 +17,6 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::bundle_file::{self, Form};
-use crate::error::CliError;
-use crate::host::Host;
-use crate::input::{self, UnknownFields};
 
 /// The fields of a relationship, or a file with several.
 #[derive(Debug, Args)]

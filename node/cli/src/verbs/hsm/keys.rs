@@ -1,6 +1,11 @@
 //! `hsm keys` and `hsm adopt`. They call a server, since only the replicated state shows what a key
 //! belongs to.
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use chancery_admin_client::{output, text};
 use chancery_api::chancery::keys::v1::keys_client::KeysClient;
 use chancery_api::chancery::keys::v1::{
     AdoptRequest, Key, ListRequest, ListResponse, Owner, SweepRequest,
@@ -8,13 +13,6 @@ use chancery_api::chancery::keys::v1::{
 use chancery_base::printable;
 use clap::Args;
 use serde_json::json;
-
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::output;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
-use crate::text;
 
 /// Most keys that one call destroys.
 const SWEPT_MAX: usize = 1_000;

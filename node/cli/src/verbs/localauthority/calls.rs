@@ -1,6 +1,8 @@
 //! The calls of `localauthority`. Each kind of authority has its own methods and messages, with the
 //! same fields.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Session, request};
 use chancery_api::chancery::swarm::v1::access_token_authority_client::AccessTokenAuthorityClient;
 use chancery_api::chancery::swarm::v1::wag_authority_client::WagAuthorityClient;
 use chancery_api::spire::api::server::localauthority::v1 as api;
@@ -8,8 +10,6 @@ use chancery_api::spire::api::server::localauthority::v1::local_authority_client
 
 use super::downstream::warn_without_root;
 use super::{Verb, Words, print, show};
-use crate::error::CliError;
-use crate::session::{ANSWER_BYTES_MAX, Session, request};
 
 /// Defines the function `$kind`, which runs a verb with these methods and requests.
 macro_rules! calls {

@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Session, request};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{Child, ListChildrenRequest};
 use tonic::Code;
-
-use crate::error::CliError;
-use crate::session::{ANSWER_BYTES_MAX, Session, request};
 
 /// Time for a running cluster to confirm a root that was prepared a moment ago.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(3);

@@ -3,6 +3,9 @@
 //! Chancery's servers keep them in a ledger. SPIRE's have none, so there authorities are shown and
 //! revoked without holders.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Session, request};
+use chancery_admin_client::{output, text};
 use chancery_api::chancery::ledger::v1::ledger_client::LedgerClient;
 use chancery_api::chancery::ledger::v1::{AuthorityHolders, GetHoldersRequest, GetHoldersResponse};
 use prost::Message;
@@ -10,9 +13,6 @@ use serde_json::Value;
 use tonic::Code;
 
 use super::Words;
-use crate::error::CliError;
-use crate::session::{ANSWER_BYTES_MAX, Session, request};
-use crate::{output, text};
 
 /// Holders that are named when a revocation is refused.
 const NAMED: u32 = 5;

@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::output;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{
     SetAuthorityScopeRequest, StatusRequest, StatusResponse,
 };
 use clap::Args;
-
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::output;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 
 /// Time between two requests for progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

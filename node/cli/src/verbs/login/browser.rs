@@ -3,12 +3,11 @@
 use std::pin::pin;
 use std::process::{Command, Stdio};
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::input;
 use tokio::sync::oneshot;
 use url::Url;
-
-use crate::error::CliError;
-use crate::host::Host;
-use crate::input;
 
 /// The command that opens the desktop's browser.
 pub(super) const DEFAULT: &str = if cfg!(target_os = "macos") {

@@ -3,12 +3,12 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
 use tokio::net::TcpListener;
 
 use super::oauth::{Failure, OAuth, random_text};
 use super::{Token, browser, callback};
-use crate::error::CliError;
-use crate::host::Host;
 
 /// Longest wait for the person.
 const DEADLINE: Duration = Duration::from_secs(300);

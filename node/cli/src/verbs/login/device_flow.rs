@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
 use chancery_base::printable;
 use chancery_sign_in::discovery::parse_url;
 use serde::Deserialize;
@@ -9,8 +11,6 @@ use url::Url;
 
 use super::oauth::{Failure, OAuth};
 use super::{Token, browser};
-use crate::error::CliError;
-use crate::host::Host;
 
 const GRANT_TYPE: &str = "urn:ietf:params:oauth:grant-type:device_code";
 

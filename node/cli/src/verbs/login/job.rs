@@ -1,5 +1,8 @@
 //! The token of a CI job.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::input;
 use chancery_api::chancery::access::v1::Provider;
 use chancery_base::printable;
 use chancery_http_client::{Client, Request};
@@ -10,9 +13,6 @@ use serde::Deserialize;
 use zeroize::Zeroizing;
 
 use super::Token;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::input;
 
 const GITHUB_URL: &str = "ACTIONS_ID_TOKEN_REQUEST_URL";
 const GITHUB_TOKEN: &str = "ACTIONS_ID_TOKEN_REQUEST_TOKEN";

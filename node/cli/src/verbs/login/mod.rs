@@ -20,6 +20,13 @@ mod oauth;
 
 use std::path::PathBuf;
 
+use chancery_admin_client::contexts::{Context, ContextFiles, Contexts};
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::network::{Credentials, SignInKey};
+use chancery_admin_client::session::{Common, Session, request};
+use chancery_admin_client::target::{Remote, Target, absolute};
+use chancery_admin_client::{input, output, text};
 use chancery_api::chancery::access::v1::{CreateSignInRequest, Provider, SignIn, SignOutRequest};
 use chancery_base::printable;
 use clap::Args;
@@ -27,14 +34,7 @@ use zeroize::Zeroizing;
 
 use self::oauth::OAuth;
 use super::signin::client;
-use crate::contexts::{Context, ContextFiles, Contexts};
-use crate::error::CliError;
 use crate::flags::seconds;
-use crate::host::Host;
-use crate::network::{Credentials, SignInKey};
-use crate::session::{Common, Session, request};
-use crate::target::{Remote, Target, absolute};
-use crate::{input, output, text};
 
 /// A token of an identity provider.
 type Token = Zeroizing<String>;

@@ -5,6 +5,7 @@ use std::path::Path;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use chancery_admin_client::error::CliError;
 use chancery_api::chancery::access::v1::Provider;
 use chancery_base::environment::random;
 use chancery_base::printable;
@@ -16,7 +17,6 @@ use url::{Url, form_urlencoded};
 use zeroize::Zeroizing;
 
 use super::Token;
-use crate::error::CliError;
 
 /// One login at a provider.
 pub(super) struct OAuth<'a> {

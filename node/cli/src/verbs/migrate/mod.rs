@@ -5,11 +5,11 @@ mod server;
 mod source;
 mod trust;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
 use clap::Subcommand;
 
 pub(crate) use self::source::read_as_input;
-use crate::error::CliError;
-use crate::host::Host;
 use crate::local_verb::{LocalVerb, MigrateConfig, RunLocal};
 
 /// The verbs of `migrate`.

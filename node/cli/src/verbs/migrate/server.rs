@@ -5,6 +5,11 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::notices;
+use chancery_admin_client::pages::Pages;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, CALL_DEADLINE, Session, request};
 use chancery_api::chancery::migrate::v1::ImportAgentBanRequest;
 use chancery_api::chancery::migrate::v1::migration_client::MigrationClient;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
@@ -34,10 +39,6 @@ use chancery_api::spire::api::types::{
 use tonic::Code;
 
 use super::source::Source;
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::notices;
-use crate::session::{ANSWER_BYTES_MAX, CALL_DEADLINE, Session, request};
 
 /// Items in one response.
 const PAGE_SIZE: i32 = 500;
@@ -162,13 +163,15 @@ impl Server {
         Ok(u64::try_from(counted.count).unwrap_or(0))
     }
 
-    /// The page of banned agents at `token`, and the next token, which is empty after the last
-    /// page.
+    /// The next page of banned agents; `None` after the last.
     pub(super) async fn bans(
         &self,
         session: &mut Session<'_, '_>,
-        token: &str,
-    ) -> Result<(Vec<Agent>, String), CliError> {
+        pages: &mut Pages,
+    ) -> Result<Option<Vec<Agent>>, CliError> {
+        let Some(page_token) = pages.token() else {
+            return Ok(None);
+        };
         let filter = Some(list_agents_request::Filter {
             by_banned: Some(true),
             ..Default::default()
@@ -178,13 +181,14 @@ impl Server {
             filter,
             output_mask: None,
             page_size: PAGE_SIZE,
-            page_token: token.to_owned(),
+            page_token,
         }));
         let ListAgentsResponse {
             agents,
             next_page_token,
         } = self.call(session, "listing banned agents", call).await?;
-        self.check_page(token, agents, next_page_token)
+        self.advance(pages, next_page_token)?;
+        Ok(Some(agents))
     }
 
     /// Bans an agent, even if the server does not know it. SPIRE's servers ban only known agents.
@@ -217,13 +221,16 @@ impl Server {
     pub(super) async fn bundles(
         &self,
         session: &mut Session<'_, '_>,
-        token: &str,
-    ) -> Result<(Vec<Bundle>, String), CliError> {
+        pages: &mut Pages,
+    ) -> Result<Option<Vec<Bundle>>, CliError> {
+        let Some(page_token) = pages.token() else {
+            return Ok(None);
+        };
         let mut client = client!(BundleClient, self);
         let call = client.list_federated_bundles(request(ListFederatedBundlesRequest {
             output_mask: None,
             page_size: BUNDLE_PAGE_SIZE,
-            page_token: token.to_owned(),
+            page_token,
         }));
         let ListFederatedBundlesResponse {
             bundles,
@@ -231,7 +238,8 @@ impl Server {
         } = self
             .call(session, "listing federated bundles", call)
             .await?;
-        self.check_page(token, bundles, next_page_token)
+        self.advance(pages, next_page_token)?;
+        Ok(Some(bundles))
     }
 
     /// Creates federated bundles, or overwrites them.
@@ -271,8 +279,11 @@ impl Server {
     pub(super) async fn relationships(
         &self,
         session: &mut Session<'_, '_>,
-        token: &str,
-    ) -> Result<(Vec<FederationRelationship>, String), CliError> {
+        pages: &mut Pages,
+    ) -> Result<Option<Vec<FederationRelationship>>, CliError> {
+        let Some(page_token) = pages.token() else {
+            return Ok(None);
+        };
         let mut client = client!(TrustDomainClient, self);
         let call =
             client.list_federation_relationships(request(ListFederationRelationshipsRequest {
@@ -282,7 +293,7 @@ impl Server {
                     trust_domain_bundle: false,
                 }),
                 page_size: PAGE_SIZE,
-                page_token: token.to_owned(),
+                page_token,
             }));
         let ListFederationRelationshipsResponse {
             federation_relationships,
@@ -290,7 +301,8 @@ impl Server {
         } = self
             .call(session, "listing federation relationships", call)
             .await?;
-        self.check_page(token, federation_relationships, next_page_token)
+        self.advance(pages, next_page_token)?;
+        Ok(Some(federation_relationships))
     }
 
     /// Creates relationships, or overwrites their endpoint and profile.
@@ -357,8 +369,11 @@ impl Server {
         &self,
         session: &mut Session<'_, '_>,
         parent: Option<Spiffeid>,
-        token: &str,
-    ) -> Result<(Vec<Entry>, String), CliError> {
+        pages: &mut Pages,
+    ) -> Result<Option<Vec<Entry>>, CliError> {
+        let Some(page_token) = pages.token() else {
+            return Ok(None);
+        };
         let mut client = client!(EntryClient, self);
         let filter = parent.map(|parent| list_entries_request::Filter {
             by_parent_id: Some(parent),
@@ -368,13 +383,14 @@ impl Server {
             filter,
             output_mask: None,
             page_size: PAGE_SIZE,
-            page_token: token.to_owned(),
+            page_token,
         }));
         let ListEntriesResponse {
             entries,
             next_page_token,
         } = self.call(session, "listing entries", call).await?;
-        self.check_page(token, entries, next_page_token)
+        self.advance(pages, next_page_token)?;
+        Ok(Some(entries))
     }
 
     /// An entry, if it exists.
@@ -427,18 +443,10 @@ impl Server {
         self.check_count(DOING, count, answers)
     }
 
-    /// Checks the token of the next page: an equal one would repeat for ever.
-    fn check_page<T>(
-        &self,
-        token: &str,
-        items: Vec<T>,
-        next: String,
-    ) -> Result<(Vec<T>, String), CliError> {
-        if !next.is_empty() && next == token {
-            let unusable = CliError::Answer(format!("it returned the page token {token:?} twice"));
-            return Err(with_server(self.name, "listing", unusable));
-        }
-        Ok((items, next))
+    fn advance(&self, pages: &mut Pages, next: String) -> Result<(), CliError> {
+        pages
+            .advance(next)
+            .map_err(|error| with_server(self.name, "listing", error))
     }
 
     fn check_count<T>(

@@ -2,21 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::contexts::Context;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::network::{Credentials, Network};
+use chancery_admin_client::target::Scope;
+use chancery_admin_client::{connect, input};
 use chancery_client::tls::{ClientIdentity, Trust};
 use chancery_config::HostPort;
 use chancery_identity::id::SpiffeId;
 use chancery_identity::{bundle, pem};
 use clap::Args;
 use zeroize::Zeroizing;
-
-use crate::channel::Channel;
-use crate::connect;
-use crate::contexts::Context;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::input;
-use crate::network::{Credentials, Network};
-use crate::target::Scope;
 
 /// The flags that choose the source.
 #[derive(Debug, Args)]

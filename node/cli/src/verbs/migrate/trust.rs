@@ -7,6 +7,10 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{Common, Session};
+use chancery_admin_client::{output, text};
 use chancery_api::spire::api::types::{Bundle, JwtKey, X509Certificate};
 use chancery_identity::bundle::split_certificates;
 use clap::Args;
@@ -14,11 +18,6 @@ use serde::Serialize;
 
 use super::server;
 use super::source::Source;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::output;
-use crate::session::{Common, Session};
-use crate::text;
 
 /// `migrate trust`.
 #[derive(Debug, Args)]

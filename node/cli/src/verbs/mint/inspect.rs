@@ -4,6 +4,11 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::input;
+use chancery_admin_client::input::find_token;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use chancery_admin_client::text::rfc3339;
 use chancery_api::chancery::oidc::v1::GetDiscoveryRequest;
 use chancery_api::chancery::oidc::v1::oidc_client::OidcClient;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
@@ -15,11 +20,6 @@ use chancery_identity::key::PublicKey;
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Map, Value};
-
-use crate::error::CliError;
-use crate::input;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
-use crate::text::rfc3339;
 
 /// `jwt inspect`.
 #[derive(Debug, Args)]
@@ -125,21 +125,6 @@ impl Inspect {
         };
         session.print_struct(&report, || pretty(&report))
     }
-}
-
-/// The first JWT in a text, which may be a header, or what a command printed.
-pub(crate) fn find_token(text: &str) -> Option<&str> {
-    let is_part = |part: &str| {
-        !part.is_empty()
-            && part
-                .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
-    };
-    let is_word = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    let mut words = text.split(|c| !is_word(c));
-    words.find(|word| {
-        word.starts_with("ey") && word.split('.').count() == 3 && word.split('.').all(is_part)
-    })
 }
 
 fn parse(token: &str) -> Result<Parts, &'static str> {

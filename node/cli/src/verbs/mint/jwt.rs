@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use chancery_admin_client::text;
 use chancery_api::spire::api::server::svid::v1::MintJwtsvidRequest;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use clap::{Args, Subcommand};
@@ -12,11 +16,8 @@ use serde::Deserialize;
 
 use super::inspect::{self, Inspect};
 use super::{Readers, cleaned, is_capped, ttl_seconds, write};
-use crate::error::CliError;
+use crate::filter;
 use crate::flags::duration;
-use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
-use crate::{filter, text};
 
 /// The verbs of `jwt`.
 #[derive(Debug, Subcommand)]

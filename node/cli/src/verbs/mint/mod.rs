@@ -7,20 +7,16 @@ mod jwt;
 mod wit;
 mod x509;
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-pub(crate) use inspect::find_token;
+use chancery_admin_client::error::CliError;
+use chancery_base::NewFile;
 pub(crate) use jwt::{Verb as JwtVerb, read_as_token};
 pub(crate) use wit::Verb as WitVerb;
 pub(crate) use x509::Verb as X509Verb;
-
-use chancery_base::environment::random;
-
-use crate::error::CliError;
 
 /// A lifetime in seconds, rounded up.
 fn ttl_seconds(ttl: Duration) -> Result<i32, CliError> {
@@ -64,26 +60,7 @@ pub(super) fn write(path: &Path, bytes: &[u8], readers: Readers) -> Result<(), C
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
             return OpenOptions::new().write(true).open(path)?.write_all(bytes);
         }
-        let folder = match path.parent() {
-            Some(folder) if !folder.as_os_str().is_empty() => folder,
-            _ => Path::new("."),
-        };
-        let temporary = folder.join(format!(".{}", hex::encode(random::<8>())));
-        let replace = || {
-            let mut file = OpenOptions::new()
-                .write(true)
-                .create_new(true)
-                .mode(readers.mode())
-                .open(&temporary)?;
-            file.write_all(bytes)?;
-            file.sync_all()?;
-            fs::rename(&temporary, path)?;
-            File::open(folder)?.sync_all()
-        };
-        replace().inspect_err(|_| {
-            // This fails if the file was renamed or never created.
-            let _ = fs::remove_file(&temporary);
-        })
+        NewFile::beside(path, readers.mode())?.finish(bytes, path)
     };
     write().map_err(|source: io::Error| CliError::Write {
         path: path.to_owned(),

@@ -3,6 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_api::spire::api::server::svid::v1::MintWitsvidRequest;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_api::spire::api::types::Witsvid;
@@ -12,11 +15,8 @@ use serde::Serialize;
 
 use super::jwt::warn_if_capped;
 use super::{Readers, cleaned, ttl_seconds, write};
-use crate::error::CliError;
 use crate::filter;
 use crate::flags::duration;
-use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 
 /// The verbs of `wit`.
 #[derive(Debug, Subcommand)]

@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use chancery_admin_client::text;
 use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
 use chancery_api::spire::api::server::svid::v1::MintX509svidRequest;
@@ -17,11 +21,7 @@ use serde::{Serialize, Serializer};
 use zeroize::Zeroizing;
 
 use super::{Readers, cleaned, is_capped, ttl_seconds, write};
-use crate::error::CliError;
 use crate::flags::duration;
-use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
-use crate::text;
 
 /// The verbs of `x509`.
 #[derive(Debug, Subcommand)]
@@ -240,7 +240,7 @@ mod tests {
             root_cas: vec![vec![0xff]],
         };
         assert_eq!(
-            crate::output::struct_json(&minted).unwrap(),
+            chancery_admin_client::output::struct_json(&minted).unwrap(),
             "{\"x509_svid\":[\"AQ==\",\"Ag==\"],\"private_key\":\"Aw==\",\"root_cas\":[\"/w==\"]}\n"
         );
     }

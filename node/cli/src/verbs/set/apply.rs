@@ -2,14 +2,14 @@
 
 use std::io::Read as _;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::progress::Progress;
+use chancery_admin_client::session::{Session, request};
 use clap::Args;
 
 use super::plan::{self, SetPlan};
 use super::{PlanFlags, client, files, print, steps};
-use crate::error::CliError;
-use crate::host::Host;
-use crate::progress::Progress;
-use crate::session::{Session, request};
 
 /// Longest answer to the question.
 const ANSWER_BYTES_MAX: u64 = 64;

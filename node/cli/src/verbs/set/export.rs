@@ -1,14 +1,14 @@
 //! `export`.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::access::v1::GetCallerRequest;
 use chancery_api::chancery::set::v1::ListSetsRequest;
 use chancery_manifest::{Form, KINDS, Writer};
 use clap::Args;
 
 use super::{client, for_each_page, of_old_server};
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{Common, Session, request};
 use crate::verbs::signin;
 
 const DEFAULT_SET: &str = "default";

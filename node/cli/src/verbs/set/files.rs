@@ -4,12 +4,12 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
 use chancery_api::spire::api::types::Bundle;
 use chancery_manifest::{Manifest, Reader};
 
 use crate::bundle_file::{self, Form};
-use crate::error::CliError;
-use crate::host::Host;
 
 /// About a million entries.
 const FILE_BYTES_MAX: u64 = 256 << 20;

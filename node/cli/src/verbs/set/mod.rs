@@ -9,6 +9,10 @@ mod steps;
 
 use std::path::PathBuf;
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_api::chancery::set::v1::sets_client::SetsClient;
 use chancery_api::chancery::set::v1::{Kind, ListObjectsRequest, ListObjectsResponse};
 use clap::Args;
@@ -16,10 +20,6 @@ use tonic::Code;
 
 pub(crate) use self::apply::Apply;
 pub(crate) use self::export::Export;
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 
 /// `plan`.
 #[derive(Debug, Args)]

@@ -2,6 +2,9 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::{Session, request};
+use chancery_admin_client::{input, text};
 use chancery_api::chancery::set::v1::object::Object as Message;
 use chancery_api::chancery::set::v1::{
     Action, Difference, GetDifferencesRequest, Kind, Name, Object,
@@ -11,10 +14,7 @@ use prost::Message as _;
 use tonic::Code;
 
 use super::{PlanFlags, client, for_each_page, of_old_server, steps};
-use crate::error::CliError;
-use crate::session::{Session, request};
 use crate::verbs::entry::SelectorWarnings;
-use crate::{input, text};
 
 /// Limits of one comparison.
 const OBJECTS_MAX: usize = 5_000;

@@ -1,5 +1,9 @@
 //! Prints plans.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::paint::{Paint, Tone};
+use chancery_admin_client::session::Session;
+use chancery_admin_client::{output, text};
 use chancery_api::chancery::set::v1::Action;
 use chancery_base::printable;
 use chancery_manifest::{ChangedField, changed_fields, kind_name};
@@ -7,10 +11,6 @@ use serde_json::{Value, json};
 
 use super::plan::{Change, SetPlan};
 use super::steps::steps;
-use crate::error::CliError;
-use crate::paint::{Paint, Tone};
-use crate::session::Session;
-use crate::{output, text};
 
 /// Changes of one action that are printed without `-all`.
 const SHOWN_MAX: usize = 50;

@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::input;
+use chancery_admin_client::session::{Session, request};
 use chancery_api::chancery::set::v1::object::Object as Message;
 use chancery_api::chancery::set::v1::{self as api, Action, Kind};
 use chancery_manifest::Problem;
@@ -11,9 +14,6 @@ use tonic::Code;
 
 use super::client;
 use super::plan::{Change, Names, SetPlan};
-use crate::error::CliError;
-use crate::input;
-use crate::session::{Session, request};
 
 /// The limits of `ChangesRequest`, with room for its other fields.
 const WEIGHT_MAX: usize = 2_000;

@@ -7,10 +7,9 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read};
 
+use chancery_admin_client::error::CliError;
 use chancery_api::chancery::swarm::v1::LiveIdentity;
 use serde_json::Value;
-
-use crate::error::CliError;
 
 const TARGET: &str = "chancery::audit";
 const LEVELS: [&str; 5] = ["TRACE", "DEBUG", "INFO", "WARN", "ERROR"];

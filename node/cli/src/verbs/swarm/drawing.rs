@@ -4,14 +4,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use chancery_admin_client::paint::{Paint, Tone};
+use chancery_admin_client::text;
 use chancery_api::chancery::swarm::v1::LiveIdentity;
 use chancery_base::printable;
 use chancery_identity::swarm::LOCAL_MINTER;
 
 use super::identities::Identities;
 use super::pretty;
-use crate::paint::{Paint, Tone};
-use crate::text;
 
 /// How much of a tree is drawn, and how.
 pub(super) struct Drawing<'a> {

@@ -15,6 +15,10 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::input;
+use chancery_admin_client::input::find_token;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Session, request};
 use chancery_api::chancery::swarm::v1::{Identity, Proof};
 use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
@@ -31,10 +35,7 @@ use zeroize::Zeroizing;
 
 use super::Kind;
 use crate::bundle_file::{self, Form};
-use crate::error::CliError;
-use crate::input;
-use crate::session::{ANSWER_BYTES_MAX, Session, request};
-use crate::verbs::mint::{Readers, find_token, write};
+use crate::verbs::mint::{Readers, write};
 
 const KEY_FILE: &str = "key.pem";
 /// Largest token that is read, in bytes.

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::pages::Pages;
+use chancery_admin_client::session::{Session, request};
 use chancery_api::chancery::swarm::v1::{ListIdentitiesRequest, LiveIdentity};
 use chancery_identity::id::SpiffeId;
 use chancery_identity::swarm::{Lineage, ancestors, is_user, revoked_with};
 
 use super::{Name, client, get_swarm, template_of};
-use crate::error::CliError;
-use crate::session::{Session, request};
 
 /// Most identities, and most revocations, that are kept in memory.
 const ITEMS_MAX: usize = 1_000_000;
@@ -83,8 +84,8 @@ impl Identities {
         for revocation in &swarm.revocations {
             self.revoke(revocation.id.clone())?;
         }
-        let mut page_token = String::new();
-        loop {
+        let mut pages = Pages::default();
+        while let Some(page_token) = pages.token() {
             let call = client.list_identities(request(ListIdentitiesRequest {
                 swarm: name.get(),
                 task: task.unwrap_or_default().to_owned(),
@@ -97,11 +98,9 @@ impl Identities {
                 let foreign = || CliError::Answer(format!("an identity is not below {prefix}"));
                 self.add(Member::with_prefix(identity, prefix).ok_or_else(foreign)?)?;
             }
-            if page.next_page_token.is_empty() {
-                return Ok(());
-            }
-            page_token = page.next_page_token;
+            pages.advance(page.next_page_token)?;
         }
+        Ok(())
     }
 
     /// Adds an identity. If it is known already, only a missing time of minting is added.

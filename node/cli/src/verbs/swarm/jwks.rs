@@ -3,13 +3,13 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::swarm::v1::{GetDiscoveryRequest, GetDiscoveryResponse};
 use chancery_base::printable;
 use clap::{Args, ValueEnum};
 
 use super::{Name, client};
-use crate::error::CliError;
-use crate::session::{Common, Session, request};
 use crate::verbs::oidc::{CONFIGURATION_PATH, publish};
 
 /// `swarm jwks`.

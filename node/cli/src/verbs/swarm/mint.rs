@@ -3,6 +3,10 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::progress::Progress;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_api::chancery::swarm::v1::minter_client::MinterClient;
 use chancery_api::chancery::swarm::v1::{MintRequest, Names, Template};
 use chancery_base::printable;
@@ -15,10 +19,6 @@ use zeroize::Zeroizing;
 use super::folder::{self, Agent, Credentials};
 use super::retry::Retry;
 use super::{Kind, Name, client, get_swarm, pretty, scopes, seconds, template_of, values};
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::progress::Progress;
-use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
 
 /// Most identities of one command. They are kept in memory until all are minted.
 const COUNT_MAX: i64 = 100_000;

@@ -15,15 +15,15 @@ mod template;
 mod tree;
 mod unrevoke;
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Session, request};
 use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
 use chancery_api::chancery::swarm::v1::{self as api, GetSwarmRequest, Swarm};
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::channel::Channel;
-use crate::error::CliError;
 use crate::flags::{seconds, values};
-use crate::host::Host;
-use crate::session::{ANSWER_BYTES_MAX, Session, request};
 
 /// The verbs of `swarm`.
 #[derive(Debug, Subcommand)]

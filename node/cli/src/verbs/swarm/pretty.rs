@@ -3,14 +3,14 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::paint::{Paint, Tone};
+use chancery_admin_client::text;
 use chancery_api::chancery::swarm::v1::{Revocation, Swarm, Template};
 use chancery_base::duration::format_duration;
 use chancery_base::printable;
 
 use super::{Kind, template_of};
-use crate::error::CliError;
-use crate::paint::{Paint, Tone};
-use crate::text;
 
 /// Revocations that a warning names.
 const REVOCATIONS_NAMED: usize = 5;

@@ -2,6 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::swarm::v1::RenewRequest;
 use chancery_api::chancery::swarm::v1::minter_client::MinterClient;
 use chancery_identity::swarm::RENEW_METHOD;
@@ -11,9 +14,6 @@ use super::folder::{self, Agent, Credentials};
 use super::mint::{Minted, minter};
 use super::retry::Retry;
 use super::{Kind, pretty, seconds};
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::session::{Common, Session, request};
 
 /// `swarm renew`.
 #[derive(Debug, Args)]

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::Session;
+use chancery_admin_client::text;
 use chancery_base::printable;
 use clap::Args;
 use tonic::{Code, Response, Status};
 
-use crate::error::CliError;
 use crate::flags::duration;
-use crate::session::Session;
-use crate::text;
 
 /// Shortest pause between two attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(10);

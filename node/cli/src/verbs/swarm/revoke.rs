@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use chancery_admin_client::channel::Channel;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::output;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
 use chancery_api::chancery::swarm::v1::{
     DeleteSwarmRequest, ListIdentitiesRequest, ListSwarmsRequest, RevokeRequest, RevokeResponse,
@@ -11,10 +15,6 @@ use clap::{ArgGroup, Args};
 
 use super::identities::Identities;
 use super::{Name, client, get_swarm, pretty, template_of};
-use crate::channel::Channel;
-use crate::error::CliError;
-use crate::output;
-use crate::session::{Common, Session, request};
 
 /// `swarm revoke`.
 #[derive(Debug, Args)]

@@ -1,11 +1,11 @@
 //! `swarm list` and `swarm show`.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::swarm::v1::ListSwarmsRequest;
 use clap::Args;
 
 use super::{Name, SWARM_MESSAGE, client, get_swarm, pretty};
-use crate::error::CliError;
-use crate::session::{Common, Session, request};
 
 /// `swarm list`.
 #[derive(Debug, Args)]

@@ -1,5 +1,7 @@
 //! `swarm create` and `swarm update`.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::swarm::v1::{
     CreateSwarmRequest, Swarm, Template, UpdateSwarmRequest, Users,
 };
@@ -9,8 +11,6 @@ use tonic::Code;
 use super::{
     Kind, Name, SWARM_MESSAGE, client, get_swarm, pretty, scopes, seconds, template_of, values,
 };
-use crate::error::CliError;
-use crate::session::{Common, Session, request};
 
 /// Attempts of an update while others change the same swarm.
 const UPDATE_ATTEMPTS: usize = 5;

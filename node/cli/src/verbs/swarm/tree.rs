@@ -3,6 +3,12 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use chancery_admin_client::audit::Reading;
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::output::ListJson;
+use chancery_admin_client::paint::Paint;
+use chancery_admin_client::session::{Common, Session};
+use chancery_admin_client::{input, text};
 use chancery_api::chancery::swarm::v1::{ListIdentitiesResponse, LiveIdentity};
 use chancery_audit_log::read::{self, Cursor, Match, Start};
 use chancery_audit_log::{LogName, Timestamp};
@@ -12,12 +18,7 @@ use super::audit_log::{self, Event, Log};
 use super::drawing::Drawing;
 use super::identities::{Identities, Member};
 use super::{Name, pretty};
-use crate::error::CliError;
-use crate::output::ListJson;
-use crate::paint::Paint;
-use crate::session::{Common, Session};
-use crate::verbs::audit::Reading;
-use crate::{input, long_list, text};
+use crate::long_list;
 
 /// `swarm tree`.
 #[derive(Debug, Args)]

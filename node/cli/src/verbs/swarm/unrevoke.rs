@@ -1,13 +1,13 @@
 //! `swarm unrevoke`.
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::swarm::v1::UnrevokeRequest;
 use chancery_base::printable;
 use clap::{ArgGroup, Args};
 
 use super::revoke::{agent_id, dry_run};
 use super::{Name, client, pretty};
-use crate::error::CliError;
-use crate::session::{Common, Session, request};
 
 /// `swarm unrevoke`.
 #[derive(Debug, Args)]

@@ -19,8 +19,8 @@ use chancery_config::hcl::HclError;
 use chancery_config::spire::{Program, Remark, Section, Severity, Source, Work, listeners};
 use toml::Value;
 
-use crate::config::schema::KEYS;
-use crate::config::{Config, Problem};
+use crate::schema::KEYS;
+use crate::{Config, Problem};
 pub use single_node::{SingleNode, single_node};
 pub use validate::{Invalid, validate};
 

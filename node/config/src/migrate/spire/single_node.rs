@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use chancery_config::spire::{Remark, Severity, Source};
 
 use super::{api_address, carry};
-use crate::config::{Config, ConfigErrors, Problem};
+use crate::{Config, ConfigErrors, Problem};
 
 /// What `spire-server run` starts.
 #[derive(Debug)]

@@ -14,6 +14,7 @@ use chancery_api::chancery::peer::v1::custody_server::Custody as CustodyService;
 use chancery_cluster::server::PeerServer;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
+use chancery_grpc_service::grpc_service;
 use chancery_hsm::{KeyRef, MemorySigner, Signature, SignatureAlgorithm, Signer};
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::{KeyKind, PublicKey};
@@ -175,7 +176,7 @@ fn certifies(authority: &Authority, now: i64) -> bool {
     authority.node_id == 0 && signs && plan::may_sign(authority, now)
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl CustodyService for Certifier {
     async fn certify(
         &self,

@@ -7,9 +7,10 @@ pub mod answer;
 mod follow;
 
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use chancery_base::lock;
 use chancery_conditions::catalogue::authorities::UPSTREAM_BUNDLE_INCOMPLETE;
 use chancery_identity::bundle::{Bundle, JwtAuthority, X509Authority};
 use chancery_identity::id::TrustDomain;
@@ -201,8 +202,4 @@ fn failed(status: &Status) -> UpstreamError {
         Code::Unavailable | Code::DeadlineExceeded => UpstreamError::Unreachable(why),
         _ => UpstreamError::Refused(why),
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

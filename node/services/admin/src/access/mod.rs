@@ -7,8 +7,8 @@ use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_sign_in::{SUBJECT_BYTES_MAX, Settings};
 use tonic::Status;
 
-pub use self::roles::RolesService;
-pub use self::sign_ins::SignInsService;
+pub(crate) use self::roles::RolesService;
+pub(crate) use self::sign_ins::SignInsService;
 
 /// The subject that a request means. The provider may be left out if there is one for people.
 pub(super) fn subject(

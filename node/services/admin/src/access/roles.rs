@@ -1,37 +1,34 @@
 //! `chancery.access.v1.Roles`: role bindings.
 
+use chancery_admission::call::permit;
 use chancery_api::chancery::access::v1 as api;
 use chancery_api::chancery::access::v1::roles_server::Roles;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
+use chancery_identity::id::TrustDomain;
 use chancery_raft_store::model::{Binding, Role};
 use chancery_raft_store::{Command, Refusal};
+use chancery_service::{propagation, sight, status};
 use chancery_sign_in::Verifier;
 use tonic::{Request, Response, Status};
 
-use crate::service::{Context, department, permit, propagation, sight, status};
+use crate::department;
 
 /// Serves `chancery.access.v1.Roles`.
-pub struct RolesService {
-    context: Context,
-    verifier: Verifier,
+pub(crate) struct RolesService {
+    pub(crate) state: StateHandle,
+    pub(crate) trust_domain: TrustDomain,
+    pub(crate) verifier: Verifier,
 }
 
 impl RolesService {
-    /// `verifier` knows the identity providers.
-    pub fn new(context: Context, verifier: Verifier) -> Self {
-        Self { context, verifier }
-    }
-
     fn subject(&self, text: &str) -> Result<String, Status> {
-        super::subject(
-            self.context.issuer.trust_domain(),
-            self.verifier.settings(),
-            text,
-        )
+        super::subject(&self.trust_domain, self.verifier.settings(), text)
     }
 }
 
 /// The record of a binding, with its subject as it was given.
-pub(in crate::service) fn record(message: Option<&api::Binding>) -> Result<Binding, Status> {
+pub(crate) fn record(message: Option<&api::Binding>) -> Result<Binding, Status> {
     let message = message.ok_or_else(|| Status::invalid_argument("binding is missing"))?;
     let mut roles = Role::ALL.into_iter();
     let role = roles
@@ -50,7 +47,7 @@ pub(in crate::service) fn record(message: Option<&api::Binding>) -> Result<Bindi
     })
 }
 
-pub(in crate::service) fn message(binding: &Binding) -> api::Binding {
+pub(crate) fn message(binding: &Binding) -> api::Binding {
     api::Binding {
         subject: binding.subject.clone(),
         role: binding.role().as_str().to_owned(),
@@ -58,7 +55,7 @@ pub(in crate::service) fn message(binding: &Binding) -> api::Binding {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Roles for RolesService {
     async fn bind(
         &self,
@@ -68,7 +65,6 @@ impl Roles for RolesService {
         let mut binding = record(request.get_ref().binding.as_ref())?;
         binding.subject = self.subject(&binding.subject)?;
         let outcome = self
-            .context
             .state
             .write(actor, Command::Bind(binding.clone()))
             .await?;
@@ -82,10 +78,10 @@ impl Roles for RolesService {
         &self,
         request: Request<api::UnbindRequest>,
     ) -> Result<Response<api::Binding>, Status> {
-        let (actor, state) = (permit(&request)?.actor(), &self.context.state);
+        let (actor, state) = (permit(&request)?.actor(), &self.state);
         let mut binding = record(request.get_ref().binding.as_ref())?;
         // The provider of an existing binding may no longer be configured.
-        let sight = sight(&self.context, &request)?;
+        let sight = sight(&self.state, &request)?;
         let exists = state
             .local()
             .access()
@@ -102,19 +98,16 @@ impl Roles for RolesService {
             )),
             refusal => status::refused(refusal, "role binding"),
         })?;
-        Ok(propagation::wait(&self.context, Response::new(message(&binding))).await)
+        Ok(propagation::wait(&self.state, Response::new(message(&binding))).await)
     }
 
     async fn list_bindings(
         &self,
         request: Request<api::ListBindingsRequest>,
     ) -> Result<Response<api::ListBindingsResponse>, Status> {
-        let freshness = self.context.state.linearizable().await;
-        let (sight, wanted) = (
-            sight(&self.context, &request)?,
-            &request.get_ref().department,
-        );
-        let directory = self.context.state.local();
+        let freshness = self.state.linearizable().await;
+        let (sight, wanted) = (sight(&self.state, &request)?, &request.get_ref().department);
+        let directory = self.state.local();
         let bindings = directory.access().bindings();
         let bindings = bindings
             .filter(|binding| sight.has_department(&binding.department))

@@ -2,19 +2,23 @@
 
 use std::sync::Arc;
 
+use chancery_admission::authz::{Gate as _, SIGN_IN_AGAIN};
+use chancery_admission::call::permit;
+use chancery_admission::gate::LocalGate;
 use chancery_api::chancery::access::v1 as api;
 use chancery_api::chancery::access::v1::sign_ins_server::SignIns;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
+use chancery_issuance::authority::Issuer;
 use chancery_raft_store::command::{CreateSignIn, EndSignIns};
 use chancery_raft_store::model::SignIn;
 use chancery_raft_store::{Actor, Command, Refusal};
+use chancery_service::{propagation, status};
 use chancery_sign_in::{Kind, Provider, Verifier, VerifyError};
 use chancery_transport::{Caller, KeyCaller};
 use tonic::{Request, Response, Status};
 
 use super::roles;
-use crate::authz::{Gate as _, SIGN_IN_AGAIN};
-use crate::service::gate::LocalGate;
-use crate::service::{Context, permit, propagation, status};
 
 /// Most sign-ins at a time: of one person, of the jobs of one provider, and of all.
 const OF_PERSON_MAX: usize = 100;
@@ -23,28 +27,20 @@ const COUNT_MAX: usize = 50_000;
 const PAGE_SIZE: usize = 100;
 
 /// Serves `chancery.access.v1.SignIns`.
-pub struct SignInsService {
-    context: Context,
-    gate: Arc<LocalGate>,
-    verifier: Verifier,
+pub(crate) struct SignInsService {
+    pub(crate) state: StateHandle,
+    pub(crate) issuer: Issuer,
+    pub(crate) gate: Arc<LocalGate>,
+    pub(crate) verifier: Verifier,
 }
 
 impl SignInsService {
-    /// `gate` knows the rights of callers, and `verifier` the identity providers.
-    pub fn new(context: Context, gate: Arc<LocalGate>, verifier: Verifier) -> Self {
-        Self {
-            context,
-            gate,
-            verifier,
-        }
-    }
-
     fn now(&self) -> i64 {
-        self.context.state.own_clock()
+        self.state.own_clock()
     }
 
     fn check_room(&self, subject: &str) -> Result<(), Status> {
-        let (directory, now) = (self.context.state.local(), self.now());
+        let (directory, now) = (self.state.local(), self.now());
         let valid = || {
             directory
                 .access()
@@ -68,7 +64,7 @@ impl SignInsService {
 
     /// Ends the valid sign-ins that `is_meant` selects. Returns their number.
     async fn end(&self, actor: &Actor, is_meant: impl Fn(&SignIn) -> bool) -> Result<u64, Status> {
-        let state = &self.context.state;
+        let state = &self.state;
         state.ensure_latest().await?;
         let row_keys: Vec<_> = {
             // A node with a slower clock accepts a sign-in for longer than this one does.
@@ -91,7 +87,7 @@ impl SignInsService {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl SignIns for SignInsService {
     async fn get_discovery(
         &self,
@@ -99,9 +95,9 @@ impl SignIns for SignInsService {
     ) -> Result<Response<api::GetDiscoveryResponse>, Status> {
         permit(&request)?;
         // Clients avoid a node without a quorum, and take no keys of members from it.
-        let freshness = self.context.state.linearizable().await;
-        let roots = self.context.issuer.bundle().roots();
-        let directory = self.context.state.local();
+        let freshness = self.state.linearizable().await;
+        let roots = self.issuer.bundle().roots();
+        let directory = self.state.local();
         let nodes = directory.members().map(|member| api::Node {
             id: member.node_id.to_string(),
             address: member.api_address.clone(),
@@ -166,7 +162,7 @@ impl SignIns for SignInsService {
             sign_in,
             ttl: ttl.cast_signed(),
         });
-        let outcome = self.context.state.write(&actor, command).await?;
+        let outcome = self.state.write(&actor, command).await?;
         outcome.accepted().map_err(|refusal| match refusal {
             Refusal::AlreadyExists => {
                 Status::unauthenticated("the token was used before; get a new one")
@@ -176,7 +172,7 @@ impl SignIns for SignInsService {
             }
             refusal => status::refused(refusal, "sign-in"),
         })?;
-        let directory = self.context.state.local();
+        let directory = self.state.local();
         let mut own = directory.access().sign_ins_of(caller.key_sha256());
         let created = own
             .find(|sign_in| sign_in.row_key() == row_key)
@@ -196,7 +192,7 @@ impl SignIns for SignInsService {
             .await?;
         let response = Response::new(api::SignOutResponse {});
         Ok(if ended > 0 {
-            propagation::wait(&self.context, response).await
+            propagation::wait(&self.state, response).await
         } else {
             response
         })
@@ -210,7 +206,7 @@ impl SignIns for SignInsService {
         let caller = request.extensions().get::<Caller>();
         let caller = caller.filter(|caller| !matches!(caller, Caller::Anonymous(_)));
         let caller = caller.ok_or_else(|| Status::unauthenticated(SIGN_IN_AGAIN))?;
-        let freshness = self.context.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let (member, is_admin) = self.gate.standing(caller);
         let member = member.ok_or_else(|| Status::unauthenticated(SIGN_IN_AGAIN))?;
         Ok(freshness.mark(Response::new(api::GetCallerResponse {
@@ -229,8 +225,8 @@ impl SignIns for SignInsService {
         let after = hex::decode(&request.get_ref().page_token);
         let after = after
             .map_err(|_| Status::invalid_argument("page_token is not that of an earlier page"))?;
-        let freshness = self.context.state.linearizable().await;
-        let (directory, now) = (self.context.state.local(), self.now());
+        let freshness = self.state.linearizable().await;
+        let (directory, now) = (self.state.local(), self.now());
         let valid = directory
             .access()
             .sign_ins_after(&after)
@@ -258,7 +254,7 @@ impl SignIns for SignInsService {
         }
         // The provider of an existing sign-in may no longer be configured.
         let whole = super::subject(
-            self.context.issuer.trust_domain(),
+            self.issuer.trust_domain(),
             self.verifier.settings(),
             subject,
         )
@@ -271,7 +267,7 @@ impl SignIns for SignInsService {
                 "there is no such sign-in; see `chancery signin list`",
             )),
             ended => Ok(propagation::wait(
-                &self.context,
+                &self.state,
                 Response::new(api::EndSignInsResponse { ended }),
             )
             .await),

@@ -18,7 +18,7 @@ const STREAMS_PER_ID_MAX: usize = 32;
 
 /// The attached clusters. Cheap to clone.
 #[derive(Clone)]
-pub(in crate::service) struct ChildClusters {
+pub(crate) struct ChildClusters {
     changes: watch::Sender<()>,
     estate_changes: watch::Sender<()>,
     /// As `streams`, for the streams of the estate.
@@ -29,7 +29,7 @@ pub(in crate::service) struct ChildClusters {
 
 impl ChildClusters {
     /// Follows the change feed on the current runtime: one task for all streams.
-    pub(in crate::service) fn start(state: StateHandle) -> Self {
+    pub(crate) fn start(state: StateHandle) -> Self {
         let clusters = Self {
             changes: watch::Sender::new(()),
             streams: Arc::default(),

@@ -5,11 +5,8 @@ use chancery_audit::{checkpoints_to_keep, of_downstream};
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::NoteChild;
 use chancery_raft_store::model::{BundleAuthority, Child};
+use chancery_service::cluster_id::check_cluster_id;
 use tonic::Status;
-use tonic::metadata::MetadataMap;
-use uuid::Uuid;
-
-use chancery_issuance::upstream::CLUSTER_METADATA;
 
 use super::roots::newest_root;
 
@@ -186,31 +183,6 @@ impl ChildReport {
     }
 }
 
-/// ID of the cluster that calls one of SPIRE's methods; empty for servers that do not send one,
-/// such as SPIRE's.
-///
-/// # Errors
-/// `InvalidArgument` if it is not a cluster ID.
-pub(in crate::service) fn cluster_of(metadata: &MetadataMap) -> Result<String, Status> {
-    let Some(value) = metadata.get(CLUSTER_METADATA) else {
-        return Ok(String::new());
-    };
-    let text = value.to_str().unwrap_or_default();
-    check_cluster_id(text)?;
-    Ok(text.to_owned())
-}
-
-/// Accepts only the usual form of a UUID: lower case with hyphens.
-fn check_cluster_id(text: &str) -> Result<(), Status> {
-    let is_one = Uuid::try_parse(text).is_ok_and(|id| id.to_string() == text);
-    if is_one {
-        return Ok(());
-    }
-    Err(Status::invalid_argument(
-        "the cluster ID is not a UUID in lower case with hyphens, as `chancery cluster status` shows it",
-    ))
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -264,19 +236,6 @@ mod tests {
         };
         assert!(report.next(other).is_err());
         assert_eq!(report.next(request()).unwrap(), report);
-    }
-
-    #[test]
-    fn cluster_of_missing_metadata_is_empty() {
-        let mut metadata = MetadataMap::new();
-        assert_eq!(cluster_of(&metadata).unwrap(), "");
-        metadata.insert(CLUSTER_METADATA, CLUSTER.parse().unwrap());
-        assert_eq!(cluster_of(&metadata).unwrap(), CLUSTER);
-        metadata.insert(CLUSTER_METADATA, "payments".parse().unwrap());
-        assert_eq!(
-            cluster_of(&metadata).unwrap_err().code(),
-            Code::InvalidArgument
-        );
     }
 
     #[test]

@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use chancery_admission::authz::Permit;
 use chancery_api::chancery::cluster::v1 as api;
 use chancery_audit::events;
+use chancery_cluster::state_handle::StateHandle;
 use chancery_department::health;
+use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Command, RetireChild};
 use chancery_raft_store::model::{Child, DownstreamCa};
+use chancery_service::status;
 use tonic::Status;
 
 use super::roots::lacks_root;
-use crate::authz::Permit;
-use crate::service::{Context, status};
 
 /// CA certificates listed per server: those that expire last.
 const CAS_LISTED_MAX: usize = 16;
@@ -58,7 +60,7 @@ fn child_servers(directory: &Directory, now: i64) -> BTreeMap<ChildName, ChildSe
 }
 
 /// The response to ListChildren from this node's state at `now` (Unix seconds).
-pub(in crate::service) fn list(
+pub(crate) fn list(
     trust_domain: &str,
     directory: &Directory,
     now: i64,
@@ -99,15 +101,15 @@ pub(in crate::service) fn list(
 }
 
 /// Removes a server's keys from the bundle, and its record.
-pub(in crate::service) async fn retire(
-    context: &Context,
+pub(crate) async fn retire(
+    state: &StateHandle,
+    trust_domain: &TrustDomain,
     permit: &Permit,
     wanted: &str,
 ) -> Result<api::RetireChildResponse, Status> {
-    let state = &context.state;
     // The server is selected from current state, not from stale state.
     state.ensure_latest().await?;
-    let trust_domain = context.issuer.trust_domain().as_str();
+    let trust_domain = trust_domain.as_str();
     let now = state.own_clock();
     let (path, cluster_id, cas) = {
         let directory = state.local();

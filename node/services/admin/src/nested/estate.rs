@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_admission::call::{actor, permit};
+use chancery_admission::gate::CallAuthorization;
 use chancery_api::chancery::department::v1 as api;
 use chancery_api::chancery::department::v1::estate_server::Estate;
 use chancery_client::bundle_change::SentBundles;
@@ -14,10 +16,13 @@ use chancery_conditions::Scoped;
 use chancery_conditions::catalogue::departments::DEPARTMENT_BUNDLE_REFUSED;
 use chancery_department::estate::{self, BUNDLE_BYTES_MAX, Bundles};
 use chancery_department::health;
+use chancery_grpc_service::grpc_service;
 use chancery_issuance::authority::Issuer;
 use chancery_raft_store::command::SetDepartmentBundle;
 use chancery_raft_store::model::{ChildHealth, Department, FederatedBundle};
 use chancery_raft_store::{Actor, Command, Directory};
+use chancery_service::rebalance::RebalanceTimer;
+use chancery_spire_services::bundle::convert;
 use chancery_transport::Leaving;
 use futures::stream::BoxStream;
 use prost::Message as _;
@@ -25,12 +30,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::NestedService;
 use super::child_clusters::ChildStream;
 use super::{FIRST_REQUEST_TIMEOUT, STALE_LIMIT_MIN, rebalanced};
-use crate::service::bundle::convert;
-use crate::service::gate::CallAuthorization;
-use crate::service::rebalance::RebalanceTimer;
-use crate::service::{Context, actor, permit};
 
 /// How often a stream is checked, and how often it may read a report or repeat a write.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -51,36 +53,35 @@ pub fn bundles(issuer: Issuer) -> Bundles {
     }
 }
 
-pub(in crate::service) struct EstateService(pub(in crate::service) Context);
-
-#[tonic::async_trait]
-impl Estate for EstateService {
+#[grpc_service]
+impl Estate for NestedService {
     type AttachStream = BoxStream<'static, Result<api::AttachResponse, Status>>;
 
     async fn attach(
         &self,
         request: Request<Streaming<api::AttachRequest>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
-        let context = self.0.clone();
+        let service = self.clone();
         let caller = permit(&request)?.downstream();
         let caller =
             caller.ok_or_else(|| Status::internal("caller is not a downstream workload"))?;
         let (path, actor) = (caller.path().to_owned(), actor(&request)?);
-        let authorization = CallAuthorization::of(&context, &request)?;
+        let authorization =
+            CallAuthorization::of(&service.state, service.issuer.trust_domain(), &request)?;
         let leaving = request.extensions().get::<Leaving>().cloned();
         let mut requests = request.into_inner();
         let first = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, requests.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no first request"))??;
         let mut first = first.unwrap_or_default();
-        context.state.ensure_latest().await?;
+        service.state.ensure_latest().await?;
         let mut stream = EstateStream {
-            changes: context.child_clusters.estate_changes(),
-            counted: context.child_clusters.open_estate(&path)?,
-            bundles: bundles(context.issuer.clone()),
+            changes: service.child_clusters.estate_changes(),
+            counted: service.child_clusters.open_estate(&path)?,
+            bundles: bundles(service.issuer.clone()),
             leaving: leaving.unwrap_or_default(),
-            rebalance: context.rebalance.timer(),
+            rebalance: service.rebalance.timer(),
             sent_bundles: first.held_bundles.take().map(SentBundles::new),
-            context,
+            service,
             authorization,
             actor,
             requests,
@@ -100,7 +101,7 @@ impl Estate for EstateService {
 }
 
 struct EstateStream {
-    context: Context,
+    service: NestedService,
     counted: ChildStream,
     bundles: Bundles,
     changes: watch::Receiver<()>,
@@ -160,7 +161,7 @@ impl EstateStream {
 
     async fn response(&mut self) -> Result<api::AttachResponse, Status> {
         if self
-            .context
+            .service
             .state
             .age()
             .is_none_or(|age| age >= STALE_LIMIT_MIN)
@@ -169,7 +170,7 @@ impl EstateStream {
                 "this node has no quorum; attach to another node",
             ));
         }
-        let own = self.context.own_bundle.current();
+        let own = self.service.own_bundle.current();
         let own = own.as_ref().map(|own| own.version.message());
         let (bundles, path) = (&self.bundles, self.counted.path());
         let read = |directory: &Directory| estate::response(directory, bundles, own, path);
@@ -184,7 +185,7 @@ impl EstateStream {
         let path = self.counted.path();
         self.health = health::record(path, request.clusters);
         let department = self
-            .context
+            .service
             .state
             .local()
             .departments()
@@ -208,7 +209,7 @@ impl EstateStream {
 
     /// Writes what the cluster has reported. A write that fails is repeated.
     async fn record(&mut self) {
-        let (state, path) = (&self.context.state, self.counted.path());
+        let (state, path) = (&self.service.state, self.counted.path());
         let (bundle, health) = {
             let directory = state.local();
             if self.write_from > Instant::now()

@@ -17,13 +17,23 @@ mod roots;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_admission::call::{actor, permit};
+use chancery_admission::gate::CallAuthorization;
 use chancery_api::chancery::nested::v1 as api;
 use chancery_api::chancery::nested::v1::nested_server::Nested;
 use chancery_api::chancery::watch::v1::HeldBundles;
 use chancery_base::environment::Stopwatch;
+use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::authorities::DOWNSTREAM_NOT_RECORDED;
+use chancery_grpc_service::grpc_service;
+use chancery_issuance::authority::Issuer;
 use chancery_raft_store::command::{Actor, Command, Outcome, SyncUpstream};
 use chancery_raft_store::{Directory, Refusal};
+use chancery_service::rebalance::Rebalance;
+use chancery_service::rebalance::RebalanceTimer;
+use chancery_service::status::refused;
+use chancery_spire_services::bundle::own::OwnBundle;
+use chancery_spire_services::bundle::own::OwnBundleCache;
 use chancery_transport::Leaving;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -34,11 +44,6 @@ use tonic::{Request, Response, Status, Streaming};
 pub(super) use self::child_clusters::ChildClusters;
 use self::child_clusters::ChildStream;
 use self::child_report::ChildReport;
-pub(super) use self::child_report::cluster_of;
-use super::Context;
-use super::bundle::own::OwnBundle;
-use super::gate::CallAuthorization;
-use super::rebalance::RebalanceTimer;
 
 /// Time for the cluster to send its first report.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,17 +61,16 @@ const RECORD_RETRY: Duration = Duration::from_secs(30);
 /// reaches it.
 const STALE_LIMIT_MIN: Duration = Duration::from_secs(3);
 
-pub(super) struct NestedService {
-    context: Context,
+#[derive(Clone)]
+pub(crate) struct NestedService {
+    pub(crate) state: StateHandle,
+    pub(crate) issuer: Issuer,
+    pub(crate) child_clusters: ChildClusters,
+    pub(crate) own_bundle: OwnBundleCache,
+    pub(crate) rebalance: Rebalance,
 }
 
-impl NestedService {
-    pub(super) fn new(context: Context) -> Self {
-        Self { context }
-    }
-}
-
-#[tonic::async_trait]
+#[grpc_service]
 impl Nested for NestedService {
     type AttachStream = BoxStream<'static, Result<api::AttachResponse, Status>>;
 
@@ -74,12 +78,13 @@ impl Nested for NestedService {
         &self,
         request: Request<Streaming<api::AttachRequest>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
-        let caller = super::permit(&request)?.downstream();
+        let caller = permit(&request)?.downstream();
         let caller =
             caller.ok_or_else(|| Status::internal("caller is not a downstream workload"))?;
         let path = caller.path().to_owned();
-        let actor = super::actor(&request)?;
-        let authorization = CallAuthorization::of(&self.context, &request)?;
+        let actor = actor(&request)?;
+        let authorization =
+            CallAuthorization::of(&self.state, self.issuer.trust_domain(), &request)?;
         let leaving = request.extensions().get::<Leaving>().cloned();
         let mut requests = request.into_inner();
         let first = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, requests.message()).await;
@@ -92,23 +97,20 @@ impl Nested for NestedService {
         let held_bundles = first.held_bundles.take();
         let report = ChildReport::new(&path, first)?;
         let began = Stopwatch::start();
-        self.context.state.ensure_fresh().await?;
+        self.state.ensure_fresh().await?;
         // Without a quorum the bundle is sent as unconfirmed.
-        let is_confirmed = self.context.state.barrier(BARRIER_TIMEOUT).await.is_ok();
+        let is_confirmed = self.state.barrier(BARRIER_TIMEOUT).await.is_ok();
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let attachment = Attachment {
             // Subscribed before the state is read, so that no change in between is missed.
-            changes: self.context.child_clusters.changes(),
-            stream: self
-                .context
-                .child_clusters
-                .open(&path, report.cluster_id())?,
-            context: self.context.clone(),
+            changes: self.child_clusters.changes(),
+            stream: self.child_clusters.open(&path, report.cluster_id())?,
+            service: self.clone(),
             authorization,
             actor,
             leaving: leaving.unwrap_or_default(),
-            rebalance: self.context.rebalance.timer(),
+            rebalance: self.rebalance.timer(),
             requests,
             report,
             held_bundles,
@@ -133,7 +135,7 @@ impl Nested for NestedService {
 struct Attachment {
     stream: ChildStream,
     changes: watch::Receiver<()>,
-    context: Context,
+    service: NestedService,
     authorization: CallAuthorization,
     actor: Actor,
     leaving: Leaving,
@@ -196,7 +198,7 @@ impl Attachment {
 
     /// Checks that the caller is still authorized; whether its report must be recorded.
     async fn check(&mut self) -> Result<bool, Status> {
-        let state = &self.context.state;
+        let state = &self.service.state;
         let limit = state.stale_limit().max(STALE_LIMIT_MIN);
         if state.age().is_none_or(|age| age >= limit) {
             return Err(Status::unavailable(
@@ -218,11 +220,11 @@ impl Attachment {
 
     /// The bundle, if it has changed or was confirmed since it was last sent.
     fn bundle(&mut self) -> Option<api::AttachResponse> {
-        let age = self.context.state.age();
+        let age = self.service.state.age();
         let is_newly_confirmed =
             !self.is_confirmed && age.is_some_and(|age| age < self.began.elapsed());
         self.is_confirmed |= is_newly_confirmed;
-        let own = self.context.own_bundle.current()?;
+        let own = self.service.own_bundle.current()?;
         let sent = self.sent.replace(Arc::clone(&own));
         if !is_newly_confirmed && sent.as_ref().is_some_and(|sent| sent.is_same(&own)) {
             return None;
@@ -239,7 +241,7 @@ impl Attachment {
     }
 
     fn record(&self) -> BoxFuture<'static, Result<Outcome, Status>> {
-        let (state, actor) = (self.context.state.clone(), self.actor.clone());
+        let (state, actor) = (self.service.state.clone(), self.actor.clone());
         let own_ms = state.consensus().clock().now_unix_ms();
         let command = {
             let directory = state.local();
@@ -266,7 +268,7 @@ impl Attachment {
             // Its entry was deleted; the next check ends the stream.
             Ok(Err(Refusal::NotFound)) => {}
             Ok(Err(refusal)) => {
-                let why = super::status::refused(refusal, "downstream cluster");
+                let why = refused(refusal, "downstream cluster");
                 let why = why.message();
                 tracing::warn!(path, cluster, why, "Downstream cluster was not recorded");
                 let cause =

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use chancery_admission::authz::{Permit, Role};
 use chancery_api::chancery::set::v1::{self as api, Action, Kind};
 use chancery_audit::events;
 use chancery_base::environment::random;
@@ -11,13 +12,13 @@ use chancery_raft_store::command::{
 };
 use chancery_raft_store::model::Swarm;
 use chancery_raft_store::{Command, Directory, Outcome, Proposal, Refusal};
+use chancery_service::{propagation, status};
+use chancery_swarm_services as swarm;
 use prost::Message as _;
 use tonic::{Response, Status};
 
 use super::Call;
 use super::objects::{problem, row_key};
-use crate::authz::{Permit, Role};
-use crate::service::{propagation, status, swarm};
 
 /// Limits of one command. An object that is not an entry is compared with all others of its kind.
 const WEIGHT_MAX: usize = 2_000;
@@ -40,7 +41,7 @@ impl Call<'_> {
             actor: Some(permit.actor().clone()),
             ..Proposal::new(None, Command::ApplySet(command.clone()))
         };
-        let registry = self.context.state.registry().clone();
+        let registry = self.service.state.registry().clone();
         let outcome = tokio::task::spawn_blocking(move || registry.rehearse(proposal)).await;
         let outcome = outcome.map_err(|error| Status::internal(error.to_string()))?;
         let outcome = outcome.map_err(|error| Status::internal(error.to_string()))?;
@@ -58,9 +59,9 @@ impl Call<'_> {
         permit: &Permit,
         request: &api::ChangesRequest,
     ) -> Result<Response<api::ApplyChangesResponse>, Status> {
-        let (context, actor) = (self.context, permit.actor());
+        let (service, actor) = (self.service, permit.actor());
         // Defaults depend on the earlier changes, which another node may have received.
-        context.state.ensure_latest().await?;
+        service.state.ensure_latest().await?;
         let (command, problems) = self.command(permit, request)?;
         if let Some(problem) = problems.first() {
             let number = problem.position + 1;
@@ -69,16 +70,14 @@ impl Call<'_> {
                 problem.message
             )));
         }
-        if let Ok(federation) = context.federation() {
-            let names = objects(&command).flat_map(|(_, object)| match object {
-                SetObject::Entry(entry) => entry.federates_with.as_slice(),
-                _ => &[],
-            });
-            let names: Vec<_> = names.map(String::as_str).collect();
-            federation.wait_for_first_bundles(&names).await;
-        }
-        let deleted = deleted_swarms(&context.state.local(), &command);
-        let outcome = context
+        let names = objects(&command).flat_map(|(_, object)| match object {
+            SetObject::Entry(entry) => entry.federates_with.as_slice(),
+            _ => &[],
+        });
+        let names: Vec<_> = names.map(String::as_str).collect();
+        service.federation.wait_for_first_bundles(&names).await;
+        let deleted = deleted_swarms(&service.state.local(), &command);
+        let outcome = service
             .state
             .write(actor, Command::ApplySet(command.clone()))
             .await?;
@@ -87,11 +86,11 @@ impl Call<'_> {
             return Err(explained(&command, refused).0);
         }
         record_swarms(actor, &command);
-        swarm::finish_deletions(context, actor, &deleted).await;
+        swarm::finish_deletions(&service.templates, actor, &deleted).await;
         let response = Response::new(api::ApplyChangesResponse { revision });
         let removes_rights = objects(&command).any(|(action, _)| action != SetAction::Create);
         Ok(match removes_rights {
-            true => propagation::wait(context, response).await,
+            true => propagation::wait(&service.state, response).await,
             false => response,
         })
     }
@@ -168,7 +167,7 @@ impl Call<'_> {
             return Err(problem("role", text));
         }
         if action != SetAction::Delete {
-            let directory = self.context.state.local();
+            let directory = self.service.state.local();
             let stored = self.stored(&directory, &object.row_key());
             self.check_object(&directory, &object, stored.as_ref())?;
         }

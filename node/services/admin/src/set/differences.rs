@@ -8,11 +8,11 @@ use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Breach, Rule, SetObject};
 use chancery_raft_store::directory::EntryOwners;
 use chancery_raft_store::model::Entry;
+use chancery_service::batch::ResponseBudget;
 use tonic::Status;
 
 use super::Call;
 use super::objects::{manager, problem, row_key};
-use crate::service::batch::ResponseBudget;
 
 const OBJECTS_MAX: usize = 5_000;
 /// Objects after which other calls get their turn.
@@ -31,11 +31,11 @@ impl Call<'_> {
                 "there are more than {OBJECTS_MAX} objects"
             )));
         }
-        let state = &self.context.state;
+        let state = &self.service.state;
         // Read first: a change during the comparison must make `ApplyChanges` fail.
         let revision = state.local().sets().revision(&request.set);
         let (mut differences, mut changed, mut planned) = (Vec::new(), Vec::new(), Vec::new());
-        let mut budget = ResponseBudget::new();
+        let mut budget = ResponseBudget::default();
         let wanted = request.wanted.into_iter().map(Ok);
         for item in wanted.chain(request.unwanted.into_iter().map(Err)) {
             let (difference, entries) = match item {
@@ -79,7 +79,7 @@ impl Call<'_> {
     }
 
     fn compare(&self, wanted: SetObject) -> Result<Compared, api::Problem> {
-        let (directory, row_key) = (self.context.state.local(), wanted.row_key());
+        let (directory, row_key) = (self.service.state.local(), wanted.row_key());
         let stored = self.stored(&directory, &row_key);
         self.check_object(&directory, &wanted, stored.as_ref())?;
         let mut difference = api::Difference {
@@ -109,7 +109,7 @@ impl Call<'_> {
 
     fn unwanted(&self, name: api::Name) -> Result<Compared, Status> {
         let (directory, row_key) = (
-            self.context.state.local(),
+            self.service.state.local(),
             row_key(name.kind(), &name.name)?,
         );
         let stored = self.stored(&directory, &row_key);
@@ -154,8 +154,8 @@ impl Call<'_> {
             && !self.sight.is_whole()
             && self.sight.has_path(&draft.prefix)
         {
-            let now = self.context.state.earlier_clock();
-            crate::service::swarm::check_department(directory, &draft.prefix, now)
+            let now = self.service.state.earlier_clock();
+            chancery_swarm_services::check_department(directory, &draft.prefix, now)
                 .map_err(|status| problem("", status.message()))?;
         }
         match (wanted, stored) {

@@ -7,11 +7,11 @@ use chancery_raft_store::Directory;
 use chancery_raft_store::command::SetObject;
 use chancery_raft_store::model::Entry;
 use chancery_raft_store::view::Table;
+use chancery_service::batch::ResponseBudget;
 use tonic::Status;
 
 use super::Call;
 use super::objects::{manager, row_key, table_of};
-use crate::service::batch::ResponseBudget;
 
 const PAGE_SIZE: usize = 5_000;
 
@@ -31,7 +31,7 @@ impl Call<'_> {
             _ => Vec::new(),
         };
 
-        let directory = self.context.state.local();
+        let directory = self.service.state.local();
         let loose = match (set, kind) {
             ("", Kind::Entry) => loose_entries,
             ("", _) => without_set(&directory, table, &after),
@@ -44,7 +44,7 @@ impl Call<'_> {
             revision: directory.sets().revision(set),
             ..api::ListObjectsResponse::default()
         };
-        let mut budget = ResponseBudget::new();
+        let mut budget = ResponseBudget::default();
         for object in keys
             .filter_map(|key| self.stored(&directory, key))
             .take(PAGE_SIZE)
@@ -65,7 +65,7 @@ impl Call<'_> {
 
     /// Row keys, in the order in which the entries were created.
     async fn entries_without_set(&self, after: &str) -> Result<Vec<Vec<u8>>, Status> {
-        let state = &self.context.state;
+        let state = &self.service.state;
         let row_key = |entry: &Entry| Table::Entries.key(entry.id.as_bytes());
         let last = self.stored(&state.local(), &Table::Entries.key(after.as_bytes()));
         let after = match last {

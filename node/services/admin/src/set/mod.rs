@@ -8,45 +8,46 @@ mod differences;
 mod list;
 mod objects;
 
+use chancery_admission::call::permit;
 use chancery_api::chancery::set::v1 as api;
 use chancery_api::chancery::set::v1::sets_server::Sets;
+use chancery_cluster::state_handle::StateHandle;
 use chancery_department::sight::Sight;
+use chancery_grpc_service::grpc_service;
+use chancery_identity::id::TrustDomain;
+use chancery_service::sight;
 use chancery_sign_in::Verifier;
+use chancery_swarm_services::SwarmsService;
+use chancery_web::federation::Federation;
 use tonic::{Request, Response, Status};
-
-use super::{Context, permit, sight};
 
 const NAME_CHARS_MAX: usize = 127;
 const SETS_PER_PAGE: usize = 1_000;
 
 /// Serves `chancery.set.v1.Sets`.
-pub struct SetsService {
-    context: Context,
-    verifier: Verifier,
+pub(crate) struct SetsService {
+    pub(crate) state: StateHandle,
+    pub(crate) trust_domain: TrustDomain,
+    pub(crate) federation: Federation,
+    pub(crate) templates: SwarmsService,
+    pub(crate) verifier: Verifier,
 }
 
 /// One call.
 struct Call<'a> {
-    context: &'a Context,
-    verifier: &'a Verifier,
+    service: &'a SetsService,
     sight: Sight,
 }
 
 type Answer<T> = Result<Response<T>, Status>;
 
 impl SetsService {
-    /// `verifier` knows the identity providers.
-    pub fn new(context: Context, verifier: Verifier) -> Self {
-        Self { context, verifier }
-    }
-
     /// `set` is the name in the request, if it needs one.
     fn call<T>(&self, request: &Request<T>, set: Option<&str>) -> Result<Call<'_>, Status> {
-        let sight = sight(&self.context, request)?;
+        let sight = sight(&self.state, request)?;
         set.map_or(Ok(()), |name| check_name(&sight, name))?;
         Ok(Call {
-            context: &self.context,
-            verifier: &self.verifier,
+            service: self,
             sight,
         })
     }
@@ -67,15 +68,15 @@ fn check_name(sight: &Sight, name: &str) -> Result<(), Status> {
     })
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Sets for SetsService {
     async fn list_sets(
         &self,
         request: Request<api::ListSetsRequest>,
     ) -> Answer<api::ListSetsResponse> {
-        let sight = sight(&self.context, &request)?;
-        let freshness = self.context.state.linearizable().await;
-        let directory = self.context.state.local();
+        let sight = sight(&self.state, &request)?;
+        let freshness = self.state.linearizable().await;
+        let directory = self.state.local();
         let seen = directory
             .sets()
             .after(&request.get_ref().after)
@@ -93,7 +94,7 @@ impl Sets for SetsService {
     ) -> Answer<api::ListObjectsResponse> {
         let set = Some(request.get_ref().set.as_str()).filter(|name| !name.is_empty());
         let call = self.call(&request, set)?;
-        let freshness = self.context.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         Ok(freshness.mark(Response::new(call.list(request.get_ref()).await?)))
     }
 
@@ -102,7 +103,7 @@ impl Sets for SetsService {
         request: Request<api::GetDifferencesRequest>,
     ) -> Answer<api::GetDifferencesResponse> {
         let call = self.call(&request, Some(&request.get_ref().set))?;
-        let freshness = self.context.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         Ok(freshness.mark(Response::new(call.differences(request.into_inner()).await?)))
     }
 
@@ -111,7 +112,7 @@ impl Sets for SetsService {
         request: Request<api::ChangesRequest>,
     ) -> Answer<api::CheckChangesResponse> {
         let call = self.call(&request, Some(&request.get_ref().set))?;
-        let freshness = self.context.state.linearizable().await;
+        let freshness = self.state.linearizable().await;
         let problems = call.check(permit(&request)?, request.get_ref()).await?;
         Ok(freshness.mark(Response::new(api::CheckChangesResponse { problems })))
     }

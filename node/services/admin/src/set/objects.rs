@@ -12,11 +12,12 @@ use chancery_raft_store::Directory;
 use chancery_raft_store::command::SetObject;
 use chancery_raft_store::model::{Department, Entry};
 use chancery_raft_store::view::Table;
+use chancery_spire_services::{entry, trust_domain};
+use chancery_swarm_services as swarm;
 use tonic::Status;
 
 use super::Call;
-use crate::service::access::{self, roles};
-use crate::service::{entry, swarm, trust_domain};
+use crate::access::{self, roles};
 
 /// A problem without its position.
 pub(super) fn problem(field: &str, message: impl ToString) -> api::Problem {
@@ -121,11 +122,11 @@ impl Call<'_> {
         object: api::Object,
         planned: &mut Vec<Arc<Department>>,
     ) -> Result<SetObject, api::Problem> {
-        let own = self.context.issuer.trust_domain();
+        let own = &self.service.trust_domain;
         let record = match object.object {
             None => return Err(problem("", "this version does not know the kind of object")),
             Some(Message::Department(message)) => {
-                let above = self.context.state.local().departments().own().cloned();
+                let above = self.service.state.local().departments().own().cloned();
                 let above = above.as_ref().map_or("", |above| &above.prefix);
                 let draft = record::draft(own, above, message).map_err(|why| invalid(&why))?;
                 planned.push(Arc::new(draft.clone()));
@@ -150,7 +151,7 @@ impl Call<'_> {
         planned: &[Arc<Department>],
     ) -> Result<SetObject, Status> {
         let row_key = Table::Swarms.key(template.name.as_bytes());
-        let stored = self.stored(&self.context.state.local(), &row_key);
+        let stored = self.stored(&self.service.state.local(), &row_key);
         // An older client drops this field, which must not remove its restrictions.
         if let (None, Some(SetObject::Swarm(stored))) = (&template.users, &stored) {
             template.users = swarm::template::message(stored).users;
@@ -158,25 +159,31 @@ impl Call<'_> {
         if template.prefix.is_empty() {
             template.prefix = match stored {
                 Some(SetObject::Swarm(stored)) => stored.prefix,
-                _ => swarm::default_prefix(self.context, &self.sight, &template.name, planned),
+                _ => swarm::default_prefix(
+                    &self.service.templates,
+                    &self.sight,
+                    &template.name,
+                    planned,
+                ),
             };
         }
-        swarm::record(self.context, template).map(SetObject::Swarm)
+        swarm::record(&self.service.templates, template).map(SetObject::Swarm)
     }
 
     fn binding(&self, message: &Binding) -> Result<SetObject, Status> {
         let mut binding = roles::record(Some(message))?;
         let row_key = Table::Bindings.key(&binding.row_key());
         // The provider of an existing binding may no longer be configured.
-        if self.stored(&self.context.state.local(), &row_key).is_none() {
-            let own = self.context.issuer.trust_domain();
-            binding.subject = access::subject(own, self.verifier.settings(), &binding.subject)?;
+        if self.stored(&self.service.state.local(), &row_key).is_none() {
+            let own = &self.service.trust_domain;
+            binding.subject =
+                access::subject(own, self.service.verifier.settings(), &binding.subject)?;
         }
         Ok(SetObject::Binding(binding))
     }
 
     fn entry(&self, mut message: types::Entry) -> Result<SetObject, Status> {
-        let own = self.context.issuer.trust_domain();
+        let own = &self.service.trust_domain;
         let ids = message.spiffe_id.iter_mut().chain(&mut message.parent_id);
         for id in ids.filter(|id| id.trust_domain.is_empty()) {
             id.trust_domain = own.to_string();
@@ -186,7 +193,7 @@ impl Call<'_> {
 
     /// The message of an object, with all its values.
     pub(super) fn message(&self, object: &SetObject) -> api::Object {
-        let own = self.context.issuer.trust_domain();
+        let own = &self.service.trust_domain;
         let object = match object {
             SetObject::Department(department) => {
                 Some(Message::Department(record::message(department)))

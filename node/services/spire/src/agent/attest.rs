@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use aws_lc_rs::digest::{SHA256, digest};
+use chancery_admission::authz::CallDeadline;
+use chancery_admission::pacing::Class;
 use chancery_api::spire::api::server::agent::v1 as api;
 use chancery_api::spire::api::server::agent::v1::attest_agent_request::{Params, Step};
 use chancery_api::spire::api::server::agent::v1::attest_agent_response::{
@@ -23,6 +25,7 @@ use chancery_issuance::signing::Holder;
 use chancery_raft_store::command::{AttestAgent, Command};
 use chancery_raft_store::model::AuthorityKind;
 use chancery_raft_store::{Actor, Refusal};
+use chancery_service::{status, wire};
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use tokio::sync::mpsc;
@@ -30,9 +33,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status, Streaming};
 use tracing::Instrument as _;
 
-use crate::authz::CallDeadline;
-use crate::pacing::Class;
-use crate::service::{Context, status, wire};
+use super::AgentService;
 
 /// Time for the agent to send its first message.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -65,19 +66,19 @@ type Responses = BoxStream<'static, Result<api::AttestAgentResponse, Status>>;
 /// Starts one attestation in a task, and returns its responses. The task is cancelled if the agent
 /// disconnects. An error before the first response fails the call itself, as in SPIRE.
 pub(super) async fn start(
-    context: Context,
+    service: AgentService,
     call: CallInfo,
     messages: Streaming<api::AttestAgentRequest>,
 ) -> Result<Responses, Status> {
     let (sender, mut responses) = mpsc::channel(1);
     let run = async move {
-        let state = context.state.clone();
+        let state = service.state.clone();
         let mut stream = AgentStream {
             messages,
             sender,
             state,
         };
-        let result = attest(&context, &call, &mut stream).await;
+        let result = attest(&service, &call, &mut stream).await;
         // The agent may have disconnected.
         let _ = stream
             .sender
@@ -176,7 +177,7 @@ impl Challenger for AgentStream {
 
 /// Runs one attestation and logs the result as SPIRE does.
 async fn attest(
-    context: &Context,
+    service: &AgentService,
     call: &CallInfo,
     stream: &mut AgentStream,
 ) -> Result<AttestationResult, Status> {
@@ -184,19 +185,17 @@ async fn attest(
     let address_text = address_text.as_deref().unwrap_or_default();
     let failed = |attestor: &str, id: Option<&SpiffeId>, status: &Status| {
         log_failure(status, attestor, address_text);
-        if let Some(refusal) = context.audit.refused(&call.actor) {
+        if let Some(refusal) = service.audit.refused(&call.actor) {
             refusal.attestation(attestor, id.map(SpiffeId::as_str), status);
         }
     };
     let params = async { AttestationParams::read(stream.first().await?) }.await;
     let mut params = params.inspect_err(|status| failed("", None, status))?;
     let attestation = match &*params.attestor {
-        join_token::NAME => {
-            verify_join_token(&context.state, context.issuer.trust_domain(), &params).await
-        }
+        join_token::NAME => verify_join_token(&service.state, &service.trust_domain, &params).await,
         attestor => {
             verify(
-                context,
+                service,
                 call,
                 stream,
                 attestor,
@@ -208,7 +207,7 @@ async fn attest(
     let attestor = &*params.attestor;
     let attestation = attestation.inspect_err(|status| failed(attestor, None, status))?;
     let agent = attestation.id.clone();
-    let result = sign(context, call, attestation, &params).await;
+    let result = sign(service, call, attestation, &params).await;
     let result = result.inspect_err(|status| failed(attestor, Some(&agent), status))?;
     tracing::info!(
         node_attestor_type = attestor,
@@ -235,19 +234,19 @@ fn log_failure(status: &Status, node_attestor_type: &str, address: &str) {
 
 /// Signs the SVID of an agent that its attestor has accepted, and records both.
 async fn sign(
-    context: &Context,
+    service: &AgentService,
     call: &CallInfo,
     attestation: Attestation,
     params: &AttestationParams,
 ) -> Result<AttestationResult, Status> {
-    let trust_domain = context.issuer.trust_domain();
+    let trust_domain = &service.trust_domain;
     check_id(&attestation, trust_domain)?;
-    let attestor = context.attestors.named(&params.attestor);
+    let attestor = service.attestors.named(&params.attestor);
     let is_first_use_only = attestor.is_some_and(|attestor| attestor.trusts_first_use());
     if is_first_use_only {
-        check_unknown(&context.state, attestation.id.path(), &params.attestor).await?;
+        check_unknown(&service.state, attestation.id.path(), &params.attestor).await?;
     }
-    check_not_banned(&context.state, attestation.id.path()).await?;
+    check_not_banned(&service.state, attestation.id.path()).await?;
     let csr = Csr::parse(&params.csr).map_err(|e| {
         Status::invalid_argument(format!("failed to parse CSR: {}", wire::csr_detail(e)))
     })?;
@@ -255,11 +254,11 @@ async fn sign(
         id: attestation.id.to_string(),
         ..call.actor.clone()
     };
-    let signing = context.signer.begin(&actor).await?;
-    let queue = context.signing_queue(AuthorityKind::X509);
+    let signing = service.signer.begin(&actor).await?;
+    let queue = service.queues.of(AuthorityKind::X509);
     let svid = signing.agent(&attestation.id, csr.public_key(), Some(&params.attestor));
     let svid = queue.run(Class::Attestation, call.deadline, svid).await??;
-    let level = context.state.local().cluster().feature_level;
+    let level = service.state.local().cluster().feature_level;
     let may_repeat = attestation.token.is_some() && level >= AttestAgent::WITH_KEY_LEVEL;
     let command = AttestAgent {
         key_sha256: may_repeat
@@ -282,7 +281,7 @@ async fn sign(
             true => Command::AttestNewAgent(command),
             false => Command::AttestAgent(command),
         };
-        let outcome = context.state.write(&actor, command).await?;
+        let outcome = service.state.write(&actor, command).await?;
         outcome
             .accepted()
             .map(drop)
@@ -309,18 +308,18 @@ async fn sign(
 
 /// Verifies the payload with the node attestor that the agent names.
 async fn verify(
-    context: &Context,
+    service: &AgentService,
     call: &CallInfo,
     stream: &mut AgentStream,
     attestor: &str,
     payload: Vec<u8>,
 ) -> Result<Attestation, Status> {
-    let attestor = context.attestors.named(attestor).ok_or_else(|| {
+    let attestor = service.attestors.named(attestor).ok_or_else(|| {
         Status::failed_precondition(format!(
             "error getting node attestor: could not find node attestor type {attestor:?}"
         ))
     })?;
-    let clock = context.state.consensus().clock();
+    let clock = service.state.consensus().clock();
     let node = Node {
         address: call.address.map(|address| address.ip()),
         now: clock.now_unix_ms().div_euclid(1000),

@@ -6,10 +6,9 @@ use chancery_api::spire::api::server::agent::v1::{count_agents_request, list_age
 use chancery_api::spire::api::types;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::model::{Agent, Selector};
+use chancery_service::timestamp;
+use chancery_service::wire::{self, SetFilter};
 use tonic::Status;
-
-use crate::service::timestamp;
-use crate::service::wire::{self, SetFilter};
 
 /// A validated filter; the default matches every agent.
 #[derive(Debug, Default, PartialEq)]
@@ -76,7 +75,7 @@ pub(super) fn of_count(filter: count_agents_request::Filter) -> list_agents_requ
 
 /// The message of an agent with the fields in `mask`; all fields without a mask. The ID is always
 /// set.
-pub(in crate::service) fn message(
+pub fn message(
     trust_domain: &TrustDomain,
     agent: &Agent,
     mask: Option<&types::AgentMask>,

@@ -3,6 +3,8 @@
 //! The SVID is recorded as pending before it is returned, and becomes current when it is first
 //! used. Until then the old one stays valid.
 
+use chancery_admission::authz::CallDeadline;
+use chancery_admission::pacing::Class;
 use chancery_api::spire::api::server::agent::v1::AgentX509svidParams;
 use chancery_api::spire::api::types;
 use chancery_identity::csr::Csr;
@@ -10,27 +12,26 @@ use chancery_identity::id::SpiffeId;
 use chancery_issuance::signing::Holder;
 use chancery_raft_store::command::{Actor, Command, RenewAgent};
 use chancery_raft_store::model::{Agent, AuthorityKind};
+use chancery_service::{status, wire};
 use tonic::Status;
 
-use crate::authz::CallDeadline;
-use crate::pacing::Class;
-use crate::service::{Context, status, wire};
+use super::AgentService;
 
 /// Signs an SVID for the caller. Only the public key of the CSR is used.
 pub(super) async fn renew(
-    context: &Context,
+    service: &AgentService,
     caller: &SpiffeId,
     actor: &Actor,
     params: Option<AgentX509svidParams>,
     deadline: CallDeadline,
 ) -> Result<types::X509svid, Status> {
     let check = || {
-        let directory = context.state.local();
+        let directory = service.state.local();
         may_renew(directory.agent(caller.path()).map(AsRef::as_ref))
     };
     // Either error makes the agent drop its identity, so it is returned only after a read barrier.
     if check().is_err() {
-        context.state.ensure_latest().await?;
+        service.state.ensure_latest().await?;
         check()?;
     }
     tracing::info!("Renewing agent SVID");
@@ -41,8 +42,8 @@ pub(super) async fn renew(
     let csr = Csr::parse(&params.csr).map_err(|e| {
         Status::invalid_argument(format!("failed to parse CSR: {}", wire::csr_detail(e)))
     })?;
-    let signing = context.signer.begin(actor).await?;
-    let queue = context.signing_queue(AuthorityKind::X509);
+    let signing = service.signer.begin(actor).await?;
+    let queue = service.queues.of(AuthorityKind::X509);
     let svid = signing.agent(caller, csr.public_key(), None);
     let svid = queue.run(Class::Renewal, deadline, svid).await??;
     let command = Command::RenewAgent(RenewAgent {
@@ -53,7 +54,7 @@ pub(super) async fn renew(
     });
     let write = Box::pin(async {
         // The SVID's own event names the agent, so the command need not.
-        let outcome = context
+        let outcome = service
             .state
             .write(&Actor::automatic(), command)
             .await?
@@ -68,10 +69,7 @@ pub(super) async fn renew(
         .certificate(svid)?;
     Ok(types::X509svid {
         cert_chain: svid.chain,
-        id: Some(wire::id_message(
-            context.issuer.trust_domain(),
-            caller.path(),
-        )),
+        id: Some(wire::id_message(&service.trust_domain, caller.path())),
         expires_at: svid.expires_at,
         hint: String::new(),
     })

@@ -20,14 +20,14 @@ const WRITES_MAX: usize = 32;
 
 /// The queue of reports. Cheap to clone; the task ends when the last clone is dropped.
 #[derive(Clone)]
-pub(in crate::service) struct AgentVersions {
+pub(crate) struct AgentVersions {
     state: StateHandle,
     queue: mpsc::Sender<SetAgentVersion>,
 }
 
 impl AgentVersions {
     /// Starts the task on the current runtime.
-    pub(in crate::service) fn start(state: StateHandle) -> Self {
+    pub(crate) fn start(state: StateHandle) -> Self {
         let (queue, reports) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(record(state.clone(), reports));
         Self { state, queue }

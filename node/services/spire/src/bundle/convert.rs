@@ -22,7 +22,7 @@ pub(super) use chancery_web::federation::BUNDLE_BYTES_MAX;
 
 /// Why a list of authorities is invalid. Messages are Go's as far as possible.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(in crate::service) enum AuthoritiesError {
+pub enum AuthoritiesError {
     /// An item does not consist of certificates.
     #[error("x509: malformed certificate")]
     NoCertificates,
@@ -56,7 +56,7 @@ pub(super) enum ExpiryError {
 
 /// Why a bundle is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(in crate::service) enum BundleError {
+pub enum BundleError {
     /// The trust domain is missing or invalid.
     #[error("invalid trust domain: {0}")]
     TrustDomain(IdError),
@@ -83,14 +83,12 @@ impl From<AuthorityError> for AuthoritiesError {
 }
 
 /// Validates the bundle of another trust domain.
-pub(in crate::service) fn federated(
-    message: &types::Bundle,
-) -> Result<FederatedBundle, BundleError> {
+pub(crate) fn federated(message: &types::Bundle) -> Result<FederatedBundle, BundleError> {
     federated_within(message, BUNDLE_BYTES_MAX)
 }
 
 /// The same with another limit of its size.
-pub(in crate::service) fn federated_within(
+pub fn federated_within(
     message: &types::Bundle,
     bytes_max: usize,
 ) -> Result<FederatedBundle, BundleError> {
@@ -237,12 +235,12 @@ pub(super) fn may_administer(own: &TrustDomain, caller: Option<&Caller>) -> bool
 }
 
 /// Whether the cluster's bundle has a root; before that it is not served.
-pub(in crate::service) fn has_root(bundle: &bundle::Bundle) -> bool {
+pub(crate) fn has_root(bundle: &bundle::Bundle) -> bool {
     !bundle.x509_authorities.is_empty()
 }
 
 /// The message of the cluster's bundle with the fields in `mask`; `None` before it has a root.
-pub(in crate::service) fn own_message(
+pub fn own_message(
     bundle: &bundle::Bundle,
     mask: Option<&types::BundleMask>,
 ) -> Option<types::Bundle> {
@@ -282,7 +280,7 @@ pub(super) fn whole_message(
 }
 
 /// The message of the bundle of another trust domain.
-pub(in crate::service) fn federated_message(
+pub fn federated_message(
     bundle: &FederatedBundle,
     mask: Option<&types::BundleMask>,
 ) -> types::Bundle {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use chancery_admission::authz::CallDeadline;
 use chancery_api::spire::api::server::bundle::v1::batch_create_federated_bundle_response::Result as Created;
 use chancery_api::spire::api::server::bundle::v1::batch_delete_federated_bundle_request::Mode;
 use chancery_api::spire::api::server::bundle::v1::batch_delete_federated_bundle_response::Result as Deleted;
@@ -16,13 +17,13 @@ use chancery_raft_store::command::{
     FederatedBundles, Outcome, UpdateFederatedBundles,
 };
 use chancery_raft_store::model::FederatedBundle;
+use chancery_service::batch::{Batch, ResponseBudget};
+use chancery_service::status;
 use prost::Message;
 use tonic::{Code, Status};
 
 use super::{convert, foreign, foreign_bundle};
-use crate::authz::CallDeadline;
-use crate::service::batch::{Batch, ResponseBudget};
-use crate::service::{status, trust_domain_error};
+use crate::trust_domain_error;
 
 /// Reserved before the caller's deadline for sending the response.
 const RESPONSE_TIME: Duration = Duration::from_millis(300);
@@ -96,7 +97,7 @@ pub(super) async fn update(
             o.federated_bundles
         })
         .await?;
-    let mut budget = ResponseBudget::new();
+    let mut budget = ResponseBudget::default();
     let mut respond = |result| {
         let stored = |name: &str| {
             let directory = state.local();

@@ -11,16 +11,18 @@ use chancery_issuance::authority::Issuer;
 use super::convert;
 
 /// One version of the cluster's bundle.
-pub(in crate::service) struct OwnBundle {
-    pub(in crate::service) bundle: Arc<Bundle>,
-    pub(in crate::service) version: BundleVersion,
+pub struct OwnBundle {
+    /// The bundle.
+    pub bundle: Arc<Bundle>,
+    /// What streams know it by.
+    pub version: BundleVersion,
     /// The last change that led to this version, with the digest of the version before it.
     last_change: Mutex<Option<(Vec<u8>, BundleChange)>>,
 }
 
 impl OwnBundle {
     /// `None` if the bundle has no root yet.
-    pub(in crate::service) fn new(bundle: Arc<Bundle>) -> Option<Self> {
+    pub fn new(bundle: Arc<Bundle>) -> Option<Self> {
         Some(Self {
             version: BundleVersion::new(convert::own_message(&bundle, None)?),
             bundle,
@@ -29,12 +31,12 @@ impl OwnBundle {
     }
 
     /// Whether both have the same content.
-    pub(in crate::service) fn is_same(&self, other: &Self) -> bool {
+    pub fn is_same(&self, other: &Self) -> bool {
         self.version.digest() == other.version.digest()
     }
 
     /// What a client that has `before` needs to get this version.
-    pub(in crate::service) fn change_since(&self, before: &Self) -> BundleChange {
+    pub fn change_since(&self, before: &Self) -> BundleChange {
         let before = &before.version;
         let mut last = self
             .last_change
@@ -48,13 +50,14 @@ impl OwnBundle {
 
 /// Keeps the current version. Cheap to clone.
 #[derive(Clone)]
-pub(in crate::service) struct OwnBundleCache {
+pub struct OwnBundleCache {
     issuer: Issuer,
     last: Arc<Mutex<Option<Arc<OwnBundle>>>>,
 }
 
 impl OwnBundleCache {
-    pub(in crate::service) fn new(issuer: Issuer) -> Self {
+    /// Follows the bundle of `issuer`.
+    pub fn new(issuer: Issuer) -> Self {
         Self {
             issuer,
             last: Arc::default(),
@@ -62,7 +65,7 @@ impl OwnBundleCache {
     }
 
     /// The bundle in this node's state; `None` before it has a root.
-    pub(in crate::service) fn current(&self) -> Option<Arc<OwnBundle>> {
+    pub fn current(&self) -> Option<Arc<OwnBundle>> {
         let bundle = self.issuer.bundle();
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         last.take_if(|last| !Arc::ptr_eq(&last.bundle, &bundle));

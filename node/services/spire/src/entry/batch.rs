@@ -15,13 +15,13 @@ use chancery_raft_store::command::{
 };
 use chancery_raft_store::model::Entry;
 use chancery_raft_store::{Directory, Refusal};
+use chancery_service::batch::{Batch, check_response_size};
+use chancery_service::page::{self, RESPONSE_BYTES_MAX};
+use chancery_service::status::{self, Subject};
 use prost::Message;
 use tonic::{Code, Status};
 
 use super::convert;
-use crate::service::batch::{Batch, check_response_size};
-use crate::service::page::{self, RESPONSE_BYTES_MAX};
-use crate::service::status::{self, Subject};
 
 /// Bytes of an item of the response in addition to the entry that was sent: ID, creation time,
 /// status, and their tags.
@@ -286,7 +286,7 @@ fn parse_id(id: String) -> Result<String, Status> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::service::batch::not_written;
+    use chancery_service::batch::not_written;
 
     fn domain() -> TrustDomain {
         TrustDomain::parse("example.org").unwrap()

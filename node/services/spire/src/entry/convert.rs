@@ -16,11 +16,10 @@ use chancery_identity::selector::SelectorError;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{EntryFields, EntryResult, EntryUpdate};
 use chancery_raft_store::model::Entry;
+use chancery_service::status;
+use chancery_service::wire::{self, WireIdError};
 use prost::Message;
 use tonic::Status;
-
-use crate::service::status;
-use crate::service::wire::{self, WireIdError};
 
 /// Prefix of datastore errors when an entry is created.
 pub(super) const CREATE: &str = "failed to create entry";
@@ -86,10 +85,7 @@ impl StoreError {
 
 /// Validates a new entry; generates a random ID if the request has none. Sequence number, revision
 /// number and creation time are set when the command is applied.
-pub(in crate::service) fn draft(
-    trust_domain: &TrustDomain,
-    message: types::Entry,
-) -> Result<Entry, Status> {
+pub fn draft(trust_domain: &TrustDomain, message: types::Entry) -> Result<Entry, Status> {
     let mut entry = convert(trust_domain, message, EntryFields::ALL)?;
     if entry.id.is_empty() {
         entry.id = uuid_v4();
@@ -281,7 +277,7 @@ fn deduplicated<T: Ord + Clone>(items: Vec<T>) -> Vec<T> {
 
 /// The message of an entry with the fields in `mask`; all fields without a mask. The ID is always
 /// set.
-pub(in crate::service) fn message(
+pub fn message(
     trust_domain: &TrustDomain,
     entry: &Entry,
     mask: Option<&types::EntryMask>,

@@ -153,7 +153,7 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
-    use crate::service::entry::convert;
+    use crate::entry::convert;
 
     /// Builds a mask from its fields: flags with the numbers of the fields of an entry, from 2 on.
     fn mask(shown: [bool; 15]) -> EntryMask {

@@ -7,9 +7,8 @@ use chancery_api::spire::api::server::entry::v1::{count_entries_request, list_en
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Entry, Selector};
+use chancery_service::wire::{self, SetFilter};
 use tonic::Status;
-
-use crate::service::wire::{self, SetFilter};
 
 const SELECTORS: &str = "malformed selectors filter";
 const FEDERATES_WITH: &str = "malformed federates with filter";

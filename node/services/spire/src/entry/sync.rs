@@ -12,16 +12,16 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_admission::gate::CallAuthorization;
 use chancery_api::spire::api::server::entry::v1 as api;
 use chancery_api::spire::api::types;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::model::Entry;
+use chancery_service::page::PAGE_BYTES_MAX;
 use futures::Stream;
 use tonic::{Code, Status, Streaming};
 
 use super::encoder::EntryEncoder;
-use crate::service::gate::CallAuthorization;
-use crate::service::page::PAGE_BYTES_MAX;
 
 /// Entries or revision numbers in one response.
 pub(super) const PAGE_SIZE: usize = 500;

@@ -4,11 +4,12 @@
 use chancery_api::chancery::swarm::v1::access_token_authority_server::AccessTokenAuthority;
 use chancery_api::chancery::swarm::v1::wag_authority_server::WagAuthority;
 use chancery_api::spire::api::server::localauthority::v1 as api;
+use chancery_grpc_service::grpc_service;
 use chancery_raft_store::model::AuthorityKind;
+use chancery_service::propagation;
 use tonic::{Request, Response, Status};
 
 use super::{LocalAuthorityService, Step};
-use crate::service::propagation;
 
 impl LocalAuthorityService {
     pub(super) async fn state_key(
@@ -68,7 +69,7 @@ impl LocalAuthorityService {
         let response = Response::new(api::TaintWitAuthorityResponse {
             tainted_authority: state,
         });
-        Ok(propagation::wait(&self.context, response).await)
+        Ok(propagation::wait(&self.state, response).await)
     }
 
     pub(super) async fn revoke_key(
@@ -87,13 +88,13 @@ impl LocalAuthorityService {
         let response = Response::new(api::RevokeWitAuthorityResponse {
             revoked_authority: state,
         });
-        Ok(propagation::wait(&self.context, response).await)
+        Ok(propagation::wait(&self.state, response).await)
     }
 }
 
 macro_rules! steps {
     ($service:ident, $kind:expr) => {
-        #[tonic::async_trait]
+        #[grpc_service]
         impl $service for LocalAuthorityService {
             async fn get_state(
                 &self,

@@ -4,6 +4,7 @@
 //! the Raft log before it is returned, and the command that records it checks that the
 //! caller may have it.
 
+use chancery_admission::authz::Permit;
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_identity::csr::Csr;
 use chancery_issuance::signing::Holder;
@@ -12,13 +13,12 @@ use chancery_raft_store::command::{Command, RecordDownstreamCa};
 use chancery_raft_store::model::DownstreamCa;
 use tonic::Status;
 
+use super::SvidService;
 use super::signing_error;
-use crate::authz::Permit;
-use crate::service::Context;
 
 /// Signs the certificate, records it, and returns it.
 pub(super) async fn sign(
-    context: &Context,
+    service: &SvidService,
     permit: &Permit,
     cluster_id: String,
     request: &api::NewDownstreamX509caRequest,
@@ -27,10 +27,10 @@ pub(super) async fn sign(
         .downstream()
         .ok_or_else(|| Status::internal("caller is not a downstream workload"))?;
     let csr = parse_verified(&request.csr)?;
-    let signing = context.signer.begin(permit.actor()).await?;
+    let signing = service.signer.begin(permit.actor()).await?;
     // The call was authorized by this entry; it may have been deleted since.
     let entry_id = {
-        let directory = context.state.local();
+        let directory = service.state.local();
         let entry = directory.downstream_entry(caller.path());
         entry.ok_or_else(changed_while_signing)?.id.clone()
     };
@@ -53,7 +53,7 @@ pub(super) async fn sign(
     };
     let write = Box::pin(async {
         let command = Command::RecordDownstreamCa(RecordDownstreamCa { ca: Some(record) });
-        let outcome = context
+        let outcome = service
             .state
             .write(permit.actor(), command)
             .await?
@@ -66,7 +66,7 @@ pub(super) async fn sign(
         .finish(Holder::Downstream(write))
         .await?
         .certificate(ca)?;
-    let roots = context.issuer.bundle().roots();
+    let roots = service.issuer.bundle().roots();
     if roots.is_empty() {
         return Err(Status::not_found("bundle not found"));
     }
@@ -91,7 +91,7 @@ fn refused(refusal: Refusal, method: &str) -> Status {
             Status::permission_denied(format!("authorization denied for method {method}"))
         }
         Refusal::Conflict | Refusal::AlreadyExists => changed_while_signing(),
-        refusal => crate::service::status::refused(refusal, "this server"),
+        refusal => chancery_service::status::refused(refusal, "this server"),
     }
 }
 

@@ -3,6 +3,7 @@
 //! Only these methods use the names and the subject of a CSR, after validating each of
 //! them. Errors have SPIRE's order and wording.
 
+use chancery_admission::authz::Permit;
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::types;
 use chancery_identity::csr::Csr;
@@ -12,11 +13,11 @@ use chancery_issuance::authority::Mint;
 use chancery_issuance::issue::Subject;
 use chancery_issuance::signing::Holder;
 use chancery_raft_store::model::AuthorityKind;
+use chancery_service::wire;
 use tonic::Status;
 
+use super::SvidService;
 use super::{check_audience, check_enabled, jwt_message, signing_error, x509_message};
-use crate::authz::Permit;
-use crate::service::{Context, wire};
 
 /// Most DNS names in one certificate.
 const DNS_NAMES_MAX: usize = 256;
@@ -79,13 +80,13 @@ impl ValidCsr {
 
 /// Signs an X.509-SVID with the SPIFFE ID, DNS names and subject of the CSR.
 pub(super) async fn x509(
-    context: &Context,
+    service: &SvidService,
     permit: &Permit,
     request: &api::MintX509svidRequest,
 ) -> Result<types::X509svid, Status> {
-    let trust_domain = context.issuer.trust_domain();
+    let trust_domain = service.issuer.trust_domain();
     let requested = ValidCsr::parse(trust_domain, &request.csr)?;
-    let signing = context.signer.begin(permit.actor()).await?;
+    let signing = service.signer.begin(permit.actor()).await?;
     let mint = Mint {
         id: &requested.id,
         public_key: requested.csr.public_key(),
@@ -102,16 +103,16 @@ pub(super) async fn x509(
 
 /// Signs a JWT-SVID for a SPIFFE ID and an audience.
 pub(super) async fn jwt(
-    context: &Context,
+    service: &SvidService,
     permit: &Permit,
     request: &api::MintJwtsvidRequest,
 ) -> Result<types::Jwtsvid, Status> {
-    check_enabled(context, AuthorityKind::Jwt)?;
-    let trust_domain = context.issuer.trust_domain();
+    check_enabled(&service.issuer, AuthorityKind::Jwt)?;
+    let trust_domain = service.issuer.trust_domain();
     let id = wire::workload_id(trust_domain, request.id.as_ref())
         .map_err(|e| Status::invalid_argument(format!("invalid SPIFFE ID: {e}")))?;
     let audience = check_audience(request.audience.clone())?;
-    let signing = context.signer.begin(permit.actor()).await?;
+    let signing = service.signer.begin(permit.actor()).await?;
     let svid = signing.mint_jwt(&id, audience, request.ttl).await;
     let svid = svid.map_err(|e| signing_error("JWT-SVID", e))?;
     let svid = signing

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use chancery_admission::authz::{CallDeadline, Permit};
+use chancery_admission::pacing::Admission;
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::batch_new_witsvid_response::Result as Item;
 use chancery_api::spire::api::types;
@@ -11,29 +13,28 @@ use chancery_identity::wit_svid::Confirmation;
 use chancery_issuance::authority::SignedToken;
 use chancery_issuance::signing::{Holder, Sealed, Signing};
 use chancery_raft_store::model::{AuthorityKind, Entry};
+use chancery_service::{status, wire};
 use futures::StreamExt as _;
 use tonic::Status;
 
+use super::SvidService;
 use super::{SIGNING_MAX, check_enabled, check_workload, error_of_call, signing_error};
-use crate::authz::{CallDeadline, Permit};
-use crate::pacing::Admission;
-use crate::service::{Context, status, wire};
 
 /// An item of a batch, and its entry if the agent is authorized for it.
 type Requested = (api::NewWitsvidParams, Result<Arc<Entry>, Status>);
 
 /// Signs a WIT-SVID for an administrator.
 pub(super) async fn mint(
-    context: &Context,
+    service: &SvidService,
     permit: &Permit,
     request: &api::MintWitsvidRequest,
 ) -> Result<types::Witsvid, Status> {
-    check_enabled(context, AuthorityKind::Wit)?;
-    let trust_domain = context.issuer.trust_domain();
+    check_enabled(&service.issuer, AuthorityKind::Wit)?;
+    let trust_domain = service.issuer.trust_domain();
     let id = wire::workload_id(trust_domain, request.id.as_ref())
         .map_err(|e| Status::invalid_argument(format!("invalid SPIFFE ID: {e}")))?;
     let key = confirmation(&request.public_key, &request.signing_algorithm)?;
-    let signing = context.signer.begin(permit.actor()).await?;
+    let signing = service.signer.begin(permit.actor()).await?;
     let svid = signing.mint_wit(&id, key, request.ttl).await;
     let svid = svid.map_err(|e| signing_error("WIT-SVID", e))?;
     let svid = signing
@@ -45,21 +46,21 @@ pub(super) async fn mint(
 
 /// Signs WIT-SVIDs for an agent's workloads, with the same steps as X.509-SVIDs.
 pub(super) async fn batch(
-    context: &Context,
+    service: &SvidService,
     signing: Signing<'_>,
     agent: &SpiffeId,
     items: Vec<Requested>,
     deadline: CallDeadline,
 ) -> Result<Vec<Item>, Status> {
-    let queue = context.signing_queue(AuthorityKind::Wit);
+    let queue = service.queues.of(AuthorityKind::Wit);
     let admission = super::admit(
-        context,
+        service,
         queue,
         items.iter().map(|(_, entry)| entry),
         deadline,
     )?;
     let signed: Vec<_> = futures::stream::iter(items)
-        .map(|item| sign(context, &signing, &admission, item))
+        .map(|item| sign(service, &signing, &admission, item))
         .buffered(SIGNING_MAX)
         .collect()
         .await;
@@ -70,7 +71,7 @@ pub(super) async fn batch(
     let respond = |item: Result<_, _>| match item.and_then(|svid| released.token(svid)) {
         Ok(svid) => Item {
             status: status::item_ok(),
-            svid: Some(message(context.issuer.trust_domain(), svid)),
+            svid: Some(message(service.issuer.trust_domain(), svid)),
         },
         Err(error) => Item {
             status: status::item(&error),
@@ -81,13 +82,13 @@ pub(super) async fn batch(
 }
 
 async fn sign(
-    context: &Context,
+    service: &SvidService,
     signing: &Signing<'_>,
     admission: &Admission<'_>,
     requested: Requested,
 ) -> Result<Sealed<SignedToken>, Status> {
     let (entry, key) = check(requested)?;
-    let issuer = &context.issuer;
+    let issuer = &service.issuer;
     if !issuer.issues(AuthorityKind::Wit) {
         let text = "failed to sign WIT-SVID: WIT key is not available for signing";
         return Err(Status::internal(text));

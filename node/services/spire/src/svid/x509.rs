@@ -3,21 +3,23 @@
 
 use std::sync::Arc;
 
+use chancery_admission::call::{actor, allowance, calling_agent, deadline};
+use chancery_admission::pacing::Admission;
 use chancery_api::chancery::signing::v1::{BatchSignX509svidRequest, EntryKey, signing_server};
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::batch_new_x509svid_response::Result as Outcome;
 use chancery_client::seen::{self, EntryVersion};
+use chancery_grpc_service::grpc_service;
 use chancery_identity::csr::{Csr, CsrError};
 use chancery_identity::key::PublicKey;
 use chancery_issuance::authority::X509Svid;
 use chancery_issuance::signing::{Holder, Sealed, Signing};
 use chancery_raft_store::model::{AuthorityKind, Entry};
+use chancery_service::status;
 use futures::StreamExt;
 use tonic::{Request, Response, Status};
 
 use super::{SIGNING_MAX, SvidService, admit, error_of_call, signing_error, x509_message};
-use crate::pacing::Admission;
-use crate::service::{actor, allowance, calling_agent, deadline, status};
 
 /// The request for one SVID.
 pub(super) enum Item {
@@ -25,7 +27,7 @@ pub(super) enum Item {
     Key(EntryKey),
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl signing_server::Signing for SvidService {
     async fn batch_sign_x509svid(
         &self,
@@ -43,7 +45,7 @@ impl SvidService {
         request: Request<Vec<Item>>,
     ) -> Result<Response<api::BatchNewX509svidResponse>, Status> {
         let (agent, actor) = (calling_agent(&request)?.clone(), actor(&request)?);
-        let allowance = allowance(&self.context, &request)?;
+        let allowance = allowance(&self.limits, &request)?;
         let deadline = deadline(&request)?;
         let seen = seen::index(request.metadata());
         let items = request.into_inner();
@@ -51,15 +53,15 @@ impl SvidService {
             return Err(Status::invalid_argument("missing parameters"));
         }
         allowance.take(items.len()).await?;
-        let signing = self.context.signer.begin(&actor).await?;
+        let signing = self.signer.begin(&actor).await?;
         let ids: Vec<&str> = items.iter().map(Item::entry_id).collect();
         let entries = self.authorized_entries(&agent, seen, &ids).await?;
         let versions: Option<Vec<_>> = seen.map(|_| entries.iter().map(version).collect());
 
-        let queue = self.context.signing_queue(AuthorityKind::X509);
-        let admission = admit(&self.context, queue, &entries, deadline)?;
+        let queue = self.queues.of(AuthorityKind::X509);
+        let admission = admit(self, queue, &entries, deadline)?;
         // The sessions of a token sign in parallel.
-        let run_length = match self.context.issuer.signs_in_token(AuthorityKind::X509) {
+        let run_length = match self.issuer.signs_in_token(AuthorityKind::X509) {
             true => 1,
             false => admission.run_length(),
         };
@@ -73,7 +75,7 @@ impl SvidService {
         let mut released = signing.finish(Holder::Workloads(&agent)).await?;
         error_of_call(&signed).map_or(Ok(()), Err)?;
 
-        let trust_domain = self.context.issuer.trust_domain();
+        let trust_domain = self.issuer.trust_domain();
         let respond = |item: Result<_, _>| match item.and_then(|svid| released.certificate(svid)) {
             Ok(svid) => Outcome {
                 status: status::item_ok(),

@@ -8,12 +8,12 @@ use chancery_raft_store::command::RelationshipDraft;
 use chancery_raft_store::model::{EndpointProfile, FederatedBundle, FederationRelationship};
 
 use super::url;
-pub(in crate::service) use super::url::UrlError;
-use crate::service::bundle::convert::{self as bundles, BundleError};
+pub(crate) use super::url::UrlError;
+use crate::bundle::convert::{self as bundles, BundleError};
 
 /// Why a relationship is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(in crate::service) enum RelationshipError {
+pub(crate) enum RelationshipError {
     #[error("failed to parse trust domain: {0}")]
     TrustDomain(IdError),
     #[error(transparent)]
@@ -35,7 +35,7 @@ pub(in crate::service) enum RelationshipError {
 }
 
 /// Validates all fields of a relationship, even those that an input mask excludes.
-pub(in crate::service) fn draft(
+pub(crate) fn draft(
     message: &types::FederationRelationship,
 ) -> Result<RelationshipDraft, RelationshipError> {
     let trust_domain = TrustDomain::parse_name_or_id(&message.trust_domain)
@@ -75,7 +75,7 @@ pub(in crate::service) fn draft(
 }
 
 /// The message of a validated relationship.
-pub(in crate::service) fn draft_message(
+pub fn draft_message(
     draft: &RelationshipDraft,
     mask: Option<&types::FederationRelationshipMask>,
 ) -> Option<types::FederationRelationship> {
@@ -85,7 +85,7 @@ pub(in crate::service) fn draft_message(
 
 /// The message of a relationship with the fields in `mask`; all fields without a mask. The trust
 /// domain is always set.
-pub(in crate::service) fn message(
+pub(crate) fn message(
     relationship: &FederationRelationship,
     bundle: Option<&FederatedBundle>,
     mask: Option<&types::FederationRelationshipMask>,

@@ -7,7 +7,7 @@ const URL_BYTES_MAX: usize = 2048;
 
 /// Why the URL is invalid. Messages are SPIRE's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(in crate::service) enum UrlError {
+pub(crate) enum UrlError {
     #[error("failed to parse bundle endpoint URL: parse {url:?}: {why}")]
     Malformed { url: String, why: String },
     #[error("failed to parse bundle endpoint URL: longer than {URL_BYTES_MAX} bytes")]

@@ -9,12 +9,12 @@ use chancery_identity::bundle::X509Authority;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Entry, FederatedBundle};
+use chancery_service::page::{self, PAGE_BYTES_MAX};
 use prost::Message;
 
-use crate::service::bundle::convert as bundles;
-use crate::service::bundle::own::OwnBundle;
-use crate::service::entry::convert as entries;
-use crate::service::page::{self, PAGE_BYTES_MAX};
+use crate::bundle::convert as bundles;
+use crate::bundle::own::OwnBundle;
+use crate::entry::convert as entries;
 
 /// Entries in one message.
 const PAGE_SIZE: usize = 500;

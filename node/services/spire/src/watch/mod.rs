@@ -19,39 +19,64 @@ mod watchers;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use chancery_admission::call::calling_agent;
+use chancery_admission::gate::CallAuthorization;
+use chancery_admission::pacing::Pacing;
 use chancery_api::chancery::watch::v1 as api;
 use chancery_api::chancery::watch::v1::watch_server::Watch;
+use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::consensus::CLUSTER_SET_BACK;
+use chancery_grpc_service::grpc_service;
+use chancery_issuance::authority::Issuer;
+use chancery_issuance::ledger::Ledger;
 use chancery_issuance::ledger::ReportStream;
+use chancery_raft_store::model::AuthorityKind;
+use chancery_service::rebalance::Rebalance;
+use chancery_service::rebalance::RebalanceTimer;
 use chancery_transport::Leaving;
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::agent_state::{AgentState, BundleForm};
-pub(crate) use self::wait_agents::AgentsKnown;
+pub use self::wait_agents::AgentsKnown;
 pub(super) use self::wait_agents::{requested_wait, wait_for_agents};
 pub use self::watchers::Watches;
 use self::watchers::{OpenStream, Watcher};
-use super::Context;
-use super::gate::CallAuthorization;
-use super::rebalance::RebalanceTimer;
+use crate::bundle::own::OwnBundleCache;
 
 /// Time for the agent to send its first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for this node to confirm that its state is current.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) struct WatchService {
-    context: Context,
+#[derive(Clone)]
+pub(crate) struct WatchService {
+    pub(crate) state: StateHandle,
+    pub(crate) issuer: Issuer,
+    pub(crate) ledger: Ledger,
+    pub(crate) pacing: Pacing,
+    pub(crate) watches: Watches,
+    pub(crate) own_bundle: OwnBundleCache,
+    pub(crate) rebalance: Rebalance,
 }
 
 impl WatchService {
-    pub(super) fn new(context: Context) -> Self {
-        Self { context }
+    /// Time over which agents replace the X.509-SVIDs of a tainted authority. Assumes that this
+    /// node has to sign all of them, because the other nodes may be down.
+    fn renewal_window(&self) -> Duration {
+        let (known, members) = {
+            let directory = self.state.local();
+            let known = directory.entry_count() + directory.agent_count();
+            (known, directory.members().count())
+        };
+        // Each agent has its own SVID for an entry, and agents are spread over the nodes.
+        let issued = self.ledger.unrenewed_svids().saturating_mul(members);
+        let in_token = self.issuer.signs_in_token(AuthorityKind::X509);
+        self.pacing.window(known.max(issued), in_token)
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Watch for WatchService {
     type SubscribeStream = BoxStream<'static, Result<api::Update, Status>>;
 
@@ -59,8 +84,9 @@ impl Watch for WatchService {
         &self,
         request: Request<Streaming<api::SubscribeRequest>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
-        let agent_path = super::calling_agent(&request)?.path().to_owned();
-        let authorization = CallAuthorization::of(&self.context, &request)?;
+        let agent_path = calling_agent(&request)?.path().to_owned();
+        let authorization =
+            CallAuthorization::of(&self.state, self.issuer.trust_domain(), &request)?;
         let leaving = request.extensions().get::<Leaving>().cloned();
         let leaving = leaving.unwrap_or_default();
         let mut requests = request.into_inner();
@@ -71,7 +97,7 @@ impl Watch for WatchService {
         let mut first = first.ok_or_else(|| {
             Status::invalid_argument("the stream was closed before the first request")
         })?;
-        let state = &self.context.state;
+        let state = &self.state;
         // A partitioned node would accept the stream and never receive a change.
         state.barrier(BARRIER_TIMEOUT).await.map_err(|error| {
             Status::unavailable(format!(
@@ -89,20 +115,20 @@ impl Watch for WatchService {
             first.holds.clear();
         }
         // Opened before the state is read, so that no change in between is missed.
-        let stream = self.context.watches.open(&agent_path).ok_or_else(|| {
+        let stream = self.watches.open(&agent_path).ok_or_else(|| {
             Status::resource_exhausted(
                 "this agent has too many open streams that it does not read; close them",
             )
         })?;
-        let reporting = self.context.ledger.reporting(&agent_path);
+        let reporting = self.ledger.reporting(&agent_path);
         let subscription = Subscription {
             stream,
             reporting,
-            context: self.context.clone(),
+            service: self.clone(),
             agent_path,
             authorization,
             leaving,
-            rebalance: self.context.rebalance.timer(),
+            rebalance: self.rebalance.timer(),
             bundle_form: BundleForm::of(&first),
             requests,
             first: Some(first),
@@ -121,7 +147,7 @@ impl Watch for WatchService {
 struct Subscription {
     stream: OpenStream,
     reporting: ReportStream,
-    context: Context,
+    service: WatchService,
     agent_path: String,
     authorization: CallAuthorization,
     leaving: Leaving,
@@ -173,7 +199,7 @@ impl Subscription {
 
     /// Reads what the agent should have now, and queues the difference in `parts`.
     async fn refresh(&mut self) -> Result<(), Status> {
-        let registry = self.context.state.registry();
+        let registry = self.service.state.registry();
         let read = self.authorization.read(|directory| {
             AgentState::of(directory, registry.applied_index(), &self.agent_path)
         });
@@ -182,11 +208,11 @@ impl Subscription {
         })?;
         let now = match self.bundle_form {
             BundleForm::None => now.without_bundles(),
-            _ => now.with_bundle(self.context.own_bundle.current()),
+            _ => now.with_bundle(self.service.own_bundle.current()),
         };
-        let now = now.with_renewal_window(self.context.renewal_window());
-        let trust_domain = self.context.issuer.trust_domain();
-        let clock = self.context.state.consensus().clock();
+        let now = now.with_renewal_window(self.service.renewal_window());
+        let trust_domain = self.service.issuer.trust_domain();
+        let clock = self.service.state.consensus().clock();
         let clock = clock.now_unix_ms().div_euclid(1000);
         self.parts = match self.first.take() {
             Some(first) if !first.holds.is_empty() && first.holds == now.digest() => {

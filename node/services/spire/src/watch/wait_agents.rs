@@ -16,12 +16,13 @@ use chancery_api::chancery::peer::v1 as wire;
 use chancery_api::chancery::peer::v1::agents_server::Agents;
 use chancery_base::duration::parse_duration;
 use chancery_cluster::server::PeerServer;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_grpc_service::grpc_service;
 use chancery_issuance::ledger::Ledger;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::watchers::{AgentCounts, Watches};
-use crate::service::Context;
 
 const WAIT: &str = "chancery-wait-agents";
 const WATCHING: &str = "chancery-agents-watching";
@@ -38,9 +39,7 @@ const ENTRIES_MAX: usize = 1_000;
 ///
 /// # Errors
 /// `InvalidArgument` if the value is not a duration.
-pub(in crate::service) fn requested_wait(
-    metadata: &MetadataMap,
-) -> Result<Option<Duration>, Status> {
+pub(crate) fn requested_wait(metadata: &MetadataMap) -> Result<Option<Duration>, Status> {
     let Some(value) = metadata.get(WAIT) else {
         return Ok(None);
     };
@@ -54,16 +53,17 @@ pub(in crate::service) fn requested_wait(
 
 /// Waits at most `limit` for the agents that are authorized for these entries, which this node has
 /// applied, and adds the counts to the response.
-pub(in crate::service) async fn wait_for_agents<T>(
-    context: &Context,
+pub(crate) async fn wait_for_agents<T>(
+    state: &StateHandle,
+    watches: &Watches,
     ids: Vec<String>,
     limit: Duration,
     mut response: Response<T>,
 ) -> Response<T> {
-    let consensus = context.state.consensus();
-    let feed_index = context.state.registry().applied_index();
+    let consensus = state.consensus();
+    let feed_index = state.registry().applied_index();
     // No agent can watch a member that is down.
-    let mut members = context.members.seen_within(SEEN_WITHIN);
+    let mut members = state.members().seen_within(SEEN_WITHIN);
     members.retain(|id| *id != consensus.me());
     let request = wire::ReachRequest {
         target: None,
@@ -74,9 +74,7 @@ pub(in crate::service) async fn wait_for_agents<T>(
     let others = members
         .into_iter()
         .map(|id| consensus.reach(id, request.clone(), limit + NETWORK_TIME));
-    let here = context
-        .watches
-        .wait_for_entries(feed_index, &request.entry_ids, limit);
+    let here = watches.wait_for_entries(feed_index, &request.entry_ids, limit);
     let (here, others) = futures::future::join(here, futures::future::join_all(others)).await;
     let sum = others.iter().fold(here, |sum, other| AgentCounts {
         watching: sum.watching.saturating_add(other.watching),
@@ -89,14 +87,15 @@ pub(in crate::service) async fn wait_for_agents<T>(
 }
 
 /// Answers other members about the agents of this node.
-pub(crate) struct AgentsKnown {
+pub struct AgentsKnown {
     peers: PeerServer,
     watches: Watches,
     ledger: Ledger,
 }
 
 impl AgentsKnown {
-    pub(crate) fn new(peers: PeerServer, watches: Watches, ledger: Ledger) -> Self {
+    /// `peers` checks that a caller is a member.
+    pub fn new(peers: PeerServer, watches: Watches, ledger: Ledger) -> Self {
         Self {
             peers,
             watches,
@@ -105,7 +104,7 @@ impl AgentsKnown {
     }
 }
 
-#[tonic::async_trait]
+#[grpc_service]
 impl Agents for AgentsKnown {
     async fn reach(
         &self,

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use chancery_admission::authz::CallDeadline;
 use chancery_oauth::{AccessToken, Exchange, Grant, Refusal, TokenRequest};
 use chancery_raft_store::Actor;
 use chancery_raft_store::model::Swarm;
 
 use super::{Key, MinterService, Principal, Server, rights};
-use crate::authz::CallDeadline;
 
 /// Longest wait in the signing queue.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -30,13 +30,11 @@ impl Exchange for MinterService {
             principal: None,
         };
         let caller = Principal::Agent(Box::new(grant.member.clone()));
-        let signing = self.context.signer.begin(&actor).await?;
+        let signing = self.signer.begin(&actor).await?;
         let plan = |swarm: &Swarm, server: Server<'_>| rights::exchange(swarm, &grant, server.now);
         let mut approved = self.approve(&caller, &actor, swarm, plan).await?;
         rights::narrow(&mut approved.plan, request).inspect_err(|refusal| {
-            self.context
-                .audit
-                .swarm_denied(&actor, swarm, refusal.text());
+            self.audit.swarm_denied(&actor, swarm, refusal.text());
         })?;
 
         let (now, identities) = (approved.now, vec![(id.clone(), Key::default())]);

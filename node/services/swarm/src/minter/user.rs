@@ -33,14 +33,13 @@ impl MinterService {
             }
         });
         let users = users.await?;
-        let context = &self.context;
         let wanted = Wanted {
             issuer: &users.issuer,
             audience: &users.audience,
             minter: caller.name(),
         };
-        let now = context.state.own_clock();
-        match context
+        let now = self.state.own_clock();
+        match self
             .swarms
             .user_tokens
             .verify(&wanted, &request.subject_token, now)
@@ -49,7 +48,7 @@ impl MinterService {
             Ok(token) => Ok(Some(token)),
             Err(VerifyError::Refused(why)) => {
                 let text = format!("the user's token is refused: {why}");
-                context.audit.swarm_denied(actor, &request.swarm, &text);
+                self.audit.swarm_denied(actor, &request.swarm, &text);
                 Err(Status::unauthenticated(text))
             }
             Err(error) => Err(Status::unavailable(error.to_string())),

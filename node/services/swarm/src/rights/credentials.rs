@@ -7,22 +7,22 @@ use chancery_web::swarms::names_issuer;
 use tonic::Status;
 
 use super::{Server, not_allowed, reserved_scopes};
-use crate::service::swarm::template;
+use crate::template;
 
 /// The credentials to sign for each identity.
 #[derive(Clone, Debug, Default)]
-pub(in crate::service::swarm) struct Credentials {
-    pub(in crate::service::swarm) kinds: Vec<AuthorityKind>,
+pub(crate) struct Credentials {
+    pub(crate) kinds: Vec<AuthorityKind>,
     /// Seconds.
-    pub(in crate::service::swarm) ttl: i64,
+    pub(crate) ttl: i64,
     /// `aud` claim of JWT-SVIDs and WAGs; empty without them.
-    pub(in crate::service::swarm) audience: String,
+    pub(crate) audience: String,
     /// The audience is the swarm's own token endpoint.
-    pub(in crate::service::swarm) is_for_own_issuer: bool,
+    pub(crate) is_for_own_issuer: bool,
     /// `aud` claim of access tokens; empty without them.
-    pub(in crate::service::swarm) resource: String,
+    pub(crate) resource: String,
     /// `jti` claim of the WAG that they are exchanged for.
-    pub(in crate::service::swarm) grant: Option<String>,
+    pub(crate) grant: Option<String>,
 }
 
 /// The credentials that a request names.

@@ -6,12 +6,11 @@
 use std::collections::BTreeSet;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use chancery_admin_client::text;
 use chancery_api::spire::api::types::federation_relationship::BundleEndpointProfile;
 use chancery_api::spire::api::types::{Bundle, Entry, FederationRelationship};
 use chancery_identity::bundle::split_certificates;
 use prost::Message;
-
-use crate::text;
 
 /// SHA-256.
 pub(super) type Digest = [u8; 32];

@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::output;
+use chancery_admin_client::pages::Pages;
+use chancery_admin_client::progress::Progress;
+use chancery_admin_client::session::Session;
+use chancery_admin_client::text::{self, code_name};
 use chancery_api::spire::api::types::{Agent, Bundle, FederationRelationship, Spiffeid, Status};
 
 use super::super::server::{Answer, Server, item_error};
 use super::compare;
 use super::report::{Fate, Report, What};
-use crate::error::CliError;
-use crate::output;
-use crate::progress::Progress;
-use crate::session::Session;
-use crate::text::{self, code_name};
 
 /// gRPC's code for `AlreadyExists`.
 pub(super) const ALREADY_EXISTS: i32 = 6;
@@ -84,29 +85,19 @@ impl Copy {
 
     async fn bans(&mut self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let mut at_target = BTreeSet::new();
-        let mut token = String::new();
-        loop {
-            let (agents, next) = self.target.bans(session, &token).await?;
+        let mut pages = Pages::default();
+        while let Some(agents) = self.target.bans(session, &mut pages).await? {
             at_target.extend(agents.iter().map(|agent| text::id(agent.id.as_ref())));
-            if next.is_empty() {
-                break;
-            }
-            token = next;
         }
         let total = self.source.count_bans(session).await?;
         let mut progress = Progress::start(What::Bans.name(), total, session);
-        let mut token = String::new();
-        loop {
-            let (agents, next) = self.source.bans(session, &token).await?;
+        let mut pages = Pages::default();
+        while let Some(agents) = self.source.bans(session, &mut pages).await? {
             let count = agents.len();
             for agent in agents {
                 self.ban(session, agent, &mut at_target).await?;
             }
             progress.add(count, session)?;
-            if next.is_empty() {
-                break;
-            }
-            token = next;
         }
         self.report.finish(What::Bans, at_target.len());
         progress.finish(session)
@@ -138,19 +129,13 @@ impl Copy {
 
     async fn bundles(&mut self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let mut at_target: BTreeMap<String, Bundle> = BTreeMap::new();
-        let mut token = String::new();
-        loop {
-            let (bundles, next) = self.target.bundles(session, &token).await?;
+        let mut pages = Pages::default();
+        while let Some(bundles) = self.target.bundles(session, &mut pages).await? {
             at_target.extend(bundles.into_iter().map(|b| (b.trust_domain.clone(), b)));
-            if next.is_empty() {
-                break;
-            }
-            token = next;
         }
         let mut progress = Progress::start(What::Bundles.name(), 0, session);
-        let mut token = String::new();
-        loop {
-            let (bundles, next) = self.source.bundles(session, &token).await?;
+        let mut pages = Pages::default();
+        while let Some(bundles) = self.source.bundles(session, &mut pages).await? {
             let count = bundles.len();
             let plan = self.plan(What::Bundles, bundles, |bundle| {
                 let name = bundle.trust_domain.clone();
@@ -167,10 +152,6 @@ impl Copy {
                 }
             }
             progress.add(count, session)?;
-            if next.is_empty() {
-                break;
-            }
-            token = next;
         }
         self.report.finish(What::Bundles, at_target.len());
         progress.finish(session)
@@ -178,19 +159,13 @@ impl Copy {
 
     async fn relationships(&mut self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let mut at_target: BTreeMap<String, FederationRelationship> = BTreeMap::new();
-        let mut token = String::new();
-        loop {
-            let (listed, next) = self.target.relationships(session, &token).await?;
+        let mut pages = Pages::default();
+        while let Some(listed) = self.target.relationships(session, &mut pages).await? {
             at_target.extend(listed.into_iter().map(|r| (r.trust_domain.clone(), r)));
-            if next.is_empty() {
-                break;
-            }
-            token = next;
         }
         let mut progress = Progress::start(What::Relationships.name(), 0, session);
-        let mut token = String::new();
-        loop {
-            let (listed, next) = self.source.relationships(session, &token).await?;
+        let mut pages = Pages::default();
+        while let Some(listed) = self.source.relationships(session, &mut pages).await? {
             let count = listed.len();
             let plan = self.plan(What::Relationships, listed, |relationship| {
                 // Bundles are copied separately.
@@ -210,10 +185,6 @@ impl Copy {
                 }
             }
             progress.add(count, session)?;
-            if next.is_empty() {
-                break;
-            }
-            token = next;
         }
         self.report.finish(What::Relationships, at_target.len());
         progress.finish(session)

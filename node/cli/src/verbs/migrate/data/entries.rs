@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::pages::Pages;
+use chancery_admin_client::progress::Progress;
+use chancery_admin_client::session::Session;
 use chancery_api::spire::api::types::Entry;
 use prost::Message;
 
 use super::compare::{self, Digest};
 use super::copy::{ALREADY_EXISTS, Copy, failure};
 use super::report::{Fate, What};
-use crate::error::CliError;
-use crate::progress::Progress;
-use crate::session::Session;
 
 /// Most entries in one request.
 const BATCH_MAX: usize = 200;
@@ -46,29 +47,26 @@ impl Copy {
     pub(super) async fn entries(&mut self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let mut index = Index::default();
         let mut only_at_target = BTreeSet::new();
-        let mut token = String::new();
-        loop {
-            let (entries, next) = self.target.entries(session, None, &token).await?;
+        let mut pages = Pages::default();
+        while let Some(entries) = self.target.entries(session, None, &mut pages).await? {
             for entry in entries {
                 if self.parent.is_none() || self.parent == entry.parent_id {
                     only_at_target.insert(entry.id.clone());
                 }
                 index.add(&compare::canonical(entry));
             }
-            if next.is_empty() {
-                break;
-            }
-            token = next;
         }
         let total = self
             .source
             .count_entries(session, self.parent.clone())
             .await?;
         let mut progress = Progress::start(What::Entries.name(), total, session);
-        let mut token = String::new();
-        loop {
-            let parent = self.parent.clone();
-            let (entries, next) = self.source.entries(session, parent, &token).await?;
+        let mut pages = Pages::default();
+        while let Some(entries) = self
+            .source
+            .entries(session, self.parent.clone(), &mut pages)
+            .await?
+        {
             let count = entries.len();
             let mut plan = Plan::default();
             for entry in entries {
@@ -80,10 +78,6 @@ impl Copy {
             }
             self.carry_out(session, plan, &mut index).await?;
             progress.add(count, session)?;
-            if next.is_empty() {
-                break;
-            }
-            token = next;
         }
         self.report.finish(What::Entries, only_at_target.len());
         progress.finish(session)

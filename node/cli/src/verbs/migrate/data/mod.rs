@@ -13,15 +13,15 @@ mod copy;
 mod entries;
 mod report;
 
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::session::{Common, Session};
 use clap::Args;
 
 use self::copy::Copy;
 use super::server;
 use super::source::Source;
-use crate::error::CliError;
 use crate::filter;
-use crate::host::Host;
-use crate::session::{Common, Session};
 
 /// `migrate data`.
 #[derive(Debug, Args)]

@@ -2,9 +2,8 @@
 
 use std::fmt::Write as _;
 
+use chancery_admin_client::text;
 use serde::Serialize;
-
-use crate::text;
 
 /// Most findings that are kept; others are only counted.
 const FINDINGS_MAX: usize = 10_000;

@@ -1,0 +1,46 @@
+//! Departments and nested clusters, for both the command line and the console.
+
+use chancery_api::chancery::cluster::v1::ClusterReport;
+use chancery_api::chancery::department::v1::departments_client::DepartmentsClient;
+use chancery_api::chancery::department::v1::{Department, DepartmentName};
+
+use crate::error::CliError;
+use crate::session::{ANSWER_BYTES_MAX, Session, request};
+
+/// Most reports of one list that are shown. A cluster sends no more.
+const REPORTS_MAX: usize = 256;
+
+/// Reads one department.
+pub async fn department(session: &mut Session<'_, '_>, name: &str) -> Result<Department, CliError> {
+    let mut client = DepartmentsClient::new(session.channel().await?)
+        .max_decoding_message_size(ANSWER_BYTES_MAX);
+    let name = name.to_owned();
+    session
+        .call(client.get_department(request(DepartmentName { name })))
+        .await
+}
+
+/// Each report once, with its depth, and after that of its parent. A report whose parent is missing
+/// or part of a cycle begins a tree of its own.
+#[must_use]
+pub fn in_tree_order(reports: &[ClusterReport]) -> Vec<(usize, &ClusterReport)> {
+    let mut left: Vec<_> = reports.iter().take(REPORTS_MAX).collect();
+    let mut ordered = Vec::new();
+    while !left.is_empty() {
+        let is_root = |report: &&ClusterReport| {
+            !left
+                .iter()
+                .any(|other| other.cluster_id == report.parent_cluster_id)
+        };
+        let root = left.iter().position(is_root).unwrap_or(0);
+        let mut stack = vec![(0, left.remove(root))];
+        while let Some((depth, report)) = stack.pop() {
+            ordered.push((depth, report));
+            let children: Vec<_> = left
+                .extract_if(.., |child| child.parent_cluster_id == report.cluster_id)
+                .collect();
+            stack.extend(children.into_iter().rev().map(|child| (depth + 1, child)));
+        }
+    }
+    ordered
+}

@@ -1,0 +1,27 @@
+//! Chancery's own APIs for administrators and downstream clusters.
+//!
+//! `chancery_service` has the rules that every service follows.
+
+mod access;
+mod audit;
+mod backup;
+mod cluster;
+mod department;
+mod federation;
+mod inspect;
+mod keys;
+mod kubernetes;
+mod ledger;
+mod migrate;
+mod nested;
+mod oidc;
+mod region;
+mod routes;
+mod set;
+
+pub use self::backup::LastBackup;
+pub use self::kubernetes::KubernetesService;
+pub use self::nested::estate::bundles as estate_bundles;
+pub use self::oidc::OidcService;
+pub use self::region::RegionService;
+pub use self::routes::AdminServices;

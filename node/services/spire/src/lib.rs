@@ -1,0 +1,29 @@
+//! SPIRE's server APIs, and what Chancery adds to them for its agent: `Watch` and `Signing`.
+//!
+//! `chancery_service` has the rules that every service follows.
+
+pub mod agent;
+pub mod bundle;
+mod debug;
+pub mod entry;
+pub mod fuzzing;
+mod local_authority;
+mod logger;
+mod routes;
+mod svid;
+pub mod trust_domain;
+mod trust_domain_error;
+pub mod watch;
+
+use chancery_issuance::authority::Issuer;
+use chancery_raft_store::model::AuthorityKind;
+use tonic::Status;
+
+pub use self::routes::SpireServices;
+
+/// The error of the methods for WIT keys while WIT-SVIDs are disabled: SPIRE's before 1.16.
+fn check_wit_enabled(issuer: &Issuer) -> Result<(), Status> {
+    let disabled = || Status::unimplemented("WIT-SVID functionality is not yet implemented");
+    let is_enabled = issuer.issues(AuthorityKind::Wit);
+    is_enabled.then_some(()).ok_or_else(disabled)
+}
