@@ -8,13 +8,10 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::JwtAlgorithm;
 use crate::id::{IdError, SpiffeId, TrustDomain};
+use crate::jws::{TokenError, Unverified};
 use crate::key::{KeyError, PublicKey};
 
 /// Size of a token at most, in bytes.
@@ -86,15 +83,6 @@ pub struct Validated {
     pub claims: Map<String, Value>,
 }
 
-/// Unknown header fields are ignored (RFC 7515 §4); repeated ones are refused.
-#[derive(Deserialize)]
-struct Header {
-    alg: String,
-    kid: Option<String>,
-    typ: Option<String>,
-    crit: Option<Value>,
-}
-
 /// Validates `token` for `audience`. `keys` are those of `trust_domain`, by key id.
 ///
 /// # Errors
@@ -106,20 +94,12 @@ pub fn validate(
     audience: &str,
     now: i64,
 ) -> Result<Validated, ValidateError> {
-    if token.len() > TOKEN_BYTES_MAX {
-        return Err(ValidateError::TooLarge);
-    }
-    let (signing_input, signature) = token.rsplit_once('.').ok_or(ValidateError::Malformed)?;
-    let (header, body) = signing_input
-        .split_once('.')
-        .ok_or(ValidateError::Malformed)?;
-    let header: Header = read(header)?;
-    let algorithm = JwtAlgorithm::from_name(&header.alg).ok_or(ValidateError::Algorithm)?;
-    let kid = check_header(&header)?;
+    let token = Unverified::parse(token).map_err(unreadable)?;
+    let kid = check_header(&token)?;
 
     // The claims are parsed before the signature is verified, because `sub` determines which keys
     // to use. They are not trusted before.
-    let claims: Map<String, Value> = read(body)?;
+    let claims: Map<String, Value> = token.unverified_claims().map_err(unreadable)?;
     let id = read_subject(&claims)?;
     if !id.is_member_of(trust_domain) {
         return Err(ValidateError::ForeignTrustDomain(trust_domain.clone()));
@@ -127,11 +107,8 @@ pub fn validate(
     let key = keys
         .get(kid)
         .ok_or_else(|| ValidateError::UnknownKey(trust_domain.clone()))?;
-    let signature = URL_SAFE_NO_PAD
-        .decode(signature)
-        .map_err(|_| ValidateError::Malformed)?;
-    algorithm
-        .verify(key, signing_input.as_bytes(), &signature)
+    token
+        .verify_signature(key)
         .map_err(ValidateError::Signature)?;
 
     let expires_at = read_time(&claims, "exp")?.ok_or(ValidateError::NoExpiry)?;
@@ -157,23 +134,22 @@ pub fn validate(
     })
 }
 
-fn read<T: for<'de> Deserialize<'de>>(part: &str) -> Result<T, ValidateError> {
-    let json = URL_SAFE_NO_PAD
-        .decode(part)
-        .map_err(|_| ValidateError::Malformed)?;
-    serde_json::from_slice(&json).map_err(|_| ValidateError::Malformed)
+fn unreadable(error: TokenError) -> ValidateError {
+    match error {
+        TokenError::TooLarge => ValidateError::TooLarge,
+        TokenError::Algorithm => ValidateError::Algorithm,
+        TokenError::Critical => ValidateError::Critical,
+        _ => ValidateError::Malformed,
+    }
 }
 
-fn check_header(header: &Header) -> Result<&str, ValidateError> {
-    if header.crit.is_some() {
-        return Err(ValidateError::Critical);
-    }
-    if !matches!(header.typ.as_deref(), None | Some("JWT" | "JOSE")) {
+fn check_header<'a>(token: &'a Unverified<'_>) -> Result<&'a str, ValidateError> {
+    if token.has_typ() && !matches!(token.typ(), "JWT" | "JOSE") {
         return Err(ValidateError::Type);
     }
-    match header.kid.as_deref() {
-        None | Some("") => Err(ValidateError::NoKeyId),
-        Some(kid) => Ok(kid),
+    match token.kid() {
+        "" => Err(ValidateError::NoKeyId),
+        kid => Ok(kid),
     }
 }
 
