@@ -12,6 +12,11 @@ use crate::yaml::{Content, Node, Pair};
 pub(crate) const FOR_EACH: &str = "for_each";
 /// What a value costs beside its text.
 const VALUE_BYTES: usize = 16;
+/// The memory that a value takes beside its text.
+pub(crate) const VALUE_MEMORY: usize = 64;
+/// The rest of a list is not read after this many problems of one object.
+const PROBLEMS_MAX: usize = 100;
+const MESSAGE_CHARS_MAX: usize = 1_000;
 /// Longest value after its placeholders were replaced.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
@@ -25,6 +30,8 @@ pub(crate) struct Item {
     pub(crate) problems: Vec<(u32, String, String)>,
     /// Size of its values.
     pub(crate) bytes: usize,
+    /// Bytes that were allocated to read it, also for invalid values.
+    pub(crate) memory: usize,
 }
 
 impl Item {
@@ -33,7 +40,8 @@ impl Item {
         let (mut item, fields) = (Self::default(), fields_of(kind));
         for pair in pairs {
             item.bytes += VALUE_BYTES;
-            let exact = fields.iter().find(|field| field.name == pair.key);
+            item.memory += pair.key.len();
+            let exact = fields.iter().find(|field| *field.name == *pair.key);
             match exact.or_else(|| fields.iter().find(|field| is_named(&pair.key, field.name))) {
                 Some(field) => item.read_field(field, pair, each),
                 None if is_named(&pair.key, FOR_EACH) => {}
@@ -65,9 +73,13 @@ impl Item {
         };
         let mut texts = Vec::with_capacity(nodes.len());
         for node in nodes {
-            match text(node, each).and_then(|text| checked(field.shape, text)) {
+            self.memory += VALUE_MEMORY;
+            match text(node, each, &mut self.memory).and_then(|text| checked(field.shape, text)) {
                 Ok(text) => texts.push(text),
                 Err(message) => self.problem(node.line, field.name, message),
+            }
+            if self.problems.len() >= PROBLEMS_MAX {
+                return;
             }
             self.bytes += VALUE_BYTES + texts.last().map_or(0, String::len);
             if self.bytes > 2 * TEXT_BYTES_MAX {
@@ -88,13 +100,18 @@ impl Item {
     }
 
     fn problem(&mut self, line: u32, field: &str, message: impl Into<String>) {
-        self.problems.push((line, field.to_owned(), message.into()));
+        let message: String = message.into().chars().take(MESSAGE_CHARS_MAX).collect();
+        self.memory += VALUE_MEMORY + message.len();
+        self.problems.push((line, field.to_owned(), message));
     }
 }
 
-fn text(node: &Node, each: Option<&Node>) -> Result<String, String> {
+fn text(node: &Node, each: Option<&Node>, memory: &mut usize) -> Result<String, String> {
+    if let Content::Text(text) = &*node.content {
+        *memory += text.len();
+    }
     match (&*node.content, each) {
-        (Content::Text(text), Some(each)) => expanded(text, each),
+        (Content::Text(text), Some(each)) => expanded(text, each, memory),
         (Content::Text(text), None) => Ok(text.clone()),
         (Content::Null, _) => Err("an item is empty".to_owned()),
         (Content::List(_), _) => Err("it must be one value, not a list".to_owned()),
@@ -105,7 +122,7 @@ fn text(node: &Node, each: Option<&Node>) -> Result<String, String> {
 }
 
 /// Replaces `${each}` and `${each.NAME}`. `$${` stands for `${`.
-fn expanded(text: &str, each: &Node) -> Result<String, String> {
+fn expanded(text: &str, each: &Node, memory: &mut usize) -> Result<String, String> {
     let (mut result, mut rest) = (String::new(), text);
     while let Some((before, after)) = rest.split_once("${") {
         if let Some(before) = before.strip_suffix('$') {
@@ -116,7 +133,9 @@ fn expanded(text: &str, each: &Node) -> Result<String, String> {
         let (name, after) = after
             .split_once('}')
             .ok_or("`${` has no `}`; write `$${` for the text `${`")?;
-        result.extend([before, value_of(name.trim(), each)?]);
+        let value = value_of(name.trim(), each)?;
+        *memory += value.len();
+        result.extend([before, value]);
         if result.len() > TEXT_BYTES_MAX {
             return Err("it is longer than 1 MiB".to_owned());
         }
@@ -129,7 +148,7 @@ fn value_of<'a>(name: &str, each: &'a Node) -> Result<&'a str, String> {
     let node = match (name.strip_prefix("each."), &*each.content) {
         (None, _) if name == "each" => each,
         (Some(key), Content::Map(pairs)) => {
-            let pair = pairs.iter().find(|pair| pair.key == key);
+            let pair = pairs.iter().find(|pair| *pair.key == *key);
             &pair
                 .ok_or_else(|| format!("the item of for_each in line {} has no {key}", each.line))?
                 .value

@@ -12,12 +12,16 @@ use chancery_identity::text::to_utf_8;
 use granit_parser::Event;
 
 use crate::fields::{KINDS, is_named, kind_name, section, unknown};
-use crate::item::{FOR_EACH, Item};
+use crate::item::{FOR_EACH, Item, VALUE_MEMORY};
 use crate::messages;
 use crate::yaml::{Content, Node, SyntaxError, Token, Tokens, syntax};
 
 /// Size of all values after `for_each` and aliases were expanded: about two million entries.
 const BYTES_MAX: usize = 512 << 20;
+/// The objects may take this much memory, and [`MEMORY_PER_BYTE`] more for each byte of the files. So a small
+/// file can expand to about a million entries.
+const MEMORY_MAX: usize = 768 << 20;
+const MEMORY_PER_BYTE: usize = 16;
 const PROBLEMS_MAX: usize = 1_000;
 const NAME_CHARS_MAX: usize = 127;
 
@@ -122,6 +126,7 @@ pub struct Reader<'a> {
     /// Line, field and message of the problems of this file. `for_each` would repeat them.
     reported: BTreeSet<(u32, String, String)>,
     bytes: usize,
+    pub(crate) memory_left: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -134,6 +139,7 @@ impl<'a> Reader<'a> {
             file: "".into(),
             reported: BTreeSet::new(),
             bytes: 0,
+            memory_left: MEMORY_MAX,
         }
     }
 
@@ -141,6 +147,7 @@ impl<'a> Reader<'a> {
     pub fn read(&mut self, file: &str, bytes: &[u8]) {
         (self.file, self.reported) = (file.into(), BTreeSet::new());
         let bytes = to_utf_8(bytes);
+        self.memory_left += MEMORY_PER_BYTE * bytes.len();
         let read =
             text_of(&bytes).and_then(|text| match text.trim_start().starts_with(['{', '[']) {
                 // Otherwise the parser keeps all tokens, in case the whole text turns out to be a key.
@@ -304,6 +311,8 @@ impl<'a> Reader<'a> {
         node: &Node,
         objects: &mut Vec<Declared>,
     ) -> Result<(), SyntaxError> {
+        // Aliases can also repeat items that give no object.
+        self.charge(VALUE_MEMORY, node.line)?;
         let Content::Map(pairs) = &*node.content else {
             self.problem(
                 "",
@@ -339,8 +348,17 @@ impl<'a> Reader<'a> {
                     ),
                 ));
             }
+            self.charge(size_of::<Declared>() + item.memory, node.line)?;
             objects.extend(self.declared(kind, node.line, item));
         }
+        Ok(())
+    }
+
+    fn charge(&mut self, memory: usize, line: u32) -> Result<(), SyntaxError> {
+        self.memory_left = self.memory_left.checked_sub(memory).ok_or_else(|| {
+            let mebibytes = MEMORY_MAX >> 20;
+            syntax(line, format!("for_each and aliases expand to more than {mebibytes} MiB of memory; apply fewer objects at a time"))
+        })?;
         Ok(())
     }
 

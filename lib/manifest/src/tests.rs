@@ -164,6 +164,62 @@ fn read_files_as_people_save_them_gives_the_same_set() {
 }
 
 #[test]
+fn read_small_file_that_expands_fails_at_a_limit() {
+    let list = |count, item: &dyn Fn(usize) -> String| (0..count).map(item).collect::<String>();
+    let long = "k".repeat(200_000);
+    let numbers = list(3_000, &|n| format!("{n},"));
+    let fields = list(250, &|n| format!("k{n}: x,"));
+    let entry = "spiffe_id: /a, parent_id: /h, selectors: 'unix:uid:1'";
+    let cases = [
+        (
+            format!("$schema:\n- &m {{? {long} : x}}\n"),
+            "- {<<: *m}\n".repeat(20_000),
+            "longer than 1024 bytes",
+        ),
+        (
+            format!("$schema:\n- &m {{{fields}}}\n"),
+            "- {<<: *m}\n".repeat(20_000),
+            "merges more than",
+        ),
+        (
+            "$schema:\n- &a0 [x]\n".to_owned(),
+            list(200_000, &|n| format!("- &a{} [*a{n}]\n", n + 1)),
+            "nested more than 16",
+        ),
+        (
+            format!("entries:\n- &e {{name: 'a${{each}}', for_each: [{numbers}], {entry}}}\n"),
+            "- *e\n".repeat(3_000),
+            "MiB of memory",
+        ),
+        (
+            format!("$schema: &t '${{{long}}}'\n"),
+            format!(
+                "entries:\n- {{for_each: [1], selectors: [{}]}}",
+                "*t, ".repeat(20_000)
+            ),
+            "MiB of memory",
+        ),
+        (
+            format!("entries: &l [{numbers}]\n"),
+            "entries: *l\n".repeat(3_000),
+            "MiB of memory",
+        ),
+    ];
+    for (head, rest, expected) in cases {
+        let mut reader = Reader::new(&|_, _| Err(String::new()));
+        reader.memory_left = 1 << 20;
+        reader.read("a.yaml", format!("set: s\n{head}{rest}").as_bytes());
+        let problems = reader.finish().problems;
+        assert!(
+            problems
+                .iter()
+                .any(|problem| problem.message.contains(expected)),
+            "{expected}: {problems:?}"
+        );
+    }
+}
+
+#[test]
 fn read_for_each_and_merges_expand_in_order() {
     let text = "set: shop
 entries:

@@ -1,19 +1,26 @@
 //! Turns YAML into nodes with line numbers. The caller walks the outer levels event by event, so that
 //! only one object is in memory as nodes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 use granit_parser::{Event, Parser, ScalarStyle, StrInput};
 
 const DEPTH_MAX: usize = 16;
 const KEYS_MAX: usize = 256;
+const KEY_BYTES_MAX: usize = 1_024;
+/// Most values in memory: those of the current object, and of all objects with an anchor.
+const HELD_MAX: usize = 5_000_000;
+/// `<<` may merge this many fields, and one more for each byte of the text.
+const MERGES_MAX: usize = 1_000_000;
 
 /// A value. Cheap to clone, so aliases cost nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) line: u32,
     pub(crate) content: Rc<Content>,
+    /// Levels of values within it, also through aliases.
+    height: usize,
 }
 
 /// Every scalar is text: the field decides what it means.
@@ -27,7 +34,7 @@ pub(crate) enum Content {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Pair {
-    pub(crate) key: String,
+    pub(crate) key: Rc<str>,
     /// Of the key.
     pub(crate) line: u32,
     pub(crate) value: Node,
@@ -46,6 +53,8 @@ pub(crate) type Token<'a> = (Event<'a>, u32);
 pub(crate) struct Tokens<'a> {
     parser: Parser<'a, StrInput<'a>>,
     anchors: HashMap<usize, Node>,
+    held: usize,
+    merges_left: usize,
 }
 
 impl<'a> Tokens<'a> {
@@ -53,6 +62,8 @@ impl<'a> Tokens<'a> {
         Self {
             parser: Parser::new_from_str(text),
             anchors: HashMap::new(),
+            held: 0,
+            merges_left: MERGES_MAX + text.len(),
         }
     }
 
@@ -81,24 +92,30 @@ impl<'a> Tokens<'a> {
 
     /// The value that begins with `first`.
     pub(crate) fn node(&mut self, first: Token<'a>) -> Result<Node, SyntaxError> {
-        self.node_at(first, 0)
+        let (held, anchors) = (self.held, self.anchors.len());
+        let node = self.node_at(first, 0)?;
+        // The caller drops it before it reads the next one.
+        if self.anchors.len() == anchors {
+            self.held = held;
+        }
+        Ok(node)
     }
 
     /// The key that begins with `first`.
     pub(crate) fn key(&mut self, first: Token<'a>) -> Result<String, SyntaxError> {
         match first {
+            (Event::Scalar(text, ..), line) if text.len() > KEY_BYTES_MAX => Err(syntax(
+                line,
+                format!("the name of a field is longer than {KEY_BYTES_MAX} bytes"),
+            )),
             (Event::Scalar(text, ..), _) => Ok(text.into_owned()),
             (_, line) => Err(syntax(line, "the name of a field must be plain text")),
         }
     }
 
     fn node_at(&mut self, (event, line): Token<'a>, depth: usize) -> Result<Node, SyntaxError> {
-        if depth > DEPTH_MAX {
-            return Err(syntax(
-                line,
-                format!("values are nested more than {DEPTH_MAX} levels deep"),
-            ));
-        }
+        check_depth(depth, line)?;
+        self.hold(1, line)?;
         if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema()) {
             return Err(syntax(
                 line,
@@ -128,8 +145,18 @@ impl<'a> Tokens<'a> {
             Event::MappingStart(_, anchor, _) => (Content::Map(self.pairs(depth)?), anchor),
             _ => return Err(syntax(line, "a value is missing")),
         };
-        let content = Rc::new(content);
-        let node = Node { line, content };
+        let highest = match &content {
+            Content::Null | Content::Text(_) => None,
+            Content::List(items) => items.iter().map(|item| item.height).max(),
+            Content::Map(pairs) => pairs.iter().map(|pair| pair.value.height).max(),
+        };
+        let height = highest.map_or(0, |below| below + 1);
+        check_depth(height, line)?;
+        let node = Node {
+            line,
+            content: Rc::new(content),
+            height,
+        };
         if anchor != 0 {
             self.anchors.insert(anchor, node.clone());
         }
@@ -149,22 +176,60 @@ impl<'a> Tokens<'a> {
                     merged.extend(others.iter().take(KEYS_MAX).cloned())
                 }
                 ("<<", _) => merged.push(value),
-                _ => pairs.push(Pair { key, line, value }),
+                _ => pairs.push(Pair {
+                    key: key.into(),
+                    line,
+                    value,
+                }),
             }
             check_size(pairs.len().max(merged.len()), line)?;
         }
+        if merged.is_empty() {
+            return Ok(pairs);
+        }
+        let mut keys: HashSet<_> = pairs.iter().map(|pair| Rc::clone(&pair.key)).collect();
         for node in merged {
             let Content::Map(others) = &*node.content else {
                 return Err(syntax(node.line, "`<<` can merge only mappings"));
             };
+            self.hold(others.len(), node.line)?;
+            self.merges_left = self.merges_left.checked_sub(others.len()).ok_or_else(|| {
+                syntax(
+                    node.line,
+                    format!("`<<` merges more than {MERGES_MAX} fields; merge smaller mappings"),
+                )
+            })?;
             for other in others {
-                if !pairs.iter().any(|pair| pair.key == other.key) {
+                if keys.insert(Rc::clone(&other.key)) {
                     pairs.push(other.clone());
                 }
             }
             check_size(pairs.len(), node.line)?;
         }
         Ok(pairs)
+    }
+
+    fn hold(&mut self, values: usize, line: u32) -> Result<(), SyntaxError> {
+        self.held += values;
+        match self.held > HELD_MAX {
+            true => Err(syntax(
+                line,
+                format!(
+                    "this object and the anchors have more than {HELD_MAX} values; split the file"
+                ),
+            )),
+            false => Ok(()),
+        }
+    }
+}
+
+fn check_depth(depth: usize, line: u32) -> Result<(), SyntaxError> {
+    match depth > DEPTH_MAX {
+        true => Err(syntax(
+            line,
+            format!("values are nested more than {DEPTH_MAX} levels deep"),
+        )),
+        false => Ok(()),
     }
 }
 
