@@ -1,19 +1,21 @@
 # Every target first installs missing tools and libraries (scripts/setup), which takes a
 # fraction of a second when nothing is missing.
 
-.PHONY: help setup setup-build setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test is-root test-integrations test-long faults regions reliability sim planted bench cluster-bench compare estate token-rate scaling lint fmt clean
+.PHONY: help setup setup-build setup-release setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test test-programs full-counts fault-programs is-root test-integrations test-long faults regions reliability sim planted fuzz release-check bench cluster-bench compare estate token-rate scaling lint fmt clean
 
 # One feature set for every development build: cargo then builds nothing twice.
-# `faults` is among them, and never part of `make build`.
-DEV := --workspace --features chancery-node/faults,chancery-hsm/testing,chancery-agent/testing,chancery-base/testing,chancery-transport/testing
-# Build tests and programs together: without tests cargo selects other features for some dependencies and builds
-# everything that uses them a second time.
+# `faults` is among them, and never part of `make build`. The only default feature is jemalloc.
+DEV := --workspace --no-default-features --features chancery-node/faults,chancery-hsm/testing,chancery-agent/testing,chancery-base/testing,chancery-transport/testing
 TESTED := $(DEV) --bins --tests
+# --examples makes cargo select the features of dev-dependencies too, so that `make test` builds nothing again.
+SERVERS := $(DEV) --bin chancery --bin chancery-agent --examples
 # The same packages as `make build`; a different set would rebuild dependencies with other features.
-RELEASE := -p chancery-node -p chancery-agent -p chancery-load -p chancery-tests
+RELEASE := -p chancery-node -p chancery-agent -p chancery-load -p chancery-tests --features chancery-tests/measure
 # `make faults` and `make reliability` run servers as users do, without debug assertions, which could hide a fault.
-FAULTS := --profile faults -p chancery-node -p chancery-agent -p chancery-tests --features chancery-node/faults \
-	--bin chancery --bin chancery-agent --bin chancery-faults
+# They share their dependencies with `make build`, or with `make dist` if PROFILE=dist. Their programs have a folder of
+# their own, so that they never reach a package.
+PROFILE := release
+FAULTS_BIN = $$(scripts/bin-dir faults/$(PROFILE))
 REGION_SCENARIOS := near,agents,barrier,failover,links,leader
 # The installed programs.
 PROGRAMS := chancery chancery-agent chancery-load
@@ -32,18 +34,18 @@ help: ## this list
 setup: ## install everything that the build and the tests need; compile RocksDB once
 	@scripts/setup
 
-setup-build setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic:
+setup-build setup-release setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic:
 	@scripts/setup $(@:setup-%=%)
 
-build: setup-build ## every program, release mode
+build: setup-release ## every program, release mode
 	@scripts/progress $(CARGO) build --release --bins $(RELEASE)
 	@cd "$$(scripts/bin-dir)" && $(SPLIT_DEBUG) $(PROGRAMS)
 
-# The demos run development builds, which take a third of the time to compile; `make test` uses most of them again.
+# The demos run development builds, which take a third of the time to compile; `make test` uses them again.
 servers: setup-demo
-	@scripts/progress $(CARGO) build $(DEV) --bin chancery --bin chancery-agent
+	@scripts/progress $(CARGO) build $(SERVERS)
 
-dist: setup-build ## programs for installation: a tenth faster, twice the build time
+dist: setup-release ## programs for installation: a tenth faster, twice the build time
 	@scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED)
 	@cd "$$(scripts/bin-dir dist)" && $(SPLIT_DEBUG) $(PROGRAMS)
 	@scripts/bin-dir dist
@@ -63,8 +65,10 @@ demo-swarm: setup-demo-swarm servers ## 1,000 AI agents call a tool server; the 
 demo-departments: setup-demo-departments servers ## three departments: people sign in, workloads connect, one department is suspended
 	@CHANCERY_BIN_DIR="$${CHANCERY_BIN_DIR:-$$(scripts/bin-dir debug)}" scripts/demo-departments
 
-test: setup-basic ## the tests that need only SoftHSM, without root (ONLY=text: those with it in their name)
+test-programs: setup-basic
 	@scripts/progress $(CARGO) build $(TESTED)
+
+test: test-programs ## the tests that need only SoftHSM, without root (ONLY=text: those with it in their name)
 	@scripts/test --profile basic $(DEV) $(ONLY)
 
 # Before `setup`, which would install many packages.
@@ -76,22 +80,25 @@ test-integrations: is-root setup ## the tests with other people's programs, and 
 	@scripts/test --profile integrations $(DEV) $(ONLY)
 
 test-long: is-root setup ## both with full counts, planted bugs and `make reliability`; takes hours
-	@scripts/progress $(CARGO) build $(TESTED)
-	@CHANCERY_TEST_LONG=1 scripts/test --profile long $(DEV)
-	@$(MAKE) --no-print-directory planted reliability
+	@$(MAKE) --no-print-directory full-counts planted reliability
 
-reliability: setup ## a fixed number of rounds of every fault; resumes after an interruption (SEED=n)
-	@scripts/progress $(CARGO) build $(FAULTS)
-	@bin="$$(scripts/bin-dir faults)"; "$$bin/chancery-faults" --counts full --seed $(or $(SEED),1) \
+# ARGS go to nextest.
+full-counts: is-root setup test-programs
+	@CHANCERY_TEST_LONG=1 scripts/test --profile long $(DEV) $(ARGS)
+
+fault-programs: setup-release setup
+	@CARGO_BUILD_BUILD_DIR="$$(dirname "$$(scripts/bin-dir)")" scripts/progress $(CARGO) build --profile $(PROFILE) $(RELEASE) \
+		--features chancery-node/faults --target-dir "$$(scripts/bin-dir faults)" --bin chancery --bin chancery-agent --bin chancery-faults
+
+reliability: fault-programs ## a fixed number of rounds of every fault; resumes after an interruption (SEED=n)
+	@bin="$(FAULTS_BIN)"; "$$bin/chancery-faults" --counts full --seed $(or $(SEED),1) \
 		--record "$$bin/reliability-$$(git rev-parse --short HEAD)-$(or $(SEED),1).jsonl"
 
-faults: setup ## faults on real processes for a quarter of an hour; needs root (ARGS="--list": which)
-	@scripts/progress $(CARGO) build $(FAULTS)
-	@$$(scripts/bin-dir faults)/chancery-faults $(ARGS)
+faults: fault-programs ## faults on real processes for a quarter of an hour; needs root (ARGS="--list": which)
+	@$(FAULTS_BIN)/chancery-faults $(ARGS)
 
-regions: setup ## clusters with delay between regions, for ten minutes; needs root (ONLY=near,agents,barrier,failover,links,leader)
-	@scripts/progress $(CARGO) build $(FAULTS)
-	@$$(scripts/bin-dir faults)/chancery-faults --regions $(or $(ONLY),$(REGION_SCENARIOS))
+regions: fault-programs ## clusters with delay between regions, for ten minutes; needs root (ONLY=near,agents,barrier,failover,links,leader)
+	@$(FAULTS_BIN)/chancery-faults --regions $(or $(ONLY),$(REGION_SCENARIOS))
 
 sim: setup-build ## simulated clusters: SEED=n runs one again, SEEDS=n that many
 	@CHANCERY_SIM_SEED=$(SEED) CHANCERY_SIM_SEEDS=$(SEEDS) \
@@ -100,38 +107,45 @@ sim: setup-build ## simulated clusters: SEED=n runs one again, SEEDS=n that many
 planted: setup ## planted bugs: each must be caught (ONLY=name,name: these)
 	@CHANCERY_PLANTED=$(or $(ONLY),all) $(CARGO) test $(DEV) --test planted -- --nocapture
 
+fuzz: setup-build ## libFuzzer on every target for TIME seconds each (60); resumes (ONLY=name,name: these)
+	@scripts/fuzz $(or $(TIME),60) $$(echo "$(ONLY)" | tr , ' ')
+
+release-check: ## all long checks, in steps of at most 30 minutes; resumes (ARGS="--list": what is left)
+	@MAKEFLAGS= ARGS= scripts/release-check $(ARGS)
+
 bench: build ## benchmarks of every component and the machine's limits, into docs/capacity.md
 	@scripts/progress $(CARGO) bench $(BENCHES) --no-run
 	@records="$$(dirname "$$(scripts/bin-dir)")/criterion"; rm -rf "$$records"; \
 		CRITERION_HOME="$$records" $(CARGO) bench $(BENCHES) && \
 		"$$(scripts/bin-dir)/chancery-figures" benches --records "$$records"
 
-cluster-bench: setup ## benchmark three nodes of `make dist` and the machine's limits, into docs/capacity.md
+cluster-bench: setup-release setup ## benchmark three nodes of `make dist` and the machine's limits, into docs/capacity.md
 	@scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED) --bin chancery-figures
 	@$$(scripts/bin-dir dist)/chancery-figures cluster $(ARGS)
 
 compare: ## processor time beside stock SPIRE's, into docs/capacity.md (SPIRE_BIN_DIR=folder with its programs)
 	@[ -n "$(SPIRE_BIN_DIR)" ] || { echo "error: set SPIRE_BIN_DIR to the folder with spire-server and spire-agent" >&2; exit 1; }
-	@$(MAKE) --no-print-directory setup
+	@$(MAKE) --no-print-directory setup-release setup
 	@scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED) --bin chancery-figures
 	@$$(scripts/bin-dir dist)/chancery-figures spire --spire "$(abspath $(SPIRE_BIN_DIR))" $(ARGS)
 
-token-rate: setup ## signing rate of the nodes compared with that of their PKCS#11 token, at three token speeds
-	@scripts/progress $(CARGO) build --release --bins --lib -p chancery-node -p chancery-tests -p chancery-pkcs11-shim
+token-rate: setup-release setup ## signing rate of the nodes compared with that of their PKCS#11 token, at three token speeds
+	@scripts/progress $(CARGO) build --release --bins --lib $(RELEASE) -p chancery-pkcs11-shim
 	@$$(scripts/bin-dir)/chancery-token-rate $(ARGS)
 
-scaling: setup ## signing rate of 1, 2 and 4 downstream clusters of one root
-	@scripts/progress $(CARGO) build --release --bins -p chancery-node -p chancery-agent -p chancery-tests
+scaling: setup-release setup ## signing rate of 1, 2 and 4 downstream clusters of one root
+	@scripts/progress $(CARGO) build --release --bins $(RELEASE)
 	@$$(scripts/bin-dir)/chancery-scaling $(ARGS)
 
 estate: build setup-demo ## ten million workloads in ten departments, and a rotation of their root; 16 GiB of memory (ARGS="--help": sizes)
 	@$$(scripts/bin-dir)/chancery-estate $(ARGS)
 
-lint: setup-lint ## rustfmt, dependencies (licences, advisories), shell, Python and Go files, clippy, rustdoc
+lint: setup-lint ## rustfmt, dependencies (licences, advisories, unused ones), shell, Python and Go files, clippy, rustdoc
 	@$(CARGO) fmt --all --check
 	@scripts/deny
+	@shear=$$(scripts/cargo-tool shear) && "$$shear"
 	@scripts/lint-scripts
-	@$(CARGO) clippy $(DEV) --all-targets --test planted -- -D warnings
+	@$(CARGO) clippy $(DEV) --features chancery-tests/measure --all-targets --test planted -- -D warnings
 	@RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(DEV) --no-deps --quiet
 
 fmt: ## format

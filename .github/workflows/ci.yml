@@ -14,9 +14,14 @@ concurrency:
 
 jobs:
   ci:
+    name: ${{ matrix.target }}
+    strategy:
+      fail-fast: false
+      matrix:
+        # The targets of .ci/run.
+        target: [lint, test, test-integrations]
     runs-on: ubuntu-24.04
-    # A run without a cache may take an hour.
-    timeout-minutes: 90
+    timeout-minutes: 60
     container:
       # The tests use the packages of Debian 12.
       image: rust:bookworm
@@ -39,6 +44,6 @@ jobs:
         uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
           path: ~/.cache/chancery
-          key: chancery-${{ runner.arch }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.lock', 'scripts/*') }}
-          restore-keys: chancery-${{ runner.arch }}-${{ env.RUSTUP_TOOLCHAIN }}-
-      - run: .ci/run
+          key: chancery-${{ matrix.target }}-${{ runner.arch }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.lock', 'scripts/*') }}
+          restore-keys: chancery-${{ matrix.target }}-${{ runner.arch }}-${{ env.RUSTUP_TOOLCHAIN }}-
+      - run: make ${{ matrix.target }}

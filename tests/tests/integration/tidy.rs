@@ -1,7 +1,9 @@
 //! Rules that clippy cannot check: dependencies between crates, one TLS stack, no leftovers, plain
 //! words.
 
+mod build;
 mod errors;
+mod release_check;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,6 +84,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-audit",
             &[
+                "chancery-grpc-service",
                 "chancery-api",
                 "chancery-audit-log",
                 "chancery-base",
@@ -178,9 +181,9 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-cluster",
             &[
+                "chancery-grpc-service",
                 "chancery-api",
                 "chancery-base",
-                "chancery-identity",
                 "chancery-raft-store",
                 "chancery-telemetry",
                 "chancery-transport",
@@ -189,6 +192,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-issuance",
             &[
+                "chancery-grpc-service",
                 "chancery-audit",
                 "chancery-api",
                 "chancery-base",
@@ -206,6 +210,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-web",
             &[
+                "chancery-grpc-service",
                 "chancery-api",
                 "chancery-base",
                 "chancery-cluster",
@@ -220,6 +225,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-oauth",
             &[
+                "chancery-base",
                 "chancery-cluster",
                 "chancery-conditions",
                 "chancery-identity",
@@ -233,6 +239,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-swarm",
             &[
+                "chancery-grpc-service",
                 "chancery-sign-in",
                 "chancery-api",
                 "chancery-base",
@@ -277,10 +284,160 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-raft-store",
             ],
         ),
+        ("chancery-grpc-service", &[]),
+        // Never the server's crates or the command line.
+        (
+            "chancery-admin-client",
+            &[
+                "chancery-api",
+                "chancery-audit-log",
+                "chancery-base",
+                "chancery-cli",
+                "chancery-client",
+                "chancery-config",
+                "chancery-explain",
+                "chancery-identity",
+            ],
+        ),
+        (
+            "chancery-admin-services",
+            &[
+                "chancery-admission",
+                "chancery-api",
+                "chancery-audit",
+                "chancery-base",
+                "chancery-client",
+                "chancery-cluster",
+                "chancery-conditions",
+                "chancery-config",
+                "chancery-department",
+                "chancery-grpc-service",
+                "chancery-hsm",
+                "chancery-identity",
+                "chancery-inspect",
+                "chancery-issuance",
+                "chancery-kubernetes",
+                "chancery-raft-store",
+                "chancery-registrar",
+                "chancery-service",
+                "chancery-sign-in",
+                "chancery-spire-services",
+                "chancery-swarm-services",
+                "chancery-telemetry",
+                "chancery-transport",
+                "chancery-web",
+            ],
+        ),
+        (
+            "chancery-admission",
+            &[
+                "chancery-api",
+                "chancery-attest",
+                "chancery-audit",
+                "chancery-base",
+                "chancery-cluster",
+                "chancery-conditions",
+                "chancery-config",
+                "chancery-http2",
+                "chancery-identity",
+                "chancery-inspect",
+                "chancery-issuance",
+                "chancery-raft-store",
+                "chancery-telemetry",
+                "chancery-transport",
+            ],
+        ),
+        (
+            "chancery-service",
+            &[
+                "chancery-admission",
+                "chancery-api",
+                "chancery-base",
+                "chancery-cluster",
+                "chancery-department",
+                "chancery-identity",
+                "chancery-issuance",
+                "chancery-raft-store",
+            ],
+        ),
+        (
+            "chancery-spire-services",
+            &[
+                "chancery-admission",
+                "chancery-api",
+                "chancery-attest",
+                "chancery-audit",
+                "chancery-base",
+                "chancery-client",
+                "chancery-cluster",
+                "chancery-conditions",
+                "chancery-department",
+                "chancery-grpc-service",
+                "chancery-housekeeping",
+                "chancery-hsm",
+                "chancery-identity",
+                "chancery-inspect",
+                "chancery-issuance",
+                "chancery-raft-store",
+                "chancery-service",
+                "chancery-telemetry",
+                "chancery-transport",
+                "chancery-web",
+            ],
+        ),
+        (
+            "chancery-swarm-services",
+            &[
+                "chancery-admission",
+                "chancery-api",
+                "chancery-audit",
+                "chancery-base",
+                "chancery-cluster",
+                "chancery-department",
+                "chancery-grpc-service",
+                "chancery-identity",
+                "chancery-issuance",
+                "chancery-oauth",
+                "chancery-raft-store",
+                "chancery-service",
+                "chancery-sign-in",
+                "chancery-swarm",
+                "chancery-telemetry",
+                "chancery-transport",
+                "chancery-web",
+            ],
+        ),
+        (
+            "chancery-server-config",
+            &[
+                "chancery-admission",
+                "chancery-attest",
+                "chancery-audit",
+                "chancery-base",
+                "chancery-client",
+                "chancery-cluster",
+                "chancery-conditions",
+                "chancery-config",
+                "chancery-hsm",
+                "chancery-identity",
+                "chancery-issuance",
+                "chancery-kubernetes",
+                "chancery-oauth",
+                "chancery-plugin",
+                "chancery-raft-store",
+                "chancery-registrar",
+                "chancery-sign-in",
+                "chancery-telemetry",
+                "chancery-template",
+                "chancery-transport",
+                "chancery-web",
+            ],
+        ),
         // Never the server's crates: their changes must not rebuild the command line and its tests.
         (
             "chancery-server-cli",
             &[
+                "chancery-admin-client",
                 "chancery-explain",
                 "chancery-manifest",
                 "chancery-config",
@@ -302,6 +459,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-inspect",
             &[
+                "chancery-grpc-service",
                 "chancery-api",
                 "chancery-audit",
                 "chancery-base",
@@ -321,7 +479,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-base",
                 "chancery-conditions",
                 "chancery-identity",
-                "chancery-server-cli",
+                "chancery-admin-client",
             ],
         ),
         // Never the server's crates: it runs servers as processes.
@@ -334,12 +492,20 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-client",
                 "chancery-identity",
                 "chancery-plugin",
-                "chancery-server-cli",
+                "chancery-admin-client",
             ],
         ),
         (
             "chancery-node",
             &[
+                "chancery-admin-client",
+                "chancery-admin-services",
+                "chancery-admission",
+                "chancery-grpc-service",
+                "chancery-server-config",
+                "chancery-service",
+                "chancery-spire-services",
+                "chancery-swarm-services",
                 "chancery-console",
                 "chancery-inspect",
                 "chancery-department",
@@ -349,7 +515,6 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-housekeeping",
                 "chancery-oauth",
                 "chancery-swarm",
-                "chancery-template",
                 "chancery-plugin",
                 "chancery-kubernetes",
                 "chancery-registrar",
@@ -374,6 +539,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-agent",
             &[
+                "chancery-grpc-service",
                 "chancery-explain",
                 "chancery-plugin",
                 "chancery-kubernetes",
@@ -397,21 +563,15 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-client",
                 "chancery-cli",
                 // Contexts and sign-ins.
-                "chancery-server-cli",
+                "chancery-admin-client",
             ],
         ),
+        // Never the services: their changes must not rebuild these tests.
         (
             "chancery-tests",
             &[
-                "chancery-console",
-                "chancery-manifest",
-                "chancery-oauth",
-                "chancery-department",
-                "chancery-sign-in",
-                "chancery-template",
-                "chancery-plugin",
+                "chancery-server-config",
                 "chancery-kubernetes",
-                "chancery-registrar",
                 // Runs the agent's process.
                 "chancery-agent",
                 // TLS connections to nodes.
@@ -420,24 +580,52 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-identity",
                 "chancery-hsm",
                 "chancery-raft-store",
-                "chancery-node",
                 // A client that sends its requests late.
                 "chancery-http2",
                 // One table of cases for all its users.
                 "chancery-http-client",
-                // Parsers for the fuzz targets.
-                "chancery-audit",
                 "chancery-audit-log",
                 "chancery-attest",
                 "chancery-base",
-                "chancery-cluster",
                 "chancery-issuance",
-                "chancery-transport",
                 "chancery-web",
                 // Simulated agents and reports.
                 "chancery-load",
                 // Sits in front of the token, so that a test can make it fail.
                 "chancery-pkcs11-shim",
+            ],
+        ),
+        (
+            "chancery-fuzz",
+            &[
+                "chancery-agent",
+                "chancery-api",
+                "chancery-attest",
+                "chancery-audit",
+                "chancery-audit-log",
+                "chancery-base",
+                "chancery-client",
+                "chancery-cluster",
+                "chancery-console",
+                "chancery-department",
+                "chancery-hsm",
+                "chancery-identity",
+                "chancery-issuance",
+                "chancery-kubernetes",
+                "chancery-load",
+                "chancery-manifest",
+                "chancery-oauth",
+                "chancery-plugin",
+                "chancery-raft-store",
+                "chancery-registrar",
+                "chancery-server-cli",
+                "chancery-server-config",
+                "chancery-service",
+                "chancery-sign-in",
+                "chancery-spire-services",
+                "chancery-template",
+                "chancery-transport",
+                "chancery-web",
             ],
         ),
         // Depends only on a third-party library.

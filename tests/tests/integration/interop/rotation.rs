@@ -13,7 +13,6 @@ use chancery_tests::cluster::Node;
 use super::*;
 
 const KILL: i32 = 9;
-const HOUR: Duration = Duration::from_secs(3_600);
 /// A scheduled rotation takes most of an authority's life.
 const LIMIT: Duration = Duration::from_secs(600);
 
@@ -213,7 +212,9 @@ async fn rotates_in(mode: &str) -> anyhow::Result<()> {
     let [first, ..] = shown(&cluster)?;
     let first = first.context("an active authority")?;
     let began = Instant::now();
-    let lasts = if long() { HOUR } else { Duration::ZERO };
+    // `make release-check` divides the hour among several steps.
+    let minutes = std::env::var("CHANCERY_ROTATION_MINUTES").map_or(Ok(60), |text| text.parse())?;
+    let lasts = Duration::from_secs(if long() { 60 * minutes } else { 0 });
     let mut rotations = 0;
     while rotations == 0 || began.elapsed() < lasts {
         scheduled_rotation(&mut cluster).await?;

@@ -1,7 +1,9 @@
 //! Runs the seeds of the simulation (`docs/testing.md`).
 //!
-//! `CHANCERY_SIM_SEED=n` runs one seed and prints its events; `CHANCERY_SIM_SEEDS=n` runs the seeds
-//! from 1 to n.
+//! `CHANCERY_SIM_SEED=n` runs one seed and prints its events; `CHANCERY_SIM_SEEDS=n` runs n seeds,
+//! after the first `CHANCERY_SIM_SKIP`.
+
+mod standstill;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -109,10 +111,11 @@ fn seeds_keep_every_invariant() {
     }
     let long = std::env::var_os("CHANCERY_TEST_LONG").is_some();
     let seeds = number("CHANCERY_SIM_SEEDS").unwrap_or(if long { SEEDS_LONG } else { SEEDS });
-    let (next, sum) = (AtomicU64::new(1), Mutex::<Sum>::default());
+    let skipped = number("CHANCERY_SIM_SKIP").unwrap_or(0);
+    let (next, sum) = (AtomicU64::new(skipped + 1), Mutex::<Sum>::default());
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(|| take_seeds(&next, seeds, &sum));
+            scope.spawn(|| take_seeds(&next, skipped + seeds, &sum));
         }
     });
     let sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
