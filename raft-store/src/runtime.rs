@@ -74,6 +74,8 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
+    // tokio's code for a task is then compiled once for each type of result.
+    let future: BoxFuture<'static, F::Output> = Box::pin(future);
     let Some(host) = host() else {
         return JoinHandle(Handle::Tokio(tokio::spawn(future)));
     };

@@ -196,23 +196,33 @@ pub async fn eventually<T, F: Future<Output = anyhow::Result<Option<T>>>>(
     limit: Duration,
     mut check: impl FnMut() -> F,
 ) -> anyhow::Result<T> {
-    let deadline = Instant::now() + limit;
-    let mut last = None;
-    while Instant::now() < deadline {
+    let (deadline, mut last) = (Instant::now() + limit, None);
+    loop {
         let began = Instant::now();
         match check().await {
             Ok(Some(value)) => return Ok(value),
             Ok(None) => {}
             Err(error) => last = Some(error),
         }
-        // A check that starts a program must leave the processors to the nodes that it waits for.
-        let pause =
-            (3 * began.elapsed()).clamp(Duration::from_millis(20), Duration::from_millis(250));
+        let Some(pause) = pause_after(began, deadline) else {
+            return Err(timed_out(what, limit, last));
+        };
         tokio::time::sleep(pause).await;
     }
+}
+
+/// A check that starts a program must leave the processors to the nodes that it waits for. The last check
+/// begins at the deadline.
+fn pause_after(began: Instant, deadline: Instant) -> Option<Duration> {
+    let pause = (3 * began.elapsed()).clamp(Duration::from_millis(20), Duration::from_millis(250));
+    Some(pause.min(deadline.checked_duration_since(Instant::now())?))
+}
+
+fn timed_out(what: &str, limit: Duration, last: Option<anyhow::Error>) -> anyhow::Error {
+    let message = format!("timed out after {limit:?} waiting for {what}");
     match last {
-        Some(error) => Err(error.context(format!("timed out after {limit:?} waiting for {what}"))),
-        None => bail!("timed out after {limit:?} waiting for {what}"),
+        Some(error) => error.context(message),
+        None => anyhow::anyhow!(message),
     }
 }
 

@@ -109,7 +109,9 @@ fn stretch(
     salt: &[u8; SALT_BYTES],
 ) -> Result<Zeroizing<[u8; KEY_BYTES]>, SignerError> {
     let params = Params::new(MEMORY_KIB, PASSES, LANES, Some(KEY_BYTES)).map_err(|_| STRETCHING)?;
-    let mut memory = Zeroizing::new(vec![Block::default(); params.block_count()]);
+    // A `Vec` would be erased a second time, byte by byte.
+    let mut memory =
+        Zeroizing::new(vec![Block::default(); params.block_count()].into_boxed_slice());
     let mut key = Zeroizing::new([0; KEY_BYTES]);
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
         .hash_password_into_with_memory(passphrase, salt, &mut key[..], &mut memory[..])

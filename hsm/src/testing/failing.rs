@@ -65,19 +65,6 @@ impl<S: Signer> FailingSigner<S> {
         });
     }
 
-    /// Makes every operation fail from now on, as if the backend were unavailable.
-    pub fn inject_all(&self, fault: &Fault) {
-        for operation in [
-            Operation::Generate,
-            Operation::PublicKey,
-            Operation::Sign,
-            Operation::Delete,
-            Operation::List,
-        ] {
-            self.inject(operation, fault.clone());
-        }
-    }
-
     /// Removes all faults; hanging calls continue.
     pub fn heal(&self) {
         self.faults.send_modify(BTreeMap::clear);

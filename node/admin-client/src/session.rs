@@ -3,6 +3,7 @@
 
 use std::future::Future;
 use std::path::Path;
+use std::pin::Pin;
 use std::time::Duration;
 
 use chancery_client::wire;
@@ -101,7 +102,9 @@ impl<'h, 'p> Session<'h, 'p> {
             .build()
             .map_err(CliError::Runtime)?;
         let mut session = Self::new(target, format, host);
-        let result = runtime.block_on(verb(&mut session));
+        // With `dyn`, the runtime is not compiled again for each verb.
+        let running: Pin<Box<dyn Future<Output = _>>> = Box::pin(verb(&mut session));
+        let result = runtime.block_on(running);
         // A name lookup that hangs must not keep the process alive.
         runtime.shutdown_background();
         match &session.target {

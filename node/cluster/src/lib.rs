@@ -23,6 +23,7 @@ mod network;
 mod opaque;
 pub mod peer_channels;
 pub mod peer_keys;
+pub mod peer_port;
 pub mod peers;
 mod pieces;
 pub mod progress;
@@ -61,6 +62,7 @@ use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::store::Store;
 use chancery_raft_store::types::PeerNode;
 use chancery_raft_store::{Registry, Types};
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{ServerState, SnapshotPolicy};
@@ -243,7 +245,15 @@ impl Leadership {
 
 impl Consensus {
     /// Starts Raft on the current runtime, which must be the one reserved for it.
-    pub async fn start(start: Start, storage: Storage) -> Result<Self, ConsensusError> {
+    pub fn start(
+        start: Start,
+        storage: Storage,
+    ) -> BoxFuture<'static, Result<Self, ConsensusError>> {
+        // An `async fn` is compiled in each crate that calls it, and this one contains all of openraft.
+        Box::pin(Self::start_raft(start, storage))
+    }
+
+    async fn start_raft(start: Start, storage: Storage) -> Result<Self, ConsensusError> {
         let timers = Timers::new(start.heartbeat, start.election);
         let config = openraft::Config {
             cluster_name: start.cluster_id.clone(),

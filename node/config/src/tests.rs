@@ -530,7 +530,7 @@ fn documentation_lists_the_keys_of_the_schema() {
 
 #[test]
 fn sample_configuration_is_valid() {
-    let config = Config::load(std::path::Path::new("../deploy/chancery.example.toml")).unwrap();
+    let config = Config::load(std::path::Path::new("../../deploy/chancery.example.toml")).unwrap();
     assert_eq!(config.cluster.peers.len(), 3);
     // Prometheus gives the ports from 9100 to 9999 to exporters, which run on the same hosts.
     let ports = [config.metrics, config.health].map(|address| address.unwrap().port());

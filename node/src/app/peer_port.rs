@@ -7,17 +7,16 @@ use chancery_api::chancery::federation::v1::federation_leader_server::Federation
 use chancery_api::chancery::inspect::v1::inspect_peer_server::InspectPeerServer;
 use chancery_api::chancery::peer::v1::agents_server::AgentsServer;
 use chancery_api::chancery::peer::v1::bootstrap_server::BootstrapServer;
-use chancery_api::chancery::peer::v1::control_server::ControlServer;
 use chancery_api::chancery::peer::v1::custody_server::CustodyServer;
-use chancery_api::chancery::peer::v1::raft_server::RaftServer;
 use chancery_api::chancery::swarm::v1::swarm_peer_server::SwarmPeerServer;
 use chancery_api::chancery::web::v1::web_certificates_server::WebCertificatesServer;
 use chancery_cluster::formation::{self, Admission};
+use chancery_cluster::peer_port;
 use chancery_cluster::peers::MESSAGE_BYTES_MAX;
-use chancery_cluster::server::{PeerServer, pinned_only};
+use chancery_cluster::server::PeerServer;
 use chancery_issuance::authority::Certifier;
 use chancery_spire_services::watch::AgentsKnown;
-use chancery_transport::{Limits, ListenError, Services, TcpPort, serve_peers};
+use chancery_transport::{Limits, ListenError, Services, TcpPort};
 use chancery_web::acme::CertificateService;
 use chancery_web::federation::LeaderService;
 use tokio::task::JoinHandle;
@@ -35,25 +34,29 @@ pub(super) fn serve(
 ) -> JoinHandle<Result<(), ListenError>> {
     let Parts { host, node, .. } = parts;
     let peer_keys = parts.cluster.peer_keys.clone();
-    host.consensus_runtime.spawn(serve_peers(
+    let peers = PeerServer::new(
+        parts.cluster.consensus.clone(),
+        peer_keys.clone(),
+        Arc::new(parts.health.clone()),
+    );
+    let others = services(parts, &peers);
+    let limits = Limits::of_peers().beside(&host.descriptors);
+    host.consensus_runtime.spawn(peer_port::serve(
         port,
         node.peer_tls.clone(),
-        Limits::of_peers().beside(&host.descriptors),
-        pinned_only(services(parts), peer_keys.clone()),
-        move |key: &[u8; 32]| peer_keys.knows(key),
+        limits,
+        peer_keys,
+        peers,
+        others,
         stop,
     ))
 }
 
-fn services(parts: &Parts) -> Services {
+/// Those beside `Raft` and `Control`.
+fn services(parts: &Parts, peers: &PeerServer) -> Services {
     let Parts {
         cluster, issuance, ..
     } = parts;
-    let peers = PeerServer::new(
-        cluster.consensus.clone(),
-        cluster.peer_keys.clone(),
-        Arc::new(parts.health.clone()),
-    );
     let certifier = Certifier::new(
         peers.clone(),
         cluster.state.clone(),
@@ -77,11 +80,6 @@ fn services(parts: &Parts) -> Services {
         pod_membership(parts),
     );
     Services::default()
-        .with(
-            RaftServer::new(peers.clone())
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(MESSAGE_BYTES_MAX),
-        )
         .with(CustodyServer::new(certifier).max_decoding_message_size(Certifier::MESSAGE_BYTES_MAX))
         .with(
             WebCertificatesServer::new(certificates)
@@ -96,11 +94,6 @@ fn services(parts: &Parts) -> Services {
         .with(AuditPeerServer::new(audit))
         .with(InspectPeerServer::new(reports))
         .with(AgentsServer::new(agents).max_encoding_message_size(MESSAGE_BYTES_MAX))
-        .with(
-            ControlServer::new(peers)
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(MESSAGE_BYTES_MAX),
-        )
         .with(
             BootstrapServer::new(admission).max_decoding_message_size(formation::MESSAGE_BYTES_MAX),
         )
