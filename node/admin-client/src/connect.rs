@@ -56,7 +56,7 @@ pub fn socket(socket_path: &Path, instance: &str, host: &Host<'_>) -> Result<Pat
 /// Connects to the server at `socket`.
 ///
 /// # Errors
-/// [`CliError::Unreachable`] with the system's reason, within [`CONNECT_DEADLINE`].
+/// [`CliError::Unreachable`] with the system's reason, within `CONNECT_DEADLINE`.
 pub async fn connect(socket: &Path) -> Result<Channel, CliError> {
     let unreachable = |cause: String| CliError::Unreachable {
         socket: socket.to_owned(),

@@ -119,7 +119,7 @@ pub enum CliError {
         /// How many.
         kept: usize,
     },
-    /// A [`LocalVerb`](cli::LocalVerb) failed.
+    /// A `LocalVerb` failed.
     #[error(transparent)]
     Local(anyhow::Error),
 

@@ -164,7 +164,7 @@ impl Reading {
         Ok(())
     }
 
-    /// The next events; none at the end. [`Reading::cursor`] is after them.
+    /// The next events; none at the end. `Reading::cursor` is after them.
     pub async fn next(&mut self, session: &mut Session<'_, '_>) -> Result<Vec<Record>, CliError> {
         loop {
             let records: Vec<_> = std::iter::from_fn(|| self.merge.pop()).collect();

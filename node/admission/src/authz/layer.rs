@@ -28,7 +28,7 @@ use super::table::{self, Row};
 /// Metric label of calls to unknown methods: clients must not create time series.
 const UNKNOWN_METHOD: &str = "unknown";
 
-/// Decides about calls by the state of this node: [`super::authorize`], with a read-index
+/// Decides about calls by the state of this node: `authorize`, with a read-index
 /// barrier before a final denial, and the activation of renewed agent SVIDs.
 #[async_trait]
 pub trait Gate: Send + Sync + 'static {

@@ -2,13 +2,13 @@
 //!
 //! A partitioned node, even one that was removed from the cluster, continues with its old state
 //! until that is older than `stale_issuance_limit`. A call that removes rights therefore returns
-//! when every recently seen member has applied the change, or after [`WAIT_MAX`], with these
+//! when every recently seen member has applied the change, or after `WAIT_MAX`, with these
 //! headers:
 //!
 //! | metadata | meaning |
 //! | --- | --- |
 //! | `chancery-holds-everywhere` | `true` if every member has applied it |
-//! | `chancery-holds-by` | Unix second by which it is in effect everywhere, if clock rates differ by no more than [`chancery_base::environment::elsewhere`] allows for |
+//! | `chancery-holds-by` | Unix second by which it is in effect everywhere, if clock rates differ by no more than [`chancery_base::environment::with_clock_drift`] allows for |
 //! | `chancery-missing` | IDs of the nodes that have not confirmed it, such as `2, 3` |
 //!
 //! Stock clients ignore them.
