@@ -6,9 +6,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
+use chancery_api::spire::api::server::svid::v1::{BatchNewX509svidRequest, NewX509svidParams};
+use chancery_client::{credentials, seen};
 use chancery_tests::agent::Agent;
 use chancery_tests::cluster::{Cluster, Node, Options, entry_ids, eventually};
-use tonic::Code;
+use tonic::{Code, Request};
 
 use super::node::{TERMINATE, copy, gone, leader_and_others, stop, write};
 use crate::audit;
@@ -323,11 +326,26 @@ async fn follower_with_full_disk_pauses_writes_keeps_signing_and_stops_on_sigter
     })
     .await?;
     let agent = agent(&cluster, &node).await?;
+    let channel = agent.connect(&node.api).await?;
+    let entry = agent.sync(channel.clone()).await?.pop();
+    let params = vec![NewX509svidParams {
+        entry_id: entry.context("the agent's entry")?.id,
+        csr: credentials::generate()?.csr,
+    }];
+    let sign = async |seen_index| {
+        let params = params.clone();
+        let request = Request::new(BatchNewX509svidRequest { params });
+        SvidClient::new(channel.clone())
+            .batch_new_x509svid(seen::with_index(request, seen_index))
+            .await
+    };
 
     small.leave(0)?;
     accepted(&cluster, other, "/while-full").await?;
     said(&node, WAITS, 1).await?;
-    signs(&agent, &node).await?;
+    // It signs for an agent that has seen no more than it has applied. Others must use another node.
+    ensure!(sign(1).await?.into_inner().results[0].svid.is_some());
+    ensure!(sign(0).await.is_err_and(|e| e.code() == Code::Unavailable));
     let before = entry_ids(other).await?;
     let asked = Instant::now();
     refused(&cluster, &node, "/refused").await?;
