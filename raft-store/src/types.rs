@@ -32,7 +32,9 @@ impl<Rt: AsyncRuntime> openraft::RaftTypeConfig for Types<Rt> {
     type Term = u64;
     type LeaderId = leader_id_adv::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Proposal, u64, PeerNode>;
+    type Membership = openraft::Membership<u64, PeerNode>;
+    type MembershipEdit = openraft::ChangeMembers<u64, PeerNode>;
+    type Payload = openraft::EntryPayload<Proposal, Self::Membership>;
     type Entry = openraft::Entry<leader_id_adv::LeaderId<u64, u64>, Self::Payload>;
     type AsyncRuntime = Rt;
     type Responder<T>
@@ -53,7 +55,7 @@ pub type Vote = VoteOf<Types>;
 /// Log entry.
 pub type LogEntry = openraft::Entry<
     leader_id_adv::LeaderId<u64, u64>,
-    openraft::EntryPayload<Proposal, u64, PeerNode>,
+    openraft::EntryPayload<Proposal, openraft::Membership<u64, PeerNode>>,
 >;
 /// Membership, with the log id at which it was proposed.
 pub type StoredMembership = StoredMembershipOf<Types>;

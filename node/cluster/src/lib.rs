@@ -60,10 +60,11 @@ use chancery_raft_store::machine::StateMachine;
 use chancery_raft_store::runtime;
 use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::store::Store;
-use chancery_raft_store::types::PeerNode;
+use chancery_raft_store::types::{PeerNode, Vote};
 use chancery_raft_store::{Registry, Types};
 use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
+use openraft::error::RaftError;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{ServerState, SnapshotPolicy};
 use tonic::Status;
@@ -258,9 +259,7 @@ impl Consensus {
         let config = openraft::Config {
             cluster_name: start.cluster_id.clone(),
             enable_pre_vote: Some(true),
-            // A leader sends log entries before its own disk has them. If it lost such entries in a
-            // crash and continued in the same term, it would write other entries under the same log
-            // ids. So it must be elected again.
+            // A restarted leader would begin a new term without a pre-vote.
             enable_leader_restore: Some(false),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(start.snapshot_after),
             max_in_snapshot_log_to_keep: start.keep_after_snapshot,
@@ -298,7 +297,10 @@ impl Consensus {
             machine,
         )
         .await
-        .map_err(|e| ConsensusError::Fatal(fatal::cause(&e)))?;
+        .map_err(|error| match error {
+            RaftError::APIError(error) => ConsensusError::Settings(error.to_string()),
+            RaftError::Fatal(error) => ConsensusError::Fatal(fatal::cause(&error)),
+        })?;
         let start_ms = start.clock.now_unix_ms();
         let contacts = Contacts::start(start.node_id, start.clock.boottime());
         let inner = Inner {
@@ -441,6 +443,11 @@ impl Consensus {
         Leadership::of(&metrics)
     }
 
+    /// The vote on this node's disk.
+    fn stored_vote(&self) -> Vote {
+        self.inner.raft.server_metrics().borrow_watched().vote
+    }
+
     /// The leader, if a quorum confirmed it lately. A node without a quorum still remembers its
     /// last leader, also after a restart.
     pub fn confirmed_leader(&self) -> Option<u64> {
@@ -467,7 +474,7 @@ impl Consensus {
         let membership = metrics.membership_config.membership();
         (
             membership.voter_ids().collect(),
-            membership.learner_ids().collect(),
+            membership.non_write_voter_ids().collect(),
         )
     }
 

@@ -375,7 +375,7 @@ impl Consensus {
                 [_, .., target] => target.clone(),
                 _ => BTreeSet::new(),
             },
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             caught_up,
             reachable: reachable.into_iter().collect(),
         }

@@ -14,7 +14,7 @@ use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError,
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tokio::time::Instant;
@@ -27,7 +27,6 @@ use super::wire as convert;
 /// Size of a snapshot chunk.
 const CHUNK_BYTES: usize = 1 << 20;
 /// Shortest time limit for appending log entries: a peer with a busy disk is not unreachable.
-/// openraft ends heartbeats sooner.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for a snapshot, besides the time that it takes on a slow link.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -120,10 +119,13 @@ impl RaftNetworkV2<Types> for Link {
         &mut self,
         mut rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         self.may_take_part()?;
         let sizes = rpc.entries.iter().map(codec::log_entry_bytes);
-        let limit = option.hard_ttl().max(APPEND_TIMEOUT);
+        let limit = match rpc.entries.is_empty() {
+            true => option.hard_ttl(),
+            false => option.hard_ttl().max(APPEND_TIMEOUT),
+        };
         let piece = self.pieces.cut(sizes, limit);
         rpc.entries.truncate(piece.entries);
         let others = if rpc.entries.is_empty() {
@@ -141,14 +143,14 @@ impl RaftNetworkV2<Types> for Link {
         }
         let answer = answer.map_err(|e| rpc_error(self.network.rollback.inspect(e)))?;
         self.pieces.answered(piece, sent.elapsed());
-        let answer = convert::append_response_from(&answer).map_err(bad_answer)?;
+        let answer = convert::append_response_from(&answer, &rpc).map_err(bad_answer)?;
         // The follower answers when the log entries are on its disk, and its vote before them.
-        if let (AppendEntriesResponse::Success, Some(last)) = (&answer, rpc.entries.last()) {
-            let (last, rollback) = (last.log_id, &self.network.rollback);
-            rollback.acknowledged(self.to, rpc.vote, last.index);
-            if piece.is_partial {
-                return Ok(AppendEntriesResponse::PartialSuccess(Some(last)));
-            }
+        if let Ok(Some(last)) = answer
+            && !rpc.entries.is_empty()
+        {
+            self.network
+                .rollback
+                .acknowledged(self.to, rpc.vote, last.index);
         }
         Ok(answer)
     }

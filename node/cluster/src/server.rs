@@ -15,7 +15,7 @@ use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::{History, Types, runtime};
 use chancery_transport::{GrpcService, PeerConnection, Services};
 use futures::{Stream, StreamExt};
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::AppendError;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::body::Body;
@@ -85,7 +85,7 @@ impl PeerServer {
         self.check(request, target)?;
         let rollback = &self.consensus.inner.network.rollback;
         rollback.check_candidate(target)?;
-        convert::vote_request_from(request.get_ref()).map_err(bad)
+        convert::vote_request_from(request.get_ref(), self.consensus.stored_vote()).map_err(bad)
     }
 
     fn check_target(
@@ -265,7 +265,7 @@ impl RaftService for PeerServer {
             .await
             .map_err(fatal)?;
         rollback.may_take_part()?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(answer, Err(AppendError::HigherVote(_))) {
             self.consensus.heard_leader(arrived);
         }
         Ok(Response::new(convert::append_response(&answer)))

@@ -62,6 +62,7 @@ impl Timers {
         let lease = ms(self.lease());
         openraft::Config {
             enable_tick: false,
+            enable_elect: false,
             // Time limit of a heartbeat. The next one waits for it, and must arrive within the lease.
             heartbeat_interval: ms(self.heartbeat * 2),
             // Time limit of a vote request.
@@ -133,7 +134,6 @@ impl Consensus {
 
     /// Sets whether this node may start elections, and send heartbeats while it leads.
     pub fn set_candidate(&self, stands: bool) {
-        self.inner.raft.runtime_config().elect(stands);
         let timers = &self.inner.timers;
         timers.is_candidate.store(stands, Ordering::Relaxed);
         if stands {

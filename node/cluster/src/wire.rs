@@ -7,7 +7,8 @@ use chancery_raft_store::log::LeaderStart;
 use chancery_raft_store::types::{LogId, Types, Vote};
 use openraft::impls::leader_id_adv::LeaderId;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 
 /// A message from a peer that cannot be used.
@@ -93,8 +94,8 @@ pub(super) fn append_request_from(
         .collect::<Result<_, _>>()?;
     let vote = vote_from(m.vote.as_ref())?;
     let leader_commit = m.leader_commit.as_ref().map(log_id_from);
-    // A replication stream may outlive its leader's term and read the commit index of a later
-    // leader. The log entries that it sends may differ from the committed ones.
+    // In version 0.3.0 a replication stream may outlive its leader's term and read the commit index
+    // of a later leader. The log entries that it sends may differ from the committed ones.
     if let Some(commit) = leader_commit.filter(|id| id.leader_id > vote.leader_id) {
         return Err(WireError::LaterCommit {
             vote: vote.leader_id.term,
@@ -109,31 +110,38 @@ pub(super) fn append_request_from(
     })
 }
 
-pub(super) fn append_response(r: &AppendEntriesResponse<Types>) -> wire::AppendResponse {
+pub(super) fn append_response(result: &AppendResult<Types>) -> wire::AppendResponse {
     use wire::append_response::Kind;
-    let (kind, matched, higher) = match r {
-        AppendEntriesResponse::Success => (Kind::Success, None, None),
-        AppendEntriesResponse::PartialSuccess(id) => (Kind::Partial, id.as_ref().map(log_id), None),
-        AppendEntriesResponse::Conflict => (Kind::Conflict, None, None),
-        AppendEntriesResponse::HigherVote(v) => (Kind::HigherVote, None, Some(vote(v))),
+    let (kind, higher) = match result {
+        Ok(_) => (Kind::Success, None),
+        Err(AppendError::Conflict { .. }) => (Kind::Conflict, None),
+        Err(AppendError::HigherVote(v)) => (Kind::HigherVote, Some(vote(v))),
     };
     wire::AppendResponse {
         kind: kind.into(),
-        matched,
+        matched: None,
         higher,
     }
 }
 
+/// The follower's answer `m` to the request `sent`.
 pub(super) fn append_response_from(
     m: &wire::AppendResponse,
-) -> Result<AppendEntriesResponse<Types>, WireError> {
+    sent: &AppendEntriesRequest<Types>,
+) -> Result<AppendResult<Types>, WireError> {
     use wire::append_response::Kind;
+    let last = sent.entries.last().map(|entry| entry.log_id);
     Ok(match m.kind() {
         Kind::Unspecified => return Err(WireError::Missing("append result")),
-        Kind::Success => AppendEntriesResponse::Success,
-        Kind::Partial => AppendEntriesResponse::PartialSuccess(m.matched.as_ref().map(log_id_from)),
-        Kind::Conflict => AppendEntriesResponse::Conflict,
-        Kind::HigherVote => AppendEntriesResponse::HigherVote(vote_from(m.higher.as_ref())?),
+        Kind::Success => Ok(last.or(sent.prev_log_id)),
+        Kind::Partial => Ok(m.matched.as_ref().map(log_id_from)),
+        Kind::Conflict => Err(AppendError::Conflict {
+            log_id: sent
+                .prev_log_id
+                .ok_or(WireError::Missing("a log entry that can conflict"))?,
+            hint: None,
+        }),
+        Kind::HigherVote => Err(AppendError::HigherVote(vote_from(m.higher.as_ref())?)),
     })
 }
 
@@ -142,16 +150,22 @@ pub(super) fn vote_request(target: wire::Target, rpc: &VoteRequest<Types>) -> wi
         target: Some(target),
         vote: Some(vote(&rpc.vote)),
         last_log_id: rpc.last_log_id.as_ref().map(log_id),
-        leadership_transfer: rpc.leadership_transfer,
+        leadership_transfer: rpc.leadership_transfer_from.is_some(),
     }
 }
 
-pub(super) fn vote_request_from(m: &wire::VoteRequest) -> Result<VoteRequest<Types>, WireError> {
-    let mut request = VoteRequest::new(
+/// `own` is the vote of the receiver.
+pub(super) fn vote_request_from(
+    m: &wire::VoteRequest,
+    own: Vote,
+) -> Result<VoteRequest<Types>, WireError> {
+    let mut request = VoteRequest::<Types>::new(
         vote_from(m.vote.as_ref())?,
         m.last_log_id.as_ref().map(log_id_from),
     );
-    request.leadership_transfer = m.leadership_transfer;
+    // The message does not name the leader that hands over. It led the term before the candidate's.
+    let is_next_term = own.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term);
+    request.leadership_transfer_from = (m.leadership_transfer && is_next_term).then_some(own);
     Ok(request)
 }
 

@@ -29,6 +29,14 @@ pub(super) fn true_span(span: Duration) -> Duration {
 }
 
 impl openraft::Instant for Instant {
+    fn checked_add(&self, span: Duration) -> Option<Self> {
+        self.0.checked_add(span).map(Self)
+    }
+
+    fn checked_sub(&self, span: Duration) -> Option<Self> {
+        self.0.checked_sub(span).map(Self)
+    }
+
     fn now() -> Self {
         let now = tokio::time::Instant::now();
         Self(match host() {
