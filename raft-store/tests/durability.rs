@@ -166,10 +166,10 @@ async fn append_with_a_hole_is_refused() {
 }
 
 #[tokio::test]
-async fn in_flight_reports_each_write_as_it_begins() {
+async fn write_times_reports_each_write_as_it_begins() {
     let gate = Gate::before(Arc::new(ModelStore::default()));
     let mut log = open_log(gate.clone());
-    let writes = log.in_flight();
+    let writes = log.write_times();
     assert!(writes.begun().now_or_never().is_none());
     gate.close(0);
     let flushed = append(&mut log, run_of(1, 0..=2)).await;

@@ -37,6 +37,7 @@ use super::absence::{AbsentNode, Reason};
 use super::disk::Disk;
 use super::divergence::{diverges, reason};
 use super::network::{Snapshot, chunks};
+use super::peer_health::PeerHealth;
 use super::peer_keys::PeerKeys;
 use super::peers::PeerError;
 use super::propose::Attempt;
@@ -138,6 +139,7 @@ async fn copy_state(outdated: &OutdatedNode, mut storage: Storage) -> Result<u64
         *boot,
     );
     let network = Network {
+        health: PeerHealth::default(),
         cluster_id: node.cluster_id.as_str().into(),
         me: node.node_id,
         peers: Arc::clone(&node.peers),

@@ -22,6 +22,7 @@ pub mod membership;
 mod network;
 mod opaque;
 pub mod peer_channels;
+mod peer_health;
 pub mod peer_keys;
 pub mod peer_port;
 pub mod peers;
@@ -37,6 +38,7 @@ pub mod server;
 pub mod state_handle;
 pub mod stateful_set;
 pub mod status;
+mod succession;
 pub mod time;
 mod timers;
 pub mod token;
@@ -55,7 +57,7 @@ use chancery_api::chancery::peer::v1::{
 use chancery_base::environment::Clock;
 use chancery_raft_store::command::RequestId;
 use chancery_raft_store::high_water::{HighWaterError, Owner};
-use chancery_raft_store::log::LogStore;
+use chancery_raft_store::log::{LogStore, WriteTimes};
 use chancery_raft_store::machine::StateMachine;
 use chancery_raft_store::runtime;
 use chancery_raft_store::snapshot::Snapshots;
@@ -77,6 +79,7 @@ use crate::disk::Disk;
 use departed::Contacts;
 use group_commit::GroupCommit;
 use opaque::Opaque;
+use peer_health::PeerHealth;
 use peers::{PeerError, PeerTransport};
 use regions::Regions;
 use rollback::RollbackGuard;
@@ -111,6 +114,7 @@ struct Inner {
     request: AtomicU64,
     snapshots: Snapshots,
     disk: Disk,
+    writes: WriteTimes,
     /// Boot time in milliseconds of the last contact with a quorum; 0 means never.
     quorum_at: AtomicU64,
     voter_time: VoterTime,
@@ -279,6 +283,7 @@ impl Consensus {
             snapshots,
         } = storage;
         let network = Network {
+            health: PeerHealth::default(),
             cluster_id: start.cluster_id.into(),
             me: start.node_id,
             peers: start.peers,
@@ -289,6 +294,7 @@ impl Consensus {
                 start.boot,
             ),
         };
+        let writes = log.write_times();
         let raft = Raft::new(
             start.node_id,
             Arc::new(config),
@@ -313,6 +319,7 @@ impl Consensus {
             request: AtomicU64::new(first_number(start_ms, runtime::random())),
             snapshots,
             disk: start.disk,
+            writes,
             quorum_at: AtomicU64::new(0),
             voter_time: VoterTime::default(),
             group_commit: GroupCommit::default(),
@@ -735,15 +742,6 @@ impl Consensus {
             ));
         }
         Ok(())
-    }
-
-    /// Gives up leadership. If the disk stalls and no other voter takes over, it stops the
-    /// heartbeats, so that the others elect a leader.
-    pub async fn give_up_leadership(self) {
-        self.step_down().await;
-        if self.is_leader() && self.inner.disk.is_stalled() {
-            self.set_heartbeats(false);
-        }
     }
 
     /// Free space and stalls of the disk that holds the store.

@@ -19,6 +19,7 @@ use openraft::raft::{
 };
 use tokio::time::Instant;
 
+use super::peer_health::{PeerHealth, WRITE_MAX};
 use super::peers::{PeerError, PeerTransport};
 use super::pieces::{PieceSize, transfer_time};
 use super::rollback::RollbackGuard;
@@ -45,6 +46,7 @@ pub struct Network {
     pub peers: Arc<dyn PeerTransport>,
     /// Rollback detection, which adds data to every call.
     pub(super) rollback: RollbackGuard,
+    pub(super) health: PeerHealth,
 }
 
 impl Network {
@@ -124,7 +126,9 @@ impl RaftNetworkV2<Types> for Link {
         let sizes = rpc.entries.iter().map(codec::log_entry_bytes);
         let limit = match rpc.entries.is_empty() {
             true => option.hard_ttl(),
-            false => option.hard_ttl().max(APPEND_TIMEOUT),
+            false => {
+                option.hard_ttl().max(APPEND_TIMEOUT) + self.network.health.disk_allowance(self.to)
+            }
         };
         let piece = self.pieces.cut(sizes, limit);
         rpc.entries.truncate(piece.entries);
@@ -165,7 +169,8 @@ impl RaftNetworkV2<Types> for Link {
         let answer = self
             .network
             .peers
-            .vote(self.to, message, option.hard_ttl())
+            // A late vote counts, and waiting for it delays no other election.
+            .vote(self.to, message, option.hard_ttl() + 2 * WRITE_MAX)
             .await
             .map_err(|e| rpc_error(self.network.rollback.inspect(e)))?;
         convert::vote_response_from(&answer).map_err(bad_answer)

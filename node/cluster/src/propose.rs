@@ -18,6 +18,7 @@ use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::peer_health::WRITE_MAX;
 use super::peers::PeerError;
 use super::pieces::transfer_time;
 use super::{Consensus, Leadership, fatal, time};
@@ -447,7 +448,12 @@ async fn forward_batch(consensus: &Consensus, batch: Vec<Forward>) {
     let (proposals, answers): (Vec<_>, Vec<_>) =
         batch.into_iter().map(|f| (f.bytes, f.answer)).unzip();
     let bytes: usize = proposals.iter().map(Vec::len).sum();
-    let limit = ELECTION_WAIT + transfer_time(bytes as u64);
+    let (voters, _) = consensus.voters_and_learners();
+    let own_disk = 2 * consensus.inner.writes.expected().min(WRITE_MAX);
+    let disks = voters
+        .into_iter()
+        .map(|id| network.health.disk_allowance(id));
+    let limit = ELECTION_WAIT + transfer_time(bytes as u64) + disks.fold(own_disk, Duration::max);
     let request = wire::ForwardRequest {
         target: Some(network.target(leader)),
         proposals,

@@ -14,6 +14,7 @@ use chancery_telemetry::AUDIT_TARGET;
 
 use super::member_conditions::{CLOCK_WITHIN_MS, CONFIRMED_WITHIN_MS, subject};
 use super::status::{Members, SEEN_WITHIN, Seen};
+use super::succession::is_much_slower;
 
 /// How often the leader looks for a successor.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -133,12 +134,18 @@ impl Members {
     fn voters_of(&self, region: &str) -> (Vec<u64>, Vec<String>) {
         let (voters, _) = self.consensus.voters_and_learners();
         let caught_up = self.consensus.caught_up();
+        let own_write = self.consensus.inner.writes.expected();
         let (mut healthy, mut obstacles) = (Vec::new(), Vec::new());
         for &id in voters.iter().filter(|id| self.region_of(**id) == region) {
             let obstacle = match self.seen_lately(id).filter(|seen| !seen.is_outdated) {
                 None => Some("does not answer"),
                 Some(_) if !self.stays_voter(id) => Some("is about to lose its vote"),
                 Some(_) if !caught_up.contains(&id) => Some("has not caught up"),
+                Some(seen)
+                    if is_much_slower(Duration::from_millis(seen.status.write_ms), own_write) =>
+                {
+                    Some("has a slow disk")
+                }
                 Some(Seen {
                     status, skew_ms, ..
                 }) => obstacle(id, &status, skew_ms, &voters),
@@ -151,7 +158,7 @@ impl Members {
         (healthy, obstacles)
     }
 
-    fn stays_voter(&self, id: u64) -> bool {
+    pub(super) fn stays_voter(&self, id: u64) -> bool {
         let state = self.consensus.registry().read();
         let founding = &state.cluster().founding_peers;
         state.member(id).is_some_and(|m| m.should_vote(founding))

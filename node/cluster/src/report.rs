@@ -89,7 +89,7 @@ impl Members {
         others.chain([self.consensus.me()]).collect()
     }
 
-    fn latest_answers(&self) -> Answers {
+    pub(super) fn latest_answers(&self) -> Answers {
         let others = self.others().into_iter();
         let seen = others.filter_map(|id| Some((id, self.seen_lately(id)?)));
         seen.filter(|(_, seen)| !seen.is_outdated).collect()

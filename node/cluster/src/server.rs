@@ -286,13 +286,16 @@ impl RaftService for PeerServer {
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteResponse>, Status> {
         let rpc = self.candidate(&request)?;
-        let answer = self
+        let stored = self.consensus.stored_vote();
+        let mut answer = self
             .consensus
             .inner
             .raft
             .pre_vote(rpc)
             .await
             .map_err(fatal)?;
+        // The request arrived while a vote was being stored. That election is not over, only slow.
+        answer.vote_granted &= answer.vote.leader_id == stored.leader_id;
         Ok(Response::new(convert::vote_response(&answer)))
     }
 
@@ -456,6 +459,9 @@ impl Control for PeerServer {
             region: regions.own.clone().unwrap_or_default(),
             leader_region: regions.of_leader.clone().unwrap_or_default(),
             disk_stalled: self.consensus.disk().is_stalled(),
+            write_ms: u64::try_from(self.consensus.inner.writes.expected().as_millis())
+                .unwrap_or(u64::MAX),
+            unreachable: self.consensus.inner.network.health.unreachable(),
             ..self.status.node_status()
         }))
     }

@@ -108,6 +108,7 @@ impl Members {
             agreement: watch::Sender::new(Agreement::None),
         };
         runtime::spawn(members.clone().run());
+        runtime::spawn(members.clone().yield_to_healthier_voters());
         members
     }
 
@@ -129,6 +130,7 @@ impl Members {
             let mut asked: BTreeSet<u64> = others.iter().copied().collect();
             asked.extend(self.pins.reported());
             asked.remove(&self.consensus.me());
+            self.consensus.inner.network.health.retain(&asked);
             let answers = asked.iter().map(|id| self.ask(*id, false));
             let answers = futures::future::join_all(answers).await;
             let reachable = others
@@ -170,6 +172,7 @@ impl Members {
         let status = match answer.map_err(|e| network.rollback.inspect(e)) {
             Ok(status) => status,
             Err(error) => {
+                network.health.failed(id);
                 if let PeerError::Removed { why, .. } = error {
                     self.removed.send_replace(Some(why));
                 }
@@ -180,6 +183,7 @@ impl Members {
                 return None;
             }
         };
+        network.health.answered(id, status.write_ms);
         self.consensus.note_contact(id);
         self.pins.learn(id, &status.members);
         self.pins.learn_addresses(&status.addresses);

@@ -1,9 +1,8 @@
 //! Raft's timers.
 //!
-//! openraft derives the time limits of its calls from its timers: a heartbeat must be answered
-//! within the heartbeat interval, and a vote within the shortest election timeout. Short timers
-//! would then fail on a long link. So openraft's ticker is off, its settings only serve as time
-//! limits, and this module sends heartbeats and starts elections.
+//! openraft starts an election only after the lease and a whole election timeout, and allows no more
+//! time for a slow disk. So its timers are off, its settings only serve as time limits, and this module
+//! sends heartbeats and starts elections.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Consensus;
+use super::peer_health::WRITE_MAX;
 
 /// State of the timers of one node.
 ///
@@ -32,8 +32,6 @@ pub(super) struct Timers {
     quiet_until: Mutex<Instant>,
     /// Notified when `quiet_until` moves back.
     hurried: Notify,
-    /// False after this node gave up leadership without a successor.
-    sends_heartbeats: AtomicBool,
     /// False while this node must not start elections.
     is_candidate: AtomicBool,
 }
@@ -45,7 +43,6 @@ impl Timers {
             election,
             quiet_until: Mutex::new(Instant::now()),
             hurried: Notify::new(),
-            sends_heartbeats: AtomicBool::new(true),
             is_candidate: AtomicBool::new(true),
         }
     }
@@ -65,7 +62,7 @@ impl Timers {
             enable_elect: false,
             // Time limit of a heartbeat. The next one waits for it, and must arrive within the lease.
             heartbeat_interval: ms(self.heartbeat * 2),
-            // Time limit of a vote request.
+            // Time limit of a pre-vote.
             election_timeout_min: lease.saturating_sub(1),
             election_timeout_max: lease,
             ..openraft::Config::default()
@@ -86,10 +83,10 @@ impl Timers {
     }
 
     /// Leaves time for the election that changed this node's vote. The voters, and then the winner,
-    /// must write to their disks before its first message.
-    fn voted(&self) {
+    /// must write to their disks before its first message. That took this node the time `write`.
+    fn voted(&self, write: Duration) {
         let mut until = self.quiet_until();
-        *until = (*until).max(Instant::now() + self.lease());
+        *until = (*until).max(Instant::now() + self.lease() + 2 * write.min(WRITE_MAX));
     }
 
     fn end_quiet(&self) {
@@ -132,19 +129,10 @@ impl Consensus {
         self.inner.timers.end_quiet();
     }
 
-    /// Sets whether this node may start elections, and send heartbeats while it leads.
+    /// Sets whether this node may start elections.
     pub fn set_candidate(&self, stands: bool) {
         let timers = &self.inner.timers;
         timers.is_candidate.store(stands, Ordering::Relaxed);
-        if stands {
-            self.set_heartbeats(true);
-        }
-    }
-
-    /// Starts or stops the heartbeats that this node sends while it leads.
-    pub(super) fn set_heartbeats(&self, sends: bool) {
-        let timers = &self.inner.timers;
-        timers.sends_heartbeats.store(sends, Ordering::Relaxed);
     }
 
     /// Interval of heartbeats.
@@ -156,7 +144,7 @@ impl Consensus {
     pub(super) async fn run_timers(self) {
         let (raft, timers) = (&self.inner.raft, &self.inner.timers);
         let mut metrics = raft.server_metrics();
-        let (mut last_vote, mut countdown) = (None, timers.countdown());
+        let (mut last_votes, mut countdown) = (None, timers.countdown());
         // The only voter wins its first election, however long its disk takes to store the vote.
         let mut is_elected_alone = false;
         loop {
@@ -173,16 +161,15 @@ impl Consensus {
                 };
                 vote = newest;
             }
-            if last_vote.replace(vote).is_some_and(|last| last != vote) {
-                timers.voted();
+            let votes = (vote, self.stored_vote());
+            if last_votes.replace(votes).is_some_and(|last| last != votes) {
+                timers.voted(self.inner.writes.expected());
                 countdown = timers.countdown();
             }
             is_elected_alone &= is_alone && !leads && vote.leader_id.node_id == self.me();
             let mut sent = Ok(());
             let pause = if leads {
-                if timers.sends_heartbeats.load(Ordering::Relaxed) {
-                    sent = raft.trigger().heartbeat().await;
-                }
+                sent = raft.trigger().heartbeat().await;
                 // At most one interval, together with other periodic tasks.
                 until_next(&**self.clock(), timers.heartbeat)
             } else {

@@ -58,7 +58,6 @@ impl Cluster {
             node.plan.own.clone(),
         );
         let peer_tls = node.peer_tls.clone();
-        let write_in_flight = storage.log.in_flight();
         let start = Start {
             disk: disk.clone(),
             cluster_id: node.record.cluster_id.clone(),
@@ -87,7 +86,6 @@ impl Cluster {
             tokio::spawn(disk::watch(
                 disk,
                 Arc::clone(&store),
-                write_in_flight,
                 consensus.clone(),
                 members.clone(),
             ));

@@ -1,15 +1,13 @@
 //! The durable part of log and vote, and the high-water mark that records it outside the store.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::type_config::AsyncRuntime;
 use prost::Message;
-use tokio::sync::Notify;
 
-use super::{PeerHistory, Request, Shared, key, state_of};
+use super::{PeerHistory, Request, Shared, WriteTimes, key, state_of};
 use crate::codec;
 use crate::faults;
 use crate::high_water::{Found, HighWater, HighWaterError, Owner, shortfall};
@@ -33,27 +31,6 @@ pub struct Position {
     pub last: Option<LogId>,
     /// Last purged log entry.
     pub purged: Option<LogId>,
-}
-
-/// Number of the group commit that is being written. Cheap to clone.
-#[derive(Clone, Default)]
-pub struct InFlight {
-    counts: Arc<(AtomicU64, AtomicU64)>,
-    begun: Arc<Notify>,
-}
-
-impl InFlight {
-    /// Number of the group that is being written; `None` if there is none.
-    pub fn current(&self) -> Option<u64> {
-        let (begun, done) = &*self.counts;
-        let begun = begun.load(Ordering::Acquire);
-        (begun != done.load(Ordering::Acquire)).then_some(begun)
-    }
-
-    /// Returns when a group commit has begun since the last call returned. Supports one caller.
-    pub async fn begun(&self) {
-        self.begun.notified().await;
-    }
 }
 
 /// Effect of one group commit on the [`Position`], in order.
@@ -108,7 +85,7 @@ pub(super) struct Durable {
     position: Arc<Mutex<Position>>,
     mark_saver: Option<MarkSaver>,
     witness: PeerHistory,
-    in_flight: InFlight,
+    write_times: WriteTimes,
 }
 
 impl Durable {
@@ -126,7 +103,7 @@ impl Durable {
             position,
             mark_saver,
             witness,
-            in_flight: InFlight::default(),
+            write_times: WriteTimes::default(),
         })
     }
 
@@ -134,8 +111,8 @@ impl Durable {
         &self.witness
     }
 
-    pub(super) fn in_flight(&self) -> &InFlight {
-        &self.in_flight
+    pub(super) fn write_times(&self) -> &WriteTimes {
+        &self.write_times
     }
 
     pub(super) fn position(&self) -> Position {
@@ -155,16 +132,7 @@ impl Durable {
 impl Shared {
     /// Writes a group and advances the durable position. The mark is lowered before log entries are
     /// removed, and saved with a new vote before the vote is answered.
-    pub(super) fn commit(&self, batch: Batch, step: &Step) -> Result<(), StoreError> {
-        let (begun, done) = &*self.durable.in_flight.counts;
-        begun.fetch_add(1, Ordering::AcqRel);
-        self.durable.in_flight.begun.notify_one();
-        let written = self.write_step(batch, step);
-        done.fetch_add(1, Ordering::AcqRel);
-        written
-    }
-
-    fn write_step(&self, mut batch: Batch, step: &Step) -> Result<(), StoreError> {
+    pub(super) fn commit(&self, mut batch: Batch, step: &Step) -> Result<(), StoreError> {
         let durable = &self.durable;
         for [before, _] in step.points() {
             faults::point(before).map_err(injected)?;

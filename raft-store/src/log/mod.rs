@@ -11,6 +11,7 @@
 mod durable;
 mod leader_starts;
 mod witness;
+mod write_times;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -26,9 +27,10 @@ use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::{mpsc, oneshot};
 
 use self::durable::{Durable, MarkSaver, Step};
-pub use self::durable::{InFlight, Position, found};
+pub use self::durable::{Position, found};
 pub use self::leader_starts::LeaderStart;
 pub use self::witness::{Claim, PeerHistory, Sighting};
+pub use self::write_times::WriteTimes;
 use crate::codec;
 use crate::high_water::{HighWaterError, Owner};
 use crate::runtime::{self, Runtime, Worker};
@@ -185,9 +187,9 @@ impl<Rt: AsyncRuntime> LogStore<Rt> {
         self.shared.durable.witness().clone()
     }
 
-    /// The write that is in progress.
-    pub fn in_flight(&self) -> InFlight {
-        self.shared.durable.in_flight().clone()
+    /// How long its synced writes take.
+    pub fn write_times(&self) -> WriteTimes {
+        self.shared.durable.write_times().clone()
     }
 
     async fn send(&self, request: Request<Rt>) -> io::Result<()> {
@@ -587,7 +589,8 @@ async fn write_loop<Rt: AsyncRuntime>(shared: Arc<Shared>, mut queue: mpsc::Rece
 
 async fn written(shared: &Arc<Shared>, batch: Batch, step: Step) -> io::Result<()> {
     let writer = Arc::clone(shared);
-    match runtime::storage("raft-log", move || writer.commit(batch, &step)).await {
+    let write = runtime::storage("raft-log", move || writer.commit(batch, &step));
+    match shared.durable.write_times().measure(write).await {
         Some(result) => Ok(result?),
         None => Err(io::Error::other("the log writer was killed")),
     }

@@ -41,23 +41,28 @@ const NO_MARGIN: Margin = Margin {
     reserve: 0,
 };
 
-/// Longest time that the disk takes before and after a write.
+/// Shortest and longest time that the disk takes before and after a write.
 #[derive(Debug)]
 pub struct Speed {
-    ms_max: Mutex<u64>,
+    ms: Mutex<(u64, u64)>,
 }
 
 impl Speed {
     /// For a healthy disk, in milliseconds.
     pub const SOUND_MS: u64 = 1;
 
-    /// Sets the time in milliseconds.
+    /// Sets the longest time in milliseconds.
     pub fn set(&self, ms_max: u64) {
-        *self.ms_max.lock().unwrap_or_else(PoisonError::into_inner) = ms_max;
+        self.set_between(0, ms_max);
     }
 
-    fn ms_max(&self) -> u64 {
-        *self.ms_max.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Sets both times in milliseconds.
+    pub fn set_between(&self, min: u64, max: u64) {
+        *self.ms.lock().unwrap_or_else(PoisonError::into_inner) = (min, max);
+    }
+
+    fn ms(&self) -> (u64, u64) {
+        *self.ms.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -126,7 +131,7 @@ impl Machine {
             disk: Disk::default(),
             clock: Arc::new(clock),
             speed: Arc::new(Speed {
-                ms_max: Mutex::new(Speed::SOUND_MS),
+                ms: Mutex::new((0, Speed::SOUND_MS)),
             }),
             directory,
             pins,
@@ -206,7 +211,8 @@ impl Host for NodeHost {
             self.observer.met(Met::SnapshotBuilt);
         }
         // The node may be killed before the write takes effect, or before it gets the answer.
-        let half = || Duration::from_millis(self.draw(self.speed.ms_max() + 1));
+        let (min, max) = self.speed.ms();
+        let half = || Duration::from_millis(min + self.draw(max - min + 1));
         let (before, behind) = (half(), half());
         Box::pin(async move {
             sleep(before).await;

@@ -83,6 +83,8 @@ struct State {
     endpoints: BTreeMap<u64, Endpoint>,
     /// Cut connections: sender and receiver.
     cut: BTreeSet<(u64, u64)>,
+    /// A node that receives answers, but no requests.
+    firewalled: Option<u64>,
     quality: LinkQuality,
     random: Random,
 }
@@ -118,6 +120,7 @@ impl Network {
             state: Arc::new(Mutex::new(State {
                 endpoints: BTreeMap::new(),
                 cut: BTreeSet::new(),
+                firewalled: None,
                 quality: LinkQuality::FAIR,
                 random,
             })),
@@ -146,6 +149,11 @@ impl Network {
     /// Cuts the connection in one direction.
     pub fn cut(&self, from: u64, to: u64) {
         self.state().cut.insert((from, to));
+    }
+
+    /// Drops the requests to a node for the rest of the run. Its own calls still work.
+    pub fn firewall(&self, node: u64) {
+        self.state().firewalled = Some(node);
     }
 
     /// Restores all connections.
@@ -215,7 +223,7 @@ impl Network {
         let (delay, arrives) = self.way(from, to);
         self.executor.spawn(self.wire, async move {
             sleep(delay).await;
-            if !arrives {
+            if !arrives || network.state().firewalled == Some(to) {
                 // The caller receives nothing and runs into its time limit.
                 sleep(timeout).await;
                 return;

@@ -105,13 +105,13 @@ pub fn run_fork(seed: u64) -> std::io::Result<Report> {
     })
 }
 
-/// Runs a seed in which the leader fails while all disks are slow; see [`failover`].
+/// Runs a seed in which disks are slow or the leader fails; see [`failover`].
 ///
 /// # Errors
 /// As [`run`].
-pub fn run_failover(seed: u64) -> std::io::Result<Report> {
+pub fn run_failover(seed: u64, scenario: failover::Scenario) -> std::io::Result<Report> {
     run_script(seed, |world, plan, _| async move {
-        failover::run(&world, plan.founders).await
+        failover::run(&world, plan.founders, scenario).await
     })
 }
 

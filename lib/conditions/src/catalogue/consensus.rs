@@ -27,7 +27,7 @@ kinds! {
         remedy: "Stop the node, run `chancery cluster rejoin -yes`, and start it again.",
         runbook: "runbooks/back-up-and-restore.md#if-a-node-of-the-old-cluster-starts-again";
     DISK_STALLED: "disk_stalled", Warning,
-        meaning: "A write to the disk of a node takes longer than twice the election timeout. The node does not lead until the disk answers.",
+        meaning: "A write to the disk of a node takes longer than twice the election timeout. The node leaves leadership to voters with faster disks.",
         remedy: "Check the disk of the data directory.",
         runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-does-not-answer";
     DISK_CHECK_FAILING: "disk_check_failing", Warning,

@@ -3,7 +3,7 @@
 //! After a failed write the store refuses all others until it is opened again, and that needs free
 //! space itself. So commands are refused while there is still some space ([`Disk::no_room`]), the
 //! writes of the log wait when there is almost none ([`Gate`]), and a file reserves what a start
-//! needs ([`Reserve`]). A leader whose disk is full or stalls hands leadership over ([`watch`]).
+//! needs ([`Reserve`]). A leader whose disk is full hands leadership over ([`watch`]).
 
 mod gate;
 mod reserve;

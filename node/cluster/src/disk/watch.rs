@@ -1,11 +1,9 @@
-//! Monitors the disk of a running node, and hands leadership over when it is full or stalls.
+//! Monitors the disk of a running node, and hands leadership over when it is full.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_base::environment::Stopwatch;
 use chancery_conditions::catalogue::consensus::{DISK_CHECK_FAILING, DISK_STALLED};
-use chancery_raft_store::log::InFlight;
 use chancery_raft_store::store::Store;
 
 use super::reserve::free_bytes;
@@ -21,43 +19,19 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 const FAILURE_LASTS: Duration = Duration::from_secs(3);
 
 /// Monitors until the process ends. Runs outside of the consensus runtime.
-pub async fn watch(
-    disk: Disk,
-    store: Arc<dyn Store>,
-    writes: InFlight,
-    consensus: Consensus,
-    members: Members,
-) {
+pub async fn watch(disk: Disk, store: Arc<dyn Store>, consensus: Consensus, members: Members) {
     tokio::join!(
-        watch_writes(&disk, &writes, &consensus),
+        watch_writes(&disk, &consensus),
         watch_space(&disk, &store, &consensus, &members)
     );
 }
 
-/// Duration of the current write.
-#[derive(Default)]
-struct Age {
-    of: Option<(u64, Stopwatch)>,
-}
-
-impl Age {
-    /// `current` is the number of the current write.
-    fn look(&mut self, current: Option<u64>) -> Duration {
-        match (current, &self.of) {
-            (None, _) => self.of = None,
-            (Some(now), Some((known, since))) if now == *known => return since.elapsed(),
-            (Some(now), _) => self.of = Some((now, Stopwatch::start())),
-        }
-        Duration::ZERO
-    }
-}
-
-/// A leader that cannot write cannot apply either, so another node must lead. A node that cannot
-/// write does not start elections.
-async fn watch_writes(disk: &Disk, writes: &InFlight, consensus: &Consensus) {
-    let mut age = Age::default();
+/// A node that cannot write does not start elections.
+async fn watch_writes(disk: &Disk, consensus: &Consensus) {
+    let writes = &consensus.inner.writes;
     loop {
-        let oldest = age.look(writes.current());
+        let current = writes.current();
+        let oldest = current.unwrap_or_default();
         let stalled = oldest > disk.inner.stall_limit;
         chancery_telemetry::oldest_write(oldest);
         let was_stalled = std::mem::replace(&mut disk.state().stalled, stalled);
@@ -66,7 +40,7 @@ async fn watch_writes(disk: &Disk, writes: &InFlight, consensus: &Consensus) {
                 tracing::error!(
                     data_dir = %disk.inner.data_dir.display(),
                     for_ms = oldest.as_millis(),
-                    "the disk does not answer: this node gives up leadership and does not stand for election"
+                    "the disk does not answer: this node leaves leadership to voters with faster disks"
                 );
                 let cause = format!(
                     "a write to the disk of {} has taken longer than {:?}",
@@ -75,7 +49,6 @@ async fn watch_writes(disk: &Disk, writes: &InFlight, consensus: &Consensus) {
                 );
                 DISK_STALLED.raise("", cause);
                 consensus.set_candidate(false);
-                tokio::spawn(consensus.clone().give_up_leadership());
             }
             (true, false) => {
                 tracing::info!("the disk answers again");
@@ -84,7 +57,7 @@ async fn watch_writes(disk: &Disk, writes: &InFlight, consensus: &Consensus) {
             }
             _ => {}
         }
-        if age.of.is_none() {
+        if current.is_none() {
             writes.begun().await;
         }
         tokio::time::sleep(STALL_INTERVAL).await;
@@ -151,21 +124,4 @@ fn measure(disk: &Disk) -> std::io::Result<(u64, bool)> {
         DISK_CHECK_FAILING.note_for(FAILURE_LASTS, "reserve file", cause);
     }
     Ok((free_bytes(&disk.inner.data_dir)?, reserve.is_held()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn look_same_write_gets_older() {
-        let mut age = Age::default();
-        assert_eq!(age.look(None), Duration::ZERO);
-        assert_eq!(age.look(Some(1)), Duration::ZERO);
-        let first = age.look(Some(1));
-        assert!(age.look(Some(1)) >= first);
-        assert_eq!(age.look(Some(2)), Duration::ZERO, "another one");
-        assert_eq!(age.look(None), Duration::ZERO);
-        assert_eq!(age.look(Some(2)), Duration::ZERO, "known anew");
-    }
 }

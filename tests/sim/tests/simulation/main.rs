@@ -3,6 +3,7 @@
 //! `CHANCERY_SIM_SEED=n` runs one seed and prints its events; `CHANCERY_SIM_SEEDS=n` runs n seeds,
 //! after the first `CHANCERY_SIM_SKIP`.
 
+mod failover;
 mod standstill;
 
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use chancery_sim::coverage::Coverage;
-use chancery_sim::run::{End, Report, run, run_failover, run_fork};
+use chancery_sim::run::{End, Report, run, run_fork};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Number of seeds in `make test` and in `make test-long`.
@@ -170,22 +171,6 @@ fn complete_node_after_majority_lost_writes_keeps_them() {
     });
     let failed: Vec<String> = failed.collect();
     assert!(failed.is_empty(), "{}", failed.join("\n"));
-}
-
-/// Some runs need more: a vote waits for another write and misses its time limit, or the winner's
-/// clock has drifted and it hands over.
-#[test]
-fn failover_with_slow_disks_mostly_takes_one_term() {
-    let terms_of = |seed| {
-        let report = run_failover(seed).expect("a runtime and a directory for the run");
-        match report.outcome {
-            Ok(End::FailedOver { terms }) => terms,
-            other => panic!("seed {seed}: {other:?}\n{}", report.nodes),
-        }
-    };
-    let terms: Vec<u64> = (1..=40).map(terms_of).collect();
-    let repeated = terms.iter().filter(|terms| **terms > 1).count();
-    assert!(repeated * 4 <= terms.len(), "{terms:?}");
 }
 
 /// Each seed has at least one partition.

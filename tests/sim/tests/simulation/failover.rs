@@ -1,0 +1,54 @@
+//! Elections and hand-overs with slow disks and sick leaders.
+
+use chancery_sim::failover::{Leader, Scenario, Slow};
+use chancery_sim::run::{End, run_failover};
+
+/// Asserts that three of four seeds take the `expected` number of terms. Some need more, because a
+/// leader's clock has drifted and it hands over.
+#[track_caller]
+fn mostly_takes(expected: u64, seeds: u64, slow: Slow, write_ms: (u64, u64), leader: Leader) {
+    let scenario = Scenario {
+        slow,
+        write_ms,
+        leader,
+    };
+    let terms_of = |seed| {
+        let report = run_failover(seed, scenario).expect("a runtime and a directory for the run");
+        match report.outcome {
+            Ok(End::FailedOver { terms }) => terms,
+            other => panic!("seed {seed}: {other:?}\n{}", report.nodes),
+        }
+    };
+    let terms: Vec<u64> = (1..=seeds).map(terms_of).collect();
+    assert!(terms.iter().all(|terms| *terms >= expected), "{terms:?}");
+    let more = terms.iter().filter(|terms| **terms > expected).count();
+    assert!(more * 4 <= terms.len(), "{scenario:?}: {terms:?}");
+}
+
+#[test]
+fn failover_with_slow_disks_mostly_takes_one_term() {
+    mostly_takes(1, 40, Slow::All, (0, 600), Leader::Killed);
+}
+
+/// A vote takes three to five fsync calls.
+#[test]
+fn failover_with_two_seconds_per_fsync_elects_a_leader() {
+    for slow in [Slow::Followers, Slow::All] {
+        mostly_takes(1, 8, slow, (6_000, 10_000), Leader::Killed);
+    }
+}
+
+#[test]
+fn leader_behind_a_firewall_hands_over() {
+    mostly_takes(1, 8, Slow::All, (0, 2), Leader::Firewalled);
+}
+
+#[test]
+fn leader_with_a_slow_disk_hands_over() {
+    mostly_takes(1, 8, Slow::Leader, (200, 400), Leader::Busy);
+}
+
+#[test]
+fn leader_among_equally_slow_disks_stays() {
+    mostly_takes(0, 8, Slow::All, (400, 1_200), Leader::Busy);
+}
