@@ -242,17 +242,18 @@ fn sign_in_of<'a>(
 
 /// The time, in Unix seconds, at which the caller's certificate must be valid. It has expired only
 /// if this node's clock, the leader's and that of another member agree, so one fast clock does not
-/// lock out agents.
+/// lock out agents. One slow clock does not admit them for longer.
 fn caller_clock(caller: &Caller, state: &StateHandle) -> i64 {
     let own = state.own_clock();
-    match caller {
+    let now = match caller {
         Caller::Certificate(caller) if caller.not_after() < own => {
             let by_leader = state.earlier_clock();
             let another = state.members().latest_other_clock_ms();
             another.map_or(by_leader, |ms| by_leader.min(ms.div_euclid(1000)))
         }
         _ => own,
-    }
+    };
+    now.max(state.consensus().time_passed())
 }
 
 /// Authorizes a request to `method` as one from the admin socket, for tests of services.

@@ -9,6 +9,7 @@ pub mod addresses;
 pub mod agreement;
 pub mod barrier;
 pub mod catch_up;
+mod clock_vote;
 pub mod conditions;
 mod departed;
 pub mod disk;

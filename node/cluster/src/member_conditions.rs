@@ -2,8 +2,8 @@
 
 use chancery_api::chancery::cluster::v1 as api;
 use chancery_conditions::catalogue::members::{
-    CLOCK_WRONG, CLUSTER_CLOCK_AHEAD, MEMBER_DOWN, MEMBER_SLOW, MEMBERSHIP_CHANGING, NO_LEADER,
-    QUORUM_LOST, STATE_STALE, VOTER_MISSING,
+    CLOCK_WRONG, CLOCKS_TIED, CLUSTER_CLOCK_AHEAD, MEMBER_DOWN, MEMBER_SLOW, MEMBERSHIP_CHANGING,
+    NO_LEADER, QUORUM_LOST, STATE_STALE, VOTER_MISSING,
 };
 
 use super::report::Answers;
@@ -23,6 +23,7 @@ pub(super) struct View<'a> {
     pub(super) believes_to_lead: bool,
     /// Length of the peer list with which the cluster was founded.
     pub(super) founding_peers: usize,
+    pub(super) are_clocks_tied: bool,
     pub(super) now_ms: i64,
 }
 
@@ -101,6 +102,20 @@ fn update_quorum(view: &View<'_>) {
 }
 
 fn update_clocks(view: &View<'_>) {
+    CLOCKS_TIED.set(
+        "",
+        view.are_clocks_tied.then(|| {
+            let others = view
+                .answers
+                .iter()
+                .map(|(id, seen)| format!("node {id} by {:+} s", seen.skew_ms / 1_000));
+            format!(
+                "no majority agrees on the time; other clocks differ from that of node {}: {}",
+                view.report.node_id,
+                Vec::from_iter(others).join(", ")
+            )
+        }),
+    );
     let offset_ms = view.report.clock_offset_ms.unwrap_or(0);
     CLOCK_WRONG.set(
         "",
@@ -117,7 +132,7 @@ fn update_clocks(view: &View<'_>) {
     let ahead_ms = view.report.cluster_clock_ms.saturating_sub(majority_ms);
     CLUSTER_CLOCK_AHEAD.set(
         "",
-        (ahead_ms > CLUSTER_CLOCK_WITHIN_MS).then(|| {
+        (ahead_ms > CLUSTER_CLOCK_WITHIN_MS && !view.are_clocks_tied).then(|| {
             format!(
                 "the cluster's time is {} s ahead of its members' clocks, which were wrong before: \
              nothing expires until they reach it; `chancery cluster clock set` sets it",
@@ -180,6 +195,7 @@ mod tests {
             answers: &Answers::new(),
             believes_to_lead: leads,
             founding_peers: 3,
+            are_clocks_tied: false,
             now_ms: 0,
         });
         let kinds = [&QUORUM_LOST, &NO_LEADER, &STATE_STALE, &MEMBER_DOWN].map(|kind| kind.name);

@@ -79,6 +79,7 @@ impl Members {
             answers: &answers,
             believes_to_lead: self.consensus.is_leader(),
             founding_peers,
+            are_clocks_tied: self.consensus.are_clocks_tied(),
             now_ms: self.consensus.clock().now_unix_ms(),
         });
     }

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::Consensus;
 use super::agreement::{Agreement, judge};
+use super::clock_vote::Reading;
 use super::peer_keys::PeerKeys;
 use super::peers::PeerError;
 use super::round_trips::RoundTrips;
@@ -56,8 +57,7 @@ pub(super) struct Seen {
     at: Duration,
     pub(super) status: wire::NodeStatusResponse,
     pub(super) skew_ms: i64,
-    /// Its clock minus this node's boot time, in milliseconds.
-    clock_less_boot: i64,
+    clocks: Reading,
     /// A later request has failed.
     pub(super) is_outdated: bool,
     pub(super) round_trips: RoundTrips,
@@ -201,7 +201,10 @@ impl Members {
         round_trips.record(at.saturating_sub(sent), at);
         let seen = Seen {
             at,
-            clock_less_boot: status.clock_unix_ms.saturating_sub(told_at),
+            clocks: Reading {
+                clock: status.clock_unix_ms.saturating_sub(told_at),
+                agreed: status.agreed_unix_ms.map(|ms| ms.saturating_sub(told_at)),
+            },
             status,
             skew_ms,
             is_outdated: false,
@@ -211,11 +214,11 @@ impl Members {
         Some(seen)
     }
 
-    /// Clocks of reachable members minus this node's boot time, in milliseconds.
-    fn clocks(&self, others: &[u64]) -> BTreeMap<u64, i64> {
+    /// Clocks of reachable members.
+    fn clocks(&self, others: &[u64]) -> BTreeMap<u64, Reading> {
         let lately = others.iter();
         lately
-            .filter_map(|id| Some((*id, self.seen_lately(*id)?.clock_less_boot)))
+            .filter_map(|id| Some((*id, self.seen_lately(*id)?.clocks)))
             .collect()
     }
 

@@ -4,10 +4,10 @@
 //! median clock of a majority of the voters. Otherwise commands get the time of the command before
 //! them, and the leader hands leadership over. A node whose clock is far off does not sign: its
 //! SVIDs would not be valid yet for others, or would have expired. It does not rotate authorities
-//! either.
+//! either. While the clocks are tied, nodes sign by their own, and nothing is rotated or pruned.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ use tokio::sync::Notify;
 use chancery_base::environment::Clock;
 
 use super::Consensus;
+use super::clock_vote::{self, Reading, Verdict};
+use super::member_conditions::CLOCK_WITHIN_MS;
 
 /// A node whose clock is further off does not sign. Certificates are backdated by the same ten
 /// seconds.
@@ -33,6 +35,11 @@ pub enum ClockError {
     /// No majority has reported its clocks since this node started.
     #[error("its clock was not compared with those of a majority yet")]
     NotCompared,
+    /// The clocks differ, and it cannot be decided which are right.
+    #[error(
+        "half of the voters that answer have another time than the others: correct the wrong clocks"
+    )]
+    Tied,
     /// It is more than ten seconds off.
     #[error(
         "its clock is {} s {} those of the majority: correct its time source",
@@ -52,6 +59,9 @@ pub enum ClockError {
 pub(super) struct VoterTime {
     /// Median clock of a majority of the voters minus boot time, in milliseconds.
     median_less_boot: AtomicI64,
+    /// The same for the last time that was not in doubt.
+    agreed_less_boot: AtomicI64,
+    is_tied: AtomicBool,
     judged: Notify,
 }
 
@@ -59,6 +69,8 @@ impl Default for VoterTime {
     fn default() -> Self {
         Self {
             median_less_boot: AtomicI64::new(UNKNOWN),
+            agreed_less_boot: AtomicI64::new(UNKNOWN),
+            is_tied: AtomicBool::new(false),
             judged: Notify::new(),
         }
     }
@@ -70,12 +82,32 @@ pub(super) fn boot_ms(clock: &dyn Clock) -> i64 {
 }
 
 impl VoterTime {
-    /// Records the median clock of a majority, minus boot time. `None` keeps the last one.
-    pub(super) fn note(&self, median_less_boot: Option<i64>) {
-        if let Some(median) = median_less_boot {
+    /// Records a comparison; `own` is this node's clock minus boot time. `None` keeps the last one.
+    fn note(&self, verdict: Option<Verdict>, own: i64) {
+        let Some(verdict) = verdict else { return };
+        if let Verdict::Agreed(median) | Verdict::Close(median) = verdict {
             self.median_less_boot.store(median, Ordering::Release);
-            self.judged.notify_waiters();
         }
+        if let Verdict::Agreed(median) = verdict {
+            // Otherwise another clock that drifts slowly would take the agreed time along.
+            let agreed = if own.abs_diff(median) <= CLOCK_WITHIN_MS {
+                own
+            } else {
+                median
+            };
+            self.agreed_less_boot.store(agreed, Ordering::Release);
+        }
+        self.is_tied
+            .store(verdict == Verdict::Tied, Ordering::Release);
+        self.judged.notify_waiters();
+    }
+
+    fn agreed(&self) -> Option<i64> {
+        Some(self.agreed_less_boot.load(Ordering::Acquire)).filter(|agreed| *agreed != UNKNOWN)
+    }
+
+    fn is_tied(&self) -> bool {
+        self.is_tied.load(Ordering::Acquire)
     }
 
     /// Median clock minus this clock, in milliseconds; `None` until a majority has reported.
@@ -93,13 +125,15 @@ impl VoterTime {
     /// This clock in Unix milliseconds, if it is close to the median. It reads the clock once, so a
     /// step of the clock cannot fall between the check and the result.
     pub(super) fn checked_now_ms(&self, clock: &dyn Clock) -> Result<i64, ClockError> {
-        let median = self.median_ms(clock).ok_or(ClockError::NotCompared)?;
-        let now = clock.now_unix_ms();
-        let offset_ms = median.saturating_sub(now);
-        if offset_ms.unsigned_abs() > SIGNS_WITHIN_MS {
-            return Err(ClockError::Wrong { offset_ms });
+        let (median, now) = (self.median_ms(clock), clock.now_unix_ms());
+        match median.map(|median| median.saturating_sub(now)) {
+            Some(offset_ms) if offset_ms.unsigned_abs() > SIGNS_WITHIN_MS => {
+                Err(ClockError::Wrong { offset_ms })
+            }
+            _ if self.is_tied() => Err(ClockError::Tied),
+            None => Err(ClockError::NotCompared),
+            Some(_) => Ok(now),
         }
-        Ok(now)
     }
 
     /// Whether commands may get their time from this clock. Waits briefly for the first comparison.
@@ -107,6 +141,9 @@ impl VoterTime {
         let first = async {
             loop {
                 let judged = self.judged.notified();
+                if self.is_tied() {
+                    return false;
+                }
                 if let Some(offset) = self.offset_ms(clock) {
                     return offset.unsigned_abs() <= AGREE_WITHIN_MS;
                 }
@@ -127,17 +164,47 @@ impl Consensus {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records the members' clocks, each minus boot time, in milliseconds.
-    pub(super) fn note_clocks(&self, members: BTreeMap<u64, i64>) {
+    /// Compares the clocks of the other members with this node's.
+    pub(super) fn note_clocks(&self, mut readings: BTreeMap<u64, Reading>) {
         let (voters, _) = self.voters_and_learners();
-        let clock = self.clock();
-        let mut clocks = members;
-        let own = clock.now_unix_ms().saturating_sub(boot_ms(&**clock));
-        clocks.insert(self.me(), own);
-        clocks.retain(|id, _| voters.contains(id));
-        let median = median(clocks.values().copied().collect(), voters.len());
-        self.inner.voter_time.note(median);
-        *self.voters_clocks() = clocks;
+        let (clock, time) = (self.clock(), &self.inner.voter_time);
+        let own = Reading {
+            clock: clock.now_unix_ms().saturating_sub(boot_ms(&**clock)),
+            agreed: time.agreed(),
+        };
+        readings.insert(self.me(), own);
+        readings.retain(|id, _| voters.contains(id));
+        time.note(
+            clock_vote::decide(readings.values().copied().collect(), voters.len()),
+            own.clock,
+        );
+        *self.voters_clocks() = readings
+            .iter()
+            .map(|(id, read)| (*id, read.clock))
+            .collect();
+    }
+
+    /// The last time on which the voters agreed, as of now, in Unix milliseconds.
+    pub(super) fn agreed_now_ms(&self) -> Option<i64> {
+        Some(
+            self.inner
+                .voter_time
+                .agreed()?
+                .saturating_add(boot_ms(&**self.clock())),
+        )
+    }
+
+    /// A time, in Unix seconds, that has passed on every clock that agrees with the voters. What has
+    /// expired by then is not valid, whatever one node's clock says.
+    pub fn time_passed(&self) -> i64 {
+        let agreed = self.agreed_now_ms().unwrap_or(0);
+        agreed
+            .saturating_sub_unsigned(AGREE_WITHIN_MS)
+            .div_euclid(1000)
+    }
+
+    pub(super) fn are_clocks_tied(&self) -> bool {
+        self.inner.voter_time.is_tied()
     }
 
     /// Median clock of a majority of the voters minus this node's clock, in milliseconds; `None`
@@ -160,7 +227,7 @@ impl Consensus {
     pub(super) async fn yield_to_a_better_clock(&self) {
         let Some(offset) = self
             .clock_offset_ms()
-            .filter(|ms| ms.unsigned_abs() > AGREE_WITHIN_MS)
+            .filter(|ms| ms.unsigned_abs() > AGREE_WITHIN_MS && !self.are_clocks_tied())
         else {
             return;
         };
@@ -183,16 +250,6 @@ impl Consensus {
         );
         self.hand_over_to_any(&heirs).await;
     }
-}
-
-/// Median of the voters' clocks, if a majority reported. Of two in the middle it takes the slower
-/// one, so that nothing lives too long.
-pub(super) fn median(mut clocks: Vec<i64>, voters: usize) -> Option<i64> {
-    if clocks.len() * 2 <= voters {
-        return None;
-    }
-    clocks.sort_unstable();
-    Some(clocks[(clocks.len() - 1) / 2])
 }
 
 /// The `candidates` whose clocks are close to the median. All values are relative to boot time.
@@ -226,16 +283,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn median_two_in_the_middle_returns_slower() {
-        assert_eq!(median(vec![0], 1), Some(0));
-        assert_eq!(median(vec![0], 3), None);
-        assert_eq!(median(vec![0, 10_000], 3), Some(0), "the other is ahead");
-        assert_eq!(median(vec![0, -10_000], 3), Some(-10_000), "this one is");
-        assert_eq!(median(vec![0, 9_000, 8_000], 3), Some(8_000));
-        assert_eq!(median(vec![0, 1, 2, 90_000, 80_000], 5), Some(2));
-    }
-
-    #[test]
     fn agreeing_wrong_clock_is_left_out() {
         let clocks = BTreeMap::from([(1, 0), (2, 5_000), (3, 5_001), (4, -4_000), (5, 1)]);
         let agreeing = agreeing(&clocks, 0, [1, 2, 3, 4, 9]);
@@ -264,7 +311,7 @@ mod tests {
             voter_time.checked_now_ms(&wall)
         };
         assert_eq!(at(100_000), Err(ClockError::NotCompared));
-        voter_time.note(Some(100_000 - 500));
+        voter_time.note(Some(Verdict::Agreed(100_000 - 500)), 0);
         assert_eq!(at(90_000), Ok(90_000));
         assert_eq!(at(110_000), Ok(110_000));
         for (now, message) in [(89_999, "10 s behind"), (110_001, "10 s ahead of")] {
@@ -278,12 +325,12 @@ mod tests {
         let (voter_time, wall) = (VoterTime::default(), Wall::default());
         wall.0.store(100_000, Ordering::Relaxed);
         assert!(!voter_time.agrees(&wall).await, "before it was compared");
-        voter_time.note(None);
+        voter_time.note(None, 0);
         assert_eq!(voter_time.offset_ms(&wall), None);
-        voter_time.note(Some(100_000 - 500 - 5_000));
+        voter_time.note(Some(Verdict::Agreed(100_000 - 500 - 5_000)), 0);
         assert_eq!(voter_time.offset_ms(&wall), Some(-5_000));
         assert!(voter_time.agrees(&wall).await);
-        voter_time.note(None);
+        voter_time.note(None, 0);
         assert_eq!(
             voter_time.offset_ms(&wall),
             Some(-5_000),

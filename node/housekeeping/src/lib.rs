@@ -287,7 +287,7 @@ impl Housekeeping {
         if !consensus.is_leader() {
             return None;
         }
-        let now = consensus.clock().now_unix_ms().div_euclid(1000);
+        let now = consensus.checked_now_ms().ok()?.div_euclid(1000);
         find(&self.state.local(), now)
     }
 

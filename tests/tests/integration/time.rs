@@ -260,3 +260,57 @@ async fn start_with_clock_ahead_serves_agents_after_correction() -> anyhow::Resu
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_voters_with_different_clocks_follow_the_steady_one_or_report_a_tie()
+-> anyhow::Result<()> {
+    let (clocks, cluster) = Clocks::start()?;
+    let [wrong, right, down] = cluster.nodes() else {
+        anyhow::bail!("the cluster has three nodes");
+    };
+    let authorities = || Ok::<_, anyhow::Error>(cluster.status(right)?["authorities"].clone());
+    let mint = [
+        "jwt",
+        "mint",
+        "-spiffeID",
+        "spiffe://example.org/a",
+        "-audience",
+        "b",
+    ];
+    cluster.until_well(right).await?;
+    let before = authorities()?;
+    cluster.signal(&down.id, 9)?;
+    for node in [wrong, right] {
+        eventually("two voters", LIMIT, || async {
+            let reachable = node.metric(|name| name == "chancery_members_reachable")?;
+            Ok((reachable == 2.0).then_some(()))
+        })
+        .await?;
+    }
+
+    clocks.set(wrong, -2 * HOUR_MS)?;
+    eventually(
+        "the comparison, and a leader with the right clock",
+        LIMIT,
+        || async {
+            let offset = wrong.metric(|name| name == "chancery_clock_offset_seconds")?;
+            Ok((offset > 7_000.0 && cluster.leader(right).await? == right.id).then_some(()))
+        },
+    )
+    .await?;
+    until_issuing(&cluster, wrong, Some("behind those of the majority")).await?;
+    cluster.json(right, &mint)?;
+
+    clocks.set(right, 48 * HOUR_MS)?;
+    let tie = cluster.condition(right, "clocks_tied").await?;
+    ensure!(tie["severity"] == "critical", "{tie}");
+    cluster.token(right).await?;
+    ensure!(cluster_ahead_ms(&cluster, right)? < 5_000);
+
+    for node in [right, wrong] {
+        clocks.set(node, 0)?;
+        until_issuing(&cluster, node, None).await?;
+    }
+    ensure!(authorities()? == before, "authorities were rotated");
+    Ok(())
+}

@@ -67,6 +67,11 @@ kinds! {
         remedy: "Correct its time source. A node gives up leadership at a difference of 5 s, and stops signing at 10 s.",
         runbook: "runbooks/clocks.md";
 
+    CLOCKS_TIED: "clocks_tied", Critical,
+        meaning: "Half of the voters that answer have another time than the others, and either half could be right. Nothing is rotated or pruned.",
+        remedy: "Correct the wrong clocks, or start another voter.",
+        runbook: "runbooks/clocks.md#a-tie-that-cannot-be-decided";
+
     CLUSTER_CLOCK_AHEAD: "cluster_clock_ahead", Warning,
         meaning: "The cluster's time is ahead of its members' clocks.",
         remedy: "Run `chancery cluster clock set`.",

@@ -216,7 +216,9 @@ impl ManualRotation {
         if !KeyIntent::is_of_one_node(&slot) && !self.ca_keys.has_token() {
             return Err(StepFailed::NoToken);
         }
-        if let Err(wrong @ ClockError::Wrong { .. }) = self.state.consensus().checked_now_ms() {
+        if let Err(wrong @ (ClockError::Wrong { .. } | ClockError::Tied)) =
+            self.state.consensus().checked_now_ms()
+        {
             return Err(StepFailed::Clock(wrong));
         }
         let epoch = loop {

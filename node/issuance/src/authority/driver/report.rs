@@ -87,7 +87,7 @@ impl Report {
     /// Reports successors that are late.
     pub(super) fn progress(&mut self, input: &PlanInput, clock: Option<ClockError>, now: Duration) {
         let (mut overdue, mut stalled) = (Vec::new(), Vec::new());
-        if let Some(ClockError::Wrong { .. }) = clock {
+        if let Some(ClockError::Wrong { .. } | ClockError::Tied) = clock {
             overdue.push(WRONG_CLOCK.to_owned());
         } else {
             for &kind in &input.kinds {
