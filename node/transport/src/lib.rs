@@ -22,6 +22,7 @@ mod http2;
 mod limits;
 mod memory;
 mod metric_names;
+mod peer_names;
 mod peer_port;
 mod peer_proof;
 pub mod peer_tls;

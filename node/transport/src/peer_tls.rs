@@ -30,6 +30,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use tonic::transport::{Channel, Endpoint};
 use zeroize::Zeroizing;
 
+use super::peer_names::PeerNames;
 use super::scheduler::ClientExecutor;
 use super::tls::{ALPN_HTTP2, ServerIdentity, forbid_resumption, provider};
 use crate::TlsClock;
@@ -227,6 +228,7 @@ pub struct PeerTls {
     key: Arc<Zeroizing<Vec<u8>>>,
     clock: Arc<dyn Clock>,
     server: Arc<ServerConfig>,
+    names: PeerNames,
 }
 
 impl fmt::Debug for PeerTls {
@@ -266,6 +268,7 @@ impl PeerTls {
             key: Arc::new(pkcs8),
             clock,
             server: Arc::new(server),
+            names: PeerNames::default(),
         })
     }
 
@@ -384,7 +387,8 @@ impl PeerTls {
             source,
         };
         let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
+        let sockets = self.names.resolve(address).await.map_err(unreachable)?;
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&*sockets))
             .await
             .map_err(|_| unreachable(timed_out()))?
             .map_err(unreachable)?;

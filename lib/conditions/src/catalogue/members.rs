@@ -37,6 +37,11 @@ kinds! {
         remedy: "Check that it runs and that its peer port is reachable. If it moved, run `chancery cluster update ID -peerAddress HOST:PORT`; if it is lost, replace it.",
         runbook: "runbooks/change-members.md#replace-a-lost-node";
 
+    PEER_NAME_UNRESOLVED: "peer_name_unresolved", Warning,
+        meaning: "A node could not resolve the name of a peer within the last minute. It uses the last address, which it forgets when it restarts.",
+        remedy: "Repair DNS, and restart no node until then. If the peer moved, run `chancery cluster update ID -peerAddress HOST:PORT`.",
+        runbook: "runbooks/change-members.md#errors";
+
     MEMBER_SLOW: "member_slow", Warning,
         meaning: "A member answers much more slowly than usual.",
         remedy: "Check the network between the nodes for delays and lost packets, and the load of both.",
