@@ -255,13 +255,18 @@ impl Store for RocksStore {
             .db
             .property_int_value(rocksdb::properties::BACKGROUND_ERRORS)
             .map_err(engine("check"))?;
-        match failed {
-            None | Some(0) => Ok(()),
-            Some(_) => Err(StoreError::Engine {
-                operation: "a background flush or compaction",
-                cause: EngineError("see the file LOG in the store's directory".into()),
-            }),
+        if failed.unwrap_or(0) == 0 {
+            return Ok(());
         }
+        let operation = "a background flush or compaction";
+        // RocksDB returns that error for every later write.
+        self.db
+            .write(rocksdb::WriteBatch::default())
+            .map_err(engine(operation))?;
+        Err(StoreError::Engine {
+            operation,
+            cause: EngineError("see the file LOG in the store's directory".into()),
+        })
     }
 }
 

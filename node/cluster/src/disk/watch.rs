@@ -84,7 +84,7 @@ async fn watch_space(
             continue;
         };
         if let Err(error) = checked {
-            consensus.end(format!("the store failed: {error}"));
+            consensus.end(format!("the store failed: {}", error.advised()));
             return;
         }
         disk.measured(free, held);
