@@ -222,7 +222,7 @@ pub fn is_signed_here(state: &StateHandle, trust_domain: &TrustDomain, caller: &
 
 /// Whether the caller has signed in as an administrator of the whole cluster.
 pub fn is_administrator(state: &StateHandle, caller: &KeyCaller) -> bool {
-    let now = state.own_clock();
+    let now = state.expiry_clock();
     let directory = state.local();
     let rights =
         sign_in_of(&directory, caller, now).map(|s| directory.access().rights(s.subjects()));

@@ -121,6 +121,11 @@ impl StateHandle {
         self.consensus.clock().now_unix_ms().div_euclid(1000)
     }
 
+    /// The same, unless it is far behind the voters' clocks. For checks of expiry.
+    pub fn expiry_clock(&self) -> i64 {
+        self.own_clock().max(self.consensus.time_passed())
+    }
+
     /// The earlier of this node's clock and the leader's, in Unix seconds. So one clock that is
     /// ahead does not expire anybody's identity. One that is far behind does not count.
     pub fn earlier_clock(&self) -> i64 {

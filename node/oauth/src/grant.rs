@@ -43,7 +43,7 @@ impl Grant {
         }
         let key = own_key(&state.local(), AuthorityKind::Wag, token.kid());
         let (key, is_tainted) = key.ok_or_else(|| invalid(&TokenError::UnknownKey))?;
-        let now = state.own_clock();
+        let now = state.expiry_clock();
         let grant = OwnGrant::validate(&token, &key, now).map_err(|error| match error {
             TokenError::Claims => for_other(),
             error => invalid(&error),

@@ -86,7 +86,7 @@ impl Proofs {
         let invalid = |why: &dyn std::fmt::Display| {
             Status::unauthenticated(format!("invalid WIT-SVID: {why}"))
         };
-        let now = state.own_clock();
+        let now = state.expiry_clock();
         let wit = Unverified::parse(&proof.wit).map_err(|e| invalid(&e))?;
         let key = own_key(&state.local(), AuthorityKind::Wit, wit.kid());
         let (key, is_tainted) = key.ok_or_else(|| invalid(&TokenError::UnknownKey))?;

@@ -80,7 +80,7 @@ impl Introspection {
             .ok()
             .filter(|_| scheme.eq_ignore_ascii_case("bearer"))?;
         let (key, _) = own_key(&self.state.local(), AuthorityKind::Jwt, token.kid())?;
-        let now = self.state.own_clock();
+        let now = self.state.expiry_clock();
         let claims = of_jwt(&token, &key, now)?;
         let audiences = claims["aud"]
             .as_array()
@@ -124,7 +124,7 @@ fn active(state: &StateHandle, token: &str) -> Option<Value> {
         (key, TrustDomain::parse(&directory.cluster().trust_domain))
     };
     let trust_domain = trust_domain.ok()?;
-    let now = state.own_clock();
+    let now = state.expiry_clock();
     let mut answer = match kind {
         AuthorityKind::Wit => of_wit(&token, &key, &trust_domain, now)?,
         AuthorityKind::Wag => json!(wag::validate(&token, &key, now).ok()?),

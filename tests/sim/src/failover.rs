@@ -88,7 +88,7 @@ pub async fn run(world: &Arc<World>, founders: u64, scenario: Scenario) -> Resul
                 .and_then(|node| node.consensus.confirmed_leader());
             now.is_some_and(|id| id != leader)
         };
-        world.until("another leader", LIMIT, is_replaced).await?;
+        world.until(LIMIT, "another leader", is_replaced).await?;
     }
     // A caller does not wait for the slowest disks.
     if scenario.write_ms.1 <= 2_000 {

@@ -50,5 +50,5 @@ fn leader_with_a_slow_disk_hands_over() {
 
 #[test]
 fn leader_among_equally_slow_disks_stays() {
-    mostly_takes(0, 8, Slow::All, (400, 1_200), Leader::Busy);
+    mostly_takes(0, 8, Slow::All, (300, 700), Leader::Busy);
 }

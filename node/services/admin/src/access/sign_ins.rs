@@ -36,7 +36,7 @@ pub(crate) struct SignInsService {
 
 impl SignInsService {
     fn now(&self) -> i64 {
-        self.state.own_clock()
+        self.state.expiry_clock()
     }
 
     fn check_room(&self, subject: &str) -> Result<(), Status> {

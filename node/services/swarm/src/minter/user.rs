@@ -38,7 +38,7 @@ impl MinterService {
             audience: &users.audience,
             minter: caller.name(),
         };
-        let now = self.state.own_clock();
+        let now = self.state.expiry_clock();
         match self
             .swarms
             .user_tokens
