@@ -142,7 +142,7 @@ pub enum SignerError {
         /// The queued calls are done after this time, at the recent pace.
         retry_after: Duration,
     },
-    /// Every session is stuck in a call whose caller has given up; the new call was not started.
+    /// Every session is stuck in a call whose deadline has passed; the new call was not started.
     #[error("all {sessions} sessions hang inside the PKCS#11 module")]
     Stalled {
         /// Number of sessions.

@@ -97,6 +97,7 @@ impl Signer for MemorySigner {
             sessions: 0,
             sessions_free: 0,
             queued: 0,
+            hanging: None,
         }
     }
 }

@@ -374,6 +374,8 @@ pub struct Health {
     pub sessions_free: u32,
     /// Calls that are queued for a session.
     pub queued: u32,
+    /// Age of the oldest call that has not returned within its time limit.
+    pub hanging: Option<std::time::Duration>,
 }
 
 #[async_trait]

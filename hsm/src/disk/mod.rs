@@ -274,6 +274,7 @@ impl Signer for DiskSigner {
             sessions: 0,
             sessions_free: 0,
             queued: 0,
+            hanging: None,
         }
     }
 }

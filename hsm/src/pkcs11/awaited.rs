@@ -326,6 +326,7 @@ impl Signer for ReconnectingSigner {
                 sessions: 0,
                 sessions_free: 0,
                 queued: 0,
+                hanging: None,
             },
         }
     }

@@ -499,13 +499,17 @@ impl Signer for Pkcs11Signer {
 
     fn health(&self) -> Health {
         let load = self.pool.load();
-        let last_error = self.condition.last_error();
+        let stalled = (load.stuck >= load.workers).then_some(SignerError::Stalled {
+            sessions: load.workers,
+        });
+        let last_error = self.condition.last_error().or(stalled);
         Health {
             usable: self.condition.is_usable() && load.stuck < load.workers,
             last_error,
             sessions: load.workers,
             sessions_free: load.idle,
             queued: load.queued,
+            hanging: load.hanging,
         }
     }
 }

@@ -5,10 +5,10 @@
 //! stuck, new callers get an error at once instead of waiting. When the pool is dropped, all
 //! threads but the stuck ones have left the module.
 
-use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use chancery_base::environment;
 use tokio::sync::oneshot;
@@ -39,9 +39,8 @@ struct Shared<W> {
     workers: u32,
     /// Average duration of recent calls, in microseconds.
     call_us: AtomicU64,
-    /// Threads inside a call whose caller has given up. Signed, because a thread may subtract
-    /// itself just before its caller has added it.
-    stuck: AtomicI64,
+    /// The calls that threads are in, also those whose callers have left.
+    running: Mutex<Vec<Running>>,
     /// Threads that still have their worker.
     alive: Mutex<i64>,
     ended: Condvar,
@@ -58,6 +57,25 @@ impl<W> Drop for Ending<W> {
 }
 
 impl<W> Shared<W> {
+    /// Threads in a call whose deadline has passed.
+    fn stuck(&self) -> u32 {
+        let now = environment::instant();
+        let count = lock(&self.running)
+            .iter()
+            .filter(|call| call.queued + call.limit <= now)
+            .count();
+        u32::try_from(count).unwrap_or(u32::MAX)
+    }
+
+    /// Age of the oldest call that has spent its whole time limit in the module.
+    fn hanging(&self) -> Option<Duration> {
+        let now = environment::instant();
+        let overdue = |call: &Running| {
+            Some(now.saturating_duration_since(call.began)).filter(|age| *age >= call.limit)
+        };
+        lock(&self.running).iter().filter_map(overdue).max()
+    }
+
     /// Updates the average with a new measurement. Threads that do this at once may lose one: it is
     /// only an estimate.
     fn measured(&self, took: Duration) {
@@ -91,23 +109,15 @@ pub(super) struct Load {
     pub(super) idle: u32,
     pub(super) stuck: u32,
     pub(super) queued: u32,
+    pub(super) hanging: Option<Duration>,
 }
 
-/// State of a job, shared between its caller and its thread.
-#[derive(Debug, Default)]
-struct Progress(AtomicU8);
-
-impl Progress {
-    const WAITS: u8 = 0;
-    const RUNS: u8 = 1;
-    const OVERDUE: u8 = 2;
-    const DONE: u8 = 3;
-
-    fn step(&self, from: u8, to: u8) -> bool {
-        self.0
-            .compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire)
-            .is_ok()
-    }
+/// A call that a thread is in.
+struct Running {
+    thread: thread::ThreadId,
+    queued: Instant,
+    began: Instant,
+    limit: Duration,
 }
 
 impl<W: Send + 'static> Pool<W> {
@@ -123,7 +133,7 @@ impl<W: Send + 'static> Pool<W> {
             queue,
             workers: count,
             call_us: AtomicU64::new(CALL_US),
-            stuck: AtomicI64::new(0),
+            running: Mutex::default(),
             alive: Mutex::default(),
             ended: Condvar::new(),
         });
@@ -168,7 +178,8 @@ impl<W: Send + 'static> Pool<W> {
         Load {
             workers: self.shared.workers,
             idle: small(idle),
-            stuck: u32::try_from(self.shared.stuck.load(Ordering::Acquire)).unwrap_or(0),
+            stuck: self.shared.stuck(),
+            hanging: self.shared.hanging(),
             queued: small(queued),
         }
     }
@@ -194,25 +205,28 @@ impl<W: Send + 'static> PoolHandle<W> {
         work: impl FnOnce(&mut W) -> Result<T, SignerError> + Send + 'static,
     ) -> Result<T, SignerError> {
         let shared = &self.0;
-        if shared.stuck.load(Ordering::Acquire) >= i64::from(shared.workers) {
+        if shared.stuck() >= shared.workers {
             return Err(SignerError::Stalled {
                 sessions: shared.workers,
             });
         }
         let (reply, answer) = oneshot::channel();
-        let progress = Arc::new(Progress::default());
         let job = {
-            let (shared, progress) = (Arc::clone(shared), Arc::clone(&progress));
+            let (shared, queued) = (Arc::clone(shared), environment::instant());
             Box::new(move |worker: &mut W| {
-                if reply.is_closed() || !progress.step(Progress::WAITS, Progress::RUNS) {
+                if reply.is_closed() {
                     return;
                 }
-                let began = environment::instant();
+                let (thread, began) = (thread::current().id(), environment::instant());
+                lock(&shared.running).push(Running {
+                    thread,
+                    queued,
+                    began,
+                    limit: after,
+                });
                 let outcome = work(worker);
+                lock(&shared.running).retain(|call| call.thread != thread);
                 shared.measured(environment::instant().saturating_duration_since(began));
-                if !progress.step(Progress::RUNS, Progress::DONE) {
-                    shared.stuck.fetch_sub(1, Ordering::AcqRel);
-                }
                 // If the caller has given up, the result is dropped.
                 let _ = reply.send(outcome);
             })
@@ -230,12 +244,7 @@ impl<W: Send + 'static> PoolHandle<W> {
             Ok(Ok(outcome)) => outcome,
             // The job was dropped before it ran.
             Ok(Err(_)) => Err(SignerError::Closed),
-            Err(_) => {
-                if progress.step(Progress::RUNS, Progress::OVERDUE) {
-                    shared.stuck.fetch_add(1, Ordering::AcqRel);
-                }
-                Err(SignerError::Deadline { after })
-            }
+            Err(_) => Err(SignerError::Deadline { after }),
         }
     }
 }
@@ -247,7 +256,7 @@ impl<W> Drop for Pool<W> {
         let shared = &self.shared;
         shared.queue.close();
         let limit = Duration::from_secs(END_SECONDS_MAX);
-        let is_leaving = |alive: &mut i64| *alive > shared.stuck.load(Ordering::Acquire);
+        let is_leaving = |alive: &mut i64| *alive > i64::from(shared.stuck());
         drop(
             shared
                 .ended
@@ -319,6 +328,21 @@ mod tests {
         end.send(()).expect("the job still waits");
         eventually("the thread is free", || pool.load().stuck == 0).await;
         assert_eq!(pool.run(Lane::Listing, LONG, |_| Ok(7)).await, Ok(7));
+    }
+
+    #[tokio::test]
+    async fn load_hanging_call_of_a_cancelled_caller_is_reported() {
+        let pool = pool(2, 8);
+        let (job, began, end) = hanging();
+        tokio::select! {
+            biased;
+            _ = pool.run(Lane::Listing, SHORT, job) => panic!("the job hangs"),
+            () = async { began.recv_timeout(LONG).expect("the job started") } => {}
+        }
+        eventually("the call is overdue", || pool.load().hanging.is_some()).await;
+        assert_eq!(pool.load().stuck, 1);
+        end.send(()).expect("the job still waits");
+        eventually("the call has ended", || pool.load().hanging.is_none()).await;
     }
 
     #[tokio::test]

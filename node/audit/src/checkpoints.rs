@@ -12,6 +12,7 @@ use chancery_raft_store::model::{AuditCheckpoint, Child};
 use chancery_raft_store::{Command, Directory};
 use tokio::time::Instant;
 
+use crate::outages::Outages;
 use crate::upkeep::CHECKPOINT_INTERVAL;
 use crate::{Audit, lock};
 
@@ -19,6 +20,8 @@ use crate::{Audit, lock};
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// A delay becomes a condition after this time. Shorter ones have conditions of their own.
 const DELAY_MAX: Duration = Duration::from_secs(60);
+/// The same for a delay of the disk.
+const SYNC_DELAY_MAX: Duration = Duration::from_secs(15);
 
 /// Proposes this node's checkpoints when they have changed, at most every 10 s. Never returns.
 pub async fn publish_checkpoints(audit: Audit, state: StateHandle) {
@@ -26,9 +29,10 @@ pub async fn publish_checkpoints(audit: Audit, state: StateHandle) {
     let (mut next, mut failing_since) = (Instant::now(), None);
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;
-        let upkeep_is_late = lock(&audit.inner.upkeep_done).elapsed() > DELAY_MAX;
-        let hangs =
-            upkeep_is_late.then_some("the audit log was not synced for a minute; its disk hangs");
+        audit.inner.outages(Outages::check_writer);
+        let upkeep_is_late = lock(&audit.inner.upkeep_done).elapsed() > SYNC_DELAY_MAX;
+        let hangs = upkeep_is_late
+            .then_some("the audit log was not synced for 15 s; its disk is slow or hangs");
         AUDIT_CHECKPOINTS_FAILING.set("upkeep", hangs);
         let (cluster_clock_ms, recorded) = {
             let directory = state.local();

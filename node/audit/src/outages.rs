@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use chancery_audit_log::{Events, LogName};
+use chancery_base::environment::Stopwatch;
 use chancery_conditions::catalogue::audit::AUDIT_FAILING;
 use serde::{Deserialize, Serialize};
 
-use crate::{OnFailure, Settings};
+use crate::{OnFailure, Settings, WRITE_LIMIT};
 
 /// The cause while writes do not return.
 pub(crate) const HANGS: &str = "writes take longer than 2 s";
@@ -19,6 +20,8 @@ pub(crate) struct Outages {
     logs: [Option<Outage>; 4],
     /// A write has not returned in time. Calls do not wait for their events meanwhile.
     pub(crate) is_hanging: bool,
+    /// Since the `writer` thread began its current job.
+    pub(crate) writing: Option<Stopwatch>,
     /// What the file has.
     saved: [Option<Outage>; 4],
 }
@@ -46,6 +49,11 @@ impl Outage {
 impl Outages {
     pub(crate) fn of(&self, log: LogName) -> Option<&Outage> {
         self.logs[log as usize].as_ref()
+    }
+
+    /// Notices a write that hangs although no caller waits for it.
+    pub(crate) fn check_writer(&mut self) {
+        self.is_hanging |= self.writing.is_some_and(|job| job.elapsed() > WRITE_LIMIT);
     }
 
     /// Counts events that were not written.

@@ -98,3 +98,20 @@ async fn write_disk_of_the_store_nearly_full_leaves_the_rest_to_the_store() {
     assert_eq!(names(dir.path()), [""; 0]);
     audit.finish();
 }
+
+#[test]
+fn check_writer_hanging_disk_without_a_waiting_caller_is_an_obstacle() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir(dir.path().join(DIRECTORY)).unwrap();
+    let lock_file = dir.path().join(DIRECTORY).join("lock");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &lock_file, 0o600.into()).unwrap();
+    let (audit, began) = (started(dir.path(), |_| ()), Stopwatch::start());
+    while audit.obstacle().is_none() {
+        assert!(
+            began.elapsed() < 15 * WRITE_LIMIT,
+            "the hang is not noticed"
+        );
+        std::thread::sleep(WRITE_LIMIT / 10);
+        audit.inner.outages(Outages::check_writer);
+    }
+}

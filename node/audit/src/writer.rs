@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use chancery_audit_log::write::Log;
 use chancery_audit_log::{Events, LogName};
+use chancery_base::environment::Stopwatch;
 use chancery_conditions::catalogue::audit::AUDIT_DAMAGED;
 use rustix::fs::{FlockOperation, flock};
 use tokio::sync::oneshot;
@@ -151,6 +152,7 @@ impl Inner {
     }
 
     fn finish_job(&self, job: Job) {
+        lock(&self.outages).writing = Some(Stopwatch::start());
         let written = self.append(job.log, &job.events).map_err(|e| e.to_string());
         match &written {
             Ok(()) => {
@@ -159,7 +161,11 @@ impl Inner {
             }
             Err(cause) => self.outages(|o| o.add(job.log, job.lost_on_failure(), cause)),
         }
-        let was_hanging = lock(&self.outages).is_hanging;
+        let was_hanging = {
+            let mut outages = lock(&self.outages);
+            outages.writing = None;
+            outages.is_hanging
+        };
         if was_hanging {
             self.outages(|outages| outages.is_hanging = false);
         }

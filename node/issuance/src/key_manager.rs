@@ -206,6 +206,7 @@ impl Signer for PluginSigner {
             sessions: 0,
             sessions_free: 0,
             queued: 0,
+            hanging: None,
         }
     }
 }

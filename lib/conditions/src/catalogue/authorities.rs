@@ -21,6 +21,10 @@ kinds! {
         meaning: "A node's HSM or KeyManager plugin fails, does not answer, has rejected the PIN, or has lost the key of an active authority.",
         remedy: "Check the HSM or the plugin, and the connection to it. After a rejected PIN, correct it and run `chancery hsm retry`. If a call hangs for good, restart the node.",
         runbook: "keys.md#if-the-hsm-is-unavailable";
+    HSM_CALL_HANGING: "hsm_call_hanging", Warning,
+        meaning: "A call to the HSM has passed its time limit and still holds a session. The node stops signing when all sessions hang.",
+        remedy: "Check the HSM and the network to it. If the call does not return, restart the node.",
+        runbook: "keys.md#if-the-hsm-is-unavailable";
     KEY_LIMIT_NEAR: "key_limit_near", Warning,
         meaning: "A node's key backend holds three quarters of the keys that it can hold or list.",
         remedy: "Run `chancery hsm keys` on the node. Delete orphans with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first.",

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use chancery_base::errors::chain;
 use chancery_conditions::catalogue::authorities::{
-    INTERMEDIATE_RENEWAL_FAILING, KEYS_UNUSABLE, SIGNING_STOPPED,
+    HSM_CALL_HANGING, INTERMEDIATE_RENEWAL_FAILING, KEYS_UNUSABLE, SIGNING_STOPPED,
 };
 use chancery_hsm::SignerError;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, IssuanceMode};
@@ -84,7 +84,7 @@ impl Watch<'_> {
             }
         });
         let name = format!("the key of {} authority {}", kind.title(), authority.id);
-        // The check must run to its end, so that the backend counts a session that hangs.
+        // The check runs to its end, so that a hanging backend does not get another one each second.
         let checked = loop {
             match tokio::time::timeout(HANGS_AFTER, &mut check).await {
                 Ok(checked) => break checked,
@@ -134,6 +134,16 @@ impl Watch<'_> {
 
     fn report(&mut self) {
         let now = self.issuer.state().consensus().clock().boottime();
+        let hanging = self.issuer.ca_keys().signer().health().hanging;
+        HSM_CALL_HANGING.set(
+            "",
+            hanging.map(|age| {
+                format!(
+                    "a call has not returned from the PKCS#11 module for {} s",
+                    age.as_secs()
+                )
+            }),
+        );
         let backend = self.backend_error();
         let stopped = self.kinds().into_iter().filter_map(|kind| {
             let why = self.why_stopped(kind, backend.as_ref())?;
