@@ -86,7 +86,13 @@ impl Settings {
 
     /// Free bytes of the store's disk below which old events are deleted early.
     pub(crate) fn low_water(&self) -> u64 {
-        self.store_min_free + 2 * self.margin()
+        (self.store_min_free + 2 * self.margin()).max(self.last_resort())
+    }
+
+    /// Free bytes of the store's disk below which the admin log gives way too. A store that has refused
+    /// writes needs as many to take them again.
+    pub(crate) fn last_resort(&self) -> u64 {
+        self.store_min_free + self.store_min_free / 8
     }
 
     fn margin(&self) -> u64 {

@@ -9,11 +9,12 @@ use chancery_audit_log::write::Log;
 use chancery_audit_log::{Events, LogName, Timestamp};
 use chancery_base::environment::Stopwatch;
 use chancery_conditions::catalogue::audit::{
-    AUDIT_CHECKPOINTS_FAILING, AUDIT_DAMAGED, AUDIT_RETENTION_CUT,
+    AUDIT_ADMIN_LOG_CUT, AUDIT_CHECKPOINTS_FAILING, AUDIT_DAMAGED, AUDIT_DISK_LOW,
+    AUDIT_RETENTION_CUT,
 };
 
 use crate::writer::{DAMAGE_NOTED_FOR, Job};
-use crate::{Audit, Inner, lock, now};
+use crate::{Audit, Inner, OnFailure, lock, now};
 
 /// How often events are synced. A power failure can lose those of this time.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,6 +22,8 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long an early deletion stays a condition.
 const CUT_NOTED_FOR: Duration = Duration::from_secs(3_600);
+/// A disk for the audit log alone is nearly full below a tenth of its size, or below this if that is less.
+const OWN_DISK_LOW: u64 = 512 << 20;
 
 pub(crate) fn start(audit: Audit) -> io::Result<()> {
     let thread = std::thread::Builder::new().name("audit-upkeep".into());
@@ -91,7 +94,7 @@ fn report(name: LogName, is_complete: bool, kept: io::Result<()>) {
     }
 }
 
-/// Deletes one old segment if the store's disk is nearly full. The admin log keeps its events.
+/// Deletes one old segment if the store's disk is nearly full.
 fn make_room(inner: &Inner, logs: &[Log; 4]) {
     let free = inner.shared_free.load(Ordering::Relaxed);
     if free >= inner.settings.low_water() {
@@ -112,17 +115,52 @@ fn make_room(inner: &Inner, logs: &[Log; 4]) {
         }
         return;
     }
+    report(
+        LogName::Admin,
+        false,
+        cut_admin_log(inner, &logs[LogName::Admin as usize], free),
+    );
 }
 
-/// Measures the free space, if the audit directory is on the store's disk.
+/// Deletes the oldest segment of the admin log, if the store would otherwise stop taking writes. If other
+/// files fill the disk, so that it would stop anyway, the events stay.
+fn cut_admin_log(inner: &Inner, log: &Log, free: u64) -> io::Result<()> {
+    let needed = inner.settings.last_resort().saturating_sub(free);
+    let is_allowed = inner.settings.on_failure == OnFailure::Continue;
+    if is_allowed && needed > 0 && log.removable_bytes()? >= needed && log.make_room(now())? {
+        let cause = format!(
+            "the store's disk had {} MiB free, so the oldest events of the admin log were deleted",
+            free >> 20
+        );
+        tracing::error!("{cause}");
+        AUDIT_ADMIN_LOG_CUT.note_for(DAMAGE_NOTED_FOR, "", cause);
+    }
+    Ok(())
+}
+
+/// Measures the free space of the audit directory's disk.
 pub(crate) fn measure_disk(inner: &Inner) {
-    let data_dir = &inner.settings.data_dir;
-    let mut folders = inner.settings.directory.ancestors();
-    let device = folders.find_map(|folder| Some(folder.metadata().ok()?.dev()));
-    let is_shared = device == data_dir.metadata().ok().map(|found| found.dev());
-    let disk = rustix::fs::statvfs(data_dir).ok().filter(|_| is_shared);
-    let free = disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-    inner.shared_free.store(free, Ordering::Relaxed);
+    let settings = &inner.settings;
+    let mut folders = settings.directory.ancestors();
+    let measured = folders
+        .find_map(|folder| Some((folder.metadata().ok()?, rustix::fs::statvfs(folder).ok()?)));
+    let Some((folder, disk)) = measured else {
+        return;
+    };
+    let [free, size] = [disk.f_bavail, disk.f_blocks].map(|n| n.saturating_mul(disk.f_frsize));
+    let (shared_free, low) = match settings.data_dir.metadata() {
+        Ok(store) if store.dev() == folder.dev() => (free, settings.low_water()),
+        _ => (u64::MAX, (size / 10).min(OWN_DISK_LOW)),
+    };
+    inner.shared_free.store(shared_free, Ordering::Relaxed);
+    let cause = || {
+        format!(
+            "the disk of {} has {} MiB free",
+            settings.directory.display(),
+            free >> 20
+        )
+    };
+    AUDIT_DISK_LOW.set("", (free < low).then(cause));
 }
 
 pub(crate) fn save_outages(inner: &Inner) {

@@ -82,6 +82,15 @@ impl Log {
         Ok(!found.is_empty())
     }
 
+    /// The disk space that [`Log::make_room`] can free in all.
+    ///
+    /// # Errors
+    /// The segments cannot be listed.
+    pub fn removable_bytes(&self) -> io::Result<u64> {
+        let (found, _) = self.measure(&mut self.sizes())?;
+        Ok(found.iter().map(|old| old.bytes).sum())
+    }
+
     /// All segments but the newest, oldest first, and the disk space of the newest. That one is never
     /// deleted, because the next segment links to it.
     fn measure(&self, sizes: &mut Sizes) -> io::Result<(Vec<Old>, u64)> {

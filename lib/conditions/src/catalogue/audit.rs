@@ -17,6 +17,14 @@ kinds! {
         meaning: "Audit events were deleted before their time within the last hour, to leave room for the store on the same disk.",
         remedy: "Enlarge the disk, lower `audit.issuance.max_size_mib`, or move `audit.directory` to another disk.",
         runbook: "audit.md#retention";
+    AUDIT_DISK_LOW: "audit_disk_low", Warning,
+        meaning: "The disk of the audit log is nearly full. Soon old events are deleted early, or new ones cannot be written.",
+        remedy: "Enlarge the disk, or export old events and lower `max_size_mib` of the logs.",
+        runbook: "audit.md#retention";
+    AUDIT_ADMIN_LOG_CUT: "audit_admin_log_cut", Critical,
+        meaning: "Records of changes were deleted before their time within the last day, because the store would have stopped taking writes.",
+        remedy: "Export the `admin` log. Enlarge the disk, or move `audit.directory` to another disk.",
+        runbook: "audit.md#retention";
     AUDIT_DAMAGED: "audit_damaged", Critical,
         meaning: "Files of the audit log were changed or deleted by something other than the server. The condition ends after a day or a restart.",
         remedy: "Copy the audit directory, and run `chancery audit verify` on the copy. The node continues in a new segment.",

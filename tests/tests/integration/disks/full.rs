@@ -416,3 +416,42 @@ async fn audit_log_on_a_filling_disk_gives_way_to_the_store() -> anyhow::Result<
     ensure!(is_intact, "{page}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn admin_audit_log_gives_way_only_if_that_lets_the_store_continue() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        extra: &format!("{SETTINGS}[audit]\nto_log = false\n[audit.admin]\nmax_size_mib = 16\n"),
+        ..Options::default()
+    })?;
+    let small = Small::under(&mut cluster, "1").await?;
+    let node = cluster.node("1")?;
+    let mut batch = 0;
+    eventually("four segments", 2 * LIMIT, || {
+        batch += 1;
+        let entry = |n| cluster.entry("/p", &format!("/{batch}/{n}/{}", "x".repeat(1_500)));
+        let created = cluster.create(node, (0..50).map(entry).collect());
+        async {
+            created.await?;
+            Ok((fs::read_dir(node.data_dir.join("audit/admin"))?.count() > 4).then_some(()))
+        }
+    })
+    .await?;
+    let deletions = || audit::search(&cluster, node, "-log admin -event segments_deleted");
+
+    small.leave(18 * MIB)?;
+    cluster.condition(node, "audit_disk_low").await?;
+    refused(&cluster, node, "/refused").await?;
+    ensure!(deletions()?.is_empty(), "events were deleted in vain");
+
+    small.empty()?;
+    small.leave(35 * MIB)?;
+    cluster.condition(node, "audit_admin_log_cut").await?;
+    accepted(&cluster, node, "/again").await?;
+    ensure!(!deletions()?.is_empty());
+    small.empty()?;
+    let (is_intact, page) = audit::verify(&node.data_dir, &[])?;
+    ensure!(is_intact, "{page}");
+    Ok(())
+}
