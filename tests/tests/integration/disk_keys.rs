@@ -139,3 +139,22 @@ async fn disk_keys_after_restart_keep_active_authorities() -> anyhow::Result<()>
     ensure!(x509_key_file(&nodes[2])? != file);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn single_server_without_its_volume_reports_and_keeps_the_old_keys() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "disk",
+        ..Options::default()
+    })?;
+    let node = cluster.nodes()[0].clone();
+    let key = x509_key_file(&node)?;
+    crate::disks::node::stop(&cluster, &node.id).await?;
+    std::fs::rename(&node.data_dir, cluster.dir().join("volume"))?;
+    cluster.restart(&node.id, &[])?;
+    let condition = cluster.condition(&node, "keys_of_another_cluster").await?;
+    ensure!(condition["severity"] == "critical", "{condition}");
+    let swept = cluster.cli(&node, &["hsm", "keys", "-sweep", "-yes"])?;
+    ensure!(swept.status.success() && key.exists(), "{swept:?}");
+    Ok(())
+}

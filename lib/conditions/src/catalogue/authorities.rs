@@ -25,6 +25,10 @@ kinds! {
         meaning: "A call to the HSM has passed its time limit and still holds a session. The node stops signing when all sessions hang.",
         remedy: "Check the HSM and the network to it. If the call does not return, restart the node.",
         runbook: "keys.md#if-the-hsm-is-unavailable";
+    KEYS_OF_ANOTHER_CLUSTER: "keys_of_another_cluster", Critical,
+        meaning: "A single server has keys on disk that its data does not know. It has probably started on an empty data directory, with a new CA that no agent trusts.",
+        remedy: "Stop the server, and mount its volume or restore a backup. If the data is the right one, move the other cluster's key files away.",
+        runbook: "keys.md#keys-of-another-cluster";
     KEY_LIMIT_NEAR: "key_limit_near", Warning,
         meaning: "A node's key backend holds three quarters of the keys that it can hold or list.",
         remedy: "Run `chancery hsm keys` on the node. Delete orphans with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first.",

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::authorities::{
-    KEY_DELETION_FAILING, KEY_LIMIT_NEAR, KEY_LIMIT_REACHED,
+    KEY_DELETION_FAILING, KEY_LIMIT_NEAR, KEY_LIMIT_REACHED, KEYS_OF_ANOTHER_CLUSTER,
 };
 use chancery_hsm::{KeyListing, KeyRef, SignerError};
 use chancery_raft_store::model::AuthorityKind;
@@ -102,6 +102,10 @@ impl KeyCleanup {
             is_token: self.ca_keys.has_token(),
             limit,
         };
+        // Clusters may share a token, but not a directory.
+        if !policy.is_token {
+            KEYS_OF_ANOTHER_CLUSTER.set("", other_cluster(&listed, &self.state.local()));
+        }
         let due = || policy.due(&listed, &self.state.local());
         if !self.may_delete || due().is_empty() {
             KEY_DELETION_FAILING.clear("");
@@ -176,6 +180,23 @@ impl Policy {
             None => self.is_leader,
         }
     }
+}
+
+/// Describes keys beside which a single server has founded its cluster. A restored cluster is left out: it
+/// does not know the epochs after its backup.
+fn other_cluster(listed: &[KeyListing], directory: &Directory) -> Option<String> {
+    let own = directory.cluster();
+    if directory.members().count() != 1 || !own.past_epochs.is_empty() {
+        return None;
+    }
+    let mut clusters = listed
+        .iter()
+        .filter_map(|found| cluster_of(&found.key.label));
+    let other = clusters.find(|id| *id != own.id)?;
+    Some(format!(
+        "the key directory has CA keys of cluster {other}, but the data directory is that of cluster {}",
+        own.id
+    ))
 }
 
 fn is_nearly_full(count: usize, limit: usize) -> bool {
