@@ -26,6 +26,7 @@ use self::unusable::UnusableKeys;
 use super::events::{log_activated, pruned_authority};
 use super::intermediate::NotCertified;
 use super::key_check::KeyError;
+use super::keys::cluster_of;
 use super::plan::{self, PlanInput, Step};
 use super::upstream_tasks::{UpstreamTaskError, UpstreamTasks, knows_upstreams};
 use super::{CaKeys, change, key_ref};
@@ -291,7 +292,26 @@ impl Driver {
             AuthorityKind::ALL.map(|kind| [None, Some(me)].map(|node| plan::slot(kind, node)));
         let mut kinds = self.settings.kinds.clone();
         kinds.retain(|kind| directory.cluster().feature_level >= kind.feature_level());
+        let has_parent = self
+            .upstream_tasks
+            .as_ref()
+            .is_some_and(|tasks| tasks.upstream().kind() == "parent");
+        let is_past = |id: &str| {
+            directory
+                .cluster()
+                .past_epochs
+                .iter()
+                .any(|past| past.cluster_id == id)
+        };
+        let of_past_epoch = authorities
+            .iter()
+            .filter(|a| {
+                has_parent && a.has_upstream_root() && cluster_of(&a.key_label).is_some_and(is_past)
+            })
+            .map(|a| a.id.clone())
+            .collect();
         let input = PlanInput {
+            of_past_epoch,
             me,
             leader: consensus.is_leader(),
             scope: directory.cluster().authority_scope(),

@@ -67,6 +67,9 @@ pub struct PlanInput {
     pub upstream: bool,
     /// This node has failed to reach the upstream CA for a while.
     pub upstream_away: bool,
+    /// Ids of X.509 authorities that the parent has on record for an earlier ID of this cluster. It
+    /// keeps only the JWT keys of clusters with a CA certificate.
+    pub of_past_epoch: BTreeSet<String>,
     /// Whether every member knows the command that removes authorities.
     pub prunes: bool,
     /// This node's clock, Unix seconds.
@@ -345,11 +348,11 @@ impl<'a> Slot<'a> {
     }
 
     /// Whether it must be replaced regardless of its age: its upstream root is tainted, or it does
-    /// not match the configured upstream.
+    /// not match the configured upstream or the upstream's records.
     fn is_unwanted(&self, authority: &Authority) -> bool {
         let below = authority.has_upstream_root();
         let misplaced = self.kind == AuthorityKind::X509 && below != self.input.upstream;
-        misplaced || authority.upstream_tainted
+        misplaced || authority.upstream_tainted || self.input.of_past_epoch.contains(&authority.id)
     }
 
     /// Members that must still prove `next` before it becomes active.

@@ -313,6 +313,7 @@ impl Cluster {
             kinds: KINDS.to_vec(),
             upstream: false,
             upstream_away: false,
+            of_past_epoch: BTreeSet::new(),
             prunes: true,
             now: self.now,
             up_for: self.now - node.up_since,

@@ -473,6 +473,16 @@ fn plan_upstream_root_tainted_replaces_authority() {
 }
 
 #[test]
+fn plan_authority_from_before_a_restore_rotates() {
+    let mut s = input(true);
+    (s.upstream, s.usable) = (true, ["a".to_owned()].into());
+    s.authorities = vec![below("a", AuthorityStatus::Active)];
+    assert_eq!(x509(&s), []);
+    s.of_past_epoch = ["a".to_owned()].into();
+    assert!(matches!(x509(&s)[..], [Step::Begin { .. }]));
+}
+
+#[test]
 fn plan_upstream_added_or_removed_rotates() {
     let mut s = input(true);
     s.usable = ["a".to_owned()].into();
