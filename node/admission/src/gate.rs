@@ -185,7 +185,8 @@ impl CallAuthorization {
         match self.authorize_locally(&read) {
             Err(denial) if denial.needs_barrier() => {
                 self.state.ensure_latest().await?;
-                self.authorize_locally(&read).map_err(Denial::into_status)
+                self.authorize_locally(&read)
+                    .map_err(Denial::into_late_status)
             }
             result => result.map_err(Denial::into_status),
         }

@@ -82,6 +82,15 @@ impl Denial {
         !self.settled
     }
 
+    /// [`Self::into_status`] for a call that was admitted earlier. An agent that attests again ends its
+    /// own streams, which is no error.
+    pub fn into_late_status(self) -> Status {
+        match self.reason {
+            Some(reason @ Reason::AgentNotActive) => typed_denial(reason, &self.to_string()),
+            _ => self.into_status(),
+        }
+    }
+
     /// `PermissionDenied`, with the typed reason if there is one.
     ///
     /// SPIRE's agents read only `grpc-status-details-bin`. Without it, a banned or evicted agent

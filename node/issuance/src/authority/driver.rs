@@ -132,6 +132,9 @@ impl Driver {
             }
             let (input, clock_error) = self.input(started, scope.1).await;
             log_tainted_root(&input, &mut replaced);
+            if let Some(tasks) = &self.upstream_tasks {
+                tasks.forget_completed(&input.authorities);
+            }
             report.progress(
                 &input,
                 clock_error,
@@ -213,10 +216,14 @@ impl Driver {
                 Ok(()) => driver.act(&step).await,
                 unreached => unreached,
             };
+            // A step from an outdated plan says nothing about the upstream.
+            let error = done
+                .err()
+                .filter(|error| !matches!(error, StepError::Refused(Refusal::Conflict)));
             upstream_tasks.ended(
                 &step,
                 &slot,
-                done.err().map(|error| chancery_base::errors::chain(&error)),
+                error.map(|error| chancery_base::errors::chain(&error)),
             );
         });
     }

@@ -16,6 +16,7 @@ use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
 use chancery_identity::x509_svid::{Profile, Purpose, VerifyError, read_validity, verify_chain};
 use chancery_raft_store::command::{Command, KeyChanges, SyncUpstream};
+use chancery_raft_store::model::Authority;
 use chancery_raft_store::model::AuthorityKind;
 use chancery_raft_store::{Directory, Refusal};
 use rustls_pki_types::CertificateDer;
@@ -58,6 +59,8 @@ struct Task {
 }
 
 struct Failed {
+    /// Epoch of the authority that the step was for.
+    epoch: u64,
     count: u32,
     again_at: Instant,
     why: String,
@@ -219,6 +222,11 @@ impl UpstreamTasks {
             let count = task.failed.as_ref().map_or(0, |failed| failed.count) + 1;
             let doubled = PAUSE.saturating_mul(1 << (count - 1).min(10));
             Failed {
+                epoch: match step {
+                    Step::Begin { epoch, .. } => *epoch,
+                    Step::Make { intent, .. } => intent.epoch,
+                    _ => 0,
+                },
                 count,
                 again_at: Instant::now() + doubled.min(PAUSE_MAX),
                 why,
@@ -226,6 +234,17 @@ impl UpstreamTasks {
         });
         drop(tasks);
         self.done.notify_one();
+    }
+
+    /// Forgets the failures of steps whose authority exists by now. No later step would clear them.
+    pub(super) fn forget_completed(&self, authorities: &[Authority]) {
+        for (slot, task) in self.tasks().iter_mut() {
+            task.failed.take_if(|failed| {
+                authorities
+                    .iter()
+                    .any(|a| a.slot == *slot && a.epoch >= failed.epoch)
+            });
+        }
     }
 
     /// The last error of a slot's task.
