@@ -57,6 +57,8 @@ struct Node {
     /// Whether a probe is in progress.
     has_probe: bool,
     location: Option<Location>,
+    /// The last attempt to locate it has failed. Those attempts continue, so calls need not probe it.
+    is_unreachable: bool,
     /// Set until the first attempt to locate the node has ended.
     unlocated_since: Option<Instant>,
 }
@@ -72,6 +74,7 @@ impl Node {
             exclusion: None,
             has_probe: false,
             location: None,
+            is_unreachable: false,
             unlocated_since: Some(now),
         }
     }
@@ -169,9 +172,12 @@ impl Balancer {
         mut random_below: impl FnMut(usize) -> usize,
     ) -> Option<Address> {
         let left = || self.nodes.iter().filter(|(a, _)| !asked.contains(a));
-        for is_fallback in [false, true] {
+        // Behind a load balancer, only the configured address may ever answer.
+        for rank in [(false, false), (false, true), (true, false), (true, true)] {
             let able: Vec<_> = left()
-                .filter(|(_, node)| node.is_fallback == is_fallback && node.is_available(now))
+                .filter(|(_, node)| {
+                    (node.is_unreachable, node.is_fallback) == rank && node.is_available(now)
+                })
                 .collect();
             match self.preferred(able, now).as_slice() {
                 [] => {}
@@ -238,6 +244,7 @@ impl Balancer {
                 let took = now.saturating_duration_since(ticket.began);
                 node.latency = (node.latency(now) * 2 + took) / 3;
                 node.seen = now;
+                node.is_unreachable = false;
                 node.failures = node.failures.saturating_sub(1);
                 // A response to an earlier call does not end a requested pause.
                 if !matches!(node.exclusion, Some((Exclusion::Busy, until)) if until > now) {

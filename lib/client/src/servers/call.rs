@@ -155,8 +155,14 @@ impl<'a> Call<'a> {
                 continue;
             };
             let address = call.address();
-            self.unanswered
-                .retain(|(unanswered, _)| *unanswered != address);
+            if let Some(at) = self.unanswered.iter().position(|(to, _)| *to == address) {
+                self.unanswered.remove(at);
+                // Nodes that were asked later are not slower. If they counted as failed, each call to
+                // them would be sent twice, whatever the budget.
+                if answer.is_ok() {
+                    self.unanswered.truncate(at);
+                }
+            }
             let status = match answer {
                 Ok(answer) => {
                     call.end(Outcome::Answered);

@@ -200,3 +200,17 @@ async fn open_after_set_members_uses_the_members() {
     servers.avoid(&at().await);
     assert_eq!(at().await.to_string(), NODES[0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn call_when_all_nodes_are_slow_sends_few_second_requests() {
+    let (servers, sent) = (servers(&NODES), AtomicUsize::new(0));
+    for _ in 0..100 {
+        let answer = servers.call(|_| async {
+            sent.fetch_add(1, Relaxed);
+            tokio::time::sleep(HEDGE_DELAY * 5 / 2).await;
+            Ok(())
+        });
+        answer.await.expect("the first node answers");
+    }
+    assert!(sent.load(Relaxed) <= 113, "{sent:?}");
+}

@@ -49,7 +49,7 @@ impl Balancer {
 
     /// The nodes whose location matters.
     pub(in crate::servers) fn to_locate(&self) -> BTreeSet<Address> {
-        if self.preference == Preference::Nearest && self.regular().nth(1).is_none() {
+        if self.preference == Preference::Nearest && self.nodes.len() < 2 {
             return BTreeSet::new();
         }
         self.regular().map(|(address, _)| address.clone()).collect()
@@ -59,6 +59,7 @@ impl Balancer {
     pub(in crate::servers) fn located(&mut self, address: &Address, location: Option<Location>) {
         if let Some(node) = self.nodes.get_mut(address) {
             node.unlocated_since = None;
+            node.is_unreachable = location.is_none();
             node.location = location.or(node.location.take());
         }
     }

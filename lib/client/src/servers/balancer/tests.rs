@@ -290,3 +290,21 @@ fn to_locate_omits_fallbacks_and_a_single_node_without_a_region() {
     nodes.set_preference(Preference::Region("eu".into()), now);
     assert_eq!(nodes.to_locate(), addresses(&[1]));
 }
+
+#[test]
+fn pick_behind_a_load_balancer_skips_members_until_one_is_located() {
+    let (mut nodes, mut now) = three();
+    nodes.set(&addresses(&[1, 2, 3]), &addresses(&[9]), now);
+    for member in addresses(&[1, 2, 3]) {
+        nodes.located(&member, None);
+    }
+    now += 10 * EXCLUSION_MAX;
+    assert_eq!(nodes.pick(now, &[], dice()), Some(address(9)));
+    assert!(nodes.pick(now, &[address(9)], dice()).is_some());
+    let location = Location {
+        region: String::new(),
+        distance: MS,
+    };
+    nodes.located(&address(2), Some(location));
+    assert_eq!(nodes.pick(now, &[], dice()), Some(address(2)));
+}
