@@ -221,6 +221,9 @@ impl Host {
                 command
             }
         };
+        if self.dir().join("clock").exists() {
+            command.env("CHANCERY_FAULT_CLOCK_DIR", self.dir().join("clock"));
+        }
         command.args(["run", "-config"]).arg(self.config());
         let agent = command
             .args(flags)
@@ -229,6 +232,17 @@ impl Host {
             .spawn();
         self.agent = Some(agent.context("the agent or unshare(1) is missing")?);
         Ok(())
+    }
+
+    /// Sets the error of the agent's clock. The first call takes effect at its next start.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn set_clock(&self, ahead_ms: i64) -> anyhow::Result<()> {
+        let dir = self.dir().join("clock");
+        std::fs::create_dir_all(&dir)?;
+        std::fs::write(dir.join("new"), ahead_ms.to_string())?;
+        Ok(std::fs::rename(dir.join("new"), dir.join("all"))?)
     }
 
     /// A `chancery-agent` command with the socket's address in its environment.

@@ -17,13 +17,16 @@ use chancery_client::servers::{self, Backoff, Servers};
 use chancery_client::state::{State, Store};
 use chancery_client::tls::{Credential as _, Trust, is_stranger};
 use chancery_client::{credentials, wire};
-use chancery_conditions::catalogue::agent::{CLUSTER_CALL_FAILING, STATE_NOT_SAVED};
+use chancery_conditions::catalogue::agent::{
+    CLUSTER_CALL_FAILING, HOST_CLOCK_WRONG, STATE_NOT_SAVED,
+};
 use rustls::sign::CertifiedKey;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
 use super::AgentError;
+use super::arrival::Arrival;
 use super::renew::RegistryReceiver;
 use super::status::LastSync;
 use crate::acceptance::check_renewal;
@@ -88,6 +91,8 @@ pub(super) struct Agent {
     plugins: AgentPlugins,
     servers: Arc<Servers>,
     state: Mutex<State>,
+    /// Of the SVID in `state`; `None` if an earlier process received it.
+    arrival: Mutex<Option<Arrival>>,
     /// The trust bundle and join token that were used last.
     used: Used,
     /// Roots (DER) of a new configured trust bundle. Trusted instead of those in `state` until a
@@ -137,6 +142,7 @@ impl Agent {
         };
         let servers = Servers::new(config.servers.clone(), Some(no_roots), Proxy::of_process()?)?;
         let used = Used::load(dir);
+        let started_at = environment::now();
         let state = attest::load_or_attest(attest::AttestContext {
             servers: &servers,
             config: &config,
@@ -147,7 +153,9 @@ impl Agent {
         });
         let state = state.await?;
         servers.set_members(state.members.clone());
+        let is_new = (started_at..=environment::now()).contains(&state.svid.issued_at);
         let agent = Self {
+            arrival: Mutex::new(is_new.then(|| Arrival::of(&state.svid))),
             store,
             plugins,
             servers: Arc::new(servers),
@@ -279,6 +287,7 @@ impl Agent {
             members: std::mem::take(&mut state.members),
             ..next
         };
+        *chancery_base::lock(&self.arrival) = Some(Arrival::of(&state.svid));
         *self.configured() = None;
         self.save(&state);
         self.become_known(&state)
@@ -322,8 +331,17 @@ impl Agent {
                 self.save(&self.state());
             }
             let svid = self.svid();
-            let has_expired = svid.has_expired(environment::now());
-            let mut renew_at = svid.renew_at(spread);
+            let (now, arrival) = (environment::now(), *chancery_base::lock(&self.arrival));
+            HOST_CLOCK_WRONG.set("", arrival.and_then(|arrival| arrival.clock_error(now)));
+            let has_expired = svid.has_expired(now) && arrival.is_none_or(|a| a.has_expired());
+            let mut renew_at = match arrival {
+                Some(arrival) if arrival.is_due() || arrival.has_jumped(now) => now,
+                // By the date, every new SVID would be due at once.
+                Some(_) if svid.has_expired(svid.issued_at) => i64::MAX,
+                // The clock was set back, so the SVID's age is unknown.
+                None if now < svid.issued_at => now,
+                _ => svid.renew_at(spread),
+            };
             let mut is_tainted = false;
             if let Some(registry) = &*registries.borrow_and_update() {
                 let authority = svid.authority_id();

@@ -9,6 +9,7 @@
 //! `agent` handles refusals by the cluster. [`events`] logs the changes of the registry.
 
 mod agent;
+mod arrival;
 mod events;
 mod follow;
 mod issuers;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use chancery_client::credentials::Svid;
 
+use super::arrival::Arrival;
 use super::registry::Registry;
 use crate::entry::Entry;
 
@@ -18,6 +19,7 @@ const PREFETCH_BATCH_MAX: usize = 100;
 #[derive(Debug, Clone)]
 pub(super) struct CachedSvid {
     pub(super) svid: Arc<Svid>,
+    pub(super) arrival: Arrival,
     /// The entry at the time of signing.
     pub(super) entry: Arc<Entry>,
     /// Id of the root to which its chain leads.
@@ -38,6 +40,7 @@ impl CachedSvid {
         let mut selectors = self.entry.selectors.iter();
         self.entry.spiffe_id == entry.spiffe_id
             && !self.svid.has_expired(now)
+            && !self.arrival.has_expired()
             && (!self.has_dns_names || selectors.all(|old| entry.selectors.contains(old)))
     }
 
@@ -47,6 +50,9 @@ impl CachedSvid {
 
     /// Unix second of its renewal, renewal windows and tainted authorities included.
     pub(super) fn due_at(&self, registry: &Registry) -> i64 {
+        if self.arrival.is_due() {
+            return 0;
+        }
         registry.due_at(self.authority.as_deref(), self.renew_at, self.spread)
     }
 }

@@ -21,6 +21,7 @@ use tonic::{Code, Response, Status};
 use zeroize::Zeroizing;
 
 use super::MESSAGE_BYTES_MAX;
+use super::arrival::Arrival;
 use super::plan::CachedSvid;
 use crate::acceptance::{Flaw, Rules};
 use crate::refusals;
@@ -106,6 +107,7 @@ impl Signed<'_> {
             expires_at: origin.not_after,
         };
         Ok(CachedSvid {
+            arrival: Arrival::of(&svid),
             renew_at: svid.renew_at(environment::fraction()),
             authority: Some(origin.root.authority_id()),
             has_dns_names: leaf.is_none_or(|leaf| !leaf.dns_names().is_empty()),

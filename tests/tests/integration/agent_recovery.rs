@@ -278,3 +278,50 @@ async fn agent_run_in_data_dir_of_running_agent_exits_and_names_it() -> anyhow::
     ensure!(std::fs::read(host.state())? == state);
     serves(&host, &["spiffe://example.org/a"]).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn agent_with_a_wrong_clock_renews_and_expires_svids_by_their_age() -> anyhow::Result<()> {
+    const TWO_HOURS_MS: i64 = 7_200_000;
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        extra: "[issuance]\nagent_ttl = \"30s\"\n",
+        ..Options::default()
+    })?;
+    let mut host = Host::start(&cluster).await?;
+    host.serves().await?;
+    host.kill()?;
+    host.set_clock(0)?;
+    host.run_agent(&[])?;
+    let web = ["spiffe://example.org/web"];
+    create(&cluster, &host, "/web", 6).await?;
+    serves(&host, &web).await?;
+    let reports = async |part: &str| {
+        eventually(part, LIMIT, || async {
+            let health = text(&host.command(&["healthcheck"])?.output()?);
+            Ok(health.contains(part).then_some(()))
+        })
+        .await
+        .with_context(|| host.log())
+    };
+    let renews = async |ahead_ms| {
+        let count = || host.log().matches("rotated agent SVID").count();
+        let before = count();
+        host.set_clock(ahead_ms)?;
+        eventually("a renewal", LIMIT, || async {
+            Ok((count() > before).then_some(()))
+        })
+        .await
+        .with_context(|| host.log())
+    };
+
+    renews(TWO_HOURS_MS).await?;
+    reports("s ahead of that of the servers").await?;
+    renews(0).await?;
+    serves(&host, &web).await?;
+
+    host.set_clock(-TWO_HOURS_MS)?;
+    cluster.signal(&cluster.nodes()[0].id, 9)?;
+    reports("s behind that of the servers").await?;
+    reports("no valid SVID").await
+}

@@ -48,6 +48,7 @@ fn cached(id: &str, revision: i64, renew_at: i64, expires_at: i64) -> (String, C
         expires_at,
     };
     let cached = CachedSvid {
+        arrival: Arrival::of(&svid),
         svid: Arc::new(svid),
         entry,
         authority: Some("a1".into()),

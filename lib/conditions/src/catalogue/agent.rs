@@ -26,6 +26,11 @@ kinds! {
         remedy: "Check the clock of this host, and run `chancery cluster status` on a server.",
         runbook: "agent.md#checks-of-new-svids";
 
+    HOST_CLOCK_WRONG: "host_clock_wrong", Warning,
+        meaning: "The clock of the agent's host differs from that of the servers by more than 30 s. Workloads may refuse valid SVIDs, or accept expired ones.",
+        remedy: "Correct the time source of this host.",
+        runbook: "runbooks/clocks.md#the-clock-of-an-agent";
+
     STATE_NOT_SAVED: "state_not_saved", Warning,
         meaning: "The agent cannot write its state. After a restart it may need a new join token.",
         remedy: "Free disk space in `data_dir`, or correct its permissions.",

@@ -267,7 +267,8 @@ impl Direct {
     fn is_due(&self, svid: Option<&Svid>) -> bool {
         svid.is_none_or(|svid| {
             let is_tainted = |id| self.tainted.contains(&id);
-            svid.renew_at(self.place) <= environment::now()
+            // After the clock was set back, the SVID's age is unknown.
+            !(svid.issued_at..svid.renew_at(self.place)).contains(&environment::now())
                 || svid.authority_id().is_some_and(is_tainted)
         })
     }

@@ -1,0 +1,82 @@
+//! The age of an X.509-SVID by the boot clock, which nobody can set and which counts suspended time.
+//!
+//! The host's date may be wrong when an SVID arrives, or later. Its age still says when to renew it, and
+//! when it has expired for everybody else.
+
+use std::time::Duration;
+
+use chancery_base::environment::{Clock as _, SystemClock};
+use chancery_client::credentials::Svid;
+use chancery_identity::x509_svid;
+
+/// Servers set the start of a certificate back by this many seconds.
+const BACKDATE: i64 = 10;
+/// A smaller difference, in seconds, may come from the call and from the clocks of the servers.
+const CLOCK_WITHIN: i64 = 30;
+
+/// When an SVID arrived, and for how long it was valid then.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    boottime: Duration,
+    /// Unix seconds by the host's clock, and by the server's.
+    host_time: i64,
+    server_time: i64,
+    lifetime: Duration,
+}
+
+impl Arrival {
+    /// `svid` has just been signed.
+    pub(super) fn of(svid: &Svid) -> Self {
+        let validity = svid
+            .chain
+            .first()
+            .and_then(|der| x509_svid::read_validity(der).ok());
+        let signed_at = validity.map(|(start, _)| start.saturating_add(BACKDATE));
+        let server_time = signed_at
+            .filter(|at| at.saturating_sub(svid.issued_at).abs() > CLOCK_WITHIN)
+            .unwrap_or(svid.issued_at);
+        let seconds = svid.expires_at.saturating_sub(server_time).max(1);
+        Self {
+            boottime: SystemClock.boottime(),
+            host_time: svid.issued_at,
+            server_time,
+            lifetime: Duration::from_secs(seconds.unsigned_abs()),
+        }
+    }
+
+    /// Whether half of its lifetime has passed. With a correct date it was renewed before.
+    pub(super) fn is_due(&self) -> bool {
+        self.age() >= self.lifetime / 2
+    }
+
+    pub(super) fn has_expired(&self) -> bool {
+        self.age() >= self.lifetime
+    }
+
+    /// Whether the host's clock, which shows `now`, has jumped forward. Either it is wrong, or the host
+    /// was paused and the SVID is older than its age.
+    pub(super) fn has_jumped(&self, now: i64) -> bool {
+        self.ahead_of(self.host_time, now) > CLOCK_WITHIN
+    }
+
+    /// Describes the error of the host's clock, which shows `now`, if it has one.
+    pub(super) fn clock_error(&self, now: i64) -> Option<String> {
+        let ahead = self.ahead_of(self.server_time, now);
+        let side = if ahead > 0 { "ahead of" } else { "behind" };
+        (ahead.abs() > CLOCK_WITHIN).then(|| {
+            format!(
+                "the clock of this host is {} s {side} that of the servers",
+                ahead.abs()
+            )
+        })
+    }
+
+    fn ahead_of(&self, then: i64, now: i64) -> i64 {
+        now.saturating_sub(then)
+            .saturating_sub_unsigned(self.age().as_secs())
+    }
+
+    fn age(&self) -> Duration {
+        SystemClock.boottime().saturating_sub(self.boottime)
+    }
+}
