@@ -10,9 +10,9 @@ use super::disks::{FullDisk, Sync, TamperedSync};
 use super::injection::Injection;
 use super::lab::Drop;
 use super::old_disk::OldDisk;
-use super::partitions::{Loss, Partition, apart};
+use super::partitions::{Firewall, Loss, Partition, apart};
 use super::power::PowerLoss;
-use super::processes::{Kill, Pause};
+use super::processes::{Kill, KillDuring, Pause};
 use super::random::Random;
 use super::shaper::{Link, Shaped};
 
@@ -292,6 +292,22 @@ fn clock_far(s: &mut Situation) -> Box<dyn Injection> {
     clock(s, &settings)
 }
 
+fn clock_tie(s: &mut Situation) -> Box<dyn Injection> {
+    let fault = clock(s, &[-7_200, 7_200].map(Setting::Off));
+    // The first of the other nodes measures the clock.
+    let last = (0..s.nodes).rfind(|node| !fault.mute().contains(node));
+    let kill = kill(Vec::from_iter(last), "node");
+    Box::new(KillDuring { fault, kill })
+}
+
+fn slow_election(s: &mut Situation) -> Box<dyn Injection> {
+    let slow = Sync::Slow(Duration::from_millis(500));
+    Box::new(KillDuring {
+        fault: Box::new(TamperedSync::new(s.follower(), "a follower", slow)),
+        kill: kill(vec![s.leader], "the leader"),
+    })
+}
+
 fn no_descriptors(s: &mut Situation) -> Box<dyn Injection> {
     let (victim, who) = s.either();
     Box::new(NoDescriptors::new(victim, who))
@@ -346,6 +362,12 @@ pub const FAULTS: &[Fault] = &[
         "packets are lost in one direction: to or from the leader, to or from a follower",
         (2_500, 4_500),
         one_way,
+    ),
+    fault(
+        "leader-firewalled",
+        "no peer can call the leader, but its own calls work",
+        (12_000, 13_000),
+        |s| Box::new(Firewall { leader: s.leader }),
     ),
     fault(
         "bridge",
@@ -426,6 +448,12 @@ pub const FAULTS: &[Fault] = &[
         slow_sync,
     ),
     fault(
+        "slow-election",
+        "SIGKILL of the leader while each sync of a follower takes 0.5 s longer",
+        (14_000, 15_000),
+        slow_election,
+    ),
+    fault(
         "sync-fails",
         "a sync of the leader or of a follower fails with EIO",
         (2_500, 4_500),
@@ -453,6 +481,15 @@ pub const FAULTS: &[Fault] = &[
             "the wall clock of the leader or of a follower is off by an hour or a year",
             (4_000, 5_500),
             clock_far,
+        )
+    },
+    Fault {
+        shape: CLOCKS,
+        ..fault(
+            "clock-tie",
+            "SIGKILL of a node while the wall clock of another one is off by two hours",
+            (8_000, 9_000),
+            clock_tie,
         )
     },
     Fault {

@@ -50,6 +50,11 @@ pub trait Injection: Send {
         Vec::new()
     }
 
+    /// Whether a node that the fault spares must acknowledge a write before the fault ends.
+    fn keeps_writing(&self) -> bool {
+        false
+    }
+
     /// A node that keeps its quorum but applies nothing. It signs only for agents that say what they have seen.
     fn stalled(&self) -> Option<usize> {
         None

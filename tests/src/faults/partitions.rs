@@ -5,7 +5,7 @@ use async_trait::async_trait;
 
 use super::cluster::Cluster;
 use super::injection::{Injection, Seen};
-use super::lab::Drop;
+use super::lab::{Drop, Network};
 use super::node::PEER_PORT;
 
 /// Minimum of dropped packets for a round to count. Low, because followers exchange few packets.
@@ -75,6 +75,52 @@ impl Injection for Partition {
         Ok(Seen::when(
             quiet.is_none(),
             format!("packets dropped: {dropped:?}"),
+        ))
+    }
+}
+
+/// No peer can call the leader, but its own calls work.
+pub struct Firewall {
+    /// Index of the leader.
+    pub leader: usize,
+}
+
+#[async_trait]
+impl Injection for Firewall {
+    fn says(&self) -> String {
+        format!(
+            "a firewall closes the peer port of the leader, node {}",
+            self.leader
+        )
+    }
+
+    fn conditions(&self) -> &'static [&'static str] {
+        &["member_down"]
+    }
+
+    fn without_quorum(&self) -> Vec<usize> {
+        vec![self.leader]
+    }
+
+    fn keeps_writing(&self) -> bool {
+        true
+    }
+
+    async fn begin(&mut self, _: &mut Cluster) -> anyhow::Result<()> {
+        let port = PEER_PORT.to_string();
+        Network::iptables(
+            self.leader,
+            &["-A", "INPUT", "-p", "tcp", "--dport", &port, "-j", "DROP"],
+        )
+        .map(drop)
+    }
+
+    async fn end(&mut self, cluster: &mut Cluster) -> anyhow::Result<Seen> {
+        let dropped = cluster.network.dropped()?[self.leader];
+        cluster.network.heal()?;
+        Ok(Seen::when(
+            dropped >= DROPPED_MIN,
+            format!("packets dropped: {dropped}"),
         ))
     }
 }

@@ -87,3 +87,51 @@ impl Injection for Pause {
         Ok(Seen::when(stopped, format!("stopped: {stopped}")))
     }
 }
+
+/// A node is killed while another one has a fault. The two that are left must still accept writes.
+pub struct KillDuring {
+    /// The earlier fault.
+    pub fault: Box<dyn Injection>,
+    /// The kill.
+    pub kill: Box<dyn Injection>,
+}
+
+#[async_trait]
+impl Injection for KillDuring {
+    fn says(&self) -> String {
+        format!("{}, and {}", self.fault.says(), self.kill.says())
+    }
+
+    fn conditions(&self) -> &'static [&'static str] {
+        self.fault.conditions()
+    }
+
+    fn without_quorum(&self) -> Vec<usize> {
+        [self.fault.without_quorum(), self.kill.without_quorum()].concat()
+    }
+
+    fn keeps_writing(&self) -> bool {
+        true
+    }
+
+    fn mute(&self) -> Vec<usize> {
+        self.fault.mute()
+    }
+
+    async fn begin(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        self.fault.begin(cluster).await?;
+        self.kill.begin(cluster).await
+    }
+
+    async fn end(&mut self, cluster: &mut Cluster) -> anyhow::Result<Seen> {
+        Ok(
+            match (
+                self.fault.end(cluster).await?,
+                self.kill.end(cluster).await?,
+            ) {
+                (Seen::Met(one), Seen::Met(other)) => Seen::Met(format!("{one}; {other}")),
+                (Seen::Met(_), seen) | (seen, _) => seen,
+            },
+        )
+    }
+}

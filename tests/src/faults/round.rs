@@ -162,6 +162,12 @@ pub async fn run(
 
     let next = journal.acknowledged(fault);
     report.write_after = next.first().map(|line| line.back - fault);
+    let mut spared = next.iter().filter(|line| !victims.contains(&line.node));
+    if injection.keeps_writing() && !spared.any(|line| line.back < ends) {
+        report
+            .violations
+            .push("no healthy node acknowledged a write during the fault".into());
+    }
     for node in injection.silent() {
         let taken = next.iter().find(|l| l.node == node && l.back < ends);
         report.violations.extend(
