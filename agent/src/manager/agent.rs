@@ -283,11 +283,13 @@ impl Agent {
     /// Replaces the agent's identity.
     fn replace(&self, next: State) -> Result<(), AgentError> {
         let mut state = self.state();
+        if next.svid.chain != state.svid.chain {
+            *chancery_base::lock(&self.arrival) = Some(Arrival::of(&next.svid));
+        }
         *state = State {
             members: std::mem::take(&mut state.members),
             ..next
         };
-        *chancery_base::lock(&self.arrival) = Some(Arrival::of(&state.svid));
         *self.configured() = None;
         self.save(&state);
         self.become_known(&state)

@@ -220,7 +220,7 @@ impl Reference {
         let membership = match &entry.payload {
             EntryPayload::Membership(membership) => Some(Arc::new(Membership {
                 voters: membership.get_joint_config().clone(),
-                learners: membership.learner_ids().collect(),
+                learners: membership.non_write_voter_ids().collect(),
             })),
             EntryPayload::Blank | EntryPayload::Normal(_) => None,
         };
