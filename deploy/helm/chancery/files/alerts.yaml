@@ -72,6 +72,14 @@ groups:
           summary: "A member does not answer within a second."
           description: "Check that it runs and that its peer port is reachable. If it moved, run `chancery cluster update ID -peerAddress HOST:PORT`; if it is lost, replace it."
           runbook_url: docs/runbooks/change-members.md#replace-a-lost-node
+      - alert: ChanceryPeerNameUnresolved
+        expr: max by (job) (chancery_condition{name="peer_name_unresolved"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node could not resolve the name of a peer within the last minute. It uses the last address, which it forgets when it restarts."
+          description: "Repair DNS, and restart no node until then. If the peer moved, run `chancery cluster update ID -peerAddress HOST:PORT`."
+          runbook_url: docs/runbooks/change-members.md#errors
       - alert: ChanceryMemberSlow
         expr: max by (job) (chancery_condition{name="member_slow"}) == 1
         for: 5m
@@ -120,6 +128,14 @@ groups:
           summary: "A node's clock differs from the clocks of the majority by more than a second."
           description: "Correct its time source. A node gives up leadership at a difference of 5 s, and stops signing at 10 s."
           runbook_url: docs/runbooks/clocks.md
+      - alert: ChanceryClocksTied
+        expr: max by (job) (chancery_condition{name="clocks_tied"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Half of the voters that answer have another time than the others, and either half could be right. Nothing is rotated or pruned."
+          description: "Correct the wrong clocks, or start another voter."
+          runbook_url: docs/runbooks/clocks.md#a-tie-that-cannot-be-decided
       - alert: ChanceryClusterClockAhead
         expr: max by (job) (chancery_condition{name="cluster_clock_ahead"}) == 1
         for: 5m
@@ -181,7 +197,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A write to the disk of a node takes longer than twice the election timeout. The node does not lead until the disk answers."
+          summary: "A write to the disk of a node takes longer than twice the election timeout. The node leaves leadership to voters with faster disks."
           description: "Check the disk of the data directory."
           runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-does-not-answer
       - alert: ChanceryDiskCheckFailing
@@ -240,6 +256,22 @@ groups:
           summary: "A node's HSM or KeyManager plugin fails, does not answer, has rejected the PIN, or has lost the key of an active authority."
           description: "Check the HSM or the plugin, and the connection to it. After a rejected PIN, correct it and run `chancery hsm retry`. If a call hangs for good, restart the node."
           runbook_url: docs/keys.md#if-the-hsm-is-unavailable
+      - alert: ChanceryHsmCallHanging
+        expr: max by (job) (chancery_condition{name="hsm_call_hanging"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A call to the HSM has passed its time limit and still holds a session. The node stops signing when all sessions hang."
+          description: "Check the HSM and the network to it. If the call does not return, restart the node."
+          runbook_url: docs/keys.md#if-the-hsm-is-unavailable
+      - alert: ChanceryKeysOfAnotherCluster
+        expr: max by (job) (chancery_condition{name="keys_of_another_cluster"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A single server has keys on disk that its data does not know. It has probably started on an empty data directory, with a new CA that no agent trusts."
+          description: "Stop the server, and mount its volume or restore a backup. If the data is the right one, move the other cluster's key files away."
+          runbook_url: docs/keys.md#keys-of-another-cluster
       - alert: ChanceryKeyLimitNear
         expr: max by (job) (chancery_condition{name="key_limit_near"}) == 1
         for: 5m
@@ -512,6 +544,22 @@ groups:
           summary: "Audit events were deleted before their time within the last hour, to leave room for the store on the same disk."
           description: "Enlarge the disk, lower `audit.issuance.max_size_mib`, or move `audit.directory` to another disk."
           runbook_url: docs/audit.md#retention
+      - alert: ChanceryAuditDiskLow
+        expr: max by (job) (chancery_condition{name="audit_disk_low"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of the audit log is nearly full. Soon old events are deleted early, or new ones cannot be written."
+          description: "Enlarge the disk, or export old events and lower `max_size_mib` of the logs."
+          runbook_url: docs/audit.md#retention
+      - alert: ChanceryAuditAdminLogCut
+        expr: max by (job) (chancery_condition{name="audit_admin_log_cut"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Records of changes were deleted before their time within the last day, because the store would have stopped taking writes."
+          description: "Export the `admin` log. Enlarge the disk, or move `audit.directory` to another disk."
+          runbook_url: docs/audit.md#retention
       - alert: ChanceryAuditDamaged
         expr: max by (job) (chancery_condition{name="audit_damaged"}) == 1
         for: 2m
@@ -761,6 +809,14 @@ groups:
           summary: "No server returns an SVID that passes the agent's checks. Workloads keep their valid SVIDs."
           description: "Check the clock of this host, and run `chancery cluster status` on a server."
           runbook_url: docs/agent.md#checks-of-new-svids
+      - alert: ChanceryAgentHostClockWrong
+        expr: chancery_agent_condition{name="host_clock_wrong"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of the agent's host differs from that of the servers by more than 30 s. Workloads may refuse valid SVIDs, or accept expired ones."
+          description: "Correct the time source of this host."
+          runbook_url: docs/runbooks/clocks.md#the-clock-of-an-agent
       - alert: ChanceryAgentStateNotSaved
         expr: chancery_agent_condition{name="state_not_saved"} == 1
         for: 5m
