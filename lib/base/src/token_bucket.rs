@@ -118,6 +118,18 @@ impl<S: Ord + Clone> Buckets<S> {
         now: Duration,
         max_wait: Duration,
     ) -> Result<Reservation<S>, Refused> {
+        self.take_scaled(source, NonZeroU32::MIN, count, now, max_wait)
+    }
+
+    /// The same for a source whose rate and bucket are `factor` times as large.
+    pub fn take_scaled(
+        &mut self,
+        source: S,
+        factor: NonZeroU32,
+        count: usize,
+        now: Duration,
+        max_wait: Duration,
+    ) -> Result<Reservation<S>, Refused> {
         let burst = self.burst;
         let tokens = u32::try_from(count)
             .ok()
@@ -125,7 +137,7 @@ impl<S: Ord + Clone> Buckets<S> {
             .ok_or(Refused::ExceedsBurst { count, burst })?;
         self.sweep(now);
         let source = self.bucket_of(source);
-        let cost = self.each * tokens;
+        let cost = self.each * tokens / factor.get();
         let bucket = self.by_source.entry(source.clone()).or_default();
         let wait = bucket
             .take(cost, self.each * burst, now, max_wait)

@@ -193,7 +193,7 @@ fn api(file: &mut ConfigFile, listen: SocketAddr) -> Option<Api> {
     let max_connections: u32 = file.or("api.max_connections", integer(1, 1_000_000), "10000",
         "Most open connections on the agent port; further ones are closed at once. The server raises its limit of open files as far as it may, and accepts only as many connections as that limit allows, even if it is lowered later. It refuses agents while fewer than 64 descriptors are left (with a limit below 256: a quarter of it).");
     let max_per_source: u32 = file.or("api.max_connections_per_source", integer(1, 1_000_000), "2000",
-        "Most open connections from one IP address (for IPv6, from one /64). Agents behind the same NAT share it.");
+        "Most open connections from one IP address. Agents behind the same NAT share it. An IPv6 /64 has [a larger limit](pacing.md#rate-limits).");
     let max_anonymous: u32 = file.or("api.max_anonymous_connections_per_source", integer(1, 1_000_000), "200",
         "Most of these connections without a client certificate: agents that attest, and clients that read the bundle. At most `api.max_connections_per_source`.");
     let max_memory_mib: u64 = file.or("api.max_memory_mib", integer(0, 1_048_576), "0",

@@ -1,9 +1,9 @@
 //! The steps of a token request: limits, form, grant, exchange, answer.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use chancery_cluster::state_handle::StateHandle;
-use chancery_transport::source;
+use chancery_transport::Source;
 use chancery_web::oidc::OidcSite;
 use chancery_web::swarms::{SwarmIssuers, of_token_endpoint};
 use chancery_web::{Answer, Form, Found, Site};
@@ -39,7 +39,7 @@ pub struct TokenEndpoint<E> {
     site: OidcSite,
     state: StateHandle,
     issuers: SwarmIssuers,
-    per_source: Limit<IpAddr>,
+    per_source: Limit<Source>,
     per_agent: Limit<String>,
     exchange: E,
 }
@@ -78,8 +78,8 @@ impl<E: Exchange> TokenEndpoint<E> {
     ) -> Result<AccessToken, Refusal> {
         let now = self.state.consensus().clock().boottime();
         // The proxy on a Unix socket knows the sources, and must limit them.
-        if let Some(from) = form.from {
-            self.per_source.take(source(from.ip()), now)?;
+        for source in form.from.iter().flat_map(|from| Source::of(from.ip())) {
+            self.per_source.take_scaled(source, source.factor(), now)?;
         }
         let request = TokenRequest::parse(form.body)?;
         let grant = Grant::verify(&self.state, swarm, issuer, &request.assertion)?;

@@ -44,10 +44,27 @@ impl<C: Ord + Clone> Limit<C> {
 
     /// Counts a request at the time `now`.
     pub(crate) fn take(&self, client: C, now: Duration) -> Result<(), Refusal> {
-        if lock(&self.buckets).try_take(client, now) {
+        self.take_scaled(client, NonZeroU32::MIN, now)
+    }
+
+    /// The same for a client whose limit is `factor` times as large.
+    pub(crate) fn take_scaled(
+        &self,
+        client: C,
+        factor: NonZeroU32,
+        now: Duration,
+    ) -> Result<(), Refusal> {
+        if lock(&self.buckets)
+            .take_scaled(client, factor, 1, now, Duration::ZERO)
+            .is_ok()
+        {
             return Ok(());
         }
-        let cause = format!("more than {} requests a second ({})", self.max, self.key);
+        let cause = format!(
+            "more than {} requests a second ({})",
+            self.max.saturating_mul(factor.get()),
+            self.key
+        );
         let text = format!("{cause}; keep each access token until it expires");
         TOKEN_REQUESTS_LIMITED.note_for(REPORTED_FOR, self.key, cause);
         Err(Refusal::Limit(text))

@@ -8,20 +8,18 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::limits::Limits;
 use super::scheduler::SlotQueue;
-use super::source::source;
+use super::source::Source;
 
 /// Counts connections in total and by source.
 #[derive(Debug, Clone)]
 pub(super) struct Admission {
     total: Arc<Semaphore>,
-    per_source_max: u32,
-    anonymous_per_source_max: u32,
     anonymous: Arc<Semaphore>,
-    handshakes_per_source_max: u32,
+    limits: Arc<Limits>,
     sources: Sources,
 }
 
-type Sources = Arc<Mutex<BTreeMap<IpAddr, Count>>>;
+type Sources = Arc<Mutex<BTreeMap<Source, Count>>>;
 
 /// Connections of one source.
 #[derive(Debug)]
@@ -43,7 +41,7 @@ pub(super) struct UnknownSource {
 /// An admitted connection. Counts until it is dropped.
 #[derive(Debug)]
 pub(super) struct AdmittedConnection {
-    source: IpAddr,
+    address: IpAddr,
     /// Set if it counts as anonymous.
     anonymous: Option<OwnedSemaphorePermit>,
     admission: Admission,
@@ -55,10 +53,8 @@ impl Admission {
     pub(super) fn new(limits: &Limits) -> Self {
         Self {
             total: Arc::new(Semaphore::new(limits.connections_max as usize)),
-            per_source_max: limits.connections_per_source_max,
-            anonymous_per_source_max: limits.anonymous_per_source_max,
             anonymous: Arc::new(Semaphore::new(limits.anonymous_max as usize)),
-            handshakes_per_source_max: limits.handshakes_per_source_max,
+            limits: Arc::new(Limits::clone(limits)),
             sources: Arc::default(),
         }
     }
@@ -80,30 +76,35 @@ impl Admission {
 }
 
 impl UnknownSource {
-    /// Counts the connection for the source of `address`; `None` if that has too many.
+    /// Counts the connection for the sources of `address`; `None` if one has too many.
     pub(super) fn count_for(self, address: IpAddr) -> Option<AdmittedConnection> {
         let Self { admission, total } = self;
-        let source = source(address);
-        let mut sources = lock(&admission.sources);
-        let count = sources.entry(source).or_insert_with(|| {
-            let slots = admission.handshakes_per_source_max as usize;
-            Count {
-                all: 0,
-                anonymous: 0,
-                handshake_slots: SlotQueue::new(slots),
-            }
-        });
-        if count.all >= admission.per_source_max {
+        let (mut sources, limits) = (lock(&admission.sources), &admission.limits);
+        let is_full = |source: Source| {
+            let max = source.slots(limits.connections_per_source_max, limits.connections_max);
+            sources.get(&source).map_or(0, |count| count.all) >= max
+        };
+        if Source::of(address).any(is_full) {
             return None;
         }
-        count.all += 1;
-        let handshake_slots = count.handshake_slots.clone();
+        // A handshake waits in one queue, that of the subnet if there is one.
+        let mut handshake_slots = None;
+        for source in Source::of(address) {
+            let slots = source.slots(limits.handshakes_per_source_max, limits.handshakes_max);
+            let count = sources.entry(source).or_insert_with(|| Count {
+                all: 0,
+                anonymous: 0,
+                handshake_slots: SlotQueue::new(slots as usize),
+            });
+            count.all += 1;
+            handshake_slots = Some(count.handshake_slots.clone());
+        }
         drop(sources);
         Some(AdmittedConnection {
-            source,
+            address,
             anonymous: None,
             admission,
-            handshake_slots,
+            handshake_slots: handshake_slots?,
             _total: total,
         })
     }
@@ -115,11 +116,17 @@ impl AdmittedConnection {
     pub(super) fn into_anonymous(mut self) -> Option<Self> {
         let permit = self.admission.anonymous.clone().try_acquire_owned().ok()?;
         let mut sources = lock(&self.admission.sources);
-        let count = sources.get_mut(&self.source)?;
-        if count.anonymous >= self.admission.anonymous_per_source_max {
-            return None;
+        let limits = &self.admission.limits;
+        for source in Source::of(self.address) {
+            if sources.get(&source)?.anonymous
+                >= source.slots(limits.anonymous_per_source_max, limits.anonymous_max)
+            {
+                return None;
+            }
         }
-        count.anonymous += 1;
+        for source in Source::of(self.address) {
+            sources.get_mut(&source)?.anonymous += 1;
+        }
         drop(sources);
         self.anonymous = Some(permit);
         Some(self)
@@ -136,18 +143,21 @@ impl AdmittedConnection {
     }
 }
 
-fn lock(sources: &Mutex<BTreeMap<IpAddr, Count>>) -> MutexGuard<'_, BTreeMap<IpAddr, Count>> {
+fn lock(sources: &Mutex<BTreeMap<Source, Count>>) -> MutexGuard<'_, BTreeMap<Source, Count>> {
     sources.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Drop for AdmittedConnection {
     fn drop(&mut self) {
         let mut sources = lock(&self.admission.sources);
-        if let Some(count) = sources.get_mut(&self.source) {
+        for source in Source::of(self.address) {
+            let Some(count) = sources.get_mut(&source) else {
+                continue;
+            };
             count.all -= 1;
             count.anonymous -= u32::from(self.anonymous.is_some());
             if count.all == 0 {
-                sources.remove(&self.source);
+                sources.remove(&source);
             }
         }
     }
@@ -206,11 +216,13 @@ mod tests {
     }
 
     #[test]
-    fn count_for_one_ipv6_network_is_one_source() {
+    fn count_for_ipv6_limits_each_address_and_the_subnet() {
         let admission = Admission::new(&limits(9, 1));
         let of = |last| IpAddr::from([0x2001, 0xdb8, 0, 1, 0, 0, 0, last]);
         let _one = admission.admit_from(of(1)).unwrap();
-        assert!(admission.admit_from(of(2)).is_none());
+        assert!(admission.admit_from(of(1)).is_none());
+        let others = Vec::from_iter((2..20).filter_map(|last| admission.admit_from(of(last))));
+        assert_eq!(others.len(), 5);
         let next = IpAddr::from([0x2001, 0xdb8, 0, 2, 0, 0, 0, 1]);
         assert!(admission.admit_from(next).is_some());
     }

@@ -49,7 +49,7 @@ pub use peer_port::serve_peers;
 pub use peer_proof::{Proof, Role, proof, verify_proof};
 pub use peer_tls::{ConnectError, PeerConnection, PeerKey, PeerKeyError, PeerTls, PinPolicy};
 pub use services::Services;
-pub use source::source;
+pub use source::Source;
 pub use tls::{ServerIdentity, ServerIdentityError, TlsState};
 pub use tls_clock::TlsClock;
 

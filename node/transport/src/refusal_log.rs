@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::source::source;
+use super::source::subnet;
 
 /// Time between two lines about one source.
 pub(super) const LINE_INTERVAL: Duration = Duration::from_secs(60);
@@ -59,7 +59,7 @@ impl RefusalLog {
         detail: String,
     ) -> Option<Refusals> {
         let mut sources = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut key = source(from.ip());
+        let mut key = subnet(from.ip()).map_or(from.ip().to_canonical(), Into::into);
         if sources.len() >= SOURCES_MAX && !sources.contains_key(&key) {
             key = OTHERS;
         }

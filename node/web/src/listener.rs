@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use chancery_base::environment::Clock;
-use chancery_transport::{Descriptors, Rank, TlsClock, source};
+use chancery_transport::{Descriptors, Rank, Source, TlsClock};
 use http::header::CONNECTION;
 use http::{HeaderValue, Version};
 use hyper::service::service_fn;
@@ -216,7 +216,7 @@ async fn run(
             }
         };
         let slot = (connections.len() < limits.connections)
-            .then(|| sources.enter(from.map(|from| source(from.ip())), limits.per_source))
+            .then(|| sources.enter(from.map(|from| from.ip()), &limits))
             .flatten();
         let Some(slot) = slot else {
             tracing::debug!(
@@ -330,7 +330,7 @@ async fn serve_connection(
 
 /// Open connections by source.
 #[derive(Clone, Default)]
-struct Sources(Arc<Mutex<BTreeMap<IpAddr, u32>>>);
+struct Sources(Arc<Mutex<BTreeMap<Source, u32>>>);
 
 /// A connection that counts for its source until it is dropped.
 struct Slot {
@@ -339,16 +339,19 @@ struct Slot {
 }
 
 impl Sources {
-    /// Counts a connection; `None` if its source has `max` already. A Unix socket has one client,
+    /// Counts a connection; `None` if its source has too many. A Unix socket has one client,
     /// the proxy, which has no limit of its own.
-    fn enter(&self, from: Option<IpAddr>, max: u32) -> Option<Slot> {
+    fn enter(&self, from: Option<IpAddr>, limits: &Limits) -> Option<Slot> {
         if let Some(from) = from {
             let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            let count = open.entry(from).or_default();
-            if *count >= max {
+            let total = u32::try_from(limits.connections).unwrap_or(u32::MAX);
+            let is_full = |source: Source| {
+                *open.get(&source).unwrap_or(&0) >= source.slots(limits.per_source, total)
+            };
+            if Source::of(from).any(is_full) {
                 return None;
             }
-            *count += 1;
+            Source::of(from).for_each(|source| *open.entry(source).or_default() += 1);
         }
         Some(Slot {
             sources: self.clone(),
@@ -365,10 +368,13 @@ impl Drop for Slot {
             .0
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = open.get_mut(&from) {
+        for source in Source::of(from) {
+            let Some(count) = open.get_mut(&source) else {
+                continue;
+            };
             *count -= 1;
             if *count == 0 {
-                open.remove(&from);
+                open.remove(&source);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Rate limits for expensive calls, for each source (an IPv4 address or an IPv6 /64).
+//! Rate limits for expensive calls, for each source (an address, and its IPv6 /64).
 //!
 //! They keep one faulty host from blocking the signing keys for all others. SPIRE's clients depend
 //! on SPIRE's limits for the size of their batches and their timeouts, so limits, texts and codes
@@ -25,7 +25,7 @@ use chancery_base::lock;
 use chancery_base::token_bucket::{self, Refused, Reservation};
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_transport::pushback;
-use chancery_transport::{self, Caller};
+use chancery_transport::{Caller, Source};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -33,7 +33,7 @@ use self::group::{Group, Rule};
 use self::settings::{RateLimit, RateRule};
 use crate::authz::{CallDeadline, table};
 
-type Buckets = token_bucket::Buckets<IpAddr>;
+type Buckets = token_bucket::Buckets<Source>;
 
 /// The rate limits of one node. Clones share the buckets.
 #[derive(Clone, Debug)]
@@ -245,8 +245,8 @@ struct TokenRequest<'a> {
 impl TokenRequest<'_> {
     async fn take(self, buckets: &Mutex<Buckets>, count: usize) -> Result<(), Status> {
         let watch = Stopwatch::start();
-        let taken = match self.address.map(chancery_transport::source) {
-            Some(source) => wait(self.shared, buckets, source, count, self.deadline).await,
+        let taken = match self.address {
+            Some(address) => wait(self.shared, buckets, address, count, self.deadline).await,
             None => Ok(()),
         };
         let answer = taken.map_err(|refused| {
@@ -268,33 +268,37 @@ impl TokenRequest<'_> {
 async fn wait(
     shared: &Shared,
     buckets: &Mutex<Buckets>,
-    source: IpAddr,
+    address: IpAddr,
     count: usize,
     deadline: CallDeadline,
 ) -> Result<(), Refused> {
     let now = shared.epoch.elapsed();
-    let reservation = lock(buckets).take(source, count, now, deadline.remaining())?;
-    if reservation.wait == Duration::ZERO {
-        return Ok(());
-    }
     let mut waiting = Waiting {
         buckets,
-        reservation: Some(reservation),
+        reservations: [None; 2],
     };
-    tokio::time::sleep_until(shared.epoch + now + reservation.wait).await;
-    waiting.reservation = None;
+    let mut wait = Duration::ZERO;
+    for (source, slot) in Source::of(address).zip(&mut waiting.reservations) {
+        let taken =
+            lock(buckets).take_scaled(source, source.factor(), count, now, deadline.remaining());
+        wait = wait.max(slot.insert(taken?).wait);
+    }
+    if !wait.is_zero() {
+        tokio::time::sleep_until(shared.epoch + now + wait).await;
+    }
+    waiting.reservations.fill(None);
     Ok(())
 }
 
-/// Returns the tokens if the call is cancelled while it waits.
+/// Returns the tokens if the call is refused, or cancelled while it waits.
 struct Waiting<'a> {
     buckets: &'a Mutex<Buckets>,
-    reservation: Option<Reservation<IpAddr>>,
+    reservations: [Option<Reservation<Source>>; 2],
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        if let Some(reservation) = self.reservation.take() {
+        for reservation in self.reservations.into_iter().flatten() {
             lock(self.buckets).give_back(reservation);
         }
     }

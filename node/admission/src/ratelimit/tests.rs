@@ -274,15 +274,19 @@ async fn take_for_a_method_without_limit_is_an_internal_error() {
     }
 }
 
-#[tokio::test]
-async fn take_treats_an_ipv6_64_as_one_source() {
+#[tokio::test(start_paused = true)]
+async fn take_ipv6_limits_each_address_and_the_subnet() {
     let limits = limits(true, true);
-    let from = |address: &str| callers::anonymous_from(address.parse().unwrap());
-    let take = |address: &'static str| {
-        let limits = limits.clone();
-        async move { limits.take(ATTEST, &from(address), 1, soon()).await }
+    let take = async |subnet: u16, host: u16| {
+        let from = callers::anonymous_from(([0x2001, 0xdb8, 0, subnet, 0, 0, 0, host], 1).into());
+        limits.take(ATTEST, &from, 1, soon()).await
     };
-    take("[2001:db8::1]:1").await.unwrap();
-    assert!(take("[2001:db8::2]:1").await.is_err(), "the same host");
-    take("[2001:db8:0:1::1]:1").await.unwrap();
+    let began = Instant::now();
+    for host in 0..256 {
+        take(0, host).await.unwrap();
+        assert!(take(0, host).await.is_err(), "the same address");
+    }
+    take(1, 1).await.unwrap();
+    assert!(began.elapsed().is_zero());
+    assert!(take(0, 256).await.is_err() || !began.elapsed().is_zero());
 }
