@@ -1,6 +1,7 @@
 //! The agent's own SVID, the bundle that it trusts, and what to do when the cluster refuses it.
 //! [`unknown_servers`] handles servers without a certificate of a trusted CA.
 
+mod displaced;
 mod unknown_servers;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,6 +26,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
+use self::displaced::Displacements;
 use super::AgentError;
 use super::arrival::Arrival;
 use super::renew::RegistryReceiver;
@@ -102,7 +104,7 @@ pub(super) struct Agent {
     has_bundle: AtomicBool,
     snapshots: Snapshots,
     /// Locked while the identity is replaced, so that this happens once at a time.
-    replacement: tokio::sync::Mutex<()>,
+    replacement: tokio::sync::Mutex<Displacements>,
     unknown_servers: Mutex<UnknownServers>,
     /// Increased when the agent may have moved to another cluster.
     cluster_generation: AtomicU64,
@@ -481,7 +483,7 @@ impl Agent {
     /// Handles a refusal. The cluster may have refused an identity that was replaced during the
     /// call, so the agent asks once more.
     async fn handle_refusal(&self, error: &ClusterError) -> Result<(), AgentError> {
-        let _guard = self.replacement.lock().await;
+        let mut displacements = self.replacement.lock().await;
         let state = self.state().clone();
         let Err(status) = self.post_status().await else {
             return Ok(());
@@ -490,9 +492,18 @@ impl Agent {
             return Ok(());
         };
         if state.reattestable && reason != Reason::AgentBanned {
+            let is_displaced = reason == Reason::AgentNotActive;
+            if is_displaced && !displacements.may_attest() {
+                return Ok(());
+            }
             tracing::warn!(%error, "Agent needs to re-attest; will attempt to re-attest");
             match self.attest_again(&state, None).await {
-                Ok(next) => return self.replace(next),
+                Ok(next) => {
+                    if is_displaced {
+                        displacements.attested();
+                    }
+                    return self.replace(next);
+                }
                 Err(ClusterError::Call(_, status)) if status.code() == Code::PermissionDenied => {
                     let error = status.message();
                     tracing::error!(

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_attest::signed_here::{own_cas, signed_here};
 use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::id::{SpiffeId, TrustDomain};
@@ -24,6 +25,7 @@ use crate::authz::{
     Admitted, AgentStanding, CallDeadline, CallerFacts, Denial, EntryFlags, Gate, Member, Permit,
     authorize,
 };
+use crate::clones::ReplacedAgents;
 use crate::ratelimit::RateLimits;
 
 /// Authorizes calls by the replicated state on this node.
@@ -34,6 +36,7 @@ pub struct LocalGate {
     limits: RateLimits,
     activator: Activator,
     contacts: Contacts,
+    replaced: ReplacedAgents,
 }
 
 impl LocalGate {
@@ -53,6 +56,7 @@ impl LocalGate {
             admin_ids: admin_ids.into_iter().collect(),
             limits,
             contacts,
+            replaced: ReplacedAgents::default(),
         }
     }
 
@@ -97,6 +101,11 @@ impl LocalGate {
             }
             result => result,
         };
+        if let (Err(denial), Some(id), Some(from)) = (&result, caller.id(), caller.address())
+            && denial.reason() == Some(Reason::AgentNotActive)
+        {
+            self.replaced.note(id.as_str(), from.ip().to_canonical());
+        }
         result.map_err(Denial::into_status)
     }
 }

@@ -13,6 +13,7 @@
 mod activator;
 pub mod authz;
 pub mod call;
+mod clones;
 pub mod gate;
 pub mod pacing;
 pub mod ratelimit;

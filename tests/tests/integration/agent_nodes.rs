@@ -142,8 +142,21 @@ async fn agent_x509pop_with_minted_svid_reattests_repeatedly() -> anyhow::Result
     let times = || async { Ok((agent.log().matches("attested").count() > 2).then_some(())) };
     let again = eventually("attestations in place of renewals", LIMIT, times).await;
     again.with_context(|| agent.log())?;
+    let log = std::fs::read_to_string(&node.log)?;
+    ensure!(!log.contains("ERROR"), "{log}");
     workload.sign().await?;
-    Ok(())
+
+    let _clone = Host::with(Setup {
+        more: &more,
+        ..Setup::of(&cluster)
+    })?;
+    eventually("the report of the clone", LIMIT, || async {
+        let health = text(&agent.command(&["healthcheck"])?.output()?);
+        Ok(health
+            .contains("another host has attested as this agent")
+            .then_some(()))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

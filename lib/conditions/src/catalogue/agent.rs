@@ -31,6 +31,11 @@ kinds! {
         remedy: "Correct the time source of this host.",
         runbook: "runbooks/clocks.md#the-clock-of-an-agent";
 
+    AGENT_DISPLACED: "agent_displaced", Warning,
+        meaning: "Another host attests as this agent again and again. Until its own next attestation, this agent receives no changes and no SVIDs.",
+        remedy: "Give each host its own key and certificate. `chancery cluster status` on a server shows both addresses.",
+        runbook: "node-attestation.md#cloned-hosts";
+
     STATE_NOT_SAVED: "state_not_saved", Warning,
         meaning: "The agent cannot write its state. After a restart it may need a new join token.",
         remedy: "Free disk space in `data_dir`, or correct its permissions.",

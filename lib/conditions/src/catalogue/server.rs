@@ -6,6 +6,11 @@ kinds! {
         remedy: "Bring the upstream CA back, or correct the credentials for it.",
         runbook: "nested.md";
 
+    AGENT_CLONED: "agent_cloned", Warning,
+        meaning: "Two hosts have attested as the same agent within the last 15 minutes. Each attestation locks the other host out.",
+        remedy: "Give each host its own key and certificate. If you do not know one of the addresses, ban the agent.",
+        runbook: "node-attestation.md#cloned-hosts";
+
     DISK_SLOW: "disk_slow", Warning,
         meaning: "Three synced writes in a row took 100 ms or more each. Writes of the cluster may wait as long.",
         remedy: "Give the data directory a faster disk, or one that it does not share.",
