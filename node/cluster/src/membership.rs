@@ -75,7 +75,7 @@ pub struct MemberRecord {
 pub enum Step {
     /// Start replication to an admitted node.
     AddLearner(u64, String),
-    /// Make these the voters, by one joint change.
+    /// Make these the voters, by a joint change unless all old and new majorities overlap.
     Vote(BTreeSet<u64>),
     /// Hand leadership to one of these voters: this node will not be a voter.
     HandOver(BTreeSet<u64>),

@@ -75,6 +75,8 @@ pub async fn run(world: &Arc<World>, founders: u64, scenario: Scenario) -> Resul
         Leader::Firewalled => world.network().firewall(leader),
         Leader::Busy => {
             for number in 0..10 {
+                // Each needs a write of its own to the slow disks.
+                tokio::time::sleep(Duration::from_millis(scenario.write_ms.1)).await;
                 world
                     .write(follower, create_entry(&format!("e{number}")), LIMIT)
                     .await?;

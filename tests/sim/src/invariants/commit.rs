@@ -1,9 +1,12 @@
 //! A log entry is applied only when it is synced on the disks of a majority of the voters (Raft
 //! §5.3).
 
+use std::collections::BTreeSet;
+
 use chancery_raft_store::codec;
 use chancery_raft_store::log::key;
 use chancery_raft_store::store::Column;
+use openraft::EntryPayload;
 
 use super::{Event, Invariant};
 use crate::disk::Columns;
@@ -19,6 +22,23 @@ fn holds(disk: &Columns, index: u64, bytes: &[u8]) -> bool {
         .value(Column::Raft, key::PURGED)
         .and_then(|bytes| codec::decode_log_id(bytes).ok());
     stored.is_some_and(|stored| stored == bytes) || purged.is_some_and(|id| id.index >= index)
+}
+
+/// The voters that replace `voters` after `index` without a joint membership. They count as soon as they
+/// are in the leader's log, which is safe only if all majorities of both overlap (dissertation §4.1).
+fn direct_successors(disk: &Columns, index: u64, voters: &BTreeSet<u64>) -> Option<BTreeSet<u64>> {
+    let mut log = disk
+        .rows(Column::Log)
+        .filter_map(|(_, bytes)| codec::decode_log_entry(bytes).ok());
+    let membership = log.find_map(|entry| match entry.payload {
+        EntryPayload::Membership(next) if entry.log_id.index > index => Some(next),
+        _ => None,
+    })?;
+    let [next] = membership.get_joint_config().as_slice() else {
+        return None;
+    };
+    let majorities = voters.len() / 2 + 1 + next.len() / 2 + 1;
+    (majorities > voters.union(next).count()).then(|| next.clone())
 }
 
 impl Invariant for Commit {
@@ -37,8 +57,8 @@ impl Invariant for Commit {
             Some(_) => sets.as_slice(),
             None => sets.last().map(std::slice::from_ref).unwrap_or_default(),
         };
-        for voters in needed {
-            let holders: Vec<u64> = voters
+        let holders_among = |voters: &BTreeSet<u64>| -> Vec<u64> {
+            voters
                 .iter()
                 .filter(|voter| {
                     let disk = facts.disks.get(voter).map(|disk| disk.content());
@@ -49,8 +69,20 @@ impl Invariant for Commit {
                     disks.any(|disk| holds(disk, *index, &committed.bytes))
                 })
                 .copied()
-                .collect();
-            if holders.len() * 2 <= voters.len() {
+                .collect()
+        };
+        for voters in needed {
+            let holders = holders_among(voters);
+            let mut successors = facts.disks.values().filter_map(|disk| {
+                let log = &disk.content().durable;
+                // The next membership begins only after this one is committed.
+                let may_follow =
+                    committed.membership.is_none() && holds(log, *index, &committed.bytes);
+                may_follow.then(|| direct_successors(log, *index, voters))?
+            });
+            if holders.len() * 2 <= voters.len()
+                && !successors.any(|next| holders_among(&next).len() * 2 > next.len())
+            {
                 return Err(format!(
                     "log entry {index} was applied while only {holders:?} of {voters:?} had it on the disk"
                 ));
