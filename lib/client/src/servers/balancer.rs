@@ -173,11 +173,13 @@ impl Balancer {
     ) -> Option<Address> {
         let left = || self.nodes.iter().filter(|(a, _)| !asked.contains(a));
         // Behind a load balancer, only the configured address may ever answer.
-        for rank in [(false, false), (false, true), (true, false), (true, true)] {
+        let is_cut_off = self
+            .nodes
+            .values()
+            .all(|node| node.is_fallback || node.is_unreachable);
+        for is_fallback in [is_cut_off, !is_cut_off] {
             let able: Vec<_> = left()
-                .filter(|(_, node)| {
-                    (node.is_unreachable, node.is_fallback) == rank && node.is_available(now)
-                })
+                .filter(|(_, node)| node.is_fallback == is_fallback && node.is_available(now))
                 .collect();
             match self.preferred(able, now).as_slice() {
                 [] => {}

@@ -286,6 +286,8 @@ fn wait_for_locations_ends_when_all_nodes_were_asked_or_after_a_limit() {
 fn to_locate_omits_fallbacks_and_a_single_node_without_a_region() {
     let (mut nodes, now) = located(None, &[("", 1)]);
     nodes.set(&addresses(&[1]), &addresses(&[9]), now);
+    assert_eq!(nodes.to_locate(), addresses(&[1]), "it may be unreachable");
+    nodes.set(&addresses(&[1]), &addresses(&[1]), now);
     assert!(nodes.to_locate().is_empty());
     nodes.set_preference(Preference::Region("eu".into()), now);
     assert_eq!(nodes.to_locate(), addresses(&[1]));
