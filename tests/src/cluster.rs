@@ -211,6 +211,14 @@ pub async fn eventually<T, F: Future<Output = anyhow::Result<Option<T>>>>(
     }
 }
 
+/// Pauses between the rounds of a client that runs while the test waits for something else. Long runs
+/// do not pause.
+pub async fn pace() {
+    if !long() {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
 /// A check that starts a program must leave the processors to the nodes that it waits for. The last check
 /// begins at the deadline.
 fn pause_after(began: Instant, deadline: Instant) -> Option<Duration> {

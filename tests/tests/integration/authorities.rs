@@ -18,7 +18,7 @@ use chancery_api::spire::api::server::localauthority::v1 as api;
 use chancery_api::spire::api::server::localauthority::v1::local_authority_client::LocalAuthorityClient;
 use chancery_api::spire::api::types;
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, Node, Options, count};
+use chancery_tests::cluster::{Cluster, Node, Options, count, pace};
 use chancery_tests::documents;
 use chancery_tests::tls::{Trust, connect, connect_admin};
 use tonic::transport::Channel;
@@ -113,6 +113,7 @@ impl Learner {
                     .await
                     .with_context(|| format!("connection {connections} to {address}"))?;
                 connections += 1;
+                pace().await;
                 if learned.elapsed() >= Duration::from_secs(5) {
                     let request = GetBundleRequest { output_mask: None };
                     let bundle = BundleClient::new(channel).get_bundle(request).await?;

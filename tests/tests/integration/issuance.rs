@@ -13,7 +13,7 @@ use chancery_api::spire::api::server::debug::v1::GetInfoRequest;
 use chancery_api::spire::api::server::debug::v1::debug_client::DebugClient;
 use chancery_identity::x509_svid::{Purpose, verify_chain};
 use chancery_tests::agent::{Agent, Svid};
-use chancery_tests::cluster::{Cluster, Node, Options, count, eventually, text};
+use chancery_tests::cluster::{Cluster, Node, Options, count, eventually, pace, text};
 use chancery_tests::tls::{Trust, connect, connect_admin};
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
@@ -148,6 +148,7 @@ impl Load {
                 let certificates = svid.chain.len();
                 ensure!((1..=2).contains(&certificates), "{certificates}");
                 counts[certificates] += 1;
+                pace().await;
             }
             Ok(counts)
         });

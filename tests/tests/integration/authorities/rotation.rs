@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Options, eventually};
+use chancery_tests::cluster::{Cluster, Options, eventually, pace};
 use chancery_tests::documents::signing;
 
 use super::{bundle, show};
@@ -57,6 +57,7 @@ async fn rotate(extra: &str, certificates: usize) -> anyhow::Result<()> {
                 continue;
             };
             minted += 1;
+            pace().await;
             for (seen, id) in seen.iter_mut().zip(ids) {
                 seen.insert(id);
             }
