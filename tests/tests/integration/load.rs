@@ -133,7 +133,8 @@ async fn load_with_retry_after_node_death_completes_writes() -> anyhow::Result<(
         // A dead node refuses at once. The client waits for a slow one, which may have used the
         // token already.
         let patience = ["--set", "patience=9s"];
-        let settings = ["--set", "retry=true", "--set", "rate=50"];
+        // Each of the four agents can lose the one token that the node used just before its death.
+        let settings = ["--set", "retry=true", "--set", "rate=100"];
         // Without retries a third of the operations would fail; the test allows a twentieth.
         let output = run(
             &cluster,

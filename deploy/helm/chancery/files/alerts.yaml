@@ -576,6 +576,14 @@ groups:
           summary: "Requests to the upstream CA fail. Issuance stops when its certificate for this cluster expires."
           description: "Bring the upstream CA back, or correct the credentials for it."
           runbook_url: docs/nested.md
+      - alert: ChanceryAgentCloned
+        expr: max by (job) (chancery_condition{name="agent_cloned"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Two hosts have attested as the same agent within the last 15 minutes. Each attestation locks the other host out."
+          description: "Give each host its own key and certificate. If you do not know one of the addresses, ban the agent."
+          runbook_url: docs/node-attestation.md#cloned-hosts
       - alert: ChanceryDiskSlow
         expr: max by (job) (chancery_condition{name="disk_slow"}) == 1
         for: 5m
@@ -817,6 +825,14 @@ groups:
           summary: "The clock of the agent's host differs from that of the servers by more than 30 s. Workloads may refuse valid SVIDs, or accept expired ones."
           description: "Correct the time source of this host."
           runbook_url: docs/runbooks/clocks.md#the-clock-of-an-agent
+      - alert: ChanceryAgentAgentDisplaced
+        expr: chancery_agent_condition{name="agent_displaced"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Another host attests as this agent again and again. Until its own next attestation, this agent receives no changes and no SVIDs."
+          description: "Give each host its own key and certificate. `chancery cluster status` on a server shows both addresses."
+          runbook_url: docs/node-attestation.md#cloned-hosts
       - alert: ChanceryAgentStateNotSaved
         expr: chancery_agent_condition{name="state_not_saved"} == 1
         for: 5m
