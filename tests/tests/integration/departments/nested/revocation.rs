@@ -37,7 +37,12 @@ async fn revoke_names_holders_that_have_not_replaced_their_svids() -> anyhow::Re
     let root = root()?;
     let running = department(&root, "shop", "", 1).await?;
     let down = department(&root, "billing", "", 1).await?;
-    until(&root, "cluster children", "/departments/billing").await?;
+    // Its CA certificate is listed first. Its version and its name need its first report.
+    eventually("the reports of both departments", LIMIT, || async {
+        let children = root.ok("cluster children")?;
+        Ok((children.matches(env!("CARGO_PKG_VERSION")).count() >= 2).then_some(()))
+    })
+    .await?;
     down.signal(&down.nodes()[0].id, libc::SIGKILL)?;
     let (api, token) = (&root.nodes()[0].api, root.join_token("@/host")?);
     Agent::attest(api, &root.trust()?, &token, None).await?;
