@@ -87,10 +87,11 @@ impl UnknownSource {
         if Source::of(address).any(is_full) {
             return None;
         }
-        // A handshake waits in one queue, that of the subnet if there is one.
+        // A handshake waits in one queue, that of the subnet if there is one. That queue has the
+        // slots of one address, because one address can take all of them.
         let mut handshake_slots = None;
         for source in Source::of(address) {
-            let slots = source.slots(limits.handshakes_per_source_max, limits.handshakes_max);
+            let slots = limits.handshakes_per_source_max;
             let count = sources.entry(source).or_insert_with(|| Count {
                 all: 0,
                 anonymous: 0,
