@@ -87,7 +87,7 @@ full-counts: is-root setup test-programs
 	@CHANCERY_TEST_LONG=1 scripts/test --profile long $(DEV) $(ARGS)
 
 fault-programs: setup-release setup
-	@CARGO_BUILD_BUILD_DIR="$$(dirname "$$(scripts/bin-dir)")" scripts/progress $(CARGO) build --profile $(PROFILE) $(RELEASE) \
+	@CARGO_BUILD_BUILD_DIR="$$(dirname "$$(scripts/bin-dir)")" scripts/progress $(CARGO) build --profile $(PROFILE) $(RELEASE) -p chancery-pkcs11-shim --lib \
 		--features chancery-node/faults --target-dir "$$(scripts/bin-dir faults)" --bin chancery --bin chancery-agent --bin chancery-faults
 
 reliability: fault-programs ## a fixed number of rounds of every fault; resumes after an interruption (SEED=n)

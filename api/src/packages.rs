@@ -92,6 +92,11 @@ pub mod chancery {
             tonic::include_proto!("chancery.region.v1");
         }
     }
+    pub mod returns {
+        pub mod v1 {
+            tonic::include_proto!("chancery.returns.v1");
+        }
+    }
     pub mod set {
         pub mod v1 {
             tonic::include_proto!("chancery.set.v1");

@@ -8,6 +8,7 @@ mod upstream;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chancery_api::chancery::cluster::v1::Condition;
@@ -17,11 +18,14 @@ use chancery_base::environment::{self, Stopwatch};
 use chancery_cluster::formation::VERSION;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::{Members, SelfStatus};
-use chancery_conditions::catalogue::members::{DISK_FULL, NOT_ISSUING, SIGNING_LIMITED};
+use chancery_conditions::catalogue::members::{
+    DISK_FULL, NOT_ISSUING, RETURNS_PAUSED, SIGNING_LIMITED,
+};
+use chancery_department::returns::has_enrolled_window;
 use chancery_issuance::authority::Issuer;
 use chancery_issuance::ledger::Ledger;
 use chancery_plugin::Plugins;
-use chancery_raft_store::command::FEATURE_LEVEL;
+use chancery_raft_store::command::{FEATURE_LEVEL, RETURNS_LEVEL};
 use chancery_transport::TlsState;
 
 pub use self::agent_port::AgentPort;
@@ -55,12 +59,16 @@ pub struct Health {
     agent_port: AgentPort,
     plugins: Plugins,
     audit: Audit,
+    /// `agents.return_within` is set.
+    has_returns: bool,
+    impaired: Arc<AtomicBool>,
 }
 
 impl Health {
     /// Reads the health of these parts at each request.
     #[expect(clippy::too_many_arguments, reason = "each is a different component")]
     pub fn new(
+        has_returns: bool,
         state: StateHandle,
         issuer: Issuer,
         tls: Arc<TlsState>,
@@ -79,7 +87,27 @@ impl Health {
             agent_port,
             plugins,
             audit,
+            has_returns,
+            impaired: Arc::default(),
         }
+    }
+
+    /// Whether clients should prefer other nodes; updated every second.
+    pub fn impaired(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.impaired)
+    }
+
+    fn is_impaired(&self) -> bool {
+        self.state.age().is_none_or(|age| age > QUORUM_WITHIN)
+            || self.issuer.is_signer_failing()
+            || self.audit.is_failing()
+    }
+
+    fn are_returns_paused(&self) -> bool {
+        let directory = self.state.local();
+        directory.cluster().feature_level >= RETURNS_LEVEL
+            && directory.cluster().are_returns_paused()
+            && (self.has_returns || has_enrolled_window(&directory))
     }
 
     /// What keeps this node from issuing, one sentence each.
@@ -174,6 +202,11 @@ impl Health {
             "",
             no_room.map(|why| format!("node {me} takes no writes: {why}")),
         );
+        RETURNS_PAUSED.set(
+            "",
+            self.are_returns_paused()
+                .then_some("agents cannot return since the last restore or recovery"),
+        );
         SIGNING_LIMITED.set("", self.issuer.shortfall());
         self.members.update_conditions(self);
     }
@@ -187,7 +220,10 @@ impl Health {
             self.update_conditions();
             chancery_telemetry::conditions();
             chancery_telemetry::freshness(self.state.age());
-            chancery_telemetry::ready(self.obstacles().is_empty());
+            let is_ready = self.obstacles().is_empty();
+            self.impaired
+                .store(!is_ready || self.is_impaired(), Ordering::Relaxed);
+            chancery_telemetry::ready(is_ready);
             chancery_telemetry::outage_budget(&self.outage_parts());
             chancery_telemetry::published_jwt_keys(self.published_jwt_keys());
             self.measure_as_spire(start.elapsed());

@@ -18,6 +18,7 @@ mod login;
 mod membership;
 mod nested;
 mod outcome;
+mod returns;
 mod set;
 mod swarm;
 
@@ -59,6 +60,9 @@ pub use self::membership::{
 };
 pub use self::nested::{KeyChanges, NoteChild, PruneChildren, RetireChild, SyncUpstream};
 pub use self::outcome::{EntryResult, Outcome, Refusal};
+pub use self::returns::{
+    AllowReturns, NoteDownstreamMember, RETURNS_LEVEL, ReturnAgent, ReturnProof, SetReturnWindow,
+};
 pub use self::set::{ApplySet, RefusedChange, SetAction, SetChange, SetObject, SetOutcome};
 pub use self::swarm::{
     ClaimQuota, DeleteSwarm, Exceeded, Grant, Lease, RevokeInSwarm, Revoked, SWARM_GUARDS_LEVEL,
@@ -106,7 +110,8 @@ pub struct Proposal {
                 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 48, 50, 60, 61, \
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
                 90, 91, 92, 93, 100, 101, 102, 103, 104, 105, 106, 110, \
-                120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133"
+                120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133, \
+                140, 141, 142, 143"
     )]
     pub command: Option<Command>,
 }
@@ -347,6 +352,18 @@ pub enum Command {
     /// Creates, changes and deletes objects of a set, all or none.
     #[prost(message, tag = "133")]
     ApplySet(ApplySet),
+    /// Records a new SVID as pending, for an agent that proved the key of its last one.
+    #[prost(message, tag = "140")]
+    ReturnAgent(ReturnAgent),
+    /// Allows returns again after a restore or a recovery.
+    #[prost(message, tag = "141")]
+    AllowReturns(AllowReturns),
+    /// Sets for how long the enrolled nodes of a department may return.
+    #[prost(message, tag = "142")]
+    SetReturnWindow(SetReturnWindow),
+    /// Records which node of a downstream cluster an agent is, or that the node was removed.
+    #[prost(message, tag = "143")]
+    NoteDownstreamMember(NoteDownstreamMember),
 }
 
 impl Proposal {
@@ -443,6 +460,10 @@ impl Command {
             Self::CreateSignIn(_) => "create_sign_in",
             Self::EndSignIns(_) => "end_sign_ins",
             Self::ApplySet(_) => "apply_set",
+            Self::ReturnAgent(_) => "return_agent",
+            Self::AllowReturns(_) => "allow_returns",
+            Self::SetReturnWindow(_) => "set_return_window",
+            Self::NoteDownstreamMember(_) => "note_downstream_member",
         }
     }
 
@@ -456,6 +477,7 @@ impl Command {
     /// older member would stop at it.
     pub fn feature_level(&self) -> u32 {
         match self {
+            _ if self.is_about_returns() => RETURNS_LEVEL,
             _ if self.has_access_tokens_or_users() => ACCESS_TOKENS_LEVEL,
             Self::SyncUpstream(command) if command.key_changes.is_some() => {
                 KeyChanges::FEATURE_LEVEL
@@ -536,6 +558,19 @@ impl Command {
             }
             // Proposed only after every member has reported that it knows the level.
             _ => 0,
+        }
+    }
+
+    fn is_about_returns(&self) -> bool {
+        match self {
+            Self::ReturnAgent(_)
+            | Self::AllowReturns(_)
+            | Self::SetReturnWindow(_)
+            | Self::NoteDownstreamMember(_) => true,
+            Self::AttestAgent(c) | Self::AttestNewAgent(c) => !c.return_key.is_empty(),
+            Self::RenewAgent(c) => !c.return_key.is_empty(),
+            Self::EnrolDepartment(c) => c.return_within.is_some(),
+            _ => false,
         }
     }
 

@@ -354,6 +354,7 @@ impl<'a> Conversion<'a> {
             ended_by: beginning.by.clone(),
             successor: node_id,
             keys_adopted: false,
+            returns_allowed: false,
         };
         cluster.past_epochs.push(past.clone());
         let kept_from = cluster.past_epochs.len().saturating_sub(PastEpoch::KEPT);

@@ -295,6 +295,7 @@ impl Scope {
             | Command::SetClock(_)
             | Command::SetIssuanceMode(_)
             | Command::SetAuthorityScope(_)
+            | Command::AllowReturns(_)
             | Command::AdoptKeys(_) => Self::RecordsAndCluster,
             _ => Self::Records,
         }

@@ -15,6 +15,7 @@ mod department;
 mod entry;
 mod login;
 mod nested;
+mod returns;
 mod set;
 mod swarm;
 
@@ -36,5 +37,6 @@ pub use self::department::{ChildHealth, Department, Estate, Limits};
 pub use self::entry::{Entry, Selector};
 pub use self::login::{LoginAttempt, LoginRefused, TokenLogin};
 pub use self::nested::{BundleBounds, Child, UpstreamSeen};
+pub use self::returns::DownstreamMember;
 pub use self::set::Set;
 pub use self::swarm::{Revocation, Share, Swarm, SwarmQuota, SwarmUsers};

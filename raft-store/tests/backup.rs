@@ -165,6 +165,7 @@ fn history() -> Vec<LogEntry> {
     let token = |byte: u8| {
         Command::CreateJoinToken(CreateJoinToken {
             token: Some(JoinToken {
+                return_within: None,
                 department: String::new(),
                 sha256: vec![byte; 32],
                 expires_at: 0,

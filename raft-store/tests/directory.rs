@@ -75,6 +75,7 @@ impl Model {
                 self.tokens.remove(&n);
                 if let Some(expires_at) = set {
                     let token = JoinToken {
+                        return_within: None,
                         department: String::new(),
                         sha256: vec![n; 32],
                         expires_at,

@@ -30,6 +30,8 @@ mod sampled_departments;
 #[cfg(test)]
 mod sampled_records;
 #[cfg(test)]
+mod sampled_returns;
+#[cfg(test)]
 mod sampled_sets;
 #[cfg(test)]
 mod sampled_swarms;

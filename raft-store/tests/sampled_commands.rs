@@ -92,6 +92,7 @@ pub(crate) fn registering() -> [Command; 11] {
         }),
         Command::CreateJoinToken(CreateJoinToken {
             token: Some(JoinToken {
+                return_within: None,
                 department: String::new(),
                 sha256: vec![1; 32],
                 expires_at: 0,
@@ -102,6 +103,7 @@ pub(crate) fn registering() -> [Command; 11] {
             accept_similar_alias: false,
         }),
         Command::AttestAgent(AttestAgent {
+            return_key: Vec::new(),
             key_sha256: Vec::new(),
             path: path.clone(),
             attestation_type: "x509pop".into(),
@@ -114,6 +116,7 @@ pub(crate) fn registering() -> [Command; 11] {
             holder: None,
         }),
         Command::RenewAgent(RenewAgent {
+            return_key: Vec::new(),
             path: path.clone(),
             serial: "2".into(),
             expires_at: 1_800_007_200,
@@ -161,6 +164,7 @@ pub(crate) fn keeping_house() -> [Command; 5] {
             ids: vec!["a".into(), "b".into()],
         }),
         Command::PruneAgents(PruneAgents {
+            default_return_within: 0,
             paths: vec![agent_path().path],
             expired_for: 86_400,
             include_non_reattestable: true,
@@ -421,7 +425,8 @@ pub(crate) fn commands() -> Vec<(String, Sample)> {
         })])
         .chain(crate::sampled_swarms::commands())
         .chain(crate::sampled_departments::commands())
-        .chain(crate::sampled_sets::commands());
+        .chain(crate::sampled_sets::commands())
+        .chain(crate::sampled_returns::commands());
     all.map(|command| {
         let name = format!("command-{}", command.name());
         let encode = |p: &Proposal| codec::encode_proposal(p);

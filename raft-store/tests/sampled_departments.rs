@@ -77,6 +77,7 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::ResumeDepartment(name.clone()),
         Command::DeleteDepartment(name),
         Command::EnrolDepartment(EnrolDepartment {
+            return_within: None,
             name: "lab".into(),
             entries: vec![entry("e1", "/p", "/s", &["a"])],
             ttl: 60,

@@ -209,6 +209,9 @@ fn actor() -> Actor {
 
 pub(crate) fn records() -> Vec<(String, Sample)> {
     let agent = Agent {
+        member: None,
+        return_key: Vec::new(),
+        return_within: None,
         department: String::new(),
         token_use: None,
         path: agent_path().path,
@@ -218,6 +221,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         serial: "1".into(),
         expires_at: 1_800_003_600,
         pending: vec![PendingSvid {
+            return_key: Vec::new(),
             serial: "2".into(),
             expires_at: 1_800_007_200,
         }],
@@ -316,6 +320,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
     };
     let restored = Cluster {
         past_epochs: vec![PastEpoch {
+            returns_allowed: false,
             cluster_id: "b".into(),
             log_index: 1234,
             state_at_ms: 1_799_999_000_000,
@@ -398,6 +403,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         (
             "record-join-token",
             message(JoinToken {
+                return_within: None,
                 department: String::new(),
                 sha256: vec![1; 32],
                 expires_at: 1_800_000_600,

@@ -235,6 +235,7 @@ fn samples() -> Vec<(String, Sample)> {
         .chain(crate::sampled_swarms::records())
         .chain(crate::sampled_departments::records())
         .chain(crate::sampled_sets::records())
+        .chain(crate::sampled_returns::records())
         .chain(single)
         .collect()
 }

@@ -115,8 +115,8 @@ impl<'a> Rules<'a> {
         Ok(valid.expires_at)
     }
 
-    /// Checks a WIT-SVID for `key`, and returns when it expires.
-    pub(crate) fn wit(&self, token: &str, key: &PublicKey) -> Result<i64, Flaw> {
+    /// Checks a WIT-SVID for `key`, and returns when it is valid.
+    pub(crate) fn wit(&self, token: &str, key: &PublicKey) -> Result<std::ops::Range<i64>, Flaw> {
         let token = Unverified::parse(token).map_err(invalid)?;
         let authority = key_of(&self.bundle.wit_authorities, token.kid())?;
         // The lifetime is checked below.
@@ -125,7 +125,7 @@ impl<'a> Rules<'a> {
         self.check_id(claims.subject.as_str())?;
         require(claims.confirmation.key() == key, Flaw::OtherKey)?;
         self.clock.check(claims.issued_at, claims.expires_at)?;
-        Ok(claims.expires_at)
+        Ok(claims.issued_at..claims.expires_at)
     }
 
     fn check_id(&self, spiffe_id: &str) -> Result<(), Flaw> {

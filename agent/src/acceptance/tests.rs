@@ -144,7 +144,9 @@ fn rules_each_kind_of_svid_with_a_flaw_names_it() {
         assert_eq!(origin.map(|origin| origin.not_after), expected);
         assert_eq!(rules.jwt(&authority.jwt(id, lifetime)), expected);
         assert_eq!(
-            rules.wit(&authority.wit(id, &key, lifetime), &public),
+            rules
+                .wit(&authority.wit(id, &key, lifetime), &public)
+                .map(|valid| valid.end),
             expected
         );
     }
@@ -172,14 +174,18 @@ fn rules_other_key_version_or_signature_is_refused() {
     );
     assert_eq!(x509(&other, rules.entry.version()), Some(Flaw::OtherKey));
     assert_eq!(
-        rules.wit(&trusted.wit(OWN, &other, VALID), &public),
+        rules
+            .wit(&trusted.wit(OWN, &other, VALID), &public)
+            .map(|valid| valid.end),
         Err(Flaw::OtherKey)
     );
     for result in [
         rules.jwt(&forger.jwt(OWN, VALID)),
-        rules.wit(&forger.wit(OWN, &own, VALID), &public),
+        rules
+            .wit(&forger.wit(OWN, &own, VALID), &public)
+            .map(|valid| valid.end),
         rules.jwt("x"),
-        rules.wit("x", &public),
+        rules.wit("x", &public).map(|valid| valid.end),
     ] {
         assert!(matches!(result, Err(Flaw::Invalid(_))), "{result:?}");
     }

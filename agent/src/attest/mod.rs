@@ -21,10 +21,11 @@ use std::time::Duration;
 use chancery_base::environment;
 use chancery_base::secret_file::{SecretFile, SecretFileError};
 use chancery_client::attest::x509pop::PopError;
-use chancery_client::attest::{self as protocol, Proof};
+use chancery_client::attest::{self as protocol, Proof, last_svid};
+use chancery_client::credentials::Svid;
 use chancery_client::servers::{Backoff, Servers};
 use chancery_client::state::{Kept, State, Store};
-use chancery_client::tls::Trust;
+use chancery_client::tls::{Credential as _, Trust};
 use tokio::time::Instant;
 use tonic::Code;
 use zeroize::Zeroizing;
@@ -118,6 +119,8 @@ pub(crate) struct AttestContext<'a> {
     pub(crate) servers: &'a Servers,
     pub(crate) config: &'a Config,
     pub(crate) token: Option<&'a str>,
+    /// An expired SVID. If it is set, its key is the proof.
+    pub(crate) last: Option<&'a Svid>,
     pub(crate) store: &'a Store,
     pub(crate) used: &'a Used,
     pub(crate) plugins: &'a AgentPlugins,
@@ -134,7 +137,8 @@ pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, 
         Kept::Agent(state) => {
             let roots = state.roots.clone();
             let is_valid = !state.svid.has_expired(environment::now());
-            let is_usable = is_valid && has_key(context.plugins, &state).await?;
+            let is_usable =
+                (is_valid || !state.reattestable) && has_key(context.plugins, &state).await?;
             (is_usable.then_some(state), roots)
         }
         Kept::Roots(roots) => (None, roots),
@@ -149,10 +153,16 @@ pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, 
     let Some(state) = state else {
         return attest_first(context, Some(roots)).await;
     };
-    tracing::info!(spiffe_id = %state.svid.id, "SVID loaded");
-    let state = State { roots, ..state };
     let file = config.join_token_file.as_deref();
     let token = context.token.filter(|token| used.is_new_token(token, file));
+    if state.svid.has_expired(environment::now()) {
+        return match token {
+            Some(_) => attest_first(context, Some(roots)).await,
+            None => return_or_attest(context, &state.svid, roots).await,
+        };
+    }
+    tracing::info!(spiffe_id = %state.svid.id, "SVID loaded");
+    let state = State { roots, ..state };
     // With a new bundle this may be another cluster, which would reject the SVID. A node attestor
     // can attest at any time.
     let has_attestor =
@@ -174,6 +184,33 @@ pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, 
         tracing::warn!(%error, "attestation failed; continuing with the stored SVID");
         state
     }))
+}
+
+/// Returns with the key of the `last` SVID. If the cluster refuses that, uses the configured credential.
+async fn return_or_attest(
+    context: AttestContext<'_>,
+    last: &Svid,
+    roots: Vec<Vec<u8>>,
+) -> Result<State, AttestError> {
+    tracing::info!(spiffe_id = %last.id, "the stored SVID has expired; returning with its key");
+    let returning = AttestContext {
+        last: Some(last),
+        ..context
+    };
+    match attest_within(
+        returning,
+        START_TIMEOUT,
+        Refusal::Retry,
+        Some(roots.clone()),
+    )
+    .await
+    {
+        Err(AttestError::Failed(error)) if last_svid::is_refusal(&error) => {
+            tracing::warn!(%error, "cannot return with the expired SVID");
+            attest_first(context, Some(roots)).await
+        }
+        returned => returned,
+    }
 }
 
 /// Attests an agent that has no usable SVID.
@@ -276,8 +313,11 @@ async fn attest_within(
                 timeout = timeout.max(THROTTLED_TIMEOUT);
             }
         }
-        let is_refused_finally = refusal == Refusal::GiveUp
-            && matches!(&error, AttestError::Failed(error) if is_refused(error));
+        let is_refused_finally = match &error {
+            AttestError::Failed(error) if context.last.is_some() => last_svid::is_refusal(error),
+            AttestError::Failed(error) => refusal == Refusal::GiveUp && is_refused(error),
+            _ => false,
+        };
         if is_refused_finally || error.is_final() || began.elapsed() + pause >= timeout {
             return Err(error);
         }
@@ -314,11 +354,6 @@ pub(crate) async fn attest(
         plugins,
         ..
     } = context;
-    let proof = match (context.token, plugins.node_attestor()) {
-        (Some(token), _) => Proof::JoinToken(token),
-        (None, Some(plugin)) => Proof::Attestor(plugin),
-        (None, None) => Proof::Attestor(configured::attestor(config).await?),
-    };
     let trust = match roots {
         None => source::first_trust(config).await?,
         Some(roots) => Some(Trust {
@@ -327,21 +362,14 @@ pub(crate) async fn attest(
         }),
     };
     let servers = servers.as_nobody(trust.clone())?;
-    let failed_key = used.failed_key().take();
-    let key = match failed_key {
-        Some(key) => key,
-        None => plugins.generate_key().await.map_err(AttestError::Key)?,
+    let attested = match context.last {
+        Some(last) => {
+            let last = plugins.credential(last).certified_key()?;
+            let key = plugins.generate_key().await.map_err(AttestError::Key)?;
+            last_svid::attest(&servers, last, key, &config.trust_domain).await?
+        }
+        None => attest_as_configured(context, &servers).await?,
     };
-    let attested = protocol::attest(&servers, &proof, key.clone(), &config.trust_domain).await;
-    if context.token.is_some() && attested.as_ref().is_err_and(|error| !is_refused(error)) {
-        *used.failed_key() = Some(key);
-    }
-    if let Proof::JoinToken(token) = proof
-        && attested.as_ref().map_or_else(is_refused, |_| true)
-    {
-        used.note_token(token);
-    }
-    let attested = attested?;
     match (roots, trust) {
         (Some(trusted), _) => note_configured_bundle(config, used, trusted),
         (None, Some(configured)) => used.note_bundle(&configured.roots),
@@ -353,4 +381,36 @@ pub(crate) async fn attest(
         members: Vec::new(),
         reattestable: attested.reattestable,
     })
+}
+
+async fn attest_as_configured(
+    context: AttestContext<'_>,
+    servers: &Servers,
+) -> Result<protocol::Attested, AttestError> {
+    let AttestContext {
+        config,
+        used,
+        plugins,
+        ..
+    } = context;
+    let proof = match (context.token, plugins.node_attestor()) {
+        (Some(token), _) => Proof::JoinToken(token),
+        (None, Some(plugin)) => Proof::Attestor(plugin),
+        (None, None) => Proof::Attestor(configured::attestor(config).await?),
+    };
+    let failed_key = used.failed_key().take();
+    let key = match failed_key {
+        Some(key) => key,
+        None => plugins.generate_key().await.map_err(AttestError::Key)?,
+    };
+    let attested = protocol::attest(servers, &proof, key.clone(), &config.trust_domain).await;
+    if context.token.is_some() && attested.as_ref().is_err_and(|error| !is_refused(error)) {
+        *used.failed_key() = Some(key);
+    }
+    if let Proof::JoinToken(token) = proof
+        && attested.as_ref().map_or_else(is_refused, |_| true)
+    {
+        used.note_token(token);
+    }
+    Ok(attested?)
 }

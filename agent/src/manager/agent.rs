@@ -2,9 +2,11 @@
 //! [`unknown_servers`] handles servers without a certificate of a trusted CA.
 
 mod displaced;
+mod returns;
+mod state_file;
 mod unknown_servers;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -18,15 +20,14 @@ use chancery_client::servers::{self, Backoff, Servers};
 use chancery_client::state::{State, Store};
 use chancery_client::tls::{Credential as _, Trust, is_stranger};
 use chancery_client::{credentials, wire};
-use chancery_conditions::catalogue::agent::{
-    CLUSTER_CALL_FAILING, HOST_CLOCK_WRONG, STATE_NOT_SAVED,
-};
+use chancery_conditions::catalogue::agent::{CLUSTER_CALL_FAILING, HOST_CLOCK_WRONG};
 use rustls::sign::CertifiedKey;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
 use self::displaced::Displacements;
+use self::state_file::StateFile;
 use super::AgentError;
 use super::arrival::Arrival;
 use super::renew::RegistryReceiver;
@@ -45,6 +46,8 @@ use crate::workload::check_unused;
 /// Range of the pause after a failed renewal.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Longest wait for the disk.
+const SAVE_WAIT: Duration = Duration::from_secs(30);
 /// How often the expiry is checked, since the clock may jump.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -96,7 +99,7 @@ pub(super) struct Agent {
     /// Of the SVID in `state`; `None` if an earlier process received it.
     arrival: Mutex<Option<Arrival>>,
     /// The trust bundle and join token that were used last.
-    used: Used,
+    used: Arc<Used>,
     /// Roots (DER) of a new configured trust bundle. Trusted instead of those in `state` until a
     /// server has answered.
     configured: Mutex<Option<Vec<Vec<u8>>>>,
@@ -108,8 +111,9 @@ pub(super) struct Agent {
     unknown_servers: Mutex<UnknownServers>,
     /// Increased when the agent may have moved to another cluster.
     cluster_generation: AtomicU64,
-    /// Whether `state` is newer than the file on disk.
-    is_unsaved: AtomicBool,
+    file: StateFile,
+    /// Seconds after the expiry of its SVID in which the agent may return, as a server last said.
+    return_window: AtomicU32,
     pub(super) last_sync: LastSync,
     _lock: Lock,
 }
@@ -143,12 +147,13 @@ impl Agent {
             roots: Vec::new(),
         };
         let servers = Servers::new(config.servers.clone(), Some(no_roots), Proxy::of_process()?)?;
-        let used = Used::load(dir);
+        let used = Arc::new(Used::load(dir));
         let started_at = environment::now();
         let state = attest::load_or_attest(attest::AttestContext {
             servers: &servers,
             config: &config,
             token: token.as_ref().map(|token| token.as_str()),
+            last: None,
             store: &store,
             used: &used,
             plugins: &plugins,
@@ -158,6 +163,7 @@ impl Agent {
         let is_new = (started_at..=environment::now()).contains(&state.svid.issued_at);
         let agent = Self {
             arrival: Mutex::new(is_new.then(|| Arrival::of(&state.svid))),
+            file: StateFile::new(store.clone()),
             store,
             plugins,
             servers: Arc::new(servers),
@@ -169,7 +175,7 @@ impl Agent {
             replacement: tokio::sync::Mutex::default(),
             unknown_servers: Mutex::default(),
             cluster_generation: AtomicU64::new(0),
-            is_unsaved: AtomicBool::new(false),
+            return_window: AtomicU32::new(0),
             last_sync: LastSync::default(),
             _lock: lock,
             token,
@@ -246,6 +252,7 @@ impl Agent {
             servers: &self.servers,
             config: &self.config,
             token,
+            last: None,
             store: &self.store,
             used: &self.used,
             plugins: &self.plugins,
@@ -257,20 +264,6 @@ impl Agent {
         Ok(self.servers.become_known(trust, &identity)?)
     }
 
-    /// Writes the state to disk. Workloads are served even if this fails; `run` tries again.
-    fn save(&self, state: &State) {
-        let saved = self.store.save(state);
-        if let Err(error) = &saved {
-            tracing::error!(%error, "cannot save the state of the agent; retrying");
-        }
-        let cause = saved
-            .as_ref()
-            .err()
-            .map(|e| format!("cannot save the state: {e}"));
-        STATE_NOT_SAVED.set("", cause);
-        self.is_unsaved.store(saved.is_err(), Ordering::Release);
-    }
-
     pub(super) fn svid(&self) -> credentials::Svid {
         self.state().svid.clone()
     }
@@ -278,12 +271,27 @@ impl Agent {
     /// The agent's SVID; `None` if the file on disk has an older one.
     pub(super) fn saved_svid(&self) -> Option<credentials::Svid> {
         let state = self.state();
-        let is_saved = !self.is_unsaved.load(Ordering::Acquire);
-        is_saved.then(|| state.svid.clone())
+        self.file.is_current().then(|| state.svid.clone())
     }
 
     /// Replaces the agent's identity.
-    fn replace(&self, next: State) -> Result<(), AgentError> {
+    async fn replace(&self, next: State) -> Result<(), AgentError> {
+        // The first use of the new SVID ends the one on disk. Only a hanging disk makes this time out.
+        let lifetime = next
+            .svid
+            .expires_at
+            .saturating_sub(next.svid.issued_at)
+            .unsigned_abs();
+        let limit =
+            (!next.reattestable).then(|| (Duration::from_secs(lifetime) / 10).min(SAVE_WAIT));
+        self.set_state(next);
+        if let Some(limit) = limit {
+            self.file.written(limit).await;
+        }
+        self.become_known(&self.state())
+    }
+
+    fn set_state(&self, next: State) {
         let mut state = self.state();
         if next.svid.chain != state.svid.chain {
             *chancery_base::lock(&self.arrival) = Some(Arrival::of(&next.svid));
@@ -293,8 +301,7 @@ impl Agent {
             ..next
         };
         *self.configured() = None;
-        self.save(&state);
-        self.become_known(&state)
+        self.file.save(&state);
     }
 
     /// Trusts these roots (DER), which a server sent.
@@ -305,13 +312,16 @@ impl Agent {
         if state.roots == roots && configured.is_none() && !is_first {
             return Ok(());
         }
-        let trusted = configured.as_ref().unwrap_or(&state.roots);
-        attest::note_configured_bundle(&self.config, &self.used, trusted);
+        let trusted = configured.as_ref().unwrap_or(&state.roots).clone();
+        let (config, used) = (self.config.clone(), Arc::clone(&self.used));
+        tokio::task::spawn_blocking(move || {
+            attest::note_configured_bundle(&config, &used, &trusted)
+        });
         if state.roots == roots && configured.is_none() {
             return Ok(());
         }
         state.roots = roots;
-        self.save(&state);
+        self.file.save(&state);
         let (trust, identity) = self.tls_identity(&state);
         Ok(self.servers.trust(trust, &identity)?)
     }
@@ -321,7 +331,7 @@ impl Agent {
         let mut state = self.state();
         if state.members != members {
             state.members.clone_from(&members);
-            self.save(&state);
+            self.file.save(&state);
             self.servers.set_members(members);
         }
     }
@@ -330,10 +340,8 @@ impl Agent {
     pub(super) async fn run(&self, mut registries: RegistryReceiver) -> AgentError {
         let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
         let spread = environment::fraction();
+        let mut knows_window = false;
         loop {
-            if self.is_unsaved.load(Ordering::Acquire) {
-                self.save(&self.state());
-            }
             let svid = self.svid();
             let (now, arrival) = (environment::now(), *chancery_base::lock(&self.arrival));
             HOST_CLOCK_WRONG.set("", arrival.and_then(|arrival| arrival.clock_error(now)));
@@ -354,6 +362,7 @@ impl Agent {
             }
             let remaining = renew_at.saturating_sub(environment::now());
             if remaining > 0 && !has_expired {
+                knows_window = knows_window || self.read_return_window().await;
                 let remaining = Duration::from_secs(remaining.unsigned_abs()).min(CHECK_INTERVAL);
                 // Wakes early if an authority is tainted.
                 let _ = tokio::time::timeout(remaining, registries.changed()).await;
@@ -363,10 +372,18 @@ impl Agent {
                 tracing::info!("Agent SVID is tainted by a root authority, forcing rotation");
             }
             let began = Stopwatch::start();
-            let renewed = self.renew().await;
+            // By the date alone, an agent with a wrong clock would never return, or always.
+            let may_have_expired = match arrival {
+                Some(arrival) => {
+                    arrival.has_expired() || arrival.has_jumped(now) && svid.has_expired(now)
+                }
+                None => !(svid.issued_at..svid.expires_at).contains(&now),
+            };
+            let renewed = self.renew(may_have_expired).await;
             record_call(ServerCall::Renew, &renewed, began.elapsed());
             match renewed {
                 Ok(()) => {
+                    knows_window = false;
                     backoff.reset();
                     // Avoids a busy loop while the server still signs with a tainted authority.
                     tokio::time::sleep(RETRY_PAUSE).await;
@@ -375,7 +392,7 @@ impl Agent {
                     if let Err(fatal) = self.handle(error).await {
                         return fatal;
                     }
-                    if has_expired && !has_valid_svid(&self.snapshots) {
+                    if has_expired && !has_valid_svid(&self.snapshots) && !self.may_return(&svid) {
                         return AgentError::Expired;
                     }
                     tokio::time::sleep(backoff.next(environment::fraction())).await;
@@ -384,7 +401,7 @@ impl Agent {
         }
     }
 
-    async fn renew(&self) -> Result<(), ClusterError> {
+    async fn renew(&self, may_have_expired: bool) -> Result<(), ClusterError> {
         let _guard = self.replacement.lock().await;
         let state = self.state().clone();
         let has_expired = state.svid.has_expired(environment::now());
@@ -395,6 +412,8 @@ impl Agent {
         let next = if state.reattestable || new_token.is_some() {
             let token = new_token.as_ref().map(|token| token.as_str());
             self.attest_again(&state, token).await?
+        } else if may_have_expired && let Some(returned) = self.try_return(&state).await? {
+            returned
         } else {
             let requested = self.plugins.generate_key().await;
             let requested = requested.map_err(ClusterError::Response)?;
@@ -429,7 +448,7 @@ impl Agent {
                 ..state
             }
         };
-        self.replace(next)?;
+        self.replace(next).await?;
         Ok(())
     }
 
@@ -502,7 +521,7 @@ impl Agent {
                     if is_displaced {
                         displacements.attested();
                     }
-                    return self.replace(next);
+                    return self.replace(next).await;
                 }
                 Err(ClusterError::Call(_, status)) if status.code() == Code::PermissionDenied => {
                     let error = status.message();
@@ -525,9 +544,8 @@ impl Agent {
             tracing::error!(%error, "Agent needs to re-attest: removing SVID and shutting down");
         }
         // The stored SVID is useless now.
-        if let Err(error) = self.store.forget() {
-            tracing::error!(%error, "cannot delete the refused SVID");
-        }
+        self.file.delete();
+        self.file.written(CHECK_INTERVAL).await;
         Err(AgentError::Refused(reason))
     }
 

@@ -184,7 +184,7 @@ impl<S: Store> Syncer<S> {
         let mut targets = self.written.targets().clone();
         targets.extend(plan.secrets.keys().cloned());
         // Recorded first, so that a crash leaves no unknown secret. Renewals continue regardless.
-        let mut failures = usize::from(!self.record(targets.clone()));
+        let mut failures = usize::from(!self.record(targets.clone()).await);
         // Deletions come first: for a plugin, an old and a new target may be the same secret.
         let gone = targets.iter().filter(|t| !plan.secrets.contains_key(*t));
         let gone: Vec<_> = gone.map(|target| (target.clone(), None)).collect();
@@ -197,7 +197,7 @@ impl<S: Store> Syncer<S> {
         for (target, _) in deleted {
             targets.remove(&target);
         }
-        failures += usize::from(!self.record(targets));
+        failures += usize::from(!self.record(targets).await);
         let due = plan.secrets.iter().filter(|(target, secret)| {
             let is_new = secret.is_some() && self.stored.get(*target) != secret.as_ref();
             is_new && self.written.targets().contains(*target)
@@ -221,8 +221,8 @@ impl<S: Store> Syncer<S> {
         (done, failed)
     }
 
-    fn record(&mut self, targets: BTreeSet<String>) -> bool {
-        let recorded = self.written.set(targets);
+    async fn record(&mut self, targets: BTreeSet<String>) -> bool {
+        let recorded = self.written.set(targets).await;
         if let Err(error) = &recorded {
             let error = format!("{error:#}");
             tracing::error!(

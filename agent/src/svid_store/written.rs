@@ -32,10 +32,12 @@ impl Written {
     }
 
     /// Replaces the targets, on disk first.
-    pub(super) fn set(&mut self, targets: BTreeSet<String>) -> anyhow::Result<()> {
+    pub(super) async fn set(&mut self, targets: BTreeSet<String>) -> anyhow::Result<()> {
         if targets != self.targets {
             let text: String = targets.iter().flat_map(|target| [target, "\n"]).collect();
-            let written = replace_file(&self.path, text.as_bytes());
+            let path = self.path.clone();
+            let written =
+                tokio::task::spawn_blocking(move || replace_file(&path, text.as_bytes())).await?;
             written.with_context(|| format!("cannot write {}", self.path.display()))?;
             self.targets = targets;
         }

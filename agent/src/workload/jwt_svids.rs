@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use chancery_api::spire::api::server::svid::v1::NewJwtsvidRequest;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
-use chancery_base::environment;
+use chancery_base::environment::{self, Clock as _, SystemClock};
 use chancery_client::{seen, servers};
 use chancery_conditions::catalogue::agent::CLUSTER_CALL_FAILING;
 use chancery_identity::bundle::Bundle;
@@ -122,9 +122,19 @@ type Sign = Box<dyn Fn(Arc<Entry>, Vec<String>) -> Signing + Send + Sync>;
 
 struct Cached {
     token: JwtSvid,
+    /// By the boot clock.
+    received: Duration,
     /// Value of [`Cache::calls`] at the last use.
     last_used: u64,
     renewal: Renewal,
+}
+
+impl Cached {
+    /// Unix seconds by the host's clock, or by the token's age if that clock is behind.
+    fn now(&self) -> i64 {
+        let age = SystemClock.boottime().saturating_sub(self.received);
+        environment::now().max(self.token.issued_at.saturating_add_unsigned(age.as_secs()))
+    }
 }
 
 /// State of a token's renewal.
@@ -155,7 +165,7 @@ impl Cache {
         let cached = self.tokens.get_mut(key)?;
         cached.last_used = self.calls;
         let token = &cached.token;
-        let is_valid = !token.has_expired(environment::now()) && token.is_trusted(bundle);
+        let is_valid = !token.has_expired(cached.now()) && token.is_trusted(bundle);
         is_valid.then_some(cached)
     }
 
@@ -166,6 +176,7 @@ impl Cache {
         if self.max > 0 {
             let cached = Cached {
                 token,
+                received: SystemClock.boottime(),
                 last_used: self.calls,
                 renewal: Renewal::None,
             };
@@ -340,7 +351,7 @@ impl JwtSvids {
             let cached = match cache.valid(&key, bundle) {
                 Some(cached)
                     if cached.renewal == Renewal::Running
-                        || !cached.token.is_renewal_due(environment::now()) =>
+                        || !cached.token.is_renewal_due(cached.now()) =>
                 {
                     return Ok(cached.token.clone());
                 }

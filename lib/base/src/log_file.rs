@@ -5,7 +5,8 @@
 //!
 //! The thread that logs a line writes it. If a pipe, socket or terminal does not take the line within
 //! 100 ms, that line and later ones wait in memory, and a thread of their own writes them.
-//! So a reader that hangs does not stop the process.
+//! So a reader that hangs does not stop the process. [`LogFile::survive_hanging_disk`] extends that
+//! to regular files.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -53,6 +54,8 @@ struct State {
     error: Option<io::Error>,
     /// Lines lost since [`LogFile::take_lost`] returned a number.
     lost: usize,
+    /// Only the thread for the backlog writes to a regular file.
+    distrusts_disk: bool,
 }
 
 #[derive(Debug)]
@@ -88,9 +91,16 @@ impl LogFile {
                 backlog: None,
                 error: None,
                 lost: 0,
+                distrusts_disk: false,
             }),
             backlog_written: Condvar::new(),
         }))
+    }
+
+    /// From now on, a thread waits for a regular file no longer than for a pipe. That costs a new
+    /// thread for most lines.
+    pub fn survive_hanging_disk(&self) {
+        self.state().distrusts_disk = true;
     }
 
     /// Opens the path again. A renamed file is not written to any more. Standard error stays.
@@ -121,8 +131,12 @@ impl LogFile {
             }
             return;
         }
-        let written = state.output.write_within(lines, WRITE_LIMIT);
-        let rest = &lines[state.note(lines, written)..];
+        let is_delegated = state.distrusts_disk && state.output.is_regular;
+        let mut rest = lines;
+        if !is_delegated {
+            let written = state.output.write_within(lines, WRITE_LIMIT);
+            rest = &lines[state.note(lines, written)..];
+        }
         if rest.is_empty() {
             return;
         }
@@ -132,6 +146,14 @@ impl LogFile {
             Ok(_) => {
                 let (bytes, age) = (rest.to_vec().into(), Stopwatch::start());
                 state.backlog = Some(Backlog { bytes, age });
+                if is_delegated {
+                    let waits = |state: &mut State| state.backlog.is_some();
+                    drop(
+                        self.0
+                            .backlog_written
+                            .wait_timeout_while(state, WRITE_LIMIT, waits),
+                    );
+                }
             }
             Err(error) => drop(state.note(rest, Err(error))),
         }
@@ -145,7 +167,12 @@ impl LogFile {
             (Some(error), _) => error.to_string(),
             (None, Some(backlog)) if backlog.age.elapsed() >= BLOCKED_AFTER => {
                 let waiting = backlog.bytes.len().div_ceil(1_024);
-                format!("it is not read fast enough, and {waiting} KiB wait in memory")
+                let why = if state.output.is_regular {
+                    "the disk is too slow"
+                } else {
+                    "it is not read fast enough"
+                };
+                format!("{why}, and {waiting} KiB wait in memory")
             }
             _ => return None,
         };
@@ -172,7 +199,12 @@ impl LogFile {
     fn write_backlog(&self) {
         let mut state = self.state();
         while let Some(backlog) = state.backlog.as_ref().filter(|b| !b.bytes.is_empty()) {
-            let piece: Vec<u8> = backlog.bytes.iter().take(PIECE_BYTES).copied().collect();
+            let size = if state.output.is_regular {
+                usize::MAX
+            } else {
+                PIECE_BYTES
+            };
+            let piece: Vec<u8> = backlog.bytes.iter().take(size).copied().collect();
             let output = Arc::clone(&state.output);
             drop(state);
             let written = output.write_within(&piece, WRITE_LIMIT);

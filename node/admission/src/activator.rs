@@ -159,6 +159,7 @@ mod tests {
             path: "/a".into(),
             serial: "1".into(),
             pending: vec![PendingSvid {
+                return_key: Vec::new(),
                 serial: "2".into(),
                 expires_at: 0,
             }],

@@ -480,6 +480,7 @@ mod tests {
             put(&mut directory, Table::Entries, name, &entry);
         }
         let pending = vec![PendingSvid {
+            return_key: Vec::new(),
             serial: "8".into(),
             expires_at: 0,
         }];
@@ -578,6 +579,7 @@ mod tests {
         const AGENT: &str = "/spire/agent/known";
         let mut directory = Directory::default();
         let recorded = |serial: &str| PendingSvid {
+            return_key: Vec::new(),
             serial: serial.into(),
             expires_at: 0,
         };

@@ -179,6 +179,11 @@ impl Audit {
         let _ = self.write(LogName::Admin, Events::default()).await;
     }
 
+    /// Whether events of SVIDs or changes cannot be written now.
+    pub fn is_failing(&self) -> bool {
+        lock(&self.inner.outages).cause_of_refusing().is_some()
+    }
+
     /// Why this node refuses calls that would have events, if it does.
     pub fn obstacle(&self) -> Option<String> {
         let refuses = self.inner.settings.on_failure == OnFailure::Refuse;

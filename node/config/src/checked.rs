@@ -238,6 +238,8 @@ pub struct Agents {
     pub prune_batch_size: u32,
     /// Whether agents that cannot attest again by themselves are evicted too.
     pub prune_tofu: bool,
+    /// Seconds after the expiry of its SVID in which an agent may return; 0: never.
+    pub return_within: u32,
 }
 
 /// Subject of a new authority.

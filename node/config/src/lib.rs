@@ -254,7 +254,14 @@ impl Config {
 
     /// Lifetimes of SVIDs that this configuration cannot guarantee. A server starts with them.
     pub fn lifetime_warnings(&self) -> Vec<Problem> {
-        lifetimes::check(&self.issuance)
+        let mut problems = lifetimes::check(&self.issuance);
+        if self.upstream.is_none() {
+            problems.extend(lifetimes::check_returns(
+                self.issuance.ca_ttl,
+                self.agents.return_within,
+            ));
+        }
+        problems
     }
 }
 

@@ -17,6 +17,20 @@ const DIVISOR: u32 = 6;
 /// The most that is left then.
 const LEFT_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 
+/// The next root enters the bundle when half of the old one's lifetime is left, and at most this.
+const PREPARED_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
+
+/// An agent that returns within `window` seconds must still know a valid root.
+pub(super) fn check_returns(ca_ttl: Duration, window: u32) -> Option<Problem> {
+    let known_for = (ca_ttl / 2).min(PREPARED_MAX);
+    let message = format!(
+        "is longer than {}, after which an offline agent may know no valid root; set issuance.ca_ttl to twice \
+         this value, and for more than 720h keep the agents' trust bundle up to date",
+        format_duration(known_for)
+    );
+    (u64::from(window) > known_for.as_secs()).then(|| Problem::new("agents.return_within", message))
+}
+
 pub(super) fn check(issuance: &Issuance) -> Vec<Problem> {
     let guaranteed = (issuance.ca_ttl / DIVISOR).min(LEFT_MAX);
     let jwt = (!issuance.disable_jwt_svids).then_some(issuance.default_jwt_svid_ttl);

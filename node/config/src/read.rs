@@ -104,6 +104,9 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     let audit = chancery_audit::Settings::read(file, data_dir.as_deref(), storage.min_free);
     let issuance = issuance(file);
     let agents = Agents {
+        return_within: file.optional("agents.return_within", duration(Duration::ZERO, 365 * DAY), "agents cannot return",
+            "For this long after its SVID has expired, `chancery-agent` may [return](agent.md#return-after-an-outage) with the key of that SVID, without a new join token. Set the same on every node.")
+            .map_or(0, |window| u32::try_from(window.as_secs()).unwrap_or(u32::MAX)),
         prune_expired_for: file.optional("agents.prune_expired_for", duration(SECOND, 3_653 * DAY), "agents are not pruned",
             "Evicts agents whose SVID expired this long ago; checked every hour. Banned agents stay. Must be the same on every node, because the leader evicts. SPIRE: `prune_attested_nodes_expired_for`."),
         prune_batch_size: file.or("agents.prune_batch_size", integer(1, 100_000), "1000",

@@ -72,6 +72,7 @@ fn parse_minimal_file_returns_the_documented_defaults() {
     assert_eq!(
         config.agents,
         Agents {
+            return_within: 0,
             prune_expired_for: None,
             prune_batch_size: 1000,
             prune_tofu: false
@@ -199,6 +200,7 @@ fn parse_key_in_wrong_section_suggests_the_right_one() {
 fn parse_agents_section_returns_its_values() {
     let text = "[agents]\nprune_expired_for = '720h'\nprune_batch_size = 5\nprune_tofu = true";
     let expected = Agents {
+        return_within: 0,
         prune_expired_for: Some(Duration::from_secs(720 * 3_600)),
         prune_batch_size: 5,
         prune_tofu: true,

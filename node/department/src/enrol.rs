@@ -5,8 +5,10 @@ use chancery_base::environment::{random, uuid_v4};
 use chancery_identity::bundle::Bundle;
 use chancery_issuance::upstream::parent::Enrolment;
 use chancery_raft_store::Directory;
-use chancery_raft_store::command::EnrolDepartment;
+use chancery_raft_store::command::{EnrolDepartment, RETURNS_LEVEL};
 use chancery_raft_store::model::{Agent, Department, Entry, Selector};
+
+use crate::returns::{WINDOW_DEFAULT, check_window};
 
 const NODES_DEFAULT: u32 = 3;
 const TTL_DEFAULT: i32 = 86_400;
@@ -70,10 +72,16 @@ pub fn prepare(
         downstream: true,
         ..Entry::default()
     };
+    let default = (directory.cluster().feature_level >= RETURNS_LEVEL).then_some(WINDOW_DEFAULT);
     let command = EnrolDepartment {
         name: department.name.clone(),
         entries: (0..enrolment.nodes).map(entry).collect(),
         ttl,
+        return_within: request
+            .return_within
+            .or(default)
+            .map(check_window)
+            .transpose()?,
     };
     Ok((enrolment, command))
 }

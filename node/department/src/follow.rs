@@ -28,7 +28,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use crate::estate::{self, Bundles};
-use crate::health;
+use crate::{health, returns};
 
 /// How often it checks whether this node leads, and whether there is something to report.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -182,8 +182,10 @@ impl Follower {
     fn report(&self, own: &watch::Sender<StatusResponse>) -> AttachRequest {
         let (status, now) = (own.borrow().clone(), self.state.earlier_clock());
         let bundle = self.is_isolated.then(|| (self.bundles.own)()).flatten();
+        let directory = self.state.local();
         AttachRequest {
-            clusters: health::own(&self.state.local(), status, self.parent.name(), now),
+            membership: Some(returns::membership(&directory)),
+            clusters: health::own(&directory, status, self.parent.name(), now),
             bundle,
             held_bundles: None,
         }
@@ -243,6 +245,7 @@ impl Follower {
 fn is_due(sent: &AttachRequest, report: &AttachRequest, age: Duration) -> bool {
     age >= REPORT_EVERY
         || sent.bundle != report.bundle
+        || sent.membership != report.membership
         || health::differ_in_health(&sent.clusters, &report.clusters)
         || age >= COUNTS_EVERY && health::differ_in_counts(&sent.clusters, &report.clusters)
 }

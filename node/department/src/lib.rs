@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`record`] | validates departments, and converts them between messages and records |
 //! | [`enrol`] | creates the file and the command of an enrolment |
+//! | [`returns`] | which nodes may return after their SVID has expired |
 //! | [`sight`] | what a caller with roles may see |
 //! | [`meter`] | the quota of signatures on this node |
 //! | [`estate`] | what a parent sends to a downstream cluster, and what that cluster records of it |
@@ -20,6 +21,7 @@ pub mod health;
 pub mod meter;
 pub mod observe;
 pub mod record;
+pub mod returns;
 pub mod sight;
 
 use chancery_api::chancery::department::v1::{AttachRequest, Department};

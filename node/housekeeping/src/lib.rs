@@ -51,6 +51,8 @@ pub struct AgentPruning {
     pub batch_size: u32,
     /// Also agents that cannot attest again by themselves.
     pub include_non_reattestable: bool,
+    /// `agents.return_within` in seconds. Agents that may still return stay.
+    pub default_return_within: u32,
 }
 
 /// How often each kind of record is pruned.
@@ -333,6 +335,7 @@ fn expired_agents(directory: &Directory, now: i64, pruning: AgentPruning) -> Opt
     let paths: Vec<_> = directory
         .agents_ended_before(now.saturating_sub(expired_for))
         .filter(|agent| agent.can_reattest || include_non_reattestable)
+        .filter(|agent| !agent.may_return(pruning.default_return_within, now))
         .take(limit.min(CANDIDATES_MAX))
         .map(|agent| agent.path.clone())
         .collect();
@@ -340,6 +343,7 @@ fn expired_agents(directory: &Directory, now: i64, pruning: AgentPruning) -> Opt
         paths,
         expired_for,
         include_non_reattestable,
+        default_return_within: pruning.default_return_within,
     })
 }
 
@@ -423,6 +427,7 @@ mod tests {
         agent(&mut directory, "short", NOW - 50, true);
         agent(&mut directory, "tofu", NOW - 300, false);
         let pruning = AgentPruning {
+            default_return_within: 0,
             expired_for: Duration::from_secs(99),
             batch_size: 1000,
             include_non_reattestable: false,
@@ -483,6 +488,7 @@ mod tests {
         let mut directory = Directory::default();
         for (n, expires_at) in [(1u8, NOW), (2, NOW + 1)] {
             let token = JoinToken {
+                return_within: None,
                 department: String::new(),
                 sha256: vec![n; 32],
                 expires_at,

@@ -80,6 +80,7 @@ impl Api {
             ),
             pacing,
             limits,
+            return_within: config.agents.return_within,
             attestors: with_plugin_attestors(
                 parts,
                 attestors(config, attestor_files, issuer, state),
@@ -134,7 +135,8 @@ impl Api {
                 parts.oidc_keys.clone(),
             ),
             kubernetes: KubernetesService::new(state.clone(), config.kubernetes.registrars.clone()),
-            region: RegionService::new(config.region.clone()),
+            region: RegionService::new(config.region.clone(), parts.health.impaired()),
+            return_within: config.agents.return_within,
         };
         let health = HealthService::new(issuer.clone(), parts.agent_port.clone());
         let services = admin

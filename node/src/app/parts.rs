@@ -118,6 +118,7 @@ impl Parts {
                 own_bundle,
             ),
             health: Health::new(
+                config.agents.return_within > 0,
                 cluster.state.clone(),
                 issuance.issuer.clone(),
                 Arc::clone(&issuance.tls),

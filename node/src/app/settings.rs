@@ -114,6 +114,7 @@ pub(super) fn agent_pruning(config: &Config) -> Option<AgentPruning> {
         expired_for: agents.prune_expired_for?,
         batch_size: agents.prune_batch_size,
         include_non_reattestable: agents.prune_tofu,
+        default_return_within: agents.return_within,
     })
 }
 

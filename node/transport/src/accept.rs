@@ -328,7 +328,7 @@ impl<P: PortHandler> Shared<P> {
         let connection = source.map_err(|_| Refusal::Timeout)??;
         // First the queue of its source, so that one source cannot fill the queue of all.
         let slots = async {
-            let of_source = connection.handshake_slots().acquire(Priority::New).await;
+            let of_source = connection.handshake_slots().await;
             let of_port = self.handshake_slots.acquire(Priority::New).await;
             (of_source, of_port, self.handshakes.start().await)
         };

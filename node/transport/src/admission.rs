@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::limits::Limits;
-use super::scheduler::SlotQueue;
+use super::scheduler::{Priority, Slot, SlotQueue};
 use super::source::Source;
 
 /// Counts connections in total and by source.
@@ -45,7 +45,7 @@ pub(super) struct AdmittedConnection {
     /// Set if it counts as anonymous.
     anonymous: Option<OwnedSemaphorePermit>,
     admission: Admission,
-    handshake_slots: SlotQueue,
+    handshake_slots: [Option<SlotQueue>; 2],
     _total: OwnedSemaphorePermit,
 }
 
@@ -87,25 +87,23 @@ impl UnknownSource {
         if Source::of(address).any(is_full) {
             return None;
         }
-        // A handshake waits in one queue, that of the subnet if there is one. That queue has the
-        // slots of one address, because one address can take all of them.
-        let mut handshake_slots = None;
-        for source in Source::of(address) {
-            let slots = limits.handshakes_per_source_max;
+        let mut handshake_slots = [None, None];
+        for (source, queue) in Source::of(address).zip(&mut handshake_slots) {
+            let slots = source.slots(limits.handshakes_per_source_max, limits.handshakes_max);
             let count = sources.entry(source).or_insert_with(|| Count {
                 all: 0,
                 anonymous: 0,
                 handshake_slots: SlotQueue::new(slots as usize),
             });
             count.all += 1;
-            handshake_slots = Some(count.handshake_slots.clone());
+            *queue = Some(count.handshake_slots.clone());
         }
         drop(sources);
         Some(AdmittedConnection {
             address,
             anonymous: None,
             admission,
-            handshake_slots: handshake_slots?,
+            handshake_slots,
             _total: total,
         })
     }
@@ -138,9 +136,13 @@ impl AdmittedConnection {
         self.anonymous.is_some()
     }
 
-    /// The handshake slots of its source.
-    pub(super) fn handshake_slots(&self) -> &SlotQueue {
-        &self.handshake_slots
+    /// Waits for a handshake slot of its address, and then for one of its subnet.
+    pub(super) async fn handshake_slots(&self) -> [Option<Slot>; 2] {
+        let mut slots = [None, None];
+        for (queue, slot) in self.handshake_slots.iter().flatten().zip(&mut slots) {
+            *slot = Some(queue.acquire(Priority::New).await);
+        }
+        slots
     }
 }
 
@@ -169,7 +171,6 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
-    use crate::scheduler::Priority;
 
     fn limits(total: u32, per_source: u32) -> Limits {
         Limits {
@@ -271,10 +272,7 @@ mod tests {
         });
         let of = |last| admission.admit_from(ip(last)).unwrap();
         let (first, second, other) = (of(1), of(1), of(2));
-        let acquire = |connection: &AdmittedConnection| {
-            let slots = connection.handshake_slots();
-            slots.acquire(Priority::New).now_or_never()
-        };
+        let acquire = |connection: &AdmittedConnection| connection.handshake_slots().now_or_never();
         let held = acquire(&first).unwrap();
         assert!(acquire(&second).is_none());
         assert!(acquire(&other).is_some());
@@ -305,6 +303,27 @@ mod tests {
         assert!(
             admission.admit_from(ip(2)).is_some(),
             "the refused one is not counted"
+        );
+    }
+
+    #[test]
+    fn handshake_slots_of_a_subnet_leave_some_to_others() {
+        let admission = Admission::new(&Limits {
+            handshakes_per_source_max: 1,
+            handshakes_max: 4,
+            ..limits(100, 3)
+        });
+        let connections = [1, 1, 2, 3, 4].map(|last| {
+            admission
+                .admit_from([0x2001, 0xdb8, 0, 0, 0, 0, 0, last].into())
+                .unwrap()
+        });
+        let slots = connections
+            .each_ref()
+            .map(|connection| connection.handshake_slots().now_or_never());
+        assert_eq!(
+            slots.map(|slots| slots.is_some()),
+            [true, false, true, true, false]
         );
     }
 }

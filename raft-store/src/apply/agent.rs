@@ -47,6 +47,7 @@ pub(super) fn create_join_token(
         department: department.map(|d| d.name).unwrap_or_default(),
         sha256: token.sha256.clone(),
         expires_at,
+        return_within: None,
     });
     let mut outcome = Outcome {
         expires_at,
@@ -77,7 +78,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     if command.serial.is_empty() || command.path.is_empty() {
         return Ok(Err(Refusal::Malformed));
     }
-    let mut department = String::new();
+    let (mut department, mut return_within) = (String::new(), None);
     if !command.token_sha256.is_empty() {
         let Some(token) = txn.join_token(&command.token_sha256)? else {
             return repeat(txn, command);
@@ -86,7 +87,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         if token.expires_at < txn.now() {
             return Ok(Err(Refusal::TokenExpired));
         }
-        department = token.department;
+        (department, return_within) = (token.department, token.return_within);
     }
     let existing = txn.agent(&command.path)?;
     if existing.as_ref().is_some_and(Agent::is_banned) {
@@ -111,6 +112,9 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         can_reattest: command.can_reattest,
         agent_version,
         department,
+        return_key: command.return_key.clone(),
+        return_within,
+        member: None,
         token_use: (!command.key_sha256.is_empty()).then(|| TokenUse {
             key_sha256: command.key_sha256.clone(),
             at: now,
@@ -136,6 +140,7 @@ fn repeat(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     agent.add_pending(PendingSvid {
         serial: command.serial.clone(),
         expires_at: command.expires_at,
+        return_key: command.return_key.clone(),
     });
     txn.put_agent(&agent);
     note_holder(txn, command.holder.as_ref())
@@ -177,6 +182,7 @@ pub(super) fn renew(txn: &mut Txn<'_>, command: &RenewAgent) -> Ruling {
     agent.add_pending(PendingSvid {
         serial: command.serial.clone(),
         expires_at: command.expires_at,
+        return_key: command.return_key.clone(),
     });
     txn.put_agent(&agent);
     note_holder(txn, command.holder.as_ref())
@@ -200,6 +206,7 @@ pub(super) fn activate(txn: &mut Txn<'_>, command: &ActivateAgents) -> Ruling {
         let current = newer.remove(0);
         agent.serial = current.serial;
         agent.expires_at = current.expires_at;
+        agent.return_key = current.return_key;
         agent.pending = newer;
         txn.put_agent(&agent);
     }
@@ -271,7 +278,11 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneAgents) -> Ruling {
             continue;
         };
         let may_come_back = agent.can_reattest || command.include_non_reattestable;
-        if agent.is_banned() || !may_come_back || agent.expires_at >= before {
+        if agent.is_banned()
+            || !may_come_back
+            || agent.expires_at >= before
+            || agent.may_return(command.default_return_within, txn.now())
+        {
             continue;
         }
         outcome.removed += 1;

@@ -144,6 +144,7 @@ pub(super) fn enrol(txn: &mut Txn<'_>, command: &EnrolDepartment) -> Ruling {
             sha256,
             expires_at,
             department: String::new(),
+            return_within: command.return_within,
         });
         match entry::create_one(txn, &mut Confinement::default(), draft)?.refusal() {
             Refusal::None => department.enrolled.push(draft.id.clone()),

@@ -22,6 +22,7 @@ mod issuance;
 mod ledger;
 mod login;
 pub mod member;
+mod returns;
 mod revocation;
 mod scope;
 mod set;
@@ -269,6 +270,10 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::CreateSignIn(c) => access::sign_in(txn, c),
         Command::EndSignIns(c) => access::end_sign_ins(txn, c),
         Command::ApplySet(c) => set::apply(txn, limits, c),
+        Command::ReturnAgent(c) => returns::return_agent(txn, c),
+        Command::AllowReturns(_) => returns::allow(txn),
+        Command::SetReturnWindow(c) => returns::set_window(txn, c),
+        Command::NoteDownstreamMember(c) => returns::note_member(txn, c),
     }
 }
 

@@ -53,6 +53,9 @@ pub struct AttestAgent {
     /// key. The same key can repeat the attestation.
     #[prost(bytes = "vec", tag = "9")]
     pub key_sha256: Vec<u8>,
+    /// See [`crate::model::Agent::return_key`].
+    #[prost(bytes = "vec", tag = "10")]
+    pub return_key: Vec<u8>,
 }
 
 impl AttestAgent {
@@ -75,6 +78,9 @@ pub struct RenewAgent {
     /// Records the agent as holder of this SVID, unless the ledger has it already.
     #[prost(message, optional, tag = "4")]
     pub holder: Option<NoteHolders>,
+    /// See [`crate::model::Agent::return_key`].
+    #[prost(bytes = "vec", tag = "5")]
+    pub return_key: Vec<u8>,
 }
 
 /// One SVID that was used for the first time.

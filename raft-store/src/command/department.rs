@@ -52,6 +52,9 @@ pub struct EnrolDepartment {
     /// Lifetime of the join tokens in seconds.
     #[prost(int32, tag = "3")]
     pub ttl: i32,
+    /// See [`crate::model::Agent::return_within`].
+    #[prost(uint32, optional, tag = "4")]
+    pub return_within: Option<u32>,
 }
 
 /// See [`super::Command::SetDepartmentBundle`].

@@ -173,6 +173,9 @@ pub struct PruneAgents {
     /// Also prunes agents that cannot attest again by themselves.
     #[prost(bool, tag = "3")]
     pub include_non_reattestable: bool,
+    /// `agents.return_within` in seconds. It changes nothing below feature level 17.
+    #[prost(uint32, tag = "4")]
+    pub default_return_within: u32,
 }
 
 /// See [`super::Command::PruneJoinTokens`].

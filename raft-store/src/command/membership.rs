@@ -28,7 +28,8 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 ///   below an upstream CA without keys; CA certificates that downstream clusters have retired.
 /// * 15: sets.
 /// * 16: authorities for access tokens; swarms whose agents act for users.
-pub const FEATURE_LEVEL: u32 = 16;
+/// * 17: agents return with the key of their last SVID.
+pub const FEATURE_LEVEL: u32 = 17;
 
 /// Feature level of access tokens, and of swarms whose agents act for users.
 pub const ACCESS_TOKENS_LEVEL: u32 = 16;

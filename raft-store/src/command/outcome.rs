@@ -98,6 +98,16 @@ pub enum Refusal {
     DepartmentAttached = 126,
     /// The set has another revision than the command names.
     SetChanged = 130,
+    /// There is no such agent, or the key is not that of its last SVID.
+    ReturnKeyUnknown = 140,
+    /// The agent has no window for a return.
+    ReturnsOff = 141,
+    /// The agent's window has ended.
+    ReturnTooLate = 142,
+    /// An administrator has not allowed returns since the last restore or recovery.
+    ReturnsPaused = 143,
+    /// The agent is not known to be a node of a downstream cluster any more.
+    ReturnOfFormerMember = 144,
 }
 
 /// Result of one item of a batch.

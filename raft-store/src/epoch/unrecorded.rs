@@ -80,10 +80,13 @@ impl Unrecorded {
                 .pending
                 .iter()
                 .any(|svid| svid.expires_at >= newest || svid.unrecorded().is_some());
-        if agent.is_banned() || !could_renew {
+        let could_return = !agent.return_key.is_empty();
+        if agent.is_banned() || !could_renew && !could_return {
             return None;
         }
-        agent.expires_at = agent.expires_at.max(*self.signed.end());
+        if could_renew {
+            agent.expires_at = agent.expires_at.max(*self.signed.end());
+        }
         agent.add_pending(PendingSvid::of_unrecorded(self.signed.clone()));
         Some(agent)
     }

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use prost::Message;
 
-use super::Selector;
+use super::{DownstreamMember, Selector};
 
 /// A renewed agent SVID that has not been used yet. In a restored state it may also stand for all
 /// SVIDs that the agent may have received after the backup, whose serial numbers are unknown.
@@ -17,6 +17,9 @@ pub struct PendingSvid {
     /// Unix seconds.
     #[prost(int64, tag = "2")]
     pub expires_at: i64,
+    /// As [`Agent::return_key`].
+    #[prost(bytes = "vec", tag = "3")]
+    pub return_key: Vec<u8>,
 }
 
 impl PendingSvid {
@@ -25,6 +28,7 @@ impl PendingSvid {
         Self {
             serial: format!("{}..{}", signed.start(), signed.end()),
             expires_at: *signed.end(),
+            return_key: Vec::new(),
         }
     }
 
@@ -72,6 +76,16 @@ pub struct Agent {
     /// The department of its join token; empty if there is none. Since feature level 13.
     #[prost(string, tag = "11")]
     pub department: String,
+    /// SHA-256 of the public key of the current SVID; empty if the agent can attest again. Since
+    /// feature level 17, like the next two fields.
+    #[prost(bytes = "vec", tag = "12")]
+    pub return_key: Vec<u8>,
+    /// For an enrolled node: seconds that replace `agents.return_within`.
+    #[prost(uint32, optional, tag = "13")]
+    pub return_within: Option<u32>,
+    /// Set if it is a node of a downstream cluster.
+    #[prost(message, optional, boxed, tag = "14")]
+    pub member: Option<Box<DownstreamMember>>,
 }
 
 /// The attestation that used a join token. Its response may be lost, so the same key may repeat it.
@@ -148,4 +162,7 @@ pub struct JoinToken {
     /// The department of its alias; empty if there is none. Since feature level 13.
     #[prost(string, tag = "3")]
     pub department: String,
+    /// Becomes [`Agent::return_within`].
+    #[prost(uint32, optional, tag = "4")]
+    pub return_within: Option<u32>,
 }

@@ -172,6 +172,9 @@ pub struct PastEpoch {
     /// is gone for good.
     #[prost(bool, tag = "8")]
     pub keys_adopted: bool,
+    /// An administrator has allowed agents to return since it ended. Since feature level 17.
+    #[prost(bool, tag = "9")]
+    pub returns_allowed: bool,
 }
 
 impl PastEpoch {

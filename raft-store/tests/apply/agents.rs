@@ -8,7 +8,7 @@ use chancery_raft_store::{Command, Refusal};
 use super::{AGENT, World, agent_path, attest, attestation, renew};
 use crate::support::selector;
 
-fn activate(serials: &[&str]) -> Command {
+pub(super) fn activate(serials: &[&str]) -> Command {
     let activation = |serial: &&str| Activation {
         path: AGENT.into(),
         serial: (*serial).into(),

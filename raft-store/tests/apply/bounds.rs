@@ -130,6 +130,7 @@ fn outcome_of_largest_agent_pruning_fits_a_snapshot() {
     }
     world.create(aliases);
     let (outcome, row) = world.remembered(Command::PruneAgents(PruneAgents {
+        default_return_within: 0,
         paths: (0..ITEMS).map(path).collect(),
         expired_for: 100,
         include_non_reattestable: true,

@@ -56,6 +56,7 @@ fn enrol(world: &mut World, token: &str) {
         ..entry(token, &parent, "/chancery/departments/lab", &["a"])
     }];
     world.ok(Command::EnrolDepartment(EnrolDepartment {
+        return_within: None,
         name: "lab".into(),
         entries,
         ttl: 60,

@@ -17,6 +17,7 @@ mod members;
 mod membership;
 mod pruning;
 mod retries;
+mod returns;
 mod scope;
 mod sets;
 mod swarms;
@@ -142,6 +143,7 @@ const AGENT: &str = "/spire/agent/x509pop/a";
 
 fn attestation(path: &str, serial: &str) -> AttestAgent {
     AttestAgent {
+        return_key: Vec::new(),
         key_sha256: Vec::new(),
         path: path.into(),
         attestation_type: "x509pop".into(),
@@ -160,6 +162,7 @@ fn attest(path: &str, serial: &str) -> Command {
 
 fn renew(serial: &str) -> Command {
     Command::RenewAgent(RenewAgent {
+        return_key: Vec::new(),
         path: AGENT.into(),
         serial: serial.into(),
         expires_at: 200,
@@ -174,6 +177,7 @@ fn agent_path(path: &str) -> AgentPath {
 fn token(sha256: u8, ttl: i32) -> CreateJoinToken {
     CreateJoinToken {
         token: Some(JoinToken {
+            return_within: None,
             department: String::new(),
             sha256: vec![sha256; 32],
             expires_at: 0,

@@ -19,6 +19,7 @@ fn prune_entries(ids: &[&str]) -> Command {
 
 fn prune_agents(paths: &[&str], expired_for: i64, include_non_reattestable: bool) -> Command {
     Command::PruneAgents(PruneAgents {
+        default_return_within: 0,
         paths: paths.iter().map(|path| (*path).into()).collect(),
         expired_for,
         include_non_reattestable,

@@ -65,6 +65,7 @@ fn says_what_it_was_made_from(registry: &Registry, begun: Begun, last: u64) {
     assert_eq!(cluster.clock_ms, 5_000, "the clock does not go back");
     assert_eq!(cluster.founding_peers.len(), 3);
     let past = PastEpoch {
+        returns_allowed: false,
         cluster_id: "c".into(),
         log_index: last,
         state_at_ms: 1_800_000_000_000,
@@ -194,6 +195,7 @@ async fn restored_agent_may_hold_unrecorded_svids_until_it_uses_a_newer_one() {
     // The responses to its renewals are lost. There are more of them than pending SVIDs are kept.
     let renewals = (1..=6).map(|serial: u64| {
         let renewal = Command::RenewAgent(RenewAgent {
+            return_key: Vec::new(),
             path: AGENT.into(),
             serial: serial.to_string(),
             expires_at: RESTORED_AT + 3_600,

@@ -261,7 +261,7 @@ fn agent_command() -> impl Strategy<Value = Command> {
             prop::option::of(token_sha256()),
             prop::option::of(noted_holders()),
         ).prop_map(
-            |(path, selectors, serial, can_reattest, token, holder)| Command::AttestAgent(AttestAgent {
+            |(path, selectors, serial, can_reattest, token, holder)| Command::AttestAgent(AttestAgent { return_key: Vec::new(),
                 key_sha256: Vec::new(),
                 path,
                 attestation_type: if token.is_some() { "join_token".into() } else { "x509pop".into() },
@@ -274,14 +274,14 @@ fn agent_command() -> impl Strategy<Value = Command> {
             })
         ),
         3 => (agent(), serial(), prop::option::of(noted_holders())).prop_map(|(path, serial, holder)| {
-            Command::RenewAgent(RenewAgent { path, serial, expires_at: 10, holder })
+            Command::RenewAgent(RenewAgent { return_key: Vec::new(), path, serial, expires_at: 10, holder })
         }),
         2 => prop::collection::vec(activation, 0..3)
             .prop_map(|activations| Command::ActivateAgents(ActivateAgents { activations })),
         1 => agent().prop_map(|path| Command::BanAgent(AgentPath { path })),
         1 => agent().prop_map(|path| Command::DeleteAgent(AgentPath { path })),
         1 => (prop::collection::vec(agent(), 1..3), -1i64..3, any::<bool>()).prop_map(
-            |(paths, expired_for, include_non_reattestable)| Command::PruneAgents(PruneAgents {
+            |(paths, expired_for, include_non_reattestable)| Command::PruneAgents(PruneAgents { default_return_within: 0,
                 paths,
                 expired_for,
                 include_non_reattestable,

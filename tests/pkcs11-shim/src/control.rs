@@ -270,7 +270,7 @@ pub fn module_path() -> Option<PathBuf> {
     let program = env::current_exe().ok()?;
     let name = "libchancery_pkcs11_shim.so";
     let beside = program.parent()?;
-    [beside, beside.parent()?]
+    [beside, beside.parent()?, &beside.join("deps")]
         .into_iter()
         .map(|directory| directory.join(name))
         .find(|path| path.is_file())

@@ -311,8 +311,12 @@ async fn healed(world: &Arc<World>, random: Random) -> Result<(), Stuck> {
                 workload::create_entry(&format!("last-of-{id}")),
                 HEALED_WITHIN,
             )
-            .await?;
-        if let Err(refusal) = outcome.accepted() {
+            .await;
+        // Its removal was under way.
+        if !members(world).contains(id) {
+            continue;
+        }
+        if let Err(refusal) = outcome?.accepted() {
             return Err(Stuck(format!(
                 "a write on node {id} is refused: {refusal:?}"
             )));

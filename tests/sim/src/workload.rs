@@ -108,6 +108,7 @@ impl Known {
                 ids: vec![id, format!("none{number}")],
             }),
             (62..78, _, Some(path)) => Command::RenewAgent(RenewAgent {
+                return_key: Vec::new(),
                 path,
                 serial: number.to_string(),
                 expires_at: i64::MAX,

@@ -7,13 +7,16 @@ use super::clock::{Setting, WrongClock};
 use super::cluster::Shape;
 use super::descriptors::NoDescriptors;
 use super::disks::{FullDisk, Sync, TamperedSync};
+use super::hosts::{AgentClock, AgentDisk, LongOutage};
 use super::injection::Injection;
 use super::lab::Drop;
 use super::old_disk::OldDisk;
+use super::pair::{self, Tool};
 use super::partitions::{Firewall, Loss, Partition, apart};
 use super::power::PowerLoss;
 use super::processes::{Kill, KillDuring, Pause};
 use super::random::Random;
+use super::services::{DnsOutage, HangingAudit, HangingHsm};
 use super::shaper::{Link, Shaped};
 
 /// Input for choosing a fault's victims.
@@ -69,6 +72,8 @@ pub struct Fault {
     pub hold_ms: (usize, usize),
     /// Whether `--nodes` may change the number of nodes.
     pub any_size: bool,
+    /// `None` if it is not part of pairs, because it is a combination or needs its own cluster.
+    pub tool: Option<Tool>,
     aim: Aim,
 }
 
@@ -81,20 +86,22 @@ impl Fault {
     }
 }
 
-const USUAL: Shape = Shape {
-    nodes: 3,
-    stale_limit_s: None,
-    small_disks: false,
-    own_clocks: false,
-};
+const USUAL: Shape = Shape::usual(3);
 
-const fn fault(name: &'static str, what: &'static str, hold_ms: (usize, usize), aim: Aim) -> Fault {
+const fn fault(
+    name: &'static str,
+    what: &'static str,
+    tool: Option<Tool>,
+    hold_ms: (usize, usize),
+    aim: Aim,
+) -> Fault {
     Fault {
         name,
         what,
         shape: USUAL,
         hold_ms,
         any_size: true,
+        tool,
         aim,
     }
 }
@@ -104,6 +111,11 @@ const LIMIT_S: u64 = 4;
 
 const CLOCKS: Shape = Shape {
     own_clocks: true,
+    ..USUAL
+};
+
+const SERVICES: Shape = Shape {
+    outside_services: true,
     ..USUAL
 };
 
@@ -294,7 +306,6 @@ fn clock_far(s: &mut Situation) -> Box<dyn Injection> {
 
 fn clock_tie(s: &mut Situation) -> Box<dyn Injection> {
     let fault = clock(s, &[-7_200, 7_200].map(Setting::Off));
-    // The first of the other nodes measures the clock.
     let last = (0..s.nodes).rfind(|node| !fault.mute().contains(node));
     let kill = kill(Vec::from_iter(last), "node");
     Box::new(KillDuring { fault, kill })
@@ -330,54 +341,63 @@ pub const FAULTS: &[Fault] = &[
     fault(
         "pause",
         "SIGSTOP of the leader or of a follower, in turns, for 0.5 to 4 s",
+        Some(Tool::Process),
         (500, 4_000),
         pause,
     ),
     fault(
         "hang",
         "the same for longer than a change may take to reach the workloads",
+        Some(Tool::Process),
         (12_000, 13_000),
         pause,
     ),
     fault(
         "follower-lags",
         "each sync of a follower takes 50 ms or 1 s longer, in turns",
+        Some(Tool::Process),
         (12_000, 13_000),
         lagging_follower,
     ),
     fault(
         "partition",
         "the leader alone, a follower alone, every node alone, in turns",
+        Some(Tool::Firewall),
         (2_000, 4_000),
         partition,
     ),
     fault(
         "leader-cut-off",
         "the leader is cut off from its peers, not from its clients",
+        Some(Tool::Firewall),
         (2_500, 4_500),
         |s| alone(s, s.leader, "the leader"),
     ),
     fault(
         "one-way",
         "packets are lost in one direction: to or from the leader, to or from a follower",
+        Some(Tool::Firewall),
         (2_500, 4_500),
         one_way,
     ),
     fault(
         "leader-firewalled",
         "no peer can call the leader, but its own calls work",
+        Some(Tool::Firewall),
         (12_000, 13_000),
         |s| Box::new(Firewall { leader: s.leader }),
     ),
     fault(
         "bridge",
         "two of the nodes are cut off from each other, a third one reaches both",
+        Some(Tool::Firewall),
         (2_000, 4_000),
         bridge,
     ),
     fault(
         "loss",
         "5 to 25 % of the packets between peers are lost",
+        Some(Tool::Firewall),
         (2_500, 4_500),
         |s| {
             let percent = u32::try_from(5 + s.random.below(20)).unwrap_or(5);
@@ -392,42 +412,52 @@ pub const FAULTS: &[Fault] = &[
     fault(
         "delay",
         "packets between peers take 10 to 125 ms",
+        Some(Tool::Shaper),
         (2_500, 4_500),
         delay,
     ),
     fault(
         "reorder",
         "packets between peers overtake each other, come twice, are lost",
+        Some(Tool::Shaper),
         (2_500, 4_500),
         reorder,
     ),
     fault(
         "kill-one",
         "SIGKILL of the leader or of a follower, in turns",
+        Some(Tool::Process),
         (500, 2_000),
         |s| {
             let (node, who) = s.either();
             kill(vec![node], who)
         },
     ),
-    fault("kill-leader", "SIGKILL of the leader", (500, 2_000), |s| {
-        kill(vec![s.leader], "the leader")
-    }),
+    fault(
+        "kill-leader",
+        "SIGKILL of the leader",
+        Some(Tool::Process),
+        (500, 2_000),
+        |s| kill(vec![s.leader], "the leader"),
+    ),
     fault(
         "kill-all",
         "SIGKILL of every node at the same moment",
+        Some(Tool::Process),
         (200, 800),
         |s| kill((0..s.nodes).collect(), "every node"),
     ),
     fault(
         "power-loss",
         "the leader, a follower, a majority or all are killed, and their disks forget what was not synced",
+        Some(Tool::Process),
         (200, 800),
         power_loss,
     ),
     fault(
         "old-disk",
         "every node loses power, and the disk of the leader or of a follower is put back to an older copy",
+        Some(Tool::Process),
         (200, 800),
         |s| {
             let (victim, who) = s.either();
@@ -444,24 +474,28 @@ pub const FAULTS: &[Fault] = &[
     fault(
         "sync-slow",
         "each sync of the leader or of a follower takes 0.1 to 0.4 s longer",
+        Some(Tool::Process),
         (2_500, 4_500),
         slow_sync,
     ),
     fault(
         "slow-election",
         "SIGKILL of the leader while each sync of a follower takes 0.5 s longer",
+        None,
         (14_000, 15_000),
         slow_election,
     ),
     fault(
         "sync-fails",
         "a sync of the leader or of a follower fails with EIO",
+        Some(Tool::Process),
         (2_500, 4_500),
         failed_sync,
     ),
     fault(
         "descriptors",
         "the leader or a follower can open no more files",
+        Some(Tool::Process),
         (2_500, 4_500),
         no_descriptors,
     ),
@@ -470,6 +504,7 @@ pub const FAULTS: &[Fault] = &[
         ..fault(
             "clock",
             "the wall clock of the leader or of a follower is off by seconds, or drifts",
+            Some(Tool::Clock),
             (2_500, 4_500),
             clock_near,
         )
@@ -479,6 +514,7 @@ pub const FAULTS: &[Fault] = &[
         ..fault(
             "clock-far",
             "the wall clock of the leader or of a follower is off by an hour or a year",
+            Some(Tool::Clock),
             (4_000, 5_500),
             clock_far,
         )
@@ -488,6 +524,7 @@ pub const FAULTS: &[Fault] = &[
         ..fault(
             "clock-tie",
             "SIGKILL of a node while the wall clock of another one is off by two hours",
+            None,
             (8_000, 9_000),
             clock_tie,
         )
@@ -500,8 +537,85 @@ pub const FAULTS: &[Fault] = &[
         ..fault(
             "disk-full",
             "the disk of the leader or of a follower is full",
+            Some(Tool::Process),
             (2_500, 4_500),
             full_disk,
+        )
+    },
+    fault(
+        "audit-hangs",
+        "writes to the audit log of the leader or of a follower hang",
+        Some(Tool::Process),
+        (12_000, 13_000),
+        |s| {
+            Box::new(HangingAudit {
+                victim: s.either().0,
+                tracer: None,
+            })
+        },
+    ),
+    fault(
+        "agent-disk-hangs",
+        "writes to the state and the log of an agent hang",
+        Some(Tool::AgentDisk),
+        (12_000, 13_000),
+        |_| Box::<AgentDisk>::default(),
+    ),
+    Fault {
+        shape: CLOCKS,
+        ..fault(
+            "agent-clock",
+            "the wall clock of an agent is two hours ahead or behind",
+            Some(Tool::AgentClock),
+            (10_000, 11_000),
+            |s| Box::new(AgentClock([7_200, -7_200][s.turn % 2])),
+        )
+    },
+    Fault {
+        shape: SERVICES,
+        ..fault(
+            "hsm-hangs",
+            "every signature of the leader or of a follower hangs",
+            Some(Tool::Hsm),
+            (12_000, 13_000),
+            |s| Box::new(HangingHsm(s.either().0)),
+        )
+    },
+    Fault {
+        shape: SERVICES,
+        ..fault(
+            "dns-outage",
+            "no name resolves, and the connections between peers break once",
+            Some(Tool::Names),
+            (5_000, 6_000),
+            |_| Box::new(DnsOutage),
+        )
+    },
+    Fault {
+        shape: Shape {
+            returns: true,
+            ..USUAL
+        },
+        ..fault(
+            "long-outage",
+            "every node is down until the SVIDs of agents and department have expired",
+            None,
+            (1_000, 2_000),
+            |_| Box::<LongOutage>::default(),
+        )
+    },
+    Fault {
+        shape: Shape {
+            own_clocks: true,
+            small_disks: true,
+            ..SERVICES
+        },
+        ..fault(
+            "pair",
+            "two of the faults above, which the seed selects",
+            None,
+            (12_000, 13_000),
+            pair::aim,
         )
     },
     Fault {
@@ -510,6 +624,7 @@ pub const FAULTS: &[Fault] = &[
         ..fault(
             "two-cut-off",
             "of five, the leader and a follower are cut off together for longer than they may issue",
+            None,
             (7_000, 8_000),
             leader_and_one,
         )

@@ -13,6 +13,7 @@ use chancery_identity::id::TrustDomain;
 
 use super::lab::{self, Network};
 use super::node::{API_PORT, Node, PEER_PORT, write_private};
+use super::{hosts, services};
 use crate::cluster::{bin_dir, eventually};
 use crate::tls::{Trust, connect_admin};
 
@@ -32,16 +33,22 @@ pub struct Shape {
     pub small_disks: bool,
     /// The clock of each node can be set.
     pub own_clocks: bool,
+    /// The nodes know each other by names, and the HSM of each can hang.
+    pub outside_services: bool,
+    /// SVIDs of agents last for [`hosts::AGENT_TTL`], and agents may return.
+    pub returns: bool,
 }
 
 impl Shape {
     /// Nodes on ordinary disks and clocks.
-    pub fn usual(nodes: usize) -> Self {
+    pub const fn usual(nodes: usize) -> Self {
         Self {
             nodes,
             stale_limit_s: None,
             small_disks: false,
             own_clocks: false,
+            outside_services: false,
+            returns: false,
         }
     }
 }
@@ -69,6 +76,9 @@ impl Cluster {
         std::fs::create_dir_all(&dir)?;
         let network = Network::new(shape.nodes)?;
         write_private(&dir.join("secret"), &hex(32)?)?;
+        if shape.outside_services {
+            services::mount_names(&dir, shape.nodes)?;
+        }
         let softhsm = soft_hsm(&dir)?;
         let mut nodes = Vec::new();
         for index in 0..shape.nodes {
@@ -84,7 +94,11 @@ impl Cluster {
             if shape.own_clocks {
                 env.extend(super::clock::environment(&home)?);
             }
-            let text = configuration(&dir, index, &home, shape, &softhsm.module);
+            let module = match shape.outside_services {
+                true => services::hsm_shim(&home, &softhsm.module, &mut env)?,
+                false => softhsm.module.clone(),
+            };
+            let text = configuration(&dir, index, &home, shape, &module);
             write_private(&home.join("chancery.toml"), &text)?;
             nodes.push(Node::new(index, home, env));
         }
@@ -243,17 +257,29 @@ pub(super) fn hex(bytes: usize) -> anyhow::Result<String> {
 
 fn configuration(dir: &Path, index: usize, home: &Path, shape: Shape, module: &str) -> String {
     let peers: Vec<String> = (0..shape.nodes)
-        .map(|n| format!("\"{}:{PEER_PORT}\"", Network::address(n)))
+        .map(|n| match shape.outside_services {
+            true => services::name(n),
+            false => Network::address(n).to_string(),
+        })
+        .map(|host| format!("\"{host}:{PEER_PORT}\""))
         .collect();
+    let own = &peers[index];
     let (peers, address) = (peers.join(", "), Network::address(index));
     let (dir, home) = (dir.display(), home.display());
-    let limit = shape.stale_limit_s.map_or(String::new(), |s| {
-        format!("[issuance]\nstale_issuance_limit = \"{s}s\"\n\n")
-    });
+    let mut limit = "[issuance]\n".to_owned();
+    if let Some(seconds) = shape.stale_limit_s {
+        limit += &format!("stale_issuance_limit = '{seconds}s'\n");
+    }
+    if shape.returns {
+        limit += &format!(
+            "agent_ttl = '{:?}'\n[agents]\nreturn_within = '1h'\n",
+            hosts::AGENT_TTL
+        );
+    }
     format!(
         "trust_domain = \"{TRUST_DOMAIN}\"\ndata_dir = \"{home}/data/node\"\n\n\
          [api]\naddress = \"{address}:{API_PORT}\"\nadmin_socket = \"{home}/api.sock\"\n\n\
-         [peer]\naddress = \"{address}:{PEER_PORT}\"\n\n\
+         [peer]\naddress = \"{address}:{PEER_PORT}\"\nadvertise = {own}\n\n\
          [cluster]\npeers = [{peers}]\nsecret_file = \"{dir}/secret\"\n\n\
          [ratelimit]\nattestation = false\n\n{limit}\
          [keys]\nbackend = \"pkcs11\"\n\n\
@@ -291,6 +317,7 @@ impl SoftHsm {
             .arg(node.home.join("chancery.toml"))
             .arg("-soPinFile")
             .arg(dir.join("so-pin"))
+            .envs(node.env.iter().cloned())
             .env("SOFTHSM2_CONF", &self.conf)
             .output()?;
         ensure!(

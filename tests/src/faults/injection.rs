@@ -1,5 +1,7 @@
 //! The interface of a fault: how it is injected and ended.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 
 use super::cluster::Cluster;
@@ -16,6 +18,14 @@ pub enum Seen {
 }
 
 impl Seen {
+    /// The result of two faults: the worse one.
+    pub fn and(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Met(one), Self::Met(other)) => Self::Met(format!("{one}; {other}")),
+            (_, seen @ Self::Wrong(_)) | (Self::Met(_), seen) | (seen, _) => seen,
+        }
+    }
+
     /// Met if `met`.
     pub fn when(met: bool, how: String) -> Self {
         if met {
@@ -45,6 +55,17 @@ pub trait Injection: Send {
     /// for a form of a fault that is within what a healthy cluster meets.
     fn conditions(&self) -> &'static [&'static str];
 
+    /// Time limit from the fault until status names it.
+    fn named_within(&self) -> Duration {
+        Duration::from_secs(5)
+    }
+
+    /// Whether the guarantees assume that this does not happen. Then only identities and status are
+    /// checked, and the cluster is not used again.
+    fn breaks_assumptions(&self) -> bool {
+        false
+    }
+
     /// Nodes that must acknowledge no write from the fault to its end.
     fn silent(&self) -> Vec<usize> {
         Vec::new()
@@ -68,6 +89,12 @@ pub trait Injection: Send {
     /// Whether a node may exit because of the fault; the harness then restarts it.
     fn may_end(&self, _node: usize) -> bool {
         false
+    }
+
+    /// The part of a fault that the round's own clients would not survive; only workloads run. Returns
+    /// whether there was one.
+    async fn before_clients(&mut self, _: &mut Cluster) -> anyhow::Result<bool> {
+        Ok(false)
     }
 
     /// Injects the fault. It is in effect when this returns.

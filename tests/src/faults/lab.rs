@@ -15,7 +15,7 @@ use anyhow::{Context as _, bail, ensure};
 
 /// Set inside the namespaces: the folder of the run.
 const INSIDE: &str = "CHANCERY_FAULTS_DIR";
-/// EpochParameters of the folders' names; the process id outside follows.
+/// Start of the folders' names; the process id outside follows.
 const PREFIX: &str = "chancery-faults-";
 const BRIDGE: &str = "bridge";
 /// Address of the harness.
@@ -157,6 +157,8 @@ pub fn keep(dir: &Path) -> anyhow::Result<()> {
 #[derive(Debug)]
 pub struct Network {
     nodes: usize,
+    /// The counts before the last healing, for the second of two faults.
+    last_dropped: Vec<u64>,
 }
 
 /// Which packets between two nodes are dropped.
@@ -183,7 +185,10 @@ impl Network {
 
     /// Creates a network of `nodes`, each with its own address.
     pub fn new(nodes: usize) -> anyhow::Result<Self> {
-        let made = Self { nodes };
+        let made = Self {
+            nodes,
+            last_dropped: Vec::new(),
+        };
         for node in 0..nodes {
             let (name, link) = (Self::name(node), format!("link{node}"));
             run("ip", &["netns", "add", &name])?;
@@ -283,6 +288,16 @@ impl Network {
                 Ok(packets.sum())
             })
             .collect()
+    }
+
+    /// Removes every rule. Returns the packets that each node has dropped, also if the call is repeated.
+    pub fn end_drops(&mut self) -> anyhow::Result<Vec<u64>> {
+        let mut rules = (0..self.nodes).map(|node| Self::iptables(node, &["-S", "INPUT"]));
+        if rules.any(|rules| rules.is_ok_and(|rules| rules.contains("DROP"))) {
+            self.last_dropped = self.dropped()?;
+        }
+        self.heal()?;
+        Ok(self.last_dropped.clone())
     }
 
     /// Removes every rule.

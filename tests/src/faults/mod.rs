@@ -15,11 +15,13 @@ mod conditions;
 pub mod descriptors;
 pub mod disks;
 pub mod history;
+pub mod hosts;
 pub mod injection;
 pub mod lab;
 pub mod measures;
 pub mod node;
 pub mod old_disk;
+pub mod pair;
 pub mod partitions;
 pub mod power;
 pub mod processes;
@@ -28,6 +30,7 @@ pub mod record;
 pub mod regions;
 pub mod report;
 pub mod round;
+mod services;
 pub mod shaper;
 pub mod tracer;
 pub mod workloads;
@@ -331,6 +334,12 @@ impl Run<'_> {
             random: random.clone(),
         };
         let (mut injection, hold) = fault.aim(&mut situation);
+        workloads.set_majority(false);
+        if injection.before_clients(cluster).await? {
+            // If the hosts stay away, the round finds the violation.
+            let _ = workloads.clean().await;
+        }
+        workloads.set_majority(true);
         let bench = Bench {
             checker: self.checker,
             workload: &Workload::new(cluster).await?,
@@ -338,7 +347,7 @@ impl Run<'_> {
         };
         let report = round::run(cluster, &bench, number, injection.as_mut(), hold, random).await?;
         self.tell(number, fault, &report);
-        if !report.violations.is_empty() {
+        if !report.violations.is_empty() || injection.breaks_assumptions() {
             // A violation must not be attributed to the next fault.
             *up = None;
         }

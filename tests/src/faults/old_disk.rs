@@ -75,7 +75,14 @@ impl Injection for OldDisk {
         let node = &cluster.nodes[self.victim];
         let (data_dir, log) = (node.data_dir(), node.log());
         std::fs::remove_dir_all(&data_dir)?;
-        std::fs::rename(self.copy(cluster), &data_dir)?;
+        // The data directory may be on another file system.
+        lab::run(
+            "mv",
+            &[
+                &self.copy(cluster).to_string_lossy(),
+                &data_dir.to_string_lossy(),
+            ],
+        )?;
         let before = std::fs::metadata(&log).map_or(0, |m| m.len());
         for index in 0..cluster.nodes.len() {
             cluster.start_node(index).await?;

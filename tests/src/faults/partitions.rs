@@ -66,8 +66,7 @@ impl Injection for Partition {
     }
 
     async fn end(&mut self, cluster: &mut Cluster) -> anyhow::Result<Seen> {
-        let dropped = cluster.network.dropped()?;
-        cluster.network.heal()?;
+        let dropped = cluster.network.end_drops()?;
         // Each affected node must have dropped packets.
         let mut deaf: Vec<usize> = self.drops.iter().map(|d| d.at).collect();
         deaf.dedup();
@@ -116,8 +115,7 @@ impl Injection for Firewall {
     }
 
     async fn end(&mut self, cluster: &mut Cluster) -> anyhow::Result<Seen> {
-        let dropped = cluster.network.dropped()?[self.leader];
-        cluster.network.heal()?;
+        let dropped = cluster.network.end_drops()?[self.leader];
         Ok(Seen::when(
             dropped >= DROPPED_MIN,
             format!("packets dropped: {dropped}"),
@@ -164,8 +162,7 @@ impl Injection for Loss {
     }
 
     async fn end(&mut self, cluster: &mut Cluster) -> anyhow::Result<Seen> {
-        let dropped = cluster.network.dropped()?;
-        cluster.network.heal()?;
+        let dropped = cluster.network.end_drops()?;
         let quiet = dropped.iter().any(|packets| *packets < DROPPED_MIN);
         Ok(Seen::when(!quiet, format!("packets lost: {dropped:?}")))
     }

@@ -124,14 +124,10 @@ impl Injection for KillDuring {
     }
 
     async fn end(&mut self, cluster: &mut Cluster) -> anyhow::Result<Seen> {
-        Ok(
-            match (
-                self.fault.end(cluster).await?,
-                self.kill.end(cluster).await?,
-            ) {
-                (Seen::Met(one), Seen::Met(other)) => Seen::Met(format!("{one}; {other}")),
-                (Seen::Met(_), seen) | (seen, _) => seen,
-            },
-        )
+        Ok(self
+            .fault
+            .end(cluster)
+            .await?
+            .and(self.kill.end(cluster).await?))
     }
 }

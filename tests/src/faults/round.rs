@@ -126,7 +126,7 @@ pub async fn run(
     clients.push(bench.workloads.rotate(&world));
     let fault = Instant::now();
     let (expected, victims) = (injection.conditions(), injection.without_quorum());
-    let named = conditions::named(cluster, expected, &victims, fault);
+    let named = conditions::named(cluster, expected, &victims, fault, injection.named_within());
     let (named, ()) = tokio::join!(named, tokio::time::sleep(hold));
     let ends = Instant::now();
     let met = injection.end(cluster).await?;
@@ -140,6 +140,13 @@ pub async fn run(
         Seen::Met(how) => report.events.push(how),
         Seen::NotMet(why) => report.no_coverage = Some(why),
         Seen::Wrong(what) => report.violations.push(what),
+    }
+
+    if injection.breaks_assumptions() {
+        world.stop();
+        clients.iter().for_each(JoinHandle::abort);
+        bench.workloads.report_identities(&mut report);
+        return Ok(report);
     }
 
     let back = ready(cluster, injection, &journal, &issuance, healed, &mut report).await?;

@@ -1,6 +1,6 @@
 //! strace on a node: it reports the system calls of a running process, and can change them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -24,16 +24,23 @@ impl Tracer {
     /// # Errors
     /// strace does not start, or does not attach in time.
     pub async fn attach(cluster: &Cluster, node: usize, args: &[&str]) -> anyhow::Result<Self> {
-        let home = &cluster.nodes[node].home;
+        let node = &cluster.nodes[node];
+        Self::attach_to(&node.pid()?.as_raw_nonzero().to_string(), &node.home, args).await
+    }
+
+    /// The same for any process. The output is written to the folder `home`.
+    ///
+    /// # Errors
+    /// As [`Self::attach`].
+    pub async fn attach_to(pid: &str, home: &Path, args: &[&str]) -> anyhow::Result<Self> {
         let (calls, errors) = (home.join("strace"), home.join("strace-errors"));
         let said = std::fs::File::create(&errors)?;
-        let pid = cluster.nodes[node].pid()?.as_raw_nonzero().to_string();
         let child = Command::new("strace")
             .arg("-f")
             .args(args)
             .arg("-o")
             .arg(&calls)
-            .args(["-p", &pid])
+            .args(["-p", pid])
             .stdin(Stdio::null())
             .stderr(said)
             .spawn()
@@ -45,6 +52,26 @@ impl Tracer {
         })
         .await?;
         Ok(tracer)
+    }
+
+    /// Makes a process's writes to these files hang until the tracer detaches.
+    ///
+    /// # Errors
+    /// As [`Self::attach`].
+    pub async fn hang_writes(pid: &str, home: &Path, files: &[PathBuf]) -> anyhow::Result<Self> {
+        let mut args = vec![
+            "-e",
+            "trace=write,pwrite64",
+            "-e",
+            "inject=write,pwrite64:delay_enter=60s",
+        ];
+        args.extend(
+            files
+                .iter()
+                .filter_map(|file| file.to_str())
+                .flat_map(|file| ["-P", file]),
+        );
+        Self::attach_to(pid, home, &args).await
     }
 
     /// Its output so far.

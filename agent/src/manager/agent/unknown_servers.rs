@@ -77,7 +77,7 @@ impl Agent {
         if state.reattestable {
             match self.attest_again(&state, None).await {
                 Ok(next) => {
-                    self.replace(next)?;
+                    self.replace(next).await?;
                     return Ok(true);
                 }
                 Err(error) => {
@@ -100,6 +100,6 @@ impl Agent {
         self.note_known_server();
         self.state().members.clear();
         self.cluster_generation.fetch_add(1, Ordering::AcqRel);
-        self.replace(attested)
+        self.replace(attested).await
     }
 }

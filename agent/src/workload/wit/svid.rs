@@ -1,10 +1,11 @@
 //! A WIT-SVID with its key, and the request that signs it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
-use chancery_base::environment::{self, Stopwatch};
+use chancery_base::environment::{self, Clock as _, Stopwatch, SystemClock};
 use chancery_client::wit::{WitKey, WitKeyError, WitKeyType};
 use chancery_client::{seen, servers};
 use chancery_identity::bundle::{Bundle, JwtAuthority};
@@ -30,6 +31,8 @@ pub(in crate::workload) struct WitSvid {
     /// `kid` of the signing key.
     authority_id: String,
     renew_at: i64,
+    /// When it arrived: in Unix seconds, and by the boot clock.
+    received: (i64, Duration),
 }
 
 /// The result for one entry of a request.
@@ -51,6 +54,7 @@ impl WitSvid {
         let renew_after = (expires_at.saturating_sub(now) as f64 * share) as i64;
         Ok(Self {
             authority_id: parsed.kid().to_owned(),
+            received: (now, SystemClock.boottime()),
             renew_at: now.saturating_add(renew_after),
             expires_at,
             jwk: key.to_jwk().map_err(key_failed)?,
@@ -64,16 +68,22 @@ impl WitSvid {
     pub(super) fn is_valid(&self, entry: &Entry, bundle: &Bundle, now: i64) -> bool {
         // A deleted entry can be created again with the same id.
         (&self.entry.spiffe_id, self.entry.created_at) == (&entry.spiffe_id, entry.created_at)
-            && now < self.expires_at
+            && self.by_age(now) < self.expires_at
             && self.authority(bundle).is_some()
     }
 
     /// Whether it must be replaced. Every change of an entry, such as its TTL, is a new revision.
     pub(super) fn is_due(&self, entry: &Entry, bundle: &Bundle, now: i64) -> bool {
-        now >= self.renew_at
+        self.by_age(now) >= self.renew_at
             || self.entry.revision != entry.revision
             || !self.is_valid(entry, bundle, now)
             || self.authority(bundle).is_some_and(JwtAuthority::is_tainted)
+    }
+
+    /// `now`, or the time by its age if the host's clock is behind.
+    fn by_age(&self, now: i64) -> i64 {
+        let age = SystemClock.boottime().saturating_sub(self.received.1);
+        now.max(self.received.0.saturating_add_unsigned(age.as_secs()))
     }
 
     pub(super) fn authority<'a>(&self, bundle: &'a Bundle) -> Option<&'a JwtAuthority> {
@@ -122,8 +132,8 @@ pub(super) async fn request(
     let now = environment::now();
     let results = response?.into_iter().zip(entries).zip(keys);
     let signed = results.map(|((result, entry), key)| {
-        let (token, expires_at) = result?;
-        WitSvid::new(token, expires_at, entry, key, now)
+        let (token, lifetime) = result?;
+        WitSvid::new(token, lifetime.end, entry, key, now.max(lifetime.start))
     });
     Ok(signed.collect())
 }

@@ -12,6 +12,7 @@ mod files;
 pub mod gcp_iit;
 pub mod http_challenge;
 pub mod k8s_psat;
+pub mod last_svid;
 pub mod metadata;
 pub mod sshpop;
 pub mod tpm_devid;

@@ -59,6 +59,8 @@ struct Node {
     location: Option<Location>,
     /// The last attempt to locate it has failed. Those attempts continue, so calls need not probe it.
     is_unreachable: bool,
+    /// The node says that it has a fault.
+    is_impaired: bool,
     /// Set until the first attempt to locate the node has ended.
     unlocated_since: Option<Instant>,
 }
@@ -75,6 +77,7 @@ impl Node {
             has_probe: false,
             location: None,
             is_unreachable: false,
+            is_impaired: false,
             unlocated_since: Some(now),
         }
     }

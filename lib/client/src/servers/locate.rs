@@ -1,4 +1,5 @@
-//! Asks each node for its region, and measures the round trip to it, in the background.
+//! Asks each node for its region, and measures the round trip to it, in the background. While the client
+//! makes calls, it also asks whether the node is impaired.
 //!
 //! The latency of other calls says little about distance: it includes signing and quorums, and an
 //! agent may make only a few calls an hour. SPIRE and older nodes do not know the method; their
@@ -13,8 +14,8 @@ use chancery_api::chancery::region::v1::region_client::RegionClient;
 use chancery_base::environment;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 use super::balancer::{Location, NEAR, Outcome};
 use super::call::outcome_of;
@@ -32,6 +33,8 @@ const RESPONSE_BYTES_MAX: usize = 1 << 10;
 const INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// The same after a first measurement that is not near: a host is often busy when it starts.
 const INTERVAL_TO_CONFIRM: Duration = Duration::from_secs(5);
+/// Shortest time between two checks of a node's health.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(3);
 /// Range of the pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -47,6 +50,11 @@ pub(super) async fn all_nodes(shared: Arc<Shared>, connections: Arc<Mutex<Connec
             tasks.entry(address.clone()).or_insert_with(|| {
                 let mut task = JoinSet::new();
                 let (shared, connections) = (Arc::clone(&shared), Arc::clone(&connections));
+                task.spawn(check_health(
+                    Arc::clone(&shared),
+                    Arc::clone(&connections),
+                    address.clone(),
+                ));
                 task.spawn(one_node(shared, connections, address));
                 task
             });
@@ -84,6 +92,27 @@ async fn one_node(shared: Arc<Shared>, connections: Arc<Mutex<Connections>>, add
             }
         };
         tokio::time::sleep(pause).await;
+    }
+}
+
+/// Ends if the node does not know the method. An idle client sends nothing.
+async fn check_health(shared: Arc<Shared>, connections: Arc<Mutex<Connections>>, address: Address) {
+    let mut calls = shared.called.subscribe();
+    while calls.changed().await.is_ok() {
+        let called = calls.borrow_and_update().clone();
+        if !called.is_some_and(|called| lock(&shared.nodes).needs_check(&address, &called)) {
+            continue;
+        }
+        let channel = lock(&connections).to(&address);
+        let mut client = RegionClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let call = client.get_region(wire::request(GetRegionRequest {}, SAMPLE_TIMEOUT));
+        match tokio::time::timeout(SAMPLE_TIMEOUT, call).await {
+            Ok(Ok(answer)) => lock(&shared.nodes).set_impaired(&address, answer.get_ref().impaired),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => return,
+            // Calls find out themselves that a node does not answer.
+            _ => {}
+        }
+        tokio::time::sleep(HEALTH_INTERVAL).await;
     }
 }
 

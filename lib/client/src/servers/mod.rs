@@ -68,6 +68,8 @@ struct Shared {
     nodes_updated: Notify,
     /// Changes after each attempt to locate a node.
     locations: watch::Sender<()>,
+    /// The node of the last call.
+    called: watch::Sender<Option<Address>>,
 }
 
 impl Servers {
@@ -89,6 +91,7 @@ impl Servers {
             failed: Notify::new(),
             nodes_updated: Notify::new(),
             locations: watch::Sender::new(()),
+            called: watch::Sender::new(None),
         });
         shared.update_nodes();
         let connections = shared.connections(client_config(trust, None)?);
@@ -264,6 +267,7 @@ impl Shared {
     }
 
     fn begin(&self, address: Address) -> CallTicket {
+        self.called.send_replace(Some(address.clone()));
         lock(&self.nodes).begin(address, Instant::now())
     }
 

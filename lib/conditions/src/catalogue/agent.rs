@@ -38,7 +38,7 @@ kinds! {
 
     STATE_NOT_SAVED: "state_not_saved", Warning,
         meaning: "The agent cannot write its state. After a restart it may need a new join token.",
-        remedy: "Free disk space in `data_dir`, or correct its permissions.",
+        remedy: "Check the disk of `data_dir`, its free space and its permissions.",
         runbook: "agent.md#what-it-does";
 
     WORKLOAD_ATTESTOR_FAILING: "workload_attestor_failing", Warning,

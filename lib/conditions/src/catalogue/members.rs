@@ -37,6 +37,10 @@ kinds! {
         remedy: "Check that it runs and that its peer port is reachable. If it moved, run `chancery cluster update ID -peerAddress HOST:PORT`; if it is lost, replace it.",
         runbook: "runbooks/change-members.md#replace-a-lost-node";
 
+    RETURNS_PAUSED: "returns_paused", Warning,
+        meaning: "Agents and enrolled nodes with an expired SVID cannot return, because a restore or a recovery may have lost bans.",
+        remedy: "Repeat the bans and evictions since the backup, then run `chancery agent allow-returns`.",
+        runbook: "agent.md#return-after-an-outage";
     PEER_NAME_UNRESOLVED: "peer_name_unresolved", Warning,
         meaning: "A node could not resolve the name of a peer within the last minute. It uses the last address, which it forgets when it restarts.",
         remedy: "Repair DNS, and restart no node until then. If the peer moved, run `chancery cluster update ID -peerAddress HOST:PORT`.",

@@ -3,7 +3,7 @@
 use chancery_api::METHODS;
 
 /// Path prefixes of the implemented services.
-const SERVICES: [&str; 24] = [
+const SERVICES: [&str; 25] = [
     "/chancery.access.v1.",
     "/chancery.audit.v1.Audit/",
     "/chancery.backup.v1.",
@@ -18,6 +18,7 @@ const SERVICES: [&str; 24] = [
     "/chancery.kubernetes.v1.",
     "/chancery.oidc.v1.",
     "/chancery.region.v1.",
+    "/chancery.returns.v1.",
     "/chancery.set.v1.",
     "/chancery.signing.v1.",
     "/chancery.swarm.v1.AccessTokenAuthority/",

@@ -47,7 +47,9 @@ impl Describer {
     pub(super) fn change(&self, command: &str, row: &RowChange) -> Option<Described> {
         match Table::of(&row.key)?.0 {
             Table::Entries => of("entry", row, |entry| self.entry(entry)),
-            Table::Agents => of("agent", row, |agent| self.agent(agent)),
+            Table::Agents => of("agent", row, |agent| {
+                self.agent(agent, command == "return_agent")
+            }),
             Table::JoinTokens => of("join_token", row, join_token),
             Table::Authorities => of("authority", row, authority),
             Table::Intents => of("key_slot", row, key_slot),
@@ -128,16 +130,30 @@ impl Describer {
     }
 
     /// A join token in its ID is used up.
-    fn agent(&self, agent: Agent) -> Named {
+    fn agent(&self, agent: Agent, has_serial: bool) -> Named {
         let mut selectors = selectors(&agent.selectors);
         selectors.sort();
-        let value = json!({
+        let mut value = json!({
             "spiffe_id": self.id(&agent.path),
             "attestor": agent.attestation_type,
             "selectors": selectors,
             "banned": agent.is_banned(),
             "can_reattest": agent.can_reattest,
         });
+        if has_serial {
+            value["serial"] = json!(
+                agent
+                    .pending
+                    .last()
+                    .map_or(&agent.serial, |svid| &svid.serial)
+            );
+        }
+        if let Some(seconds) = agent.return_within {
+            value["return_within"] = seconds.into();
+        }
+        if let Some(member) = &agent.member {
+            value["member"] = json!({"cluster_id": member.cluster_id, "node": member.node_id, "removed": member.removed});
+        }
         (
             self.id(&agent.path),
             in_department(value, &agent.department),
@@ -272,9 +288,13 @@ fn set_member(row: &RowChange) -> Option<Described> {
 }
 
 fn join_token(token: JoinToken) -> Named {
+    let mut value = json!({"expires_at": token.expires_at});
+    if let Some(seconds) = token.return_within {
+        value["return_within"] = seconds.into();
+    }
     (
         join_token_name(&token.sha256),
-        in_department(json!({"expires_at": token.expires_at}), &token.department),
+        in_department(value, &token.department),
     )
 }
 
@@ -383,6 +403,13 @@ fn cluster(cluster: Cluster, has_clock: bool) -> Named {
         "authority_scope": cluster.authority_scope().as_str(),
         "adopted_keys_of": adopted.map(|past| &past.cluster_id).collect::<Vec<_>>(),
     });
+    if cluster
+        .past_epochs
+        .last()
+        .is_some_and(|past| past.returns_allowed)
+    {
+        value["returns_allowed"] = true.into();
+    }
     if has_clock {
         value["clock_ms"] = cluster.clock_ms.into();
     }

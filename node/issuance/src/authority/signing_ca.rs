@@ -177,6 +177,12 @@ impl Issuer {
         ))
     }
 
+    /// Whether this node's key backend is unusable, or a call to it hangs.
+    pub fn is_signer_failing(&self) -> bool {
+        let health = self.ca_keys().signer().health();
+        !self.lacks_token() && (!health.usable || health.hanging.is_some())
+    }
+
     pub(super) fn lacks_token(&self) -> bool {
         self.ca_keys().lacks_token(self.state().local().cluster())
     }

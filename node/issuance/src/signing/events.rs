@@ -205,10 +205,10 @@ fn add_fields(event: &mut Event<'_>, actor: &Actor, signed: &Signed, facts: &Fac
 }
 
 fn how(attestor: &Option<String>) -> &'static str {
-    if attestor.is_some() {
-        "attested"
-    } else {
-        "renewed"
+    match attestor.as_deref() {
+        Some(chancery_client::attest::last_svid::NAME) => "returned",
+        Some(_) => "attested",
+        None => "renewed",
     }
 }
 

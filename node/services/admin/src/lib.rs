@@ -16,6 +16,7 @@ mod migrate;
 mod nested;
 mod oidc;
 mod region;
+mod returns;
 mod routes;
 mod set;
 

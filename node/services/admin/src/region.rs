@@ -1,5 +1,8 @@
 //! `chancery.region.v1.Region`: the region of this node.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use chancery_admission::call::permit;
 use chancery_api::chancery::region::v1::region_server::Region;
 use chancery_api::chancery::region::v1::{GetRegionRequest, GetRegionResponse};
@@ -9,13 +12,15 @@ use tonic::{Request, Response, Status};
 /// Clients measure their distance by these calls, so it never waits for state or for other nodes.
 pub struct RegionService {
     region: String,
+    impaired: Arc<AtomicBool>,
 }
 
 impl RegionService {
     /// `region` as configured.
-    pub fn new(region: Option<String>) -> Self {
+    pub fn new(region: Option<String>, impaired: Arc<AtomicBool>) -> Self {
         Self {
             region: region.unwrap_or_default(),
+            impaired,
         }
     }
 }
@@ -29,6 +34,7 @@ impl Region for RegionService {
         permit(&request)?;
         Ok(Response::new(GetRegionResponse {
             region: self.region.clone(),
+            impaired: self.impaired.load(Ordering::Relaxed),
         }))
     }
 }

@@ -19,6 +19,7 @@ use chancery_api::chancery::migrate::v1::migration_server::MigrationServer;
 use chancery_api::chancery::nested::v1::nested_server::NestedServer;
 use chancery_api::chancery::oidc::v1::oidc_server::OidcServer;
 use chancery_api::chancery::region::v1::region_server::RegionServer;
+use chancery_api::chancery::returns::v1::returns_server::ReturnsServer;
 use chancery_api::chancery::set::v1::sets_server::SetsServer;
 use chancery_audit::Reader;
 use chancery_cluster::addresses::MemberFinder;
@@ -50,6 +51,7 @@ use crate::migrate::MigrationService;
 use crate::nested::{ChildClusters, NestedService};
 use crate::oidc::OidcService;
 use crate::region::RegionService;
+use crate::returns::ReturnsService;
 use crate::set::SetsService;
 
 /// The components that the services for administrators and downstream clusters use.
@@ -96,6 +98,8 @@ pub struct AdminServices {
     pub kubernetes: KubernetesService,
     /// Names this node's region.
     pub region: RegionService,
+    /// `agents.return_within` in seconds.
+    pub return_within: u32,
 }
 
 impl AdminServices {
@@ -149,6 +153,10 @@ impl AdminServices {
                 state: self.state.clone(),
                 issuer: self.issuer.clone(),
                 meter: self.meter.clone(),
+            }))
+            .with(ReturnsServer::new(ReturnsService {
+                state: self.state.clone(),
+                return_within: self.return_within,
             }))
             .with(FederationServer::new(FederationService {
                 federation: self.federation.clone(),

@@ -80,6 +80,21 @@ pub fn refused(refusal: Refusal, subject: &str) -> Status {
             "{subject} may have at most {} enrolled nodes; remove those that are gone with `chancery agent evict`",
             Department::ENROLLED_MAX
         )),
+        Refusal::ReturnKeyUnknown => Status::permission_denied(
+            "the agent cannot return: it was evicted, or this is not its last SVID; attest with a new join token",
+        ),
+        Refusal::ReturnsOff => Status::permission_denied(
+            "the agent cannot return: returns are off; set agents.return_within, or for an enrolled node run `chancery department update -returnWithin`",
+        ),
+        Refusal::ReturnTooLate => Status::permission_denied(
+            "the agent cannot return: its SVID expired too long ago; attest with a new join token",
+        ),
+        Refusal::ReturnOfFormerMember => Status::permission_denied(
+            "the node cannot return: it is not a known member of its cluster, or its downstream entry was deleted; enrol it again",
+        ),
+        Refusal::ReturnsPaused => Status::failed_precondition(
+            "returns are paused since the cluster was restored; repeat the lost bans, then run `chancery agent allow-returns`",
+        ),
         Refusal::SetChanged => Status::aborted(format!(
             "{subject} has changed since the plan was made; run the command again for a new plan"
         )),

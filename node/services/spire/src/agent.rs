@@ -3,6 +3,7 @@
 mod attest;
 pub mod filter;
 mod renew;
+mod returns;
 mod versions;
 
 use std::sync::Arc;
@@ -48,6 +49,7 @@ pub(crate) struct AgentService {
     pub(crate) attestors: Attestors,
     pub(crate) audit: Audit,
     pub(crate) agent_versions: AgentVersions,
+    pub(crate) return_within: u32,
 }
 
 impl AgentService {

@@ -56,6 +56,8 @@ pub struct SpireServices {
     pub limits: RateLimits,
     /// Node attestors; join tokens always work.
     pub attestors: Attestors,
+    /// `agents.return_within` in seconds.
+    pub return_within: u32,
     /// This node's audit log.
     pub audit: Audit,
     /// Who holds SVIDs of which authority.
@@ -105,6 +107,7 @@ impl SpireServices {
                 queues: self.queues.clone(),
                 limits: self.limits.clone(),
                 attestors: self.attestors.clone(),
+                return_within: self.return_within,
                 audit: self.audit.clone(),
                 agent_versions: AgentVersions::start(self.state.clone()),
             }))

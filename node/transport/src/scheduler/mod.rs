@@ -31,5 +31,5 @@ mod write_buffer;
 
 pub(crate) use connection::{CallExecutor, ConnectionTask};
 pub(crate) use handshakes::HandshakeScheduler;
-pub(crate) use slot_queue::{Priority, SlotQueue};
+pub(crate) use slot_queue::{Priority, Slot, SlotQueue};
 pub(crate) use write_buffer::{ClientExecutor, WriteBuffer};

@@ -44,10 +44,8 @@ const BAN_LIMIT: Duration = Duration::from_secs(30);
 
 /// A cluster whose nodes soon stop issuing without a quorum: a ban names that time.
 pub const SHAPE: Shape = Shape {
-    nodes: 3,
     stale_limit_s: Some(4),
-    small_disks: false,
-    own_clocks: false,
+    ..Shape::usual(3)
 };
 
 /// Result of one round.

@@ -57,6 +57,8 @@ struct Svid {
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) violations: BTreeSet<String>,
+    /// The first SVID that a process must not have received.
+    pub(super) wrong_identity: Option<String>,
     pub(super) verified: usize,
     pub(super) changes: usize,
     /// How often each error ended a call.
@@ -109,7 +111,11 @@ impl Judge {
                 .iter()
                 .any(|grant| grant.gives(process, kind, svid))
             {
-                self.violation(format!("{what}, which no version of an entry gave to it"));
+                let text = format!("{what}, which no version of an entry gave to it");
+                self.tally
+                    .wrong_identity
+                    .get_or_insert_with(|| text.clone());
+                self.violation(text);
             }
             match &svid.error {
                 Some(error) => self.violation(format!(

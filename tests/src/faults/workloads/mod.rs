@@ -109,6 +109,18 @@ impl Workloads {
         Ok(last)
     }
 
+    /// Adds only whether a process has received another one's identity.
+    pub fn report_identities(&self, report: &mut Report) {
+        report
+            .events
+            .push("outside the guarantees' assumptions".into());
+        for site in [&self.root, &self.department] {
+            let tally = site.judge().take_tally();
+            report.verified += tally.verified;
+            report.violations.extend(tally.wrong_identity);
+        }
+    }
+
     /// Adds what the workloads have received since the last call.
     pub fn report(&self, report: &mut Report) {
         for site in [&self.root, &self.department] {

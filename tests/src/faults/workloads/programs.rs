@@ -10,6 +10,7 @@ use anyhow::{Context as _, ensure};
 use tokio::process::{Child, Command};
 
 use crate::cluster::{bin_dir, eventually, text};
+use crate::faults::clock;
 use crate::faults::cluster::{TRUST_DOMAIN, hex};
 use crate::faults::node::write_private;
 use crate::tls::connect_admin;
@@ -100,7 +101,12 @@ async fn start(home: &Path, words: &[&str], config: &str, socket: &str) -> anyho
         &file,
         &format!("trust_domain = '{TRUST_DOMAIN}'\ndata_dir = {data_dir:?}\n{config}"),
     )?;
+    let clock = match clock::file(home).exists() {
+        true => clock::environment(home)?,
+        false => Vec::new(),
+    };
     let process = Command::new(bin_dir()?.join(words[0]))
+        .envs(clock)
         .args(&words[1..])
         .args(["run", "-config"])
         .arg(file)
@@ -112,6 +118,7 @@ async fn start(home: &Path, words: &[&str], config: &str, socket: &str) -> anyho
         .process_group(0)
         .kill_on_drop(true)
         .spawn()?;
+    std::fs::write(home.join("pid"), process.id().unwrap_or(0).to_string())?;
     let connect = || async { connect_admin(&socket).await.map(Some) };
     let started = eventually(words[0], START_LIMIT, connect).await;
     started.with_context(|| std::fs::read_to_string(&log).unwrap_or_default())?;

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use anyhow::{Context as _, bail};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{Condition, StatusRequest};
-use chancery_api::chancery::workload::v1::conditions_client::ConditionsClient;
 use chancery_api::spire::api::types;
 pub(super) use chancery_base::lock;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -20,8 +19,8 @@ use crate::cluster::{Ports, eventually};
 use crate::faults::clients::{entries, limited};
 use crate::faults::cluster::{Cluster, TRUST_DOMAIN};
 use crate::faults::node::Node;
+use crate::faults::{clock, hosts};
 use crate::tls::connect_admin;
-use crate::workload::request;
 
 /// The users of the workloads.
 pub(super) const USERS: [u32; 2] = [4_241, 4_242];
@@ -50,6 +49,11 @@ impl Site {
             admin_sockets: cluster.nodes.iter().map(Node::admin_socket).collect(),
             ..Self::default()
         };
+        if cluster.shape.own_clocks {
+            let home = hosts::home(cluster);
+            std::fs::create_dir_all(&home)?;
+            clock::set(&clock::file(&home), clock::RIGHT)?;
+        }
         // An agent first watches the node that it knows.
         let addresses: Vec<_> = cluster.nodes.iter().take(2).map(Node::api).collect();
         site.with_agents(cluster.dir(), &addresses, observer).await
@@ -106,12 +110,7 @@ impl Site {
             check_empty(socket, &conditions)?;
         }
         for Daemon { socket, .. } in &self.agents {
-            let mut client = ConditionsClient::new(connect_admin(socket).await?);
-            let conditions = limited(client.list_conditions(request(Default::default())))
-                .await?
-                .into_inner()
-                .conditions;
-            check_empty(socket, &conditions)?;
+            check_empty(socket, &hosts::conditions(socket).await?)?;
         }
         Ok(())
     }

@@ -35,7 +35,9 @@ const OWN_SIGN_IN: [&str; 3] = [
 ];
 
 /// Methods that an agent calls for itself.
-const AGENTS: [&str; 11] = [
+const AGENTS: [&str; 13] = [
+    "/chancery.returns.v1.Returns/GetWindow",
+    "/chancery.returns.v1.Returns/ReportMember",
     "/chancery.signing.v1.Signing/BatchSignX509SVID",
     "/chancery.swarm.v1.Revocations/Watch",
     "/chancery.watch.v1.Watch/Subscribe",
@@ -53,7 +55,7 @@ const AGENTS: [&str; 11] = [
 const MINTER: &str = "/chancery.swarm.v1.Minter/";
 
 /// Services on the agent port.
-const ON_THE_NETWORK: [&str; 24] = [
+const ON_THE_NETWORK: [&str; 25] = [
     "/chancery.access.v1.",
     "/chancery.department.v1.",
     "/chancery.audit.v1.Audit/",
@@ -64,6 +66,7 @@ const ON_THE_NETWORK: [&str; 24] = [
     "/chancery.migrate.v1.Migration/",
     "/chancery.nested.v1.Nested/",
     "/chancery.region.v1.Region/",
+    "/chancery.returns.v1.Returns/",
     "/chancery.set.v1.Sets/",
     "/chancery.signing.v1.Signing/",
     MINTER,

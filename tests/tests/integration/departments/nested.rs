@@ -1,5 +1,6 @@
 //! Departments with clusters of their own.
 
+mod returns;
 mod revocation;
 
 use std::collections::BTreeSet;

@@ -1,5 +1,5 @@
 //! Which nodes are preferred: those of the client's region, or else those that are clearly nearer
-//! than the others. A preferred node loses that rank while it is overloaded.
+//! than the others. A preferred node loses that rank while it is overloaded or impaired.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -64,6 +64,19 @@ impl Balancer {
         }
     }
 
+    /// Records what a node says about its health.
+    pub(in crate::servers) fn set_impaired(&mut self, address: &Address, is_impaired: bool) {
+        if let Some(node) = self.nodes.get_mut(address) {
+            node.is_impaired = is_impaired;
+        }
+    }
+
+    /// Whether a call to `called` is a reason to ask `address` for its health: only nodes in use are
+    /// asked, and those that may have recovered.
+    pub(in crate::servers) fn needs_check(&self, address: &Address, called: &Address) -> bool {
+        address == called || self.nodes.get(address).is_some_and(|node| node.is_impaired)
+    }
+
     /// Until when a call should wait for the locations of new nodes.
     pub(in crate::servers) fn wait_for_locations(&self, now: Instant) -> Option<Instant> {
         if self.preference == Preference::None || self.regular().nth(1).is_none() {
@@ -92,7 +105,7 @@ impl Balancer {
         let region = self.region()?;
         let nodes = || self.regular().map(|(_, node)| node);
         let own = || nodes().filter(|node| node.is_in(region));
-        if own().any(|node| node.exclusion.is_none()) {
+        if own().any(|node| node.exclusion.is_none() && !node.is_impaired) {
             return None;
         }
         if own().next().is_some() {
@@ -104,6 +117,9 @@ impl Balancer {
 
     /// The best of `nodes` that are not overloaded; empty only if `nodes` is.
     pub(super) fn preferred<'a>(&self, mut nodes: Candidates<'a>, now: Instant) -> Candidates<'a> {
+        if nodes.iter().any(|(_, node)| !node.is_impaired) {
+            nodes.retain(|(_, node)| !node.is_impaired);
+        }
         loop {
             let (mut best, others) = self.split(nodes);
             let elsewhere = others.iter().map(|(_, node)| {

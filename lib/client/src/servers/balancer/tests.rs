@@ -310,3 +310,17 @@ fn pick_behind_a_load_balancer_skips_members_until_one_is_located() {
     nodes.located(&address(2), Some(location));
     assert_eq!(nodes.pick(now, &[], dice()), Some(address(2)));
 }
+
+#[test]
+fn pick_impaired_node_only_if_no_other_answers() {
+    let (mut nodes, now) = located(Some("eu"), &[("eu", 1), ("us", 80)]);
+    nodes.set_impaired(&address(1), true);
+    assert_shared_by(&nodes, now, &[2]);
+    assert!(
+        nodes.needs_check(&address(1), &address(2)),
+        "it may recover"
+    );
+    assert_eq!(nodes.pick(now, &[address(2)], dice()), Some(address(1)));
+    fail(&mut nodes, &address(2), now);
+    assert_shared_by(&nodes, now, &[1]);
+}

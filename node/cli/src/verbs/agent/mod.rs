@@ -1,5 +1,6 @@
 //! `agent`: attested agents.
 
+mod allow_returns;
 mod purge;
 
 use std::fmt::Write as _;
@@ -58,6 +59,10 @@ pub(crate) enum Verb {
         chancery agent purge -dryRun\n  \
         chancery agent purge -expiredFor 168h -output json")]
     Purge(purge::Purge),
+    /// Lets agents with an expired SVID return again after a restore or a recovery
+    #[command(after_help = "Example:\n  chancery agent allow-returns\n\n\
+        First repeat the bans and evictions that the restore has lost.")]
+    AllowReturns(allow_returns::AllowReturns),
 }
 
 /// Which agents.
@@ -130,6 +135,7 @@ impl Verb {
             Verb::List(verb) | Verb::Count(verb) => &verb.common,
             Verb::Show(verb) | Verb::Ban(verb) | Verb::Evict(verb) => &verb.common,
             Verb::Purge(verb) => verb.common(),
+            Verb::AllowReturns(verb) => &verb.common,
         };
         Session::run(common, host, async |session| match &self {
             Verb::List(verb) => verb.list(session).await,
@@ -138,6 +144,7 @@ impl Verb {
             Verb::Ban(verb) => verb.ban(session).await,
             Verb::Evict(verb) => verb.evict(session).await,
             Verb::Purge(verb) => verb.purge(session).await,
+            Verb::AllowReturns(_) => allow_returns::run(session).await,
         })
     }
 }

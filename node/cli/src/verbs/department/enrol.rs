@@ -31,6 +31,9 @@ pub(crate) struct Enrol {
     /// Lifetime of the token; by default 24h
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     ttl: Option<u32>,
+    /// For how long after its SVID has expired a node may attach again by itself; by default 168h, 0s for never
+    #[arg(long = "returnWithin", value_name = "DURATION", value_parser = seconds)]
+    return_within: Option<u32>,
     /// Address at which the department reaches this cluster; may be repeated. By default those of the members
     #[arg(
         long = "parentAddress",
@@ -51,6 +54,7 @@ impl Enrol {
         let message = EnrolDepartmentRequest {
             name: self.name.clone(),
             nodes: self.nodes.unwrap_or(0),
+            return_within: self.return_within,
             ttl: ttl.try_into().map_err(|_| CliError::Range {
                 what: "TTL",
                 value: ttl,

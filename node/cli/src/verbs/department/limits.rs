@@ -1,13 +1,18 @@
 //! `department create` and `department update`.
 
+use std::time::Duration;
+
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::department::v1::{
     CreateDepartmentRequest, Department, Limits, UpdateDepartmentRequest,
 };
+use chancery_api::chancery::returns::v1::SetDepartmentWindowRequest;
+use chancery_api::chancery::returns::v1::returns_client::ReturnsClient;
 use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
 use chancery_api::spire::api::types::BundleMask;
+use chancery_base::duration::format_duration;
 use clap::Args;
 use tonic::Code;
 
@@ -53,6 +58,9 @@ pub(crate) struct Update {
     /// Name of the department
     #[arg(value_name = "NAME")]
     name: String,
+    /// For how long after its SVID has expired an enrolled node may attach again by itself; 0s for never
+    #[arg(long = "returnWithin", value_name = "DURATION", value_parser = seconds)]
+    return_within: Option<u32>,
     #[command(flatten)]
     limits: LimitFlags,
     #[command(flatten)]
@@ -111,10 +119,24 @@ impl Create {
 
 impl Update {
     pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        if self.limits == LimitFlags::default() {
+        if self.limits == LimitFlags::default() && self.return_within.is_none() {
             return Err(CliError::Flags(
                 "nothing to change; give at least one flag, such as -maxEntries or -dnsSuffix",
             ));
+        }
+        if let Some(seconds) = self.return_within {
+            let mut client = ReturnsClient::new(session.channel().await?);
+            let department = self.name.clone();
+            session
+                .call(
+                    client.set_department_window(request(SetDepartmentWindowRequest {
+                        department,
+                        seconds,
+                    })),
+                )
+                .await?;
+            let window = format_duration(Duration::from_secs(seconds.into()));
+            session.err(&format!("Enrolled nodes may now return within {window}.\n"))?;
         }
         let mut client = client(session).await?;
         let mut attempts = 0;

@@ -15,7 +15,7 @@ use chancery_client::bundle_change::SentBundles;
 use chancery_conditions::Scoped;
 use chancery_conditions::catalogue::departments::DEPARTMENT_BUNDLE_REFUSED;
 use chancery_department::estate::{self, BUNDLE_BYTES_MAX, Bundles};
-use chancery_department::health;
+use chancery_department::{health, returns};
 use chancery_grpc_service::grpc_service;
 use chancery_issuance::authority::Issuer;
 use chancery_raft_store::command::SetDepartmentBundle;
@@ -87,6 +87,7 @@ impl Estate for NestedService {
             requests,
             sent: None,
             health: None,
+            membership: None,
             bundle: None,
             refusal: None,
             read_from: Instant::now(),
@@ -116,6 +117,8 @@ struct EstateStream {
     sent_bundles: Option<SentBundles>,
     /// The last report, until it is recorded.
     health: Option<ChildHealth>,
+    /// The last members, until all removals are recorded.
+    membership: Option<api::Membership>,
     /// The last bundle of an isolated department.
     bundle: Option<FederatedBundle>,
     /// The condition of a refused bundle. It ends with the stream.
@@ -184,6 +187,7 @@ impl EstateStream {
         self.read_from = Instant::now() + INTERVAL;
         let path = self.counted.path();
         self.health = health::record(path, request.clusters);
+        self.membership = request.membership;
         let department = self
             .service
             .state
@@ -210,7 +214,7 @@ impl EstateStream {
     /// Writes what the cluster has reported. A write that fails is repeated.
     async fn record(&mut self) {
         let (state, path) = (&self.service.state, self.counted.path());
-        let (bundle, health) = {
+        let (bundle, health, removal) = {
             let directory = state.local();
             if self.write_from > Instant::now()
                 || directory.cluster().feature_level < Department::FEATURE_LEVEL
@@ -234,11 +238,17 @@ impl EstateStream {
             // The other stream of the cluster creates its record.
             let is_known =
                 |health: &ChildHealth| directory.child(path, &health.cluster_id).is_some();
-            (bundle, self.health.clone().filter(is_known))
+            let removal = self
+                .membership
+                .as_ref()
+                .and_then(|reported| returns::next_removal(&directory, path, reported));
+            self.membership.take_if(|_| removal.is_none());
+            (bundle, self.health.clone().filter(is_known), removal)
         };
         for command in bundle
             .map(Command::SetDepartmentBundle)
             .into_iter()
+            .chain(removal.map(Command::NoteDownstreamMember))
             .chain(health.map(Command::NoteChildHealth))
         {
             self.write_from = Instant::now() + INTERVAL;

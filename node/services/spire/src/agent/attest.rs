@@ -18,6 +18,7 @@ use chancery_api::spire::api::server::agent::v1::attest_agent_response::{
 use chancery_api::spire::api::types;
 use chancery_attest::join_token::{self, JoinToken};
 use chancery_attest::{Attestation, Challenger, Node, PAYLOAD_BYTES_MAX, RESPONSE_BYTES_MAX};
+use chancery_client::attest::last_svid;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::csr::Csr;
 use chancery_identity::id::{SpiffeId, TrustDomain};
@@ -33,7 +34,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status, Streaming};
 use tracing::Instrument as _;
 
-use super::AgentService;
+use super::{AgentService, renew, returns};
 
 /// Time for the agent to send its first message.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -191,6 +192,31 @@ async fn attest(
     };
     let params = async { AttestationParams::read(stream.first().await?) }.await;
     let mut params = params.inspect_err(|status| failed("", None, status))?;
+    if params.attestor == last_svid::NAME {
+        let (agent, proof) = returns::verify(service, &params.payload, &params.csr, stream)
+            .await
+            .inspect_err(|status| failed(last_svid::NAME, None, status))?;
+        let failed = |status: &Status| failed(last_svid::NAME, Some(&agent), status);
+        returns::check(&service.state, &agent, &proof).inspect_err(failed)?;
+        let actor = Actor {
+            id: agent.to_string(),
+            ..call.actor.clone()
+        };
+        let svid = renew::sign(
+            service,
+            &agent,
+            &actor,
+            &params.csr,
+            call.deadline,
+            Some(proof),
+        )
+        .await
+        .inspect_err(failed)?;
+        return Ok(AttestationResult {
+            svid: Some(svid),
+            reattestable: false,
+        });
+    }
     let attestation = match &*params.attestor {
         join_token::NAME => verify_join_token(&service.state, &service.trust_domain, &params).await,
         attestor => {
@@ -275,6 +301,10 @@ async fn sign(
             .token
             .map_or_else(Vec::new, |t| t.sha256().to_vec()),
         holder: None,
+        return_key: match attestation.can_reattest {
+            true => Vec::new(),
+            false => returns::key_of(&service.state, &csr),
+        },
     };
     let write = Box::pin(async {
         let command = match is_first_use_only {

@@ -116,6 +116,9 @@ mod tests {
 
     fn agent() -> Agent {
         Agent {
+            member: None,
+            return_key: Vec::new(),
+            return_within: None,
             department: String::new(),
             token_use: None,
             path: "/spire/agent/x/1".into(),

@@ -7,15 +7,16 @@ use chancery_admission::authz::CallDeadline;
 use chancery_admission::pacing::Class;
 use chancery_api::spire::api::server::agent::v1::AgentX509svidParams;
 use chancery_api::spire::api::types;
+use chancery_client::attest::last_svid;
 use chancery_identity::csr::Csr;
 use chancery_identity::id::SpiffeId;
 use chancery_issuance::signing::Holder;
-use chancery_raft_store::command::{Actor, Command, RenewAgent};
+use chancery_raft_store::command::{Actor, Command, RenewAgent, ReturnAgent, ReturnProof};
 use chancery_raft_store::model::{Agent, AuthorityKind};
 use chancery_service::{status, wire};
 use tonic::Status;
 
-use super::AgentService;
+use super::{AgentService, returns};
 
 /// Signs an SVID for the caller. Only the public key of the CSR is used.
 pub(super) async fn renew(
@@ -39,26 +40,46 @@ pub(super) async fn renew(
     if params.csr.is_empty() {
         return Err(Status::invalid_argument("missing CSR"));
     }
-    let csr = Csr::parse(&params.csr).map_err(|e| {
+    sign(service, caller, actor, &params.csr, deadline, None).await
+}
+
+/// Signs the next SVID of an agent, and records it as pending. With a `proof` the agent returns.
+pub(super) async fn sign(
+    service: &AgentService,
+    caller: &SpiffeId,
+    actor: &Actor,
+    csr: &[u8],
+    deadline: CallDeadline,
+    proof: Option<ReturnProof>,
+) -> Result<types::X509svid, Status> {
+    let csr = Csr::parse(csr).map_err(|e| {
         Status::invalid_argument(format!("failed to parse CSR: {}", wire::csr_detail(e)))
     })?;
     let signing = service.signer.begin(actor).await?;
     let queue = service.queues.of(AuthorityKind::X509);
-    let svid = signing.agent(caller, csr.public_key(), None);
+    let svid = signing.agent(
+        caller,
+        csr.public_key(),
+        proof.as_ref().map(|_| last_svid::NAME),
+    );
     let svid = queue.run(Class::Renewal, deadline, svid).await??;
-    let command = Command::RenewAgent(RenewAgent {
+    let renewal = RenewAgent {
         path: caller.path().to_owned(),
         serial: signing.describe(&svid).serial,
         expires_at: svid.expires_at(),
         holder: None,
-    });
-    let write = Box::pin(async {
+        return_key: returns::key_of(&service.state, &csr),
+    };
+    let (by, command) = match proof {
+        Some(proof) => (
+            actor.clone(),
+            Command::ReturnAgent(ReturnAgent { renewal, proof }),
+        ),
         // The SVID's own event names the agent, so the command need not.
-        let outcome = service
-            .state
-            .write(&Actor::automatic(), command)
-            .await?
-            .accepted();
+        None => (Actor::automatic(), Command::RenewAgent(renewal)),
+    };
+    let write = Box::pin(async {
+        let outcome = service.state.write(&by, command).await?.accepted();
         outcome
             .map(drop)
             .map_err(|refusal| status::refused(refusal, "agent"))

@@ -4,6 +4,8 @@
 //! and gets an X.509-SVID of the entry. The agent's SVID is stored for a restart, because a join
 //! token works only once. The entry's SVID is requested again.
 
+mod returns;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -57,6 +59,10 @@ pub(super) struct Direct {
     /// The upstream servers, called as an agent.
     servers: Arc<Servers>,
     agent: Option<State>,
+    /// The agent's last SVID, after it has expired.
+    expired: Option<Svid>,
+    /// The parent has received this node's id since the agent's last SVID.
+    is_reported: bool,
     /// The stored state is older than `agent`.
     is_unsaved: bool,
     /// The key of the last attestation, if that failed. The parent may have used the join token for
@@ -103,6 +109,8 @@ impl Direct {
             store,
             local_cluster,
             agent: None,
+            expired: None,
+            is_reported: false,
             is_unsaved: false,
             failed_key: None,
             token_number: 0,
@@ -188,7 +196,9 @@ impl Direct {
             self.save();
         }
         let now = environment::now();
-        self.agent.take_if(|agent| agent.svid.has_expired(now));
+        if let Some(agent) = self.agent.take_if(|agent| agent.svid.has_expired(now)) {
+            self.expired = (!agent.reattestable).then_some(agent.svid);
+        }
         let is_disconnected = self.keeper.is_disconnected.swap(false, Ordering::Relaxed);
         if is_disconnected && self.agent.is_some() {
             self.reconnect().await?;
@@ -209,6 +219,7 @@ impl Direct {
                 }
                 signed?;
             }
+            self.report_member().await;
         }
         agent
     }
@@ -276,7 +287,7 @@ impl Direct {
     /// Ensures that there is a valid agent SVID.
     async fn ensure_agent(&mut self) -> Result<(), UpstreamError> {
         let Some(agent) = &self.agent else {
-            return self.attest().await;
+            return self.return_or_attest().await;
         };
         if !self.is_due(Some(&agent.svid)) && !std::mem::take(&mut self.is_doubted) {
             return Ok(());
@@ -338,13 +349,7 @@ impl Direct {
     }
 
     async fn attest_once(&mut self) -> Result<(), UpstreamError> {
-        self.pause_reports();
-        let roots = match &self.roots {
-            Some(roots) => roots.clone(),
-            None => self.configured_roots()?,
-        };
-        let trust = self.keeper.trust(roots);
-        let servers = self.servers.as_nobody(Some(trust)).map_err(tls)?;
+        let servers = self.begin_attestation()?;
         let token;
         let proof = match &self.proof {
             Proof::JoinToken(path) => {
@@ -377,6 +382,25 @@ impl Direct {
         let trust_domain = &self.keeper.trust_domain;
         let attested = attest::attest(&servers, &proof, key.clone(), trust_domain).await;
         self.failed_key = attested.is_err().then_some(key);
+        self.end_attestation(attested)
+    }
+
+    /// The servers, called without a client certificate.
+    fn begin_attestation(&self) -> Result<Servers, UpstreamError> {
+        self.pause_reports();
+        let roots = match &self.roots {
+            Some(roots) => roots.clone(),
+            None => self.configured_roots()?,
+        };
+        self.servers
+            .as_nobody(Some(self.keeper.trust(roots)))
+            .map_err(tls)
+    }
+
+    fn end_attestation(
+        &mut self,
+        attested: Result<attest::Attested, AttestError>,
+    ) -> Result<(), UpstreamError> {
         let attested = attested.map_err(|error| {
             if error.is_stranger() {
                 // The roots were replaced while this node was offline: use the configured bundle.
@@ -425,6 +449,7 @@ impl Direct {
             self.svid = None;
         }
         self.roots = Some(state.roots.clone());
+        (self.expired, self.is_reported) = (None, state.reattestable);
         self.agent = Some(state);
         Ok(())
     }

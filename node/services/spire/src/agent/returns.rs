@@ -1,0 +1,108 @@
+//! The return of an agent whose SVID has expired; `chancery_client::attest::last_svid` has the messages.
+//!
+//! The agent's record decides, not the certificate: its authority may have left the bundle, or its key
+//! may be stolen.
+
+use aws_lc_rs::digest::{SHA256, digest};
+use chancery_attest::Challenger;
+use chancery_attest::signed_here::signed_here;
+use chancery_base::environment::random;
+use chancery_client::attest::last_svid;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_identity::csr::Csr;
+use chancery_identity::id::SpiffeId;
+use chancery_identity::key::{PublicKey, SignatureAlgorithm};
+use chancery_identity::pem;
+use chancery_identity::x509_svid::{Purpose, read_svid, verify_chain};
+use chancery_issuance::issue::BACKDATE_SECONDS;
+use chancery_raft_store::Refusal;
+use chancery_raft_store::command::{RETURNS_LEVEL, ReturnProof};
+use chancery_raft_store::model::{AuthorityKind, AuthorityStatus};
+use chancery_service::status;
+use tonic::Status;
+
+use super::AgentService;
+
+/// Verifies that the caller has the key of the SVID in `payload`. Returns the agent that it names.
+pub(super) async fn verify(
+    service: &AgentService,
+    payload: &[u8],
+    csr: &[u8],
+    caller: &mut dyn Challenger,
+) -> Result<(SpiffeId, ReturnProof), Status> {
+    let chain: Vec<_> = pem::certificates(payload)
+        .unwrap_or_default()
+        .into_iter()
+        .map(|block| block.der)
+        .collect();
+    let svid = chain
+        .first()
+        .and_then(|leaf| read_svid(leaf).ok())
+        .filter(|svid| svid.id.is_member_of(&service.trust_domain))
+        .ok_or_else(|| {
+            Status::invalid_argument("the payload is not an X.509-SVID of this trust domain")
+        })?;
+    let nonce = random();
+    let signature = caller.challenge(nonce.to_vec()).await?;
+    svid.public_key
+        .verify(
+            SignatureAlgorithm::EcdsaSha256,
+            &last_svid::message(&nonce, csr),
+            &signature,
+        )
+        .map_err(|_| {
+            Status::permission_denied("the key of the last SVID did not sign the challenge")
+        })?;
+    let signed_at = svid.not_before.saturating_add(BACKDATE_SECONDS);
+    service.state.ensure_latest().await?;
+    let proof = ReturnProof {
+        key_sha256: sha256(&svid.public_key),
+        signed_at: is_of_trusted_authority(service, &chain, signed_at).then_some(signed_at),
+        expires_at: svid.not_after,
+        default_return_within: service.return_within,
+    };
+    Ok((svid.id, proof))
+}
+
+/// Refuses a return before an SVID is signed. The command checks again.
+pub(super) fn check(state: &StateHandle, id: &SpiffeId, proof: &ReturnProof) -> Result<(), Status> {
+    let now = state.earlier_clock();
+    let directory = state.local();
+    directory
+        .agent(id.path())
+        .ok_or(Refusal::ReturnKeyUnknown)
+        .and_then(|agent| {
+            let entry = agent
+                .member
+                .as_ref()
+                .and_then(|member| directory.entry(&member.entry_id));
+            agent.check_return(proof, directory.cluster(), entry.map(AsRef::as_ref), now)
+        })
+        .map_err(|refusal| status::refused(refusal, "agent"))
+}
+
+/// What the agent's record keeps of the key of a new SVID; empty until every member supports it.
+pub(super) fn key_of(state: &StateHandle, csr: &Csr) -> Vec<u8> {
+    match state.local().cluster().feature_level >= RETURNS_LEVEL {
+        true => sha256(csr.public_key()),
+        false => Vec::new(),
+    }
+}
+
+fn sha256(key: &PublicKey) -> Vec<u8> {
+    digest(&SHA256, key.spki_der()).as_ref().to_vec()
+}
+
+/// Whether an authority of this cluster that is not tainted signed the chain at the Unix second `at`.
+fn is_of_trusted_authority(service: &AgentService, chain: &[Vec<u8>], at: i64) -> bool {
+    let cas: Vec<_> = service
+        .state
+        .local()
+        .authorities_of(AuthorityKind::X509)
+        .filter(|a| !a.tainted && a.status() != AuthorityStatus::Revoked)
+        .map(|authority| authority.certificate.clone())
+        .collect();
+    let chain: Vec<_> = chain.iter().map(|der| der[..].into()).collect();
+    verify_chain(&chain, &service.trust_domain, &cas, Purpose::Client, at).is_ok()
+        && signed_here(&chain, &service.trust_domain, &cas, at)
+}

@@ -1,0 +1,100 @@
+//! When an agent whose SVID has expired may return with the key of that SVID. Since feature level 17.
+
+use prost::Message;
+
+use super::{Agent, Cluster, Entry};
+use crate::command::{Refusal, ReturnProof};
+
+/// The node of a downstream cluster that an agent stands for.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct DownstreamMember {
+    /// Id of that cluster.
+    #[prost(string, tag = "1")]
+    pub cluster_id: String,
+    /// Id of the node in that cluster.
+    #[prost(uint64, tag = "2")]
+    pub node_id: u64,
+    /// Its downstream entry.
+    #[prost(string, tag = "3")]
+    pub entry_id: String,
+    /// That cluster has removed the node.
+    #[prost(bool, tag = "4")]
+    pub removed: bool,
+}
+
+impl Cluster {
+    /// Whether returns wait for an administrator, because a restore or a recovery may have lost bans.
+    pub fn are_returns_paused(&self) -> bool {
+        self.past_epochs
+            .last()
+            .is_some_and(|past| !past.returns_allowed)
+    }
+}
+
+impl Agent {
+    /// Seconds after the expiry of an SVID in which it may return. `default` is the configured value.
+    pub fn return_window(&self, default: u32) -> u32 {
+        let is_removed = self.member.as_ref().is_some_and(|member| member.removed);
+        match self.can_reattest || self.is_banned() || is_removed {
+            true => 0,
+            false => self.return_within.unwrap_or(default),
+        }
+    }
+
+    /// Whether the window of any of its SVIDs is open at `now` (Unix seconds).
+    pub fn may_return(&self, default: u32, now: i64) -> bool {
+        let window = self.return_window(default);
+        window > 0
+            && self
+                .return_keys()
+                .any(|(_, end)| now <= end.saturating_add(window.into()))
+    }
+
+    /// Decides a return at `now` (Unix seconds). `entry` is the one that [`Agent::member`] names.
+    ///
+    /// # Errors
+    /// Why it may not return.
+    pub fn check_return(
+        &self,
+        proof: &ReturnProof,
+        cluster: &Cluster,
+        entry: Option<&Entry>,
+        now: i64,
+    ) -> Result<(), Refusal> {
+        let recorded = self
+            .return_keys()
+            .filter(|(key, _)| *key == proof.key_sha256)
+            .map(|(_, end)| end);
+        let unrecorded = proof
+            .signed_at
+            .filter(|at| self.may_hold_unrecorded(*at))
+            .map(|_| proof.expires_at);
+        // First, so that only the agent learns anything about its record.
+        let expires_at = recorded
+            .max()
+            .or(unrecorded)
+            .ok_or(Refusal::ReturnKeyUnknown)?;
+        let is_member = match &self.member {
+            Some(member) => !member.removed && entry.is_some_and(|entry| entry.downstream),
+            // The removal of an enrolled node that has not reported itself would go unnoticed.
+            None => self.return_within.is_none(),
+        };
+        match self.return_window(proof.default_return_within) {
+            _ if self.is_banned() => Err(Refusal::AgentBanned),
+            _ if !is_member => Err(Refusal::ReturnOfFormerMember),
+            0 => Err(Refusal::ReturnsOff),
+            window if now > expires_at.saturating_add(window.into()) => Err(Refusal::ReturnTooLate),
+            _ if cluster.are_returns_paused() => Err(Refusal::ReturnsPaused),
+            _ => Ok(()),
+        }
+    }
+
+    /// The recorded keys of its current and pending SVIDs, each with the SVID's expiry.
+    fn return_keys(&self) -> impl Iterator<Item = (&[u8], i64)> {
+        self.pending
+            .iter()
+            .map(|svid| (&svid.return_key[..], svid.expires_at))
+            .chain([(&self.return_key[..], self.expires_at)])
+            .filter(|(key, _)| !key.is_empty())
+    }
+}

@@ -1,0 +1,111 @@
+//! Agents that return after their SVID has expired.
+
+use chancery_raft_store::command::{
+    AttestAgent, NoteDownstreamMember, PruneAgents, RenewAgent, ReturnAgent, ReturnProof,
+};
+use chancery_raft_store::model::{DownstreamMember, Entry};
+use chancery_raft_store::{Command, Refusal};
+
+use super::agents::activate;
+use super::{AGENT, START_MS, World, agent_path, attestation};
+use crate::support::entry;
+
+const NOW: i64 = START_MS / 1_000;
+
+/// An agent whose SVID, with the key 1, expired 100 s ago.
+fn world() -> World {
+    let mut world = World::new();
+    world.ok(Command::AttestAgent(AttestAgent {
+        return_key: vec![1],
+        expires_at: NOW - 100,
+        ..attestation(AGENT, "1")
+    }));
+    world
+}
+
+/// A return for the key 2, with a certificate that claims to be recent.
+fn with(key: u8, window: u32) -> Command {
+    Command::ReturnAgent(ReturnAgent {
+        renewal: RenewAgent {
+            path: AGENT.into(),
+            serial: "2".into(),
+            expires_at: NOW + 100,
+            holder: None,
+            return_key: vec![2],
+        },
+        proof: ReturnProof {
+            key_sha256: vec![key],
+            signed_at: Some(NOW),
+            expires_at: NOW,
+            default_return_within: window,
+        },
+    })
+}
+
+#[test]
+fn return_agent_needs_the_last_key_within_the_window() {
+    let mut world = world();
+    assert_eq!(world.refused(with(1, 0)), Refusal::ReturnsOff);
+    assert_eq!(world.refused(with(1, 99)), Refusal::ReturnTooLate);
+    assert_eq!(world.refused(with(9, 100)), Refusal::ReturnKeyUnknown);
+    world.ok(with(1, 100));
+    // The response was lost.
+    world.ok(with(1, 100));
+    world.ok(activate(&["2"]));
+    assert_eq!(world.refused(with(1, 100)), Refusal::ReturnKeyUnknown);
+    world.ok(with(2, 100));
+}
+
+#[test]
+fn return_agent_after_ban_or_eviction_is_refused() {
+    let mut world = world();
+    world.ok(Command::BanAgent(agent_path(AGENT)));
+    assert_eq!(world.refused(with(1, 100)), Refusal::AgentBanned);
+    world.ok(Command::DeleteAgent(agent_path(AGENT)));
+    assert_eq!(world.refused(with(1, 100)), Refusal::ReturnKeyUnknown);
+}
+
+#[test]
+fn return_agent_of_removed_node_or_cluster_is_refused() {
+    let mut world = world();
+    world.create(vec![Entry {
+        downstream: true,
+        ..entry("e", AGENT, "/nested", &["a"])
+    }]);
+    let note = |node_id, removed| {
+        let member = DownstreamMember {
+            cluster_id: "c".into(),
+            node_id,
+            entry_id: "e".into(),
+            removed,
+        };
+        Command::NoteDownstreamMember(NoteDownstreamMember {
+            path: AGENT.into(),
+            member,
+        })
+    };
+    for removed in [false, true, false] {
+        world.ok(note(1, removed));
+    }
+    assert_eq!(world.refused(with(1, 100)), Refusal::ReturnOfFormerMember);
+    // It joined again while its SVID was valid, and the removal of its former id arrives late.
+    world.ok(note(2, false));
+    world.ok(note(1, true));
+    world.ok(with(1, 100));
+    world.delete(&["e"]);
+    assert_eq!(world.refused(with(1, 100)), Refusal::ReturnOfFormerMember);
+}
+
+#[test]
+fn prune_agents_within_the_window_keeps_the_agent() {
+    let mut world = world();
+    for (default_return_within, removed) in [(100, 0), (99, 1)] {
+        let prune = PruneAgents {
+            paths: vec![AGENT.into()],
+            expired_for: 1,
+            include_non_reattestable: true,
+            default_return_within,
+        };
+        assert_eq!(world.ok(Command::PruneAgents(prune)).removed, removed);
+    }
+}
