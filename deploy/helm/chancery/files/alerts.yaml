@@ -72,6 +72,14 @@ groups:
           summary: "A member does not answer within a second."
           description: "Check that it runs and that its peer port is reachable. If it moved, run `chancery cluster update ID -peerAddress HOST:PORT`; if it is lost, replace it."
           runbook_url: docs/runbooks/change-members.md#replace-a-lost-node
+      - alert: ChanceryReturnsPaused
+        expr: max by (job) (chancery_condition{name="returns_paused"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Agents and enrolled nodes with an expired SVID cannot return, because a restore or a recovery may have lost bans."
+          description: "Repeat the bans and evictions since the backup, then run `chancery agent allow-returns`."
+          runbook_url: docs/agent.md#return-after-an-outage
       - alert: ChanceryPeerNameUnresolved
         expr: max by (job) (chancery_condition{name="peer_name_unresolved"}) == 1
         for: 5m
@@ -839,7 +847,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The agent cannot write its state. After a restart it may need a new join token."
-          description: "Free disk space in `data_dir`, or correct its permissions."
+          description: "Check the disk of `data_dir`, its free space and its permissions."
           runbook_url: docs/agent.md#what-it-does
       - alert: ChanceryAgentWorkloadAttestorFailing
         expr: chancery_agent_condition{name="workload_attestor_failing"} == 1
