@@ -60,7 +60,7 @@ pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 /// Reads at most `limit` bytes of a file into `buffer`. Returns whether the file exists.
-fn read_into(path: &Path, limit: u64, buffer: &mut Vec<u8>) -> io::Result<bool> {
+pub(crate) fn read_into(path: &Path, limit: u64, buffer: &mut Vec<u8>) -> io::Result<bool> {
     buffer.clear();
     let Some(found) = if_found(fs::metadata(path))? else {
         return Ok(false);
@@ -169,11 +169,12 @@ impl SegmentDir {
             .and_then(|head| head.time()))
     }
 
-    /// The last bundle that begins before `time`; 0 if there is none. Within a segment, time never
-    /// goes back.
-    pub(crate) fn last_bundle_before(&self, time: Timestamp) -> io::Result<u64> {
-        let is_before =
-            |number| Ok::<_, io::Error>(self.first_time(number)?.is_some_and(|t| t < time));
+    /// The last bundle that begins before `time` and before the event `end`; 0 if there is none. Within
+    /// a segment, time never goes back.
+    pub(crate) fn last_bundle_before(&self, time: Timestamp, end: u64) -> io::Result<u64> {
+        let is_before = |number| {
+            Ok::<_, io::Error>(number * WIDTH < end && self.first_time(number)?.is_some_and(|t| t < time))
+        };
         let (mut low, mut high) = (0, 1);
         while high < 1 << 40 && is_before(high)? {
             (low, high) = (high, high * 2);
@@ -190,7 +191,7 @@ impl SegmentDir {
 
     /// Number of events.
     pub(crate) fn size(&self) -> io::Result<u64> {
-        let last = self.last_bundle_before(Timestamp::from_micros(i64::MAX))?;
+        let last = self.last_bundle_before(Timestamp::from_micros(i64::MAX), u64::MAX)?;
         let mut bundle = Vec::new();
         self.read_bundle(last, &mut bundle)?;
         Ok(last * WIDTH + frames(&bundle).count() as u64)

@@ -10,6 +10,7 @@
 //!     tile/entries/000     256 events, each a line of JSON after two bytes of length
 //!     tile/0/000           their hashes
 //!     finished             size on disk, once the segment takes no more events
+//! admin/extracts/20260101T120000.000Z    the protected events of a segment that was deleted early
 //! ```
 //!
 //! The first event of a segment has the size and root hash of the previous one. So retention can
@@ -26,6 +27,7 @@
 mod bundle;
 mod checkpoint;
 mod event;
+mod extract;
 mod layout;
 mod merkle;
 mod names;
@@ -56,6 +58,7 @@ pub fn read_as_every_input(bytes: &[u8]) {
     }
     let _ = verify::Kept::default().read(&mut &*bytes, "-");
     let _ = read::Cursor::parse(bytes);
+    let _ = extract::Extract::parse(bytes).map(|extract| extract.is_intact());
     let text = String::from_utf8_lossy(bytes);
     let _ = Checkpoint::parse(&text);
     if let Some(key) = PublicKey::parse(&text) {

@@ -20,7 +20,7 @@ pub(crate) fn leaf_hash(event: &[u8]) -> Hash {
     sha256(&[&[0], event])
 }
 
-fn node_hash(left: &Hash, right: &Hash) -> Hash {
+pub(crate) fn node_hash(left: &Hash, right: &Hash) -> Hash {
     sha256(&[&[1], left, right])
 }
 

@@ -1,5 +1,7 @@
 //! Tests on real files.
 
+mod extracts;
+mod forgeries;
 mod read;
 mod verify;
 mod write;
@@ -68,6 +70,14 @@ impl Home {
 
     fn log(&self, node: u64, name: LogName) -> Log {
         Log::new(self.path(), name, key(node), FOR_EVER)
+    }
+
+    /// Adds a finished segment. Returns its checkpoint.
+    fn signed(&self, node: u64, name: LogName, second: i64, events: &Events) -> String {
+        let log = self.log(node, name);
+        log.append(at(second), events).unwrap();
+        log.finish_segment().unwrap();
+        log.checkpoint().unwrap().to_string()
     }
 
     fn segments(&self) -> Vec<SegmentDir> {

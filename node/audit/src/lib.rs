@@ -17,6 +17,7 @@ mod changes;
 mod checkpoints;
 pub mod events;
 mod outages;
+mod protected;
 mod reader;
 mod redact;
 mod refusals;
@@ -118,7 +119,11 @@ impl Audit {
         let key = Arc::new(SigningKey::derive(writer, secret));
         let log = |name: LogName| {
             let retention = settings.retention[name as usize];
-            Log::new(&settings.directory, name, Arc::clone(&key), retention)
+            let log = Log::new(&settings.directory, name, Arc::clone(&key), retention);
+            match name {
+                LogName::Admin => log.protecting(protected::is_cluster_wide),
+                _ => log,
+            }
         };
         files.get_or_init(|| Files {
             key: key.public().clone(),

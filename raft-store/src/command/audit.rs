@@ -20,6 +20,9 @@ pub struct Actor {
     /// Set if the caller's rights come from role bindings. Since feature level 13.
     #[prost(message, optional, boxed, tag = "4")]
     pub principal: Option<Box<Principal>>,
+    /// The caller does not administer the whole cluster.
+    #[prost(bool, tag = "5")]
+    pub is_restricted: bool,
 }
 
 impl Actor {
@@ -38,6 +41,8 @@ impl Actor {
 
     /// The [`Actor::id`] of background work.
     pub const AUTOMATIC: &str = "automatic";
+    /// The [`Actor::id`] of the Kubernetes registrar.
+    pub const REGISTRAR: &str = "registrar";
     /// The [`Actor::id`] of a caller without a certificate.
     pub const ANONYMOUS: &str = "anonymous";
 

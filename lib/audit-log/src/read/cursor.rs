@@ -65,6 +65,15 @@ impl Cursor {
         serde_json::to_string(&saved).expect("its keys are strings") + "\n"
     }
 
+    /// Whether a node has delivered this change.
+    pub(super) fn has(&self, cluster: &str, change: &Change) -> bool {
+        let point = (change.log_index, change.item);
+        self.changes
+            .get(cluster)
+            .and_then(|ranges| ranges.range(..=point).next_back())
+            .is_some_and(|(_, (end, latest))| point < *end && change.time().micros() <= *latest)
+    }
+
     /// Takes note of a change. Returns false if another node has delivered it before.
     pub(super) fn is_first(&mut self, cluster: &str, change: &Change) -> bool {
         let ranges = self.changes.entry(cluster.to_owned()).or_default();

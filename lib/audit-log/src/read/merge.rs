@@ -3,15 +3,21 @@
 //!
 //! The caller fetches the pages, from files or from servers.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::{Cursor, Page, Position, Record, Start};
 use crate::LogName;
+use crate::merkle::{Hash, sha256};
+
+/// Unsigned changes that are remembered. Forgetting one can only repeat it.
+const UNSIGNED_MAX: usize = 100_000;
 
 /// A merge in progress. It holds one page of each stream.
 pub struct Merge {
     streams: Vec<Stream>,
     cursor: Cursor,
+    /// For copies: the unsigned changes that were returned.
+    unsigned: Option<BTreeSet<Hash>>,
 }
 
 /// One log of one node or directory.
@@ -28,7 +34,13 @@ impl Merge {
         Self {
             streams: Vec::new(),
             cursor,
+            unsigned: None,
         }
+    }
+
+    /// The same for copies, to which anybody can add unsigned events. Those never replace another event.
+    pub fn of_copies(cursor: Cursor) -> Self {
+        Self { unsigned: Some(BTreeSet::new()), ..Self::new(cursor) }
     }
 
     /// The name of the stream of a node's log.
@@ -110,11 +122,21 @@ impl Merge {
             .cursor
             .positions
             .get(&Self::stream_name(writer.node, log));
-        if read.is_some_and(|read| record.end() <= *read) {
+        if self.unsigned.is_none() && read.is_some_and(|read| record.end() <= *read) {
             return false;
         }
-        let change = record.change();
-        change.is_none_or(|change| self.cursor.is_first(&writer.cluster, &change))
+        let Some(change) = record.change() else {
+            return true;
+        };
+        let Some(returned) = self.unsigned.as_mut().filter(|_| record.is_unsigned) else {
+            return self.cursor.is_first(&writer.cluster, &change);
+        };
+        if returned.len() >= UNSIGNED_MAX {
+            returned.clear();
+        }
+        let (_, content) = record.json.split_once(",\"event\":").unwrap_or_default();
+        !self.cursor.has(&writer.cluster, &change)
+            && returned.insert(sha256(&[writer.cluster.as_bytes(), content.as_bytes()]))
     }
 
     /// Moves the cursor past an event, or past the page if that has no more.

@@ -1,7 +1,7 @@
 //! Reads events: one page of one log at a time ([`page`]), and the pages of several logs in the
 //! order of time ([`Merge`]).
 //!
-//! Reading checks no hash and no signature; that is the job of [`crate::verify`].
+//! Reading checks no hash of an event; that is the job of [`crate::verify`].
 
 mod cursor;
 mod filter;
@@ -59,6 +59,8 @@ pub struct Record {
     pub index: u64,
     /// When it was written.
     pub time: Timestamp,
+    /// It comes from files, and no checkpoint covers it. In a copy, anybody could have added it.
+    pub is_unsigned: bool,
     /// The event without its line break.
     json: String,
 }
@@ -74,6 +76,7 @@ impl Record {
             origin,
             index,
             time,
+            is_unsigned: false,
             json,
         })
     }
@@ -96,9 +99,10 @@ impl Record {
             segment,
         } = &self.origin;
         let (cluster, node) = (&writer.cluster, writer.node);
+        let mark = if self.is_unsigned { ",\"unsigned\":true" } else { "" };
         let event = &self.json[..self.json.len() - 1];
         format!(
-            "{event},\"source\":{{\"cluster\":\"{cluster}\",\"node\":{node},\"log\":\"{log}\",\"segment\":\"{segment}\"}}}}\n"
+            "{event},\"source\":{{\"cluster\":\"{cluster}\",\"node\":{node},\"log\":\"{log}\",\"segment\":\"{segment}\"{mark}}}}}\n"
         )
     }
 

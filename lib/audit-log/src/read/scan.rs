@@ -10,9 +10,10 @@ use super::filter::Matcher;
 use super::{Change, Filter, Page, Position, Record, Start};
 use crate::bundle::{Frame, frames};
 use crate::event::Head;
+use crate::extract::{Extract, Extracts};
 use crate::layout::{SegmentDir, segments};
 use crate::merkle::WIDTH;
-use crate::{LogName, Origin, SegmentName, Timestamp, Writer};
+use crate::{Checkpoint, LogName, Origin, SegmentName, Timestamp, Writer};
 
 /// A page ends after this many bytes of events, or after this time.
 const PAGE_BYTES: usize = 512 << 10;
@@ -46,14 +47,20 @@ pub fn page(directory: &Path, log: LogName, start: Start, filter: &Filter) -> io
     if let Some(oldest) = names.first() {
         scan.warn_of_deleted(&SegmentDir::new(&log_dir, *oldest), *oldest, from)?;
     }
-    for segment in names {
+    let extracts = Extracts::of(&log_dir);
+    let mut extracted = extracts.names()?;
+    extracted.retain(|name| Some(name) < names.first());
+    for (number, segment) in extracted.iter().chain(&names).copied().enumerate() {
         let index = match from {
             Some(from) if segment < from.segment => continue,
             Some(from) if segment == from.segment => from.index,
             _ => 0,
         };
-        let dir = SegmentDir::new(&log_dir, segment);
-        scan.segment(&dir, Position { segment, index })?;
+        let at = Position { segment, index };
+        match number < extracted.len() {
+            true => scan.extract(&extracts.read(segment)?, at),
+            false => scan.segment(&SegmentDir::new(&log_dir, segment), at)?,
+        }
         if scan.page.has_more {
             break;
         }
@@ -125,9 +132,34 @@ impl Scan<'_> {
             from.segment.to_string() == link.segment && Some(from.index) >= link.size
         };
         if !from.is_some_and(has_read_all) {
-            self.warn(format!("events before {} are deleted", oldest.time()));
+            let rest = match dir.0.parent().is_some_and(|log| Extracts::of(log).0.exists()) {
+                true => ", except the latest cluster-wide changes",
+                false => "",
+            };
+            self.warn(format!("events before {} are deleted{rest}", oldest.time()));
         }
         Ok(())
+    }
+
+    /// Adds the events of an extract from `at` on, until the page is full.
+    fn extract(&mut self, file: &[u8], at: Position) {
+        let Some(extract) = Extract::parse(file) else {
+            return self.warn_of_damage(at.segment);
+        };
+        let Checkpoint { origin, size, .. } = &extract.checkpoint;
+        for event in extract.events() {
+            let index = Head::of(event).map_or(0, |head| head.index);
+            if index < at.index || !self.matcher.matches(event) {
+                continue;
+            }
+            if self.bytes >= PAGE_BYTES && index > at.index {
+                (self.page.next, self.page.has_more) = (Some(Position { index, ..at }), true);
+                return;
+            }
+            self.event(origin, Frame { event, is_intact: true }, false);
+        }
+        self.page.next = Some(Position { index: at.index.max(*size), ..at });
+        self.page.has_more = at.index < *size && self.began.elapsed() >= PAGE_TIME;
     }
 
     /// Adds the events of a segment from `at` on, until the page is full.
@@ -137,18 +169,20 @@ impl Scan<'_> {
             return Ok(());
         };
         let origin = Origin {
-            writer: key.writer,
+            writer: key.writer.clone(),
             log: self.log,
             segment: at.segment,
         };
         // Read before the events, so that a growing segment never seems too short.
-        let signed = dir.checkpoint()?.flatten().map_or(0, |found| found.size);
+        let is_valid = |found: &Checkpoint| found.origin == origin && found.is_signed_by(&key);
+        let signed = dir.checkpoint()?.flatten().filter(is_valid).map_or(0, |found| found.size);
         if let Some(since) = self
             .filter
             .since
             .filter(|_| at.index == 0 && !self.includes_valid())
         {
-            at.index = dir.last_bundle_before(since)? * WIDTH;
+            // The times of unsigned events must not hide signed ones.
+ at.index = dir.last_bundle_before(since, signed)? * WIDTH;
         }
         let mut bundle = Vec::new();
         loop {
@@ -168,7 +202,7 @@ impl Scan<'_> {
                         self.page.has_more = true;
                         break;
                     }
-                    self.event(&origin, frame);
+                    self.event(&origin, frame, at.index >= signed);
                 }
                 at.index += 1;
             }
@@ -188,7 +222,7 @@ impl Scan<'_> {
     }
 
     /// Adds an event if it is within the time range.
-    fn event(&mut self, origin: &Origin, frame: Frame<'_>) {
+    fn event(&mut self, origin: &Origin, frame: Frame<'_>, is_unsigned: bool) {
         let Some(time) = Head::of(frame.event).and_then(|head| head.time()) else {
             return self.warn_of_damage(origin.segment);
         };
@@ -204,7 +238,7 @@ impl Scan<'_> {
         match json.and_then(|json| Record::new(origin.clone(), json.to_owned())) {
             Some(record) => {
                 self.bytes += frame.event.len();
-                self.page.records.push(record);
+                self.page.records.push(Record { is_unsigned, ..record });
             }
             None => self.warn_of_damage(origin.segment),
         }

@@ -10,7 +10,7 @@ use super::{LogReport, Run};
 use crate::checkpoint::encode_hash;
 use crate::event::{Head, Link, recovered_events};
 use crate::layout::{SegmentDir, segments};
-use crate::{LogName, Origin, SegmentName, Timestamp, Writer};
+use crate::{LogName, Origin, PublicKey, SegmentName, Timestamp, Writer};
 
 /// Events after which progress is reported.
 const PROGRESS_EVERY: u64 = 1 << 16;
@@ -18,8 +18,12 @@ const PROGRESS_EVERY: u64 = 1 << 16;
 /// A log that was checked.
 pub(super) struct Chain {
     pub(super) log: LogName,
-    /// The segments that are there, oldest first.
+    /// The segments up to the last one with a signature, oldest first.
     pub(super) origins: Vec<Origin>,
+    /// The segments after them. Anybody could have added those.
+    pub(super) unsigned: Vec<Origin>,
+    /// What the last deletion says about the extracts.
+    pub(super) extracts: Option<String>,
     /// Retention has deleted the segments up to this one.
     pub(super) deleted_through: Option<SegmentName>,
     /// The same, without the deletions of [unknown](super::Kept::is_unknown) nodes.
@@ -42,6 +46,8 @@ enum Signed {
 #[serde(default)]
 struct Fields {
     through: String,
+    extracts: Option<String>,
+    key: String,
     count: u64,
     name: String,
     action: String,
@@ -56,6 +62,8 @@ impl Run<'_> {
         let mut chain = Chain {
             log,
             origins: Vec::new(),
+unsigned: Vec::new(),
+extracts: None,
             deleted_through: None,
             known_deleted_through: None,
             missing: Vec::new(),
@@ -97,7 +105,8 @@ impl Run<'_> {
                 "a checkpoint that the nodes kept covers {more} more events: the log was copied earlier, or shortened"
             ));
         }
-        if !names.is_empty() {
+        if let Some(oldest) = names.first() {
+ self.check_extracts(&log_dir, *oldest, &chain, &mut report)?;
             self.report.logs.push(report);
             self.chains.push((log_dir, chain));
         }
@@ -154,7 +163,13 @@ impl Run<'_> {
             .map(|index| last_time(dir, index))
             .transpose()?
             .flatten();
-        chain.origins.push(origin.clone());
+        chain.unsigned.push(origin.clone());
+        // A damaged segment is not reported again as missing.
+        if checked.signed > 0 || !checked.problems.is_empty() {
+            let linked = chain.origins.last().into_iter().chain(&chain.unsigned);
+            self.vouched.entry(key.writer).or_default().extend(linked.map(|own| own.writer.clone()));
+            chain.origins.append(&mut chain.unsigned);
+        }
         Ok(Some((origin, checked)))
     }
 
@@ -193,9 +208,16 @@ impl Run<'_> {
             b"segments_deleted" if signed == Signed::WhileRunning => {
                 let through = SegmentName::parse(&fields().through);
                 chain.deleted_through = chain.deleted_through.max(through);
+                if is_known() || chain.known_deleted_through.is_none() {
+                    chain.extracts = fields().extracts;
+                }
                 if is_known() {
                     chain.known_deleted_through = chain.known_deleted_through.max(through);
                 }
+            }
+            b"checkpoint" if signed != Signed::No && !has(b"\"downstream\":") => {
+                let member = PublicKey::parse(&fields().key).map(|key| key.writer);
+                self.vouched.entry(writer.clone()).or_default().extend(member);
             }
             b"events_lost" if fields().count > 0 => {
                 let count = fields().count;

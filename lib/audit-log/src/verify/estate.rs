@@ -11,10 +11,11 @@ impl Run<'_> {
         self.check_keys();
         self.check_nodes(is_partial);
         self.check_kept_segments();
+        self.check_unsigned_segments();
         let supplied = self.kept.segments().filter(|(_, s)| s.supplied.is_some());
         let clusters: BTreeSet<_> = supplied.map(|(origin, _)| &origin.writer.cluster).collect();
         let place = Path::new("kept checkpoints");
-        if !clusters.is_empty() && !clusters.iter().any(|id| self.has_cluster(id)) {
+        if !clusters.is_empty() && !self.signed().any(|origin| clusters.contains(&origin.writer.cluster)) {
             self.problem(place, "none is of a cluster in this copy".to_owned());
         }
         if self.kept.is_thinned {
@@ -27,10 +28,51 @@ impl Run<'_> {
         self.keys.keys().any(|writer| writer.cluster == id)
     }
 
+    /// The segments that a signature covers.
+    fn signed(&self) -> impl Iterator<Item = &Origin> {
+        self.chains.iter().flat_map(|(_, chain)| &chain.origins)
+    }
+
+    /// The nodes of the supplied checkpoints, and those that their signed events lead to.
+    fn confirmed(&self) -> BTreeSet<Writer> {
+        let mut confirmed = self.kept.supplied().clone();
+        let mut todo = Vec::from_iter(self.kept.supplied());
+        while let Some(writer) = todo.pop() {
+            let named = self.vouched.get(writer).into_iter().flatten();
+            todo.extend(named.filter(|other| confirmed.insert((*other).clone())));
+        }
+        confirmed
+    }
+
+    /// A node signs a segment before it begins the next one.
+    fn check_unsigned_segments(&mut self) {
+        let mut added = Vec::new();
+        for (log_dir, chain) in &self.chains {
+            for origin in &chain.unsigned {
+                let own = || self.signed().filter(|o| o.writer == origin.writer && o.log == origin.log);
+                if own().any(|other| other > origin) && own().all(|other| other != origin) {
+                    added.push(log_dir.join(origin.segment.to_string()));
+                }
+            }
+        }
+        for path in added {
+            let text = "it has no signature, and is not part of the log that its node signed later";
+            self.problem(&path, text.to_owned());
+        }
+    }
+
     fn check_keys(&mut self) {
+        let confirmed = self.confirmed();
         for (writer, mut keys) in self.keys.clone() {
             self.report.keys.extend(keys.iter().cloned());
-            if self.kept.is_unknown(&writer) {
+            // The changes of such a node could take the place of the real ones.
+            if !confirmed.contains(&writer)
+                && confirmed.iter().any(|other| other.cluster == writer.cluster)
+                && self.signed().any(|origin| origin.writer == writer)
+            {
+                let text = "neither -checkpoints nor another node knows its key; add a checkpoint of this node, or remove its directory";
+                self.problem(&name(&writer), text.to_owned());
+            } else if self.kept.is_unknown(&writer) {
                 let text = "no checkpoint in -checkpoints is from this node; add one, or check that the node is a member";
                 self.warn(&name(&writer), text.to_owned());
             }
@@ -48,20 +90,25 @@ impl Run<'_> {
     fn check_nodes(&mut self, is_partial: bool) {
         let kept = self.kept.segments().map(|(origin, _)| &origin.writer);
         let known: BTreeSet<Writer> = kept.chain(self.members.keys()).cloned().collect();
+        let confirmed = self.confirmed();
         // A restore or a recovery begins a new cluster, and the old members never return.
         let origins = self.chains.iter().map(|(_, chain)| &chain.origins);
         let ended: BTreeSet<String> = origins
             .flat_map(|origins| origins.iter().zip(origins.iter().skip(1)))
             .filter(|(one, next)| one.writer.cluster != next.writer.cluster)
+            .filter(|(_, next)| confirmed.is_empty() || confirmed.contains(&next.writer))
             .map(|(one, _)| one.writer.cluster.clone())
             .collect();
         for writer in known {
-            if self.keys.contains_key(&writer) || !self.has_cluster(&writer.cluster) {
+            if self.signed().any(|origin| origin.writer == writer) || !self.has_cluster(&writer.cluster) {
                 continue;
             }
             let has_left =
                 self.members.get(&writer) == Some(&true) || ended.contains(&writer.cluster);
-            let text = "its logs are missing";
+            let text = match self.keys.contains_key(&writer) {
+                true => "its signed logs are missing",
+                false => "its logs are missing",
+            };
             match (has_left, is_partial) {
                 (true, _) => self.warn(&name(&writer), format!("{text}; it is no member any more")),
                 (_, true) => self.warn(&name(&writer), text.to_owned()),

@@ -84,7 +84,7 @@ impl Kept {
                 break;
             } else if Origin::parse(line).is_some() {
                 note = Some((line.to_owned(), number));
-            } else if line.starts_with('{') && line.contains("\"note\"") {
+            } else if is_checkpoint_event(line) {
                 let added = self.add_event(line.as_bytes(), true, |_| true);
                 added.ok_or_else(|| damaged(number))?;
                 count += 1;
@@ -141,6 +141,11 @@ impl Kept {
         !self.supplied.is_empty() && !self.supplied.contains(writer)
     }
 
+    /// The nodes of which the user supplied a checkpoint.
+    pub(super) fn supplied(&self) -> &BTreeSet<Writer> {
+        &self.supplied
+    }
+
     pub(super) fn of(&self, origin: &Origin) -> Option<&Segment> {
         self.segments.get(origin)
     }
@@ -153,6 +158,13 @@ impl Kept {
     pub(super) fn keys(&self, writer: &Writer) -> impl Iterator<Item = &String> {
         self.keys.get(writer).into_iter().flatten()
     }
+}
+
+/// Whether a line has the field `note` itself, or is a damaged line that had it. Users' text and nested
+/// requests do not count.
+fn is_checkpoint_event(line: &str) -> bool {
+    let has_note = |event: serde_json::Value| event.get("note").is_some();
+    line.starts_with('{') && line.contains("\"note\"") && serde_json::from_str(line).map_or(true, has_note)
 }
 
 #[cfg(test)]

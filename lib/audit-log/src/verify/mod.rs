@@ -5,13 +5,15 @@
 //! | events against the signed checkpoint | `segment`, `order` | changed, removed and reordered events |
 //! | each segment against the next | `chain` | missing segments |
 //! | segments against [`Kept`] checkpoints | `segment`, `estate` | logs that were signed again |
-//! | the members that the logs name | `estate` | missing nodes |
+//! | the members that the logs name | `estate` | missing and invented nodes |
+//! | extracts against their checkpoints and the last deletion | `extracts` | changed, added and removed extracts |
 //!
 //! The `checkpoints` logs of the copy count as kept checkpoints too. But they may be newer than the
 //! copy of another node, so a log that ends before them causes only a warning.
 
 mod chain;
 mod estate;
+mod extracts;
 mod kept;
 mod order;
 mod segment;
@@ -106,6 +108,7 @@ pub fn verify(
         chains: Vec::new(),
         keys: BTreeMap::new(),
         members: BTreeMap::new(),
+vouched: BTreeMap::new(),
     };
     for (dir, log) in logs(directories) {
         run.check_log(dir, log).map_err(failed(dir, log))?;
@@ -138,7 +141,7 @@ fn add_kept(directory: &Path, clusters: &BTreeSet<String>, kept: &mut Kept) -> i
     let mut start = Start::Oldest;
     loop {
         let page = page(directory, LogName::Checkpoints, start, &filter)?;
-        for record in &page.records {
+        for record in page.records.iter().filter(|record| !record.is_unsigned) {
             // A damaged event is reported when its own log is checked.
             let is_wanted = |writer: &Writer| clusters.contains(&writer.cluster);
             let _ = kept.add_event(record.json().as_bytes(), false, is_wanted);
@@ -161,6 +164,8 @@ struct Run<'a> {
     keys: BTreeMap<Writer, BTreeSet<String>>,
     /// Members that the admin logs name, and whether they were removed.
     members: BTreeMap<Writer, bool>,
+    /// For each node, the others whose checkpoints or segments it has signed.
+    vouched: BTreeMap<Writer, BTreeSet<Writer>>,
 }
 
 impl Run<'_> {

@@ -91,6 +91,9 @@ impl Check<'_> {
                     supplied.size
                 ));
             }
+            if signed < supplied.size && findings.is_empty() && problems.is_empty() {
+                findings.push("its checkpoint was removed, or replaced by an older one".into());
+            }
         }
         problems.extend(findings);
         let latest = self.kept.and_then(|kept| kept.roots.last());

@@ -4,6 +4,7 @@
 //! methods, which sync, sign and delete; they block the first thread only to finish a segment.
 //! A process never continues a segment of an earlier one.
 
+mod extracts;
 mod files;
 mod recover;
 mod retention;
@@ -33,6 +34,8 @@ pub struct Log {
     name: LogName,
     key: Arc<SigningKey>,
     retention: Retention,
+    /// See [`Log::protecting`].
+    is_protected: Option<fn(&[u8]) -> bool>,
     /// Held during the slow methods. It is locked before `state`.
     sizes: Mutex<Sizes>,
     state: Mutex<State>,
@@ -43,6 +46,8 @@ struct State {
     is_recovered: bool,
     /// See [`Log::take_loss`].
     has_lost_files: bool,
+    /// See [`Log::take_cut`].
+    cut_at: Option<Timestamp>,
     open: Option<Segment>,
     /// The segment before the open or the next one.
     previous: Option<Link>,
@@ -64,9 +69,17 @@ impl Log {
             name,
             key,
             retention,
+            is_protected: None,
             sizes: Mutex::default(),
             state: Mutex::default(),
         }
+    }
+
+    /// These events outlive a segment that is deleted before its age. They can use half of the size.
+    #[must_use]
+    pub fn protecting(self, is_protected: fn(&[u8]) -> bool) -> Self {
+        let is_protected = Some(is_protected);
+        Self { is_protected, ..self }
     }
 
     /// Finishes the segment that the previous process left open, if there is one. Returns what it

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use super::Log;
 use crate::event::leading_number;
+use crate::extract::Extracts;
+use crate::merkle::Hash;
 use crate::layout::{SegmentDir, if_found, read_small, segments};
 use crate::{Events, SegmentName, Timestamp};
 
@@ -35,8 +37,13 @@ fn micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// Disk space of the finished segments that were read so far.
-pub(super) type Sizes = BTreeMap<SegmentName, u64>;
+/// What was read so far of the files that no longer change.
+#[derive(Default)]
+pub(super) struct Sizes {
+    /// Disk space of finished segments.
+    segments: BTreeMap<SegmentName, u64>,
+    pub(super) extract_hashes: BTreeMap<SegmentName, Hash>,
+}
 
 impl Log {
     /// Deletes the segments that exceed the retention. Ages are measured at `trusted_now`, which may
@@ -48,38 +55,57 @@ impl Log {
     pub fn retain(&self, now: Timestamp, trusted_now: Timestamp) -> io::Result<u64> {
         let sizes = &mut *self.sizes();
         let (found, newest_bytes) = self.measure(sizes)?;
-        let mut bytes: u64 = found.iter().map(|old| old.bytes).sum();
+        let mut extracts = self.extracts()?;
         // The newest segment may still grow to its full size.
         let room = self.retention.segment_bytes().max(newest_bytes);
         let room = self.retention.bytes.saturating_sub(room);
         let oldest_kept = trusted_now
             .micros()
             .saturating_sub(micros(self.retention.age));
-        let (mut count, mut reason) = (0, "age");
-        for old in &found {
-            if bytes <= room && old.ended.micros() > oldest_kept {
-                break;
+        let is_young = |old: &Old| old.ended.micros() > oldest_kept;
+        let (mut count, mut dropped, mut cut_at) = (0, 0, None);
+        let bytes = loop {
+            let extracted = total(&extracts[dropped..]);
+            let bytes = extracted + total(&found[count..]);
+            match (extracts.get(dropped), found.get(count)) {
+                (Some(old), _) if !is_young(old) || extracted > self.retention.bytes / 2 => dropped += 1,
+                (_, Some(old)) if !is_young(old) => count += 1,
+                (_, Some(old)) if bytes > room => {
+                    extracts.extend(self.extract_if_room(sizes, old.name)?);
+                    (count, cut_at) = (count + 1, Some(old.ended));
+                }
+                _ => break bytes,
             }
-            if bytes > room {
-                reason = "size";
-            }
-            (count, bytes) = (count + 1, bytes - old.bytes);
+        };
+        let reason = cut_at.map_or("age", |_| "size");
+        self.delete(sizes, &found[..count], extracts.split_at(dropped), reason, now)?;
+        if cut_at.is_some() {
+            self.state().cut_at = cut_at;
         }
-        self.delete(sizes, &found[..count], reason, now)?;
         Ok(bytes + newest_bytes)
     }
 
+    /// If [`Log::retain`] has deleted events before their age since the last call: the time at which the
+    /// whole log now begins.
+    pub fn take_cut(&self) -> Option<Timestamp> {
+        self.state().cut_at.take()
+    }
+
     /// Deletes the oldest segment whatever the retention says, because the disk is nearly full.
-    /// Returns whether there was one to delete.
+    /// Protected events go last. Returns whether there was anything to delete.
     ///
     /// # Errors
     /// As [`Log::retain`].
     pub fn make_room(&self, now: Timestamp) -> io::Result<bool> {
         let sizes = &mut *self.sizes();
-        let (mut found, _) = self.measure(sizes)?;
+        let ((mut found, _), mut extracts) = (self.measure(sizes)?, self.extracts()?);
         found.truncate(1);
-        self.delete(sizes, &found, "disk_space", now)?;
-        Ok(!found.is_empty())
+        if let Some(old) = found.first() {
+            extracts.extend(self.extract_if_room(sizes, old.name)?);
+        }
+        let dropped = usize::from(found.is_empty() && !extracts.is_empty());
+        self.delete(sizes, &found, extracts.split_at(dropped), "disk_space", now)?;
+        Ok(found.len() + dropped > 0)
     }
 
     /// The disk space that [`Log::make_room`] can free in all.
@@ -87,14 +113,22 @@ impl Log {
     /// # Errors
     /// The segments cannot be listed.
     pub fn removable_bytes(&self) -> io::Result<u64> {
-        let (found, _) = self.measure(&mut self.sizes())?;
-        Ok(found.iter().map(|old| old.bytes).sum())
+        let sizes = &mut *self.sizes();
+        Ok(total(&self.measure(sizes)?.0) + total(&self.extracts()?))
+    }
+
+    /// A disk that is full must still be able to get room.
+    fn extract_if_room(&self, sizes: &mut Sizes, name: SegmentName) -> io::Result<Option<Old>> {
+        match self.extract(sizes, name) {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(None),
+            extracted => extracted,
+        }
     }
 
     /// All segments but the newest, oldest first, and the disk space of the newest. That one is never
     /// deleted, because the next segment links to it.
     fn measure(&self, sizes: &mut Sizes) -> io::Result<(Vec<Old>, u64)> {
-        let names = segments(&self.dir)?;
+        let (names, sizes) = (segments(&self.dir)?, &mut sizes.segments);
         sizes.retain(|name, _| names.binary_search(name).is_ok());
         let open = (self.state().open.as_ref()).map(|open| (open.origin.segment, open.bytes()));
         let mut bytes = |name: SegmentName| {
@@ -123,8 +157,15 @@ impl Log {
     }
 
     /// Signs an event about the deletion first, by which verification tells it from a loss.
-    fn delete(&self, sizes: &Sizes, old: &[Old], reason: &str, now: Timestamp) -> io::Result<()> {
-        let Some(last) = old.last() else {
+    fn delete(
+        &self,
+        sizes: &mut Sizes,
+        old: &[Old],
+        (old_extracts, kept_extracts): (&[Old], &[Old]),
+        reason: &str,
+        now: Timestamp,
+    ) -> io::Result<()> {
+        let Some(last) = old.last().or(old_extracts.last()) else {
             return Ok(());
         };
         self.recover()?;
@@ -133,12 +174,16 @@ impl Log {
             .add("segments_deleted")
             .field("through", last.name.to_string())
             .field("count", old.len())
-            .field("reason", reason);
+            .field("reason", reason)
+.optional("extracts", self.summary(sizes, kept_extracts)?);
         let record = || {
             self.append_to_segment(now, &events)?;
             self.flush(sizes, Some(&self.key))
         };
         let recorded = record();
+        for extract in old_extracts {
+            fs::remove_file(Extracts::of(&self.dir).path(extract.name))?;
+        }
         for segment in old {
             // A segment that is partly deleted must not look damaged.
             let deleted = self.dir.join("deleted");
@@ -151,10 +196,14 @@ impl Log {
     }
 }
 
-/// A segment that may be deleted.
-struct Old {
-    name: SegmentName,
-    bytes: u64,
+/// A segment or an extract that may be deleted.
+pub(super) struct Old {
+    pub(super) name: SegmentName,
+    pub(super) bytes: u64,
     /// None of its events is later.
-    ended: Timestamp,
+    pub(super) ended: Timestamp,
+}
+
+fn total(files: &[Old]) -> u64 {
+    files.iter().map(|old| old.bytes).sum()
 }

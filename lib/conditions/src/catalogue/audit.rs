@@ -17,6 +17,10 @@ kinds! {
         meaning: "Audit events were deleted before their time within the last hour, to leave room for the store on the same disk.",
         remedy: "Enlarge the disk, lower `audit.issuance.max_size_mib`, or move `audit.directory` to another disk.",
         runbook: "audit.md#retention";
+    AUDIT_LOG_TOO_SMALL: "audit_log_too_small", Warning,
+        meaning: "Within the last day, a log reached its `max_size_mib` and lost events that were younger than its `max_age`.",
+        remedy: "Find who writes so much with `chancery audit tail`. If the load is normal, raise `max_size_mib`, or export the log and lower `max_age`.",
+        runbook: "audit.md#retention";
     AUDIT_DISK_LOW: "audit_disk_low", Warning,
         meaning: "The disk of the audit log is nearly full. Soon old events are deleted early, or new ones cannot be written.",
         remedy: "Enlarge the disk, or export old events and lower `max_size_mib` of the logs.",

@@ -18,6 +18,13 @@ const HIDDEN: [&str; 8] = [
     "previous",
 ];
 
+/// Stands before an event of a copy that no signature covers.
+pub(super) const UNSIGNED: &str = "UNSIGNED ";
+
+pub(super) fn is_unsigned(event: &Value) -> bool {
+    event["source"]["unsigned"] == true
+}
+
 /// The event with its source; null if it is not JSON.
 pub(super) fn value(record: &Record) -> Value {
     serde_json::from_str(&record.line()).unwrap_or_default()
@@ -30,7 +37,8 @@ pub(super) fn field(event: &Value, name: &str) -> String {
 
 pub(super) fn line(record: &Record) -> String {
     let (time, node) = (rfc3339(record.time.seconds()), record.origin.writer.node);
-    format!("{time}  node {node}  {}\n", summary(&value(record)))
+    let mark = if record.is_unsigned { UNSIGNED } else { "" };
+    format!("{time}  node {node}  {mark}{}\n", summary(&value(record)))
 }
 
 /// What happened, in one line.

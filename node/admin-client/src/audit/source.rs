@@ -96,9 +96,9 @@ impl Reading {
         cursor: Cursor,
     ) -> Self {
         Self {
+            merge: merge(client.is_some(), cursor),
             client,
             directories,
-            merge: Merge::new(cursor),
             filter: Filter::default(),
             streams: BTreeMap::new(),
             failed: BTreeMap::new(),
@@ -120,7 +120,7 @@ impl Reading {
 
     /// Forgets what was read, for another search.
     pub(super) fn rewind(&mut self) {
-        (self.merge, self.streams) = (Merge::new(Cursor::default()), BTreeMap::new());
+        (self.merge, self.streams) = (merge(self.is_of_server(), Cursor::default()), BTreeMap::new());
     }
 
     /// Reads these logs up to their current ends: from where they were left, or else from `start`.
@@ -257,6 +257,9 @@ impl Reading {
             Ok(mut page) => {
                 let placed = |text| format!("{holder}, {log} log: {text}");
                 warnings.extend(page.warnings.drain(..).map(placed));
+                if page.records.iter().any(|record| record.is_unsigned) {
+                    warnings.push(format!("{holder} has events without a signature, which anybody could have added to a copy"));
+                }
                 if self
                     .failed
                     .get(&holder)
@@ -291,6 +294,13 @@ impl Reading {
             .map(|text| printable(text).into_owned())
             .collect();
         input::warn(&warnings, session.host())
+    }
+}
+
+fn merge(is_of_server: bool, cursor: Cursor) -> Merge {
+    match is_of_server {
+        true => Merge::new(cursor),
+        false => Merge::of_copies(cursor),
     }
 }
 

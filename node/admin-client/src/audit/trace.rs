@@ -319,8 +319,11 @@ impl Searcher<'_, '_, '_> {
         while let records = self.reading.next(self.session).await?
             && !records.is_empty()
         {
-            events.extend(records.iter().map(pretty::value));
-            events.drain(1..events.len().saturating_sub(HISTORY_MAX).max(1));
+            events.extend(records.iter().map(pretty::value).filter(Value::is_object));
+            if !events.iter().all(pretty::is_unsigned) {
+                events.retain(|event| !pretty::is_unsigned(event));
+            }
+            if events.len() > HISTORY_MAX { events.drain(1..events.len() - HISTORY_MAX); }
         }
         Ok(events)
     }
@@ -405,5 +408,6 @@ fn step(event: &Value) -> String {
             format!("{name} on node {}: {values}", event["source"]["node"])
         }
     };
-    format!("{at}  {what}")
+    let mark = if pretty::is_unsigned(event) { pretty::UNSIGNED } else { "" };
+ format!("{at}  {mark}{what}")
 }
