@@ -478,6 +478,7 @@ impl Command {
     pub fn feature_level(&self) -> u32 {
         match self {
             _ if self.is_about_returns() => RETURNS_LEVEL,
+            _ if self.has_policy_or_user_claim() => crate::model::Policy::FEATURE_LEVEL,
             _ if self.has_access_tokens_or_users() => ACCESS_TOKENS_LEVEL,
             Self::SyncUpstream(command) if command.key_changes.is_some() => {
                 KeyChanges::FEATURE_LEVEL
@@ -570,6 +571,24 @@ impl Command {
             Self::AttestAgent(c) | Self::AttestNewAgent(c) => !c.return_key.is_empty(),
             Self::RenewAgent(c) => !c.return_key.is_empty(),
             Self::EnrolDepartment(c) => c.return_within.is_some(),
+            _ => false,
+        }
+    }
+
+    /// Whether it has a department's policy or the claim of a swarm's users, which older members would drop.
+    fn has_policy_or_user_claim(&self) -> bool {
+        let has_policy = |department: &Department| department.limits.policy.is_some();
+        let has_claim = |swarm: &crate::model::Swarm| swarm.users.iter().any(|users| !users.claim.is_empty());
+        match self {
+            Self::CreateDepartment(department) => has_policy(department),
+            Self::UpdateDepartment(c) => c.limits.policy.is_some(),
+            Self::SyncEstate(c) => c.department.iter().any(has_policy),
+            Self::CreateSwarm(c) | Self::UpdateSwarm(c) => c.swarm.iter().any(has_claim),
+            Self::ApplySet(c) => c.changes.iter().any(|change| match &change.object {
+                Some(SetObject::Department(department)) => has_policy(department),
+                Some(SetObject::Swarm(swarm)) => has_claim(swarm),
+                _ => false,
+            }),
             _ => false,
         }
     }

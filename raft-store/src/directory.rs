@@ -15,6 +15,7 @@ mod ledger;
 mod loading;
 mod owners;
 mod sets;
+mod sharing;
 mod swarms;
 mod upstream;
 

@@ -215,6 +215,10 @@ impl View for Tables<'_> {
         self.directory.count(table, of)
     }
 
+    fn entries_named(&self, path: &str) -> Option<Vec<Arc<crate::model::Entry>>> {
+        Some(self.directory.entries_named(path).cloned().collect())
+    }
+
     fn guarded(&self, department: &Department) -> Option<Guarded> {
         self.directory.guarded(department)
     }

@@ -12,6 +12,7 @@ mod authority;
 mod bundle;
 mod cluster;
 mod department;
+mod policy;
 mod entry;
 mod login;
 mod nested;
@@ -34,6 +35,7 @@ pub use self::cluster::{
     Cluster, EpochEnd, Member, MemberRole, NodeToken, PastEpoch, RequestMemory,
 };
 pub use self::department::{ChildHealth, Department, Estate, Limits};
+pub use self::policy::Policy;
 pub use self::entry::{Entry, Selector};
 pub use self::login::{LoginAttempt, LoginRefused, TokenLogin};
 pub use self::nested::{BundleBounds, Child, UpstreamSeen};

@@ -205,6 +205,11 @@ pub trait View {
         None
     }
 
+    /// The entries with this SPIFFE path, if they are known without reading all entries.
+    fn entries_named(&self, _path: &str) -> Option<Vec<std::sync::Arc<Entry>>> {
+        None
+    }
+
     /// The guarded entries of a department, if they are known without reading all entries.
     fn guarded(&self, _department: &Department) -> Option<Guarded> {
         None

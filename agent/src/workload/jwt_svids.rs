@@ -3,7 +3,8 @@
 //!
 //! Promises: a valid cached token is returned within [`RENEWAL_WAIT`], even if no server answers.
 //! An expired token is never returned. A token with a `jti` is returned once. If a server refuses
-//! to sign a token, the call fails with that error and the token leaves the cache.
+//! to sign a token, the call fails with that error and the token leaves the cache. A suspended
+//! department only loses its own tokens.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -315,7 +316,7 @@ impl JwtSvids {
             match token {
                 Ok((_, token)) if token.has_expired(now) => {}
                 Ok(token) => valid.push(token),
-                Err(status) if is_definite(&status) => return Err(status),
+                Err(status) if is_definite(&status) && !servers::is_of_department(&status) => return Err(status),
                 Err(status) => failure = failure.or(Some(status)),
             }
         }
@@ -323,7 +324,7 @@ impl JwtSvids {
             return Err(failure.unwrap_or_else(expired));
         }
         // After a change of an entry, the caller starts again.
-        if let Some(status) = failure.filter(|status| status.code() != Code::Aborted) {
+        if let Some(status) = failure.filter(|status| status.code() != Code::Aborted && !servers::is_of_department(status)) {
             tracing::warn!(%status, "a response lacks the JWT-SVIDs of some identities");
             let cause = format!("requesting JWT-SVIDs: {}", status.message());
             CLUSTER_CALL_FAILING.note("sign_jwt", cause);
@@ -424,7 +425,7 @@ fn track_outcome(signing: Signing, is_failing: Arc<AtomicBool>) -> Signing {
     async move {
         let mut outcome = Outcome(is_failing, true);
         let signed = signing.await;
-        outcome.1 = signed.is_err();
+        outcome.1 = signed.as_ref().is_err_and(|status| !servers::is_of_department(status));
         if signed.is_ok() {
             CLUSTER_CALL_FAILING.clear("sign_jwt");
         }

@@ -133,6 +133,8 @@ registrar:
   enabled: true
   className: ""
   watchClassless: false
+  # Writes no entry that breaks the limits of its department.
+  enforceDepartments: false
   # Regular expressions. The namespaces of the servers and the agents are always ignored.
   ignoreNamespaces: ["^kube-system$", "^kube-public$"]
 

@@ -80,6 +80,11 @@ const DEPARTMENT: &[Field] = &[
     optional("max_entries", Count, "Most entries. Default: 10,000."),
     optional("max_agents", Count, "Most agents and unused join tokens together. Default: 1,000."),
     optional("max_signatures_per_second", Count, "Most signatures per second on each node. Default: 1,000."),
+    optional("required_selectors", List(Any), "Entries below an allowed parent need one of these. Each is type:value, or PATH=type:value for one parent."),
+    optional("agents", List(Any), "Agents that it owns: paths with everything below them, or node selectors."),
+    optional("max_token_ttl", Duration, "Longest lifetime of a join token. Default: no limit."),
+    optional("max_changes_per_hour", Count, "Most changes per hour on each node. Default: twice max_entries, and at least 20,000."),
+    optional("allows_downstream", Flag, "Its own cluster may add downstream servers."),
 ];
 
 #[rustfmt::skip]
@@ -108,6 +113,7 @@ const SWARM: &[Field] = &[
     optional("require_bound_proofs", Flag, "Agents must bind their proof tokens to the request."),
     optional("user_issuer", Text(Any), "URL of the identity provider whose users its agents can act for."),
     optional("user_audience", Text(Any), "The aud claim that the tokens of users must have."),
+    optional("user_claim", Text(Any), "The claim that names a user. Default: sub."),
     optional("user_scopes", List(Any), "Scopes that only identities with a user's token get."),
 ];
 

@@ -1,7 +1,7 @@
 //! Converts between the values of fields and the messages of the API.
 
 use chancery_api::chancery::access::v1::Binding;
-use chancery_api::chancery::department::v1::{Department, Limits};
+use chancery_api::chancery::department::v1::{Department, Limits, Policy};
 use chancery_api::chancery::set::v1::object::Object as Message;
 use chancery_api::chancery::set::v1::{Kind, Object};
 use chancery_api::chancery::swarm::v1::{Template, Users};
@@ -127,6 +127,9 @@ pub(crate) fn message(
                 max_entries: v.number("max_entries"),
                 max_agents: v.number("max_agents"),
                 max_signatures_per_second: v.number("max_signatures_per_second"),
+policy: Some(Policy {
+ required_selectors: v.list("required_selectors"), agents: v.list("agents"), max_token_ttl: v.number("max_token_ttl"),
+ max_changes_per_hour: v.number("max_changes_per_hour"), allows_downstream: v.flag("allows_downstream"), }),
             }),
             ..Department::default()
         })),
@@ -152,6 +155,7 @@ pub(crate) fn message(
             users: Some(Users {
                 issuer: v.text("user_issuer"),
                 audience: v.text("user_audience"),
+claim: Some(v.text("user_claim")),
                 scopes: v.list("user_scopes"),
             }),
         })),
@@ -288,6 +292,7 @@ pub(crate) fn values(object: &Object) -> (Kind, Values) {
         None => (Kind::Unspecified, Vec::new()),
         Some(Message::Department(d)) => {
             let limits = d.limits.clone().unwrap_or_default();
+let policy = limits.policy.unwrap_or_default();
             let all = vec![
                 ("name", text(&d.name)),
                 ("prefix", text(&d.prefix)),
@@ -302,6 +307,8 @@ pub(crate) fn values(object: &Object) -> (Kind, Values) {
                     "max_signatures_per_second",
                     count(limits.max_signatures_per_second),
                 ),
+("required_selectors", Value::List(policy.required_selectors)), ("agents", Value::List(policy.agents)),
+("max_token_ttl", count(policy.max_token_ttl)), ("max_changes_per_hour", count(policy.max_changes_per_hour)), ("allows_downstream", Value::Flag(policy.allows_downstream)),
             ];
             (Kind::Department, all)
         }
@@ -347,6 +354,7 @@ pub(crate) fn values(object: &Object) -> (Kind, Values) {
                 ),
                 ("user_issuer", text(&users.issuer)),
                 ("user_audience", text(&users.audience)),
+("user_claim", text(users.claim())),
                 ("user_scopes", list(&users.scopes)),
             ];
             (Kind::Swarm, all)

@@ -22,6 +22,13 @@ departments:
     max_entries: 1
     max_agents: 2
     max_signatures_per_second: 3
+    required_selectors:
+      - k8s:ns:shop
+    agents:
+      - /spire/agent/x509pop/shop
+    max_token_ttl: 1h
+    max_changes_per_hour: 9
+    allows_downstream: true
 
 federations:
   - trust_domain: other.org
@@ -51,6 +58,7 @@ swarms:
     require_bound_proofs: true
     user_issuer: https://id.example.org
     user_audience: agents
+    user_claim: oid
     user_scopes:
       - publish
 

@@ -11,6 +11,7 @@ use crate::text;
 
 pub(crate) const STALE: &str = "chancery-stale";
 const WARNING: &str = "chancery-warning";
+const NOTE: &str = "chancery-note";
 const HOLDS_EVERYWHERE: &str = "chancery-holds-everywhere";
 const HOLDS_BY: &str = "chancery-holds-by";
 const MISSING: &str = "chancery-missing";
@@ -42,10 +43,12 @@ pub fn of(metadata: &MetadataMap) -> Vec<String> {
         _ if watching == have => format!("{have} of {watching} authorized agents received the entries"),
         _ => format!("warning: only {have} of {watching} authorized agents have received the entries so far"),
     });
-    let warning = value(WARNING).map(|text| format!("warning: {}", printable(text)));
-    [stale, holds, agents, warning]
+    let note = value(NOTE).map(|text| format!("note: {}", printable(text)));
+    let warnings = metadata.get_all(WARNING).into_iter().filter_map(|text| text.to_str().ok());
+    [stale, holds, agents, note]
         .into_iter()
         .flatten()
+        .chain(warnings.map(|text| format!("warning: {}", printable(text))))
         .collect()
 }
 

@@ -235,7 +235,7 @@ pub fn is_administrator(state: &StateHandle, caller: &KeyCaller) -> bool {
     let now = state.expiry_clock();
     let directory = state.local();
     let rights =
-        sign_in_of(&directory, caller, now).map(|s| directory.access().rights(s.subjects()));
+        sign_in_of(&directory, caller, now).map(|s| directory.rights(s.subjects()));
     rights.is_some_and(|rights| rights.everywhere(Right::Administer))
 }
 
@@ -392,11 +392,10 @@ impl CallerFacts for Facts<'_> {
     }
 
     fn member(&self) -> Option<Member> {
-        let access = self.directory.access();
         if let Caller::Key(caller) = self.caller {
             let sign_in = sign_in_of(self.directory, caller, self.now)?;
             return Some(Member {
-                rights: access.rights(sign_in.subjects()),
+                rights: self.directory.rights(sign_in.subjects()),
                 sign_in: Some(Arc::clone(sign_in)),
             });
         }
@@ -404,7 +403,7 @@ impl CallerFacts for Facts<'_> {
             .caller
             .id()
             .filter(|id| id.is_member_of(self.trust_domain));
-        let rights = access.rights(id.map(SpiffeId::as_str));
+        let rights = self.directory.rights(id.map(SpiffeId::as_str));
         // Like an entry, a binding gives rights only to SVIDs that this cluster signed.
         let counts = !rights.0.is_empty() && self.is_ours();
         Some(Member {

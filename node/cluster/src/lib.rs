@@ -9,6 +9,7 @@ pub mod addresses;
 pub mod agreement;
 pub mod barrier;
 pub mod catch_up;
+mod change_quota;
 mod clock_vote;
 pub mod conditions;
 mod departed;

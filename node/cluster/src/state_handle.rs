@@ -70,6 +70,7 @@ pub struct StateHandle {
     barriers: Barriers,
     stale_limit: Duration,
     members: Members,
+    change_quotas: crate::change_quota::ChangeQuotas,
 }
 
 impl StateHandle {
@@ -279,6 +280,12 @@ impl StateHandle {
 
     /// The same with gRPC errors, for an API caller.
     pub async fn write(&self, actor: &Actor, command: Command) -> Result<Outcome, Status> {
+        if let Some(principal) = actor.principal.as_ref().filter(|_| actor.is_restricted) {
+            let (changes, now) = (self.local().changes_of(principal, &command), self.consensus.clock().boottime());
+            for (department, (count, quota)) in changes {
+                self.change_quotas.take(&department, count, quota, now).map_err(|breach| breach_status(&breach))?;
+            }
+        }
         let proposed = self.propose_for(actor, command).await;
         let outcome = proposed.map_err(|e| write_failed(&e))?;
         match &outcome.breach {
@@ -293,9 +300,15 @@ pub fn breach_status(breach: &Breach) -> Status {
     let text = breach.to_string();
     match breach.rule() {
         _ if breach.is_quota() => Status::resource_exhausted(text),
-        Rule::Suspended => Status::failed_precondition(text),
+        Rule::Suspended => of_department(Status::failed_precondition(text)),
         _ => Status::permission_denied(text),
     }
+}
+
+/// Marks an error that says nothing about the node, or about the identities of other departments.
+pub fn of_department(mut status: Status) -> Status {
+    status.metadata_mut().insert("chancery-department-limit", 1.into());
+    status
 }
 
 /// The gRPC error for a failed write.

@@ -86,6 +86,7 @@ const REGISTRAR_KEYS: &[Key] = &[
     KUBECONFIG,
     key("cluster_domain", TEXT, Absent("`\"cluster.local\"`"), "DNS domain of the cluster."),
     key("class_name", TEXT, Absent("resources without a class"), "Only custom resources with this `className` apply."),
+    key("enforce_departments", Kind::Bool, Absent("`false`"), "Writes no entry that breaks the [limits of its department](kubernetes/registrar.md#departments). Otherwise such an entry only causes a warning."),
     key("watch_classless", Kind::Bool, Absent("`false`"), "Resources without a `className` apply too."),
     key("ignore_namespaces", TEXTS, Absent("`kube-system`, `kube-public`, `spire-system`"), "Pods get no entries if one of these regular expressions matches a part of the name of their namespace."),
     key("parent_id_template", Kind::Text { bytes_max: 4_096 }, Absent("the `k8s_psat` agent of the pod's node"), "Template of the parent ID of a pod's entries."),

@@ -6,7 +6,8 @@ use chancery_identity::bundle::Bundle;
 use chancery_issuance::upstream::parent::Enrolment;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{EnrolDepartment, RETURNS_LEVEL};
-use chancery_raft_store::model::{Agent, Department, Entry, Selector};
+use chancery_raft_store::model::{Agent, Department, Entry, Policy, Selector};
+use chancery_raft_store::apply::hidden_token;
 
 use crate::returns::{WINDOW_DEFAULT, check_window};
 
@@ -57,13 +58,18 @@ pub fn prepare(
     };
     // The department's nodes must be able to read it.
     Enrolment::parse(enrolment.to_json().as_bytes())?;
+    // Older members would not find a hidden token.
+    let stored = |token: &str| match directory.cluster().feature_level >= Policy::FEATURE_LEVEL {
+        true => hidden_token(token),
+        false => token.to_owned(),
+    };
     let entry = |number| Entry {
         id: uuid_v4(),
         spiffe_path: department.server_path(),
         parent_path: format!(
             "{}{}",
             Agent::JOIN_TOKEN_PATH,
-            *enrolment.join_token(number)
+            stored(&enrolment.join_token(number))
         ),
         selectors: vec![Selector {
             kind: "chancery".to_owned(),

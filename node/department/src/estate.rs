@@ -7,7 +7,7 @@ use chancery_api::spire::api::types;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::SyncEstate;
-use chancery_raft_store::model::{Department, Estate, FederatedBundle};
+use chancery_raft_store::model::{Department, Estate, FederatedBundle, Policy};
 use prost::Message as _;
 
 use crate::record;
@@ -53,6 +53,10 @@ pub fn department_of(directory: &Directory, path: &str) -> Option<Department> {
     limits.max_signatures_per_second = limits
         .max_signatures_per_second
         .min(above.max_signatures_per_second);
+    let policy = limits.policy.get_or_insert_default();
+    policy.allows_downstream &= own.may_add_cas();
+    let token_ttls = [policy.max_token_ttl, own.policy().max_token_ttl];
+    policy.max_token_ttl = token_ttls.into_iter().filter(|ttl| *ttl > 0).min().unwrap_or(0);
     Some(department)
 }
 
@@ -81,8 +85,13 @@ pub fn response(
             .bundle(name)
             .map(|b| (bundles.message)(b)),
     };
+    let mut message = department.as_ref().map(record::message);
+    if let Some(limits) = message.as_mut().and_then(|message| message.limits.as_mut()) {
+        // Below that level, nobody could change the default.
+        limits.policy.take_if(|_| directory.cluster().feature_level < Policy::FEATURE_LEVEL);
+    }
     api::AttachResponse {
-        department: department.as_ref().map(record::message),
+        department: message,
         bundles: trust_domains.iter().filter_map(bundle).collect(),
         bundle_changes: Vec::new(),
         trust_domains,
@@ -144,8 +153,12 @@ pub fn next_command(directory: &Directory, wanted: &SyncEstate) -> Option<SyncEs
         });
     let withdrawn = wanted.withdrawn.iter();
     let withdrawn = withdrawn.filter(|name| is_received(name) && stored.bundle(name).is_some());
+    let mut department = wanted.department.clone();
+    if let Some(Department { limits, .. }) = &mut department {
+        limits.policy.take_if(|_| directory.cluster().feature_level < Policy::FEATURE_LEVEL);
+    }
     let command = SyncEstate {
-        department: wanted.department.clone(),
+        department,
         trust_domains: wanted
             .trust_domains
             .iter()

@@ -1,9 +1,11 @@
 //! Reports about the health of downstream clusters. Each cluster reports itself and those below it.
 
-use chancery_api::chancery::cluster::v1::{ClusterReport, Condition, StatusResponse};
+use std::collections::{BTreeMap, BTreeSet};
+
+use chancery_api::chancery::cluster::v1::{ClusterReport, Condition, ReportedMember, StatusResponse};
 use chancery_api::chancery::department::v1::AttachRequest;
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::ChildHealth;
+use chancery_raft_store::model::{Child, ChildHealth};
 use prost::Message as _;
 
 /// Most clusters in one report.
@@ -11,6 +13,7 @@ const CLUSTERS_MAX: usize = 256;
 /// Bytes of a report after which further clusters are left out.
 const BYTES_MAX: usize = 128 << 10;
 const CONDITIONS_MAX: usize = 8;
+const MEMBERS_MAX: usize = 16;
 /// Longest name, and longest cause of a condition.
 const NAME_CHARS_MAX: usize = 255;
 const CAUSE_CHARS_MAX: usize = 300;
@@ -56,11 +59,17 @@ pub fn own(
             .own()
             .is_some_and(|own| own.suspended),
         cluster_id: status.cluster_id,
+members: directory.members().map(|member| ReportedMember {
+            id: member.node_id.to_string(),
+            address: member.api_address.clone(),
+            key_sha256: hex::encode(&member.spki_sha256),
+        }).collect(),
         ..ClusterReport::default()
     };
     let mut below = all(directory, now);
     for report in below.iter_mut().filter(|r| r.parent_cluster_id.is_empty()) {
         report.parent_cluster_id.clone_from(&own.cluster_id);
+report.members.clear();
     }
     bounded([own].into_iter().chain(below))
 }
@@ -70,11 +79,12 @@ pub fn record(path: &str, reports: Vec<ClusterReport>) -> Option<ChildHealth> {
     let mut clusters = bounded(reports);
     let (first, below) = clusters.split_first_mut()?;
     (first.parent_cluster_id, first.age_seconds) = (String::new(), 0);
-    // The other reports need a `parent_cluster_id`, or they would look directly attached.
+    // The other reports need a parent among these, or they would look attached elsewhere.
     if first.cluster_id.is_empty() {
         return None;
     }
-    for report in below.iter_mut().filter(|r| r.parent_cluster_id.is_empty()) {
+    let own: BTreeSet<_> = below.iter().map(|r| r.cluster_id.clone()).filter(|id| !id.is_empty()).collect();
+    for report in below.iter_mut().filter(|r| !own.contains(&r.parent_cluster_id)) {
         report.parent_cluster_id.clone_from(&first.cluster_id);
     }
     Some(ChildHealth {
@@ -91,18 +101,41 @@ pub fn record(path: &str, reports: Vec<ClusterReport>) -> Option<ChildHealth> {
 
 /// The reports of a record at the Unix second `now`.
 pub fn reports(directory: &Directory, health: &ChildHealth, now: i64) -> Vec<ClusterReport> {
+    own_reports(directory, &first_attached(directory), health, now)
+}
+
+/// By cluster ID, the record of the caller that attached with it first.
+fn first_attached(directory: &Directory) -> BTreeMap<&str, &Child> {
+    let mut children: Vec<_> = directory.children().filter(|child| directory.downstream_entry(&child.path).is_some()).collect();
+    children.sort_by_key(|child| std::cmp::Reverse(child.first_seen));
+    children.into_iter().map(|child| (child.cluster_id.as_str(), &**child)).collect()
+}
+
+/// A caller can report anything. So this leaves out the IDs of other departments' clusters, and marks the
+/// names of other departments.
+fn own_reports(directory: &Directory, attached: &BTreeMap<&str, &Child>, health: &ChildHealth, now: i64) -> Vec<ClusterReport> {
+    let department = |path: &str| directory.departments().of_server(path).map(|d| d.name.as_str());
+    let own = department(&health.path);
+    if attached.get(&*health.cluster_id).is_some_and(|first| department(&first.path).is_some_and(|d| Some(d) != own)) {
+        return Vec::new();
+    }
     let request = AttachRequest::decode(health.reports.as_slice());
     let mut reports = request.unwrap_or_default().clusters;
     let age = now.saturating_sub(health.received_at).max(0);
+    reports.retain(|r| r.parent_cluster_id.is_empty() || !attached.contains_key(&*r.cluster_id));
     for report in &mut reports {
+        for name in [&mut report.name, &mut report.department] {
+            if own != Some(name.as_str()) && directory.departments().get(name).is_some() {
+                *name = format!("{}/{name}", own.unwrap_or(&health.path));
+            }
+        }
         report.age_seconds = report.age_seconds.saturating_add(age);
         if age > UNKNOWN_AFTER {
             report.health = HEALTH[3].to_owned();
         }
     }
     if let Some(first) = reports.first_mut() {
-        let department = directory.departments().of_server(&health.path);
-        first.department = department.map(|d| d.name.clone()).unwrap_or_default();
+        first.department = own.unwrap_or_default().to_owned();
     }
     reports
 }
@@ -111,8 +144,8 @@ pub fn reports(directory: &Directory, health: &ChildHealth, now: i64) -> Vec<Clu
 pub fn all(directory: &Directory, now: i64) -> Vec<ClusterReport> {
     let records = directory.departments().health();
     let records = records.filter(|health| directory.downstream_entry(&health.path).is_some());
-    records
-        .flat_map(|health| reports(directory, health, now))
+    let attached = first_attached(directory);
+    records.flat_map(|health| own_reports(directory, &attached, health, now))
         .collect()
 }
 
@@ -141,6 +174,7 @@ pub fn differ_in_health(one: &[ClusterReport], other: &[ClusterReport]) -> bool 
             report.nodes,
             report.ready_nodes,
             report.suspended,
+report.members.clone(),
             conditions,
         )
     };
@@ -186,6 +220,11 @@ fn bounded(reports: impl IntoIterator<Item = ClusterReport>) -> Vec<ClusterRepor
             .take(CONDITIONS_MAX)
             .map(condition)
             .collect(),
+members: report.members.iter().take(MEMBERS_MAX).map(|member| ReportedMember {
+            id: name(&member.id),
+            address: name(&member.address),
+            key_sha256: name(&member.key_sha256),
+        }).collect(),
         ..report
     };
     let mut bytes = 0;
@@ -247,5 +286,31 @@ mod tests {
         assert_eq!(at(UNKNOWN_AFTER)[1].parent_cluster_id, "a");
         assert_eq!(at(UNKNOWN_AFTER)[0].health, "healthy");
         assert!(at(UNKNOWN_AFTER + 1).iter().all(|r| r.health == "unknown"));
+    }
+
+    #[test]
+    fn reports_in_the_name_of_a_sibling_are_dropped_or_marked() {
+        use chancery_raft_store::model::Department;
+        use chancery_raft_store::view::Table;
+
+        let mut directory = Directory::default();
+        for name in ["a", "b"] {
+            let department = Department { name: name.into(), prefix: format!("/{name}"), ..Department::default() };
+            directory.absorb_row(&Table::Departments.key(name.as_bytes()), Some(&department.encode_to_vec())).unwrap();
+        }
+        let sibling = Child { path: "/b/server".into(), ..Child::default() };
+        let shown = |ids: &[&str]| -> Vec<String> {
+            let forged = |id: &&str| ClusterReport {
+                cluster_id: (*id).into(),
+                parent_cluster_id: "of-b".into(),
+                department: "b".into(),
+                ..ClusterReport::default()
+            };
+            let health = record("/a/server", ids.iter().map(forged).collect()).unwrap();
+            let reports = own_reports(&directory, &[("of-b", &sibling)].into(), &health, 0);
+            reports.into_iter().map(|report| report.department).collect()
+        };
+        assert_eq!(shown(&["of-b", "other"]), [""; 0]);
+        assert_eq!(shown(&["of-a", "of-b", "other"]), ["a", "a/b"]);
     }
 }

@@ -23,6 +23,7 @@ pub mod observe;
 pub mod record;
 pub mod returns;
 pub mod sight;
+pub mod warnings;
 
 use chancery_api::chancery::department::v1::{AttachRequest, Department};
 use chancery_identity::id::TrustDomain;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chancery_base::token_bucket;
-use chancery_cluster::state_handle::breach_status;
+use chancery_cluster::state_handle::{breach_status, of_department};
 use chancery_conditions::catalogue::departments::DEPARTMENT_THROTTLED;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Breach, Rule};
@@ -81,7 +81,8 @@ impl Meter {
         taken.map_err(|pause| {
             let breach = Breach::new(Rule::Signatures, name, "", rate);
             DEPARTMENT_THROTTLED.note_for(THROTTLED_FOR, name, &breach);
-            pushback::exhausted(breach.to_string(), pause)
+            let status = pushback::exhausted(breach.to_string(), pause);
+            if is_own { status } else { of_department(status) }
         })
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use chancery_api::chancery::department::v1 as api;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::departments::{
-    DEPARTMENT_FULL, DEPARTMENT_SUSPENDED, DEPARTMENT_UNHEALTHY,
+    ADMIN_ID_SHARED, DEPARTMENT_FULL, DEPARTMENT_SUSPENDED, DEPARTMENT_UNHEALTHY,
 };
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::Department;
@@ -51,8 +51,16 @@ pub async fn run(state: StateHandle, meter: Meter) {
         meter.prune(boottime);
         observer.departments(&state.local(), &meter, boottime);
         observer.children(&state.local(), now);
+        ADMIN_ID_SHARED.replace(promotions(&state.local()));
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// By the ID of the entry that gives the rights.
+fn promotions(directory: &Directory) -> Vec<(String, String)> {
+    directory.privileged_entries()
+        .filter_map(|entry| Some((entry.id.clone(), crate::warnings::promotion(directory, entry)?)))
+        .collect()
 }
 
 /// The labels that have metrics.

@@ -4,7 +4,8 @@ use chancery_api::chancery::department::v1 as api;
 use chancery_identity::dns;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::swarm::is_within;
-use chancery_raft_store::model::{Department, Estate, Limits};
+use chancery_raft_store::model::{Department, Estate, Limits, Policy};
+use chancery_identity::selector::Selector;
 
 const NAME_CHARS_MAX: usize = 63;
 /// Longest prefix or allowed parent.
@@ -86,12 +87,52 @@ pub fn limits(trust_domain: &TrustDomain, message: api::Limits) -> Result<Limits
         max_entries: or(message.max_entries, ENTRIES_DEFAULT),
         max_agents: or(message.max_agents, AGENTS_DEFAULT),
         max_signatures_per_second: or(message.max_signatures_per_second, SIGNATURES_DEFAULT),
+        policy: Some(policy(trust_domain, message.policy.unwrap_or_default())?)
+            .filter(|policy| *policy != Policy::default())
+            .map(Box::new),
     })
+}
+
+fn policy(trust_domain: &TrustDomain, message: api::Policy) -> Result<Policy, String> {
+    let is_path = |text: &str| text.starts_with('/') || text.starts_with("spiffe://");
+    let path = |text: &str| path(trust_domain, text).map(|id| id.path().to_owned());
+    let required = |text: &str| match text.split_once('=') {
+        _ if !is_path(text) => selector(text),
+        Some((parent, text)) => Ok(format!("{}={}", path(parent)?, selector(text)?)),
+        None => Err("it must be TYPE:VALUE or PATH=TYPE:VALUE".to_owned()),
+    };
+    let agents = |text: &str| match is_path(text) {
+        true => Some(path(text)?)
+            .filter(|path| is_within(path, "/spire/agent"))
+            .ok_or_else(|| "the IDs of agents begin with /spire/agent".to_owned()),
+        false => selector(text),
+    };
+    Ok(Policy {
+        required_selectors: list("required selector", &message.required_selectors, required)?,
+        agents: list("rule for agents", &message.agents, agents)?,
+        max_token_ttl: message.max_token_ttl,
+        max_changes_per_hour: message.max_changes_per_hour,
+        allows_downstream: message.allows_downstream,
+    })
+}
+
+fn selector(text: &str) -> Result<String, String> {
+    if text.len() > PATH_CHARS_MAX || text.contains(char::is_control) {
+        return Err(format!("it is longer than {PATH_CHARS_MAX} characters, or has control characters"));
+    }
+    Selector::parse(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
+}
+
+/// An older client drops the policy, which must not remove its restrictions.
+pub fn keep_policy(limits: &mut api::Limits, stored: &Department) {
+    if limits.policy.is_none() {
+        limits.policy = message(stored).limits.and_then(|stored| stored.policy);
+    }
 }
 
 /// The message of a department, without its use.
 pub fn message(department: &Department) -> api::Department {
-    let limits = department.limits.clone();
+    let (limits, policy) = (department.limits.clone(), department.policy().clone());
     api::Department {
         name: department.name.clone(),
         prefix: department.prefix.clone(),
@@ -104,6 +145,13 @@ pub fn message(department: &Department) -> api::Department {
             max_entries: limits.max_entries,
             max_agents: limits.max_agents,
             max_signatures_per_second: limits.max_signatures_per_second,
+policy: Some(api::Policy {
+                required_selectors: policy.required_selectors,
+                agents: policy.agents,
+                max_token_ttl: policy.max_token_ttl,
+                max_changes_per_hour: policy.max_changes_per_hour,
+                allows_downstream: policy.allows_downstream,
+            }),
         }),
         suspended: department.suspended,
         revision: department.revision,
@@ -126,11 +174,17 @@ pub fn received(
             message.trust_domain
         ));
     }
+    let sent = message.limits.clone().unwrap_or_default();
+    let has_policy = sent.policy.is_some();
+    let mut limits = limits(trust_domain, sent)?;
+    if has_policy {
+        limits.policy.get_or_insert_default();
+    }
     Ok(Department {
         suspended: message.suspended,
         revision: message.revision,
         created_at: message.created_at,
-        limits: limits(trust_domain, message.limits.clone().unwrap_or_default())?,
+        limits,
         ..draft(trust_domain, "", message)?
     })
 }
@@ -269,8 +323,9 @@ mod tests {
     proptest! {
         #[test]
         fn received_message_of_any_valid_record_is_the_record(name in "[a-z-]{0,4}", prefix in "[/a-c.]{0,6}", suffix in "[a-cA*.]{0,6}") {
-            if let Ok(record) = parse(&name, &prefix, api::Limits { dns_suffixes: vec![suffix], ..Default::default() }) {
+            if let Ok(mut record) = parse(&name, &prefix, api::Limits { dns_suffixes: vec![suffix], ..Default::default() }) {
                 let trust_domain = TrustDomain::parse("example.org").unwrap();
+                record.limits.policy.get_or_insert_default();
                 prop_assert_eq!(received(&trust_domain, message(&record)), Ok(record));
             }
         }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use aws_lc_rs::hmac;
 use chancery_api::chancery::audit::v1 as audit;
 use chancery_cluster::state_handle::StateHandle;
-use chancery_identity::swarm::is_within;
 use chancery_raft_store::Directory;
 use chancery_raft_store::apply::token_of_agent;
 use chancery_raft_store::command::SetObject;
@@ -71,14 +70,24 @@ impl Sight {
 
     /// Whether it may know which agents are below this parent.
     pub fn has_parent(&self, directory: &Directory, path: &str) -> bool {
-        let is_allowed = |department: &Department| {
-            let mut allowed = department.limits.allowed_parents.iter();
-            allowed.any(|parent| is_within(path, parent))
-        };
-        let agent = directory.agent(path);
-        self.has_path(path)
-            || self.has(is_allowed)
-            || agent.is_some_and(|agent| self.has_department(&agent.department))
+        self.may_use(path) || directory.agent(path).is_some_and(|agent| self.has_agent(directory, agent))
+    }
+
+    /// Whether it sees this agent: one of its own, or a host that it may use.
+    pub fn has_agent(&self, directory: &Directory, agent: &Agent) -> bool {
+        self.has_department(&agent.department)
+            || self.may_use(&agent.path)
+            || self.has(|d| d.claim(agent).is_some() && directory.owner_of(agent) == d.name)
+            || directory.direct_entries(agent).any(|entry| self.may_use(&entry.spiffe_path))
+    }
+
+    fn may_use(&self, parent: &str) -> bool {
+        self.has(|department| department.contains(parent) || department.shares(parent))
+    }
+
+    /// What an answer must add if the caller does not see everything.
+    pub fn note(&self) -> Option<&'static str> {
+        (!self.is_whole()).then_some("this covers only your departments")
     }
 
     /// Whether it sees this object.
@@ -104,6 +113,7 @@ impl Sight {
     pub fn count(&self, directory: &Directory, table: Table) -> usize {
         let count = |of| directory.count(table, of).unwrap_or(0);
         match &self.departments {
+            Some(_) if table == Table::Agents => directory.agents_after(0).filter(|agent| self.has_agent(directory, agent)).count(),
             Some(own) => own
                 .iter()
                 .map(|department| count(Some(&**department)))

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use chancery_api::chancery::department::v1::{Department, Limits};
 use chancery_admin_client::DevKeys;
 use chancery_api::chancery::cluster::v1::StatusResponse;
 use chancery_api::spire::api::types::{Entry, Selector, Spiffeid};
@@ -137,7 +138,7 @@ impl Cluster {
         self.start_agent(setup).await
     }
 
-    /// Allows the nodes of `departments` to get CA certificates from this cluster.
+    /// Creates `departments`, and allows their nodes to get CA certificates from this cluster.
     pub(crate) async fn register_departments(
         &mut self,
         setup: &Setup,
@@ -154,7 +155,17 @@ impl Cluster {
                 ..Entry::default()
             };
             let entries: Vec<_> = department.node_credentials().map(entry).collect();
+            let record = Department {
+                name: department.layout.department.iter().collect(),
+                prefix: department.layout.id_path(""),
+                limits: Some(Limits { dns_suffixes: vec!["localhost".to_owned()], ..Limits::default() }),
+                ..Department::default()
+            };
             self.repeat("register a department", async || {
+                // A stored cluster may have identities outside the prefix, which would stop working.
+                if department.is_new {
+                    admin::create_department(&socket, &record).await?;
+                }
                 admin::create_entries(&socket, &entries).await
             })
             .await?;

@@ -12,6 +12,7 @@
 
 mod children;
 pub mod events;
+mod quotas;
 mod schedule;
 
 use std::time::Duration;
@@ -88,6 +89,7 @@ enum Job {
     Agents,
     Bundle,
     Children,
+    Quotas,
 }
 
 /// Prunes expired records while this node leads.
@@ -96,6 +98,8 @@ pub struct Housekeeping {
     trust_domain: TrustDomain,
     agents: Option<AgentPruning>,
     intervals: Intervals,
+    /// `agents.return_within` in seconds.
+    return_within: u32,
 }
 
 /// A run failed. The next one continues where it ended.
@@ -108,18 +112,20 @@ enum PruneError {
 }
 
 impl Housekeeping {
-    /// Agents are pruned only with `agents`.
+    /// Without `agents`, only those are pruned that fill the quota of a department.
     pub fn new(
         state: StateHandle,
         trust_domain: TrustDomain,
         agents: Option<AgentPruning>,
         intervals: Intervals,
+return_within: u32,
     ) -> Self {
         Self {
             state,
             trust_domain,
             agents,
             intervals,
+return_within,
         }
     }
 
@@ -131,6 +137,7 @@ impl Housekeeping {
             (Job::Holders, self.intervals.entries),
             (Job::Bundle, self.intervals.bundle),
             (Job::Children, self.intervals.children),
+(Job::Quotas, quotas::INTERVAL),
         ];
         if let Some(agents) = self.agents {
             jobs.push((Job::Agents, self.intervals.agents));
@@ -178,6 +185,7 @@ impl Housekeeping {
                 "Could not prune CA certificates",
                 self.intervals.bundle,
             ),
+Job::Quotas => (self.free_quotas().await, "Failed pruning the agents of full departments", quotas::INTERVAL),
             Job::Children => (
                 self.prune_children().await,
                 "Failed pruning child clusters",
@@ -258,6 +266,15 @@ impl Housekeeping {
         let result = result.await;
         tracing::info!(count, "Pruned expired agents");
         result
+    }
+
+    async fn free_quotas(&self) -> Result<(), PruneError> {
+        if let Some(command) = self.candidates(|d, now| quotas::expired(d, now, self.return_within)) {
+            for alias in entries_of(&self.propose(command).await?) {
+                events::cascade_deleted(&self.trust_domain, alias);
+            }
+        }
+        Ok(())
     }
 
     async fn prune_bundle(&self) -> Result<(), PruneError> {

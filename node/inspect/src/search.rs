@@ -101,7 +101,7 @@ pub async fn agents(
             let directory = state.local();
             for agent in directory.agents_after(before).take(CHUNK) {
                 after = agent.sequence;
-                if sight.has_department(&agent.department)
+                if sight.has_agent(&directory, agent)
                     && query.finds_agent(&directory, sight, agent)
                 {
                     found.push(Arc::clone(agent));
@@ -167,7 +167,7 @@ pub fn agent<'a>(directory: &'a Directory, sight: &Sight, path: &str) -> Option<
     let seen = |path: &str| {
         directory
             .agent(path)
-            .filter(|a| sight.has_department(&a.department))
+            .filter(|a| sight.has_agent(directory, a))
     };
     let aliases = directory
         .entries_named(path)

@@ -23,6 +23,7 @@
 
 mod check;
 mod custom;
+mod departments;
 mod entry;
 mod model;
 mod objects;

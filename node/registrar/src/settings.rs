@@ -23,6 +23,7 @@ pub struct RawSettings {
     watch_classless: bool,
     ignore_namespaces: Option<Vec<String>>,
     parent_id_template: Option<String>,
+    enforce_departments: bool,
 }
 
 /// Checked settings.
@@ -35,6 +36,7 @@ pub struct Settings {
     pub(crate) trust_domain: TrustDomain,
     pub(crate) cluster_domain: String,
     pub(crate) parent_id: PodTemplate,
+    pub(crate) enforces_departments: bool,
     class_name: String,
     watch_classless: bool,
     ignored: Patterns,
@@ -69,6 +71,7 @@ impl Settings {
             cluster_domain: raw.cluster_domain.unwrap_or_else(|| "cluster.local".into()),
             parent_id: parent_id.map_err(|error| format!("parent_id_template: {error}"))?,
             class_name: raw.class_name,
+enforces_departments: raw.enforce_departments,
             watch_classless: raw.watch_classless,
             ignored: Patterns(ignored.map_err(|error| format!("ignore_namespaces: {error}"))?),
         })

@@ -5,9 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chancery_conditions::catalogue::departments::REGISTRAR_EXCEEDS_LIMITS;
+use chancery_conditions::Scoped;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_raft_store::command::{
-    Actor, AgentPath, Command, CreateEntries, DeleteEntries, EntryFields, EntryUpdate,
+    Actor, AgentPath, Breach, Rule, Command, CreateEntries, DeleteEntries, EntryFields, EntryUpdate,
     FederatedBundles, Outcome, UpdateEntries,
 };
 use chancery_raft_store::model::Entry;
@@ -31,6 +33,9 @@ pub(crate) struct Writer {
     obsolete: BTreeSet<String>,
     /// Declared entries that are not in the registry as declared, with the reason.
     pub(crate) failures: BTreeMap<String, String>,
+    /// Declared entries that break the limits of their departments, and the condition about them.
+    breaches: BTreeMap<String, Breach>,
+    exceeds_limits: Option<Scoped>,
 }
 
 #[derive(Default)]
@@ -47,6 +52,8 @@ impl Writer {
             federation,
             obsolete: BTreeSet::new(),
             failures: BTreeMap::new(),
+breaches: BTreeMap::new(),
+exceeds_limits: None,
         }
     }
 
@@ -69,6 +76,16 @@ impl Writer {
 
     /// Marks the entries that a change of the registry affects.
     pub(crate) fn mark(&self, model: &mut Model, change: &ChangeKind) {
+        // A deletion makes room in a quota, and an agent that attests may be the department's.
+        let lifted = match change {
+            ChangeKind::EntryRemoved(_) => Some(Rule::Entries),
+            ChangeKind::AgentSet { .. } => Some(Rule::Parent),
+            _ => None,
+        };
+        if let Some(rule) = lifted {
+            let waiting = self.breaches.iter().filter(|(_, breach)| breach.rule() == rule);
+            model.changed_entries.extend(waiting.map(|(id, _)| id.clone()));
+        }
         let (id, before) = match change {
             ChangeKind::EntrySet { id, before } => (id, before.as_ref()),
             ChangeKind::EntryRemoved(entry) => (&entry.id, Some(entry)),
@@ -84,7 +101,7 @@ impl Writer {
             ChangeKind::SwarmRemoved => {
                 return model.changed_entries.extend(self.failures.keys().cloned());
             }
-            ChangeKind::FederatedBundleRemoved(_) | ChangeKind::StateReplaced => {
+            ChangeKind::FederatedBundleRemoved(_) | ChangeKind::DepartmentsChanged | ChangeKind::StateReplaced => {
                 return self.mark_all(model);
             }
             _ => return,
@@ -114,6 +131,10 @@ impl Writer {
             create,
         } = self.next_batch(model);
         let cluster = &model.settings.name;
+        let cause = self.breaches.values().next().map(|first| {
+            format!("{} of the entries of {cluster} break limits, for example: {first}", self.breaches.len())
+        });
+        self.exceeds_limits.get_or_insert_with(|| REGISTRAR_EXCEEDS_LIMITS.scoped(cluster)).set(cause);
         // New entries first, so that a pod whose SPIFFE ID changes always has one.
         let ids = create.iter().map(|entry| entry.id.clone()).collect();
         self.write_entries(
@@ -153,12 +174,21 @@ impl Writer {
                 continue;
             };
             self.failures.remove(&id);
+self.breaches.remove(&id);
             self.obsolete.remove(&id);
             let stored = directory.entry(&id);
             let Some((_, declared)) = model.declared(&id) else {
                 self.obsolete.extend(stored.map(|_| id));
                 continue;
             };
+            if let Err(breach) = crate::departments::check(&directory, declared, &batch.create) {
+                let why = breach.to_string();
+                self.breaches.insert(id.clone(), breach);
+                if model.settings.enforces_departments {
+                    self.failures.insert(id, why);
+                    continue;
+                }
+            }
             let mut entry = declared.clone();
             // The pod gets its identity even while a partner's bundle is missing.
             entry.federates_with.retain(|name| {
@@ -219,6 +249,7 @@ impl Writer {
                 Refusal::EntryInSwarm => {
                     "its SPIFFE ID is below the prefix of a swarm; change the ID, or delete the swarm".into()
                 }
+Refusal::Breach => result.breach.iter().map(Breach::to_string).collect(),
                 refusal => format!("the registry refused the entry: {refusal:?}"),
             };
             self.failures.insert(id, why);
@@ -277,7 +308,7 @@ impl Writer {
     async fn propose(&self, command: Command) -> Result<Outcome, String> {
         let outcome = self
             .state
-            .propose_for(&Actor::internal("registrar"), command)
+            .propose_for(&Actor::internal(Actor::REGISTRAR), command)
             .await
             .map_err(|error| error.to_string())?;
         outcome

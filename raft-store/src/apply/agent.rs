@@ -15,11 +15,22 @@ use crate::view::Txn;
 /// Entries below an agent that are searched for its alias. There is at most one; the bound only
 /// limits the cost of a command.
 const ALIAS_SCAN: usize = 10_000;
+const HIDDEN: &str = "enrolled-";
 
 /// SHA-256 of the join token in the path of an agent, if it has one.
 pub fn token_of_agent(path: &str) -> Option<Vec<u8>> {
     let token = path.strip_prefix(Agent::JOIN_TOKEN_PATH)?;
     Some(digest(&SHA256, token.as_bytes()).as_ref().to_vec())
+}
+
+/// What stands for an enrolment's token in the ID of its agent, so that the state has no usable token.
+pub fn hidden_token(token: &str) -> String {
+    format!("{HIDDEN}{}", hex::encode(digest(&SHA256, token.as_bytes())))
+}
+
+/// Whether a text has the form of a [`hidden_token`], which nobody may present as a token.
+pub fn is_hidden_token(text: &str) -> bool {
+    text.strip_prefix(HIDDEN).is_some_and(|digest| digest.len() == 64)
 }
 
 /// The token and its agent belong to the department of its alias.

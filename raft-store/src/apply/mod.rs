@@ -31,7 +31,7 @@ mod upstream;
 
 use prost::Message;
 
-pub use self::agent::token_of_agent;
+pub use self::agent::{hidden_token, is_hidden_token, token_of_agent};
 use self::confine::Confinement;
 use crate::command::{
     Command, FEATURE_LEVEL, Outcome, Principal, Proposal, RaiseFeatureLevel, Refusal,

@@ -1,13 +1,13 @@
 //! Revocations in swarms: what they cover, how long they last, and their limits.
 
-use chancery_identity::swarm::is_within;
+use chancery_identity::swarm::{is_user, is_within};
 
 use super::Ruling;
 use super::swarm::{FORGOTTEN_MAX, has_guards, instance, last_end};
 use crate::command::{
     DeleteSwarm, Lease, Outcome, Refusal, RevokeInSwarm, Revoked, WithdrawRevocation,
 };
-use crate::model::{Revocation, Swarm, SwarmQuota};
+use crate::model::{Policy, Revocation, Swarm, SwarmQuota};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -50,6 +50,12 @@ pub(super) fn revoke(txn: &mut Txn<'_>, command: &RevokeInSwarm) -> Ruling {
     {
         return Ok(Err(refusal));
     }
+    let is_of_user = command.path.rsplit_once('/').is_some_and(|(prefix, last)| prefix == swarm.prefix && is_user(last));
+    if is_of_user && txn.feature_level()? >= Policy::FEATURE_LEVEL {
+        let mut quota = txn.swarm_quota(&swarm.name)?;
+        quota.revoke_user(&command.path, txn.now());
+        txn.put_swarm_quota(&swarm.name, &quota);
+    }
     let covered = Covered::by(txn, &swarm, &command.path)?;
     // Nothing is minted for a revoked task for one lifetime, even if it has no identities yet.
     let end = txn.now().saturating_add(swarm.lifetime.into());
@@ -59,10 +65,17 @@ pub(super) fn revoke(txn: &mut Txn<'_>, command: &RevokeInSwarm) -> Ruling {
 
 /// A revoked swarm mints again, also if the revocation of its prefix has ended.
 pub(super) fn withdraw(txn: &mut Txn<'_>, command: &WithdrawRevocation) -> Ruling {
-    let mut swarms = txn.swarms()?.into_iter();
-    let swarm = swarms.find(|swarm| swarm.revoked && swarm.prefix == command.path);
+    let (swarms, mut was_user) = (txn.swarms()?, false);
+    if let Some(swarm) = swarms.iter().find(|swarm| is_within(&command.path, &swarm.prefix)) {
+        let mut quota = txn.swarm_quota(&swarm.name)?;
+        was_user = quota.revoked_users.remove(&command.path).is_some();
+        if was_user {
+            txn.put_swarm_quota(&swarm.name, &quota);
+        }
+    }
+    let swarm = swarms.into_iter().find(|swarm| swarm.revoked && swarm.prefix == command.path);
     let revocation = in_force(txn, &command.path)?;
-    if swarm.is_none() && revocation.is_none() {
+    if swarm.is_none() && revocation.is_none() && !was_user {
         return Ok(Err(Refusal::NotFound));
     }
     if let Some(mut swarm) = swarm {

@@ -69,6 +69,16 @@ pub enum Rule {
     Size = 20,
     /// Only an administrator of the cluster adds an identity provider for users.
     UserIssuer = 21,
+    /// Entries on shared hosts need a selector.
+    Selector = 22,
+    /// The longest lifetime of a join token.
+    TokenTtl = 23,
+    /// The quota of changes.
+    Changes = 24,
+    /// A department's cluster adds downstream servers only with the parent's permission.
+    Downstream = 25,
+    /// Only the platform bans and evicts shared hosts.
+    SharedHost = 26,
 }
 
 impl Breach {
@@ -86,7 +96,7 @@ impl Breach {
     pub fn is_quota(&self) -> bool {
         matches!(
             self.rule(),
-            Rule::Entries | Rule::Agents | Rule::Swarms | Rule::Bindings | Rule::Signatures
+            Rule::Entries | Rule::Agents | Rule::Swarms | Rule::Bindings | Rule::Signatures | Rule::Changes
         )
     }
 }
@@ -142,6 +152,21 @@ impl fmt::Display for Breach {
             Rule::UserIssuer => format!(
                 "no swarm of department {name} has the identity provider {value}; ask an administrator of the cluster to set it"
             ),
+            Rule::Selector => format!(
+                "the entry of {value} would reach shared hosts, where department {name} must use the selector {limit}; add it to that entry"
+            ),
+            Rule::TokenTtl => {
+                format!("a join token of department {name} may last at most {limit} s; pass a shorter -ttl")
+            }
+            Rule::Changes => format!(
+                "department {name} has reached its quota of {limit} changes per hour on this node, so try again in {value} s; {update} -maxChanges`"
+            ),
+            Rule::Downstream => format!(
+                "the cluster of department {name} may not add downstream servers, because their CAs can sign any SPIFFE ID; at the parent, {update} -allowDownstream`"
+            ),
+            Rule::SharedHost => {
+                "the agent is a shared host; ask an administrator or a responder of the whole cluster".to_owned()
+            }
             Rule::Size => format!("an entry of department {name} may have at most {limit} bytes; use fewer selectors or DNS names"),
             Rule::Swarms => format!("department {name} has reached its limit of {limit} swarms"),
             Rule::Suspended => format!(

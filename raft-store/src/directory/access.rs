@@ -31,8 +31,13 @@ impl Access {
         self.bindings.get(row_key)
     }
 
+    /// Sign-in by the key of its row.
+    pub(super) fn sign_in(&self, row_key: &[u8]) -> Option<&Arc<SignIn>> {
+        self.sign_ins.get(row_key)
+    }
+
     /// The rights of a caller with these subjects.
-    pub fn rights<'a>(&self, subjects: impl IntoIterator<Item = &'a str>) -> Rights {
+    pub(super) fn rights<'a>(&self, subjects: impl IntoIterator<Item = &'a str>) -> Rights {
         if self.bindings.is_empty() {
             return Rights::default();
         }

@@ -1,6 +1,6 @@
 //! Departments with what they use, the estate, and the health of downstream clusters, in memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chancery_identity::swarm::ancestors;
@@ -16,6 +16,8 @@ pub struct Departments {
     by_prefix: BTreeMap<String, Arc<Department>>,
     /// By prefix.
     entries: BTreeMap<String, Entries>,
+    /// IDs of all entries with `admin` or `downstream`.
+    pub(super) privileged: BTreeSet<String>,
     /// Number of agents by department.
     pub(super) agents: Counts,
     /// Number of unused join tokens by department.
@@ -158,10 +160,12 @@ impl Departments {
     }
 
     pub(super) fn add_entry(&mut self, entry: &Entry) {
+if entry.admin || entry.downstream { self.privileged.insert(entry.id.clone()); }
         self.change(entry, |counted, department| counted.add(department, entry));
     }
 
     pub(super) fn remove_entry(&mut self, entry: &Entry) {
+self.privileged.remove(&entry.id);
         self.change(entry, |counted, department| {
             counted.count -= usize::from(department.contains(&entry.spiffe_path));
             counted.guarded.remove(&entry.id);

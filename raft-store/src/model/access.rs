@@ -174,6 +174,22 @@ impl Role {
 pub struct Rights(pub Vec<Binding>);
 
 impl Rights {
+    /// In the cluster of the department `name`, a role in that department applies to all objects. Its
+    /// administrator does not become one of the cluster, who controls the keys.
+    pub fn widen(&mut self, name: &str) {
+        for binding in self.0.clone().into_iter().filter(|binding| binding.department == name) {
+            let roles = match binding.role() {
+                Role::Administrator => vec![Role::Editor, Role::Responder],
+                role => vec![role],
+            };
+            self.0.extend(roles.into_iter().map(|role| Binding {
+                subject: binding.subject.clone(),
+                role: role.into(),
+                department: String::new(),
+            }));
+        }
+    }
+
     /// Whether a binding in all departments gives the right.
     pub fn everywhere(&self, right: Right) -> bool {
         self.within(right, "")

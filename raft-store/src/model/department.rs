@@ -3,7 +3,7 @@
 use chancery_identity::swarm::is_within;
 use prost::Message;
 
-use super::{Entry, FederatedBundle};
+use super::{Entry, FederatedBundle, Policy};
 use crate::command::{Breach, Rule};
 
 /// A part of the estate that a team manages itself.
@@ -67,6 +67,9 @@ pub struct Limits {
     /// Most signatures per second on each node.
     #[prost(uint32, tag = "7")]
     pub max_signatures_per_second: u32,
+    /// `None` for the defaults. In the record from a parent, `None` if that parent has no policies.
+    #[prost(message, optional, boxed, tag = "8")]
+    pub policy: Option<Box<Policy>>,
 }
 
 impl Department {
@@ -132,6 +135,36 @@ impl Department {
             suffixes => suffixes,
         };
         Err(Breach::new(Rule::DnsName, &self.name, name, suffixes))
+    }
+
+    /// Checks the DNS names, the federation and the TTLs of an entry.
+    ///
+    /// # Errors
+    /// The first value that it may not have.
+    pub fn check_values(&self, entry: &Entry) -> Result<(), Breach> {
+        self.check_dns_names(&entry.dns_names)?;
+        let mut federated = entry.federates_with.iter();
+        if let Some(other) = federated.find(|other| !self.limits.federates_with.contains(other)) {
+            return Err(Breach::new(Rule::Federation, &self.name, other, ""));
+        }
+        self.check_ttl(entry.x509_svid_ttl.max(entry.jwt_svid_ttl).max(entry.wit_svid_ttl).into())
+    }
+
+    /// Checks the lifetime of a credential, in seconds.
+    ///
+    /// # Errors
+    /// It is too long.
+    pub fn check_ttl(&self, ttl: i64) -> Result<(), Breach> {
+        let limit = self.limits.max_ttl;
+        match ttl <= limit.into() {
+            true => Ok(()),
+            false => Err(Breach::new(Rule::Ttl, &self.name, &ttl.to_string(), limit)),
+        }
+    }
+
+    /// Whether a path is one of its allowed parents, or below one.
+    pub fn shares(&self, path: &str) -> bool {
+        self.limits.allowed_parents.iter().any(|parent| is_within(path, parent))
     }
 
     /// The path in this department by which the entry gives rights beyond it, if it does.

@@ -75,6 +75,9 @@ pub struct SwarmUsers {
     /// Scopes that only identities with a user's token get.
     #[prost(string, repeated, tag = "3")]
     pub scopes: Vec<String>,
+    /// The claim that names a user; empty for `sub`. Since feature level 17.
+    #[prost(string, tag = "4")]
+    pub claim: String,
 }
 
 impl Swarm {
@@ -111,6 +114,32 @@ pub struct SwarmQuota {
     /// below this prefix. Since feature level 11.
     #[prost(int64, tag = "4")]
     pub last_end: i64,
+    /// By the path of a user, the Unix second of the last revocation. Earlier tokens of the user stay refused
+    /// after it has ended. The empty path stands for all users. Since feature level 17.
+    #[prost(btree_map = "string, int64", tag = "5")]
+    pub revoked_users: std::collections::BTreeMap<String, i64>,
+}
+
+impl SwarmQuota {
+    const REVOKED_USERS_MAX: usize = 256;
+
+    /// Refuses the tokens that this user has at `now`. Beyond the limit, the oldest revocation applies to the
+    /// tokens of all users.
+    pub fn revoke_user(&mut self, path: &str, now: i64) {
+        let users = &mut self.revoked_users;
+        users.insert(path.to_owned(), now);
+        if users.len() > Self::REVOKED_USERS_MAX {
+            let named = users.iter().filter(|(path, _)| !path.is_empty());
+            let oldest = named.map(|(_, at)| *at).min().unwrap_or(now);
+            users.retain(|_, at| *at > oldest);
+            users.insert(String::new(), oldest);
+        }
+    }
+
+    /// Whether a revocation applies to a token that this user received at `issued_at`.
+    pub fn refuses_token(&self, path: &str, issued_at: i64) -> bool {
+        ["", path].iter().any(|path| self.revoked_users.get(*path).is_some_and(|at| issued_at <= *at))
+    }
 }
 
 /// What one start of a node holds of a swarm's limits.

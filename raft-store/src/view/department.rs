@@ -1,12 +1,12 @@
 //! Departments and what they use, the estate, role bindings and sign-ins.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 
 use super::{Lookup, Table, Txn, decode, parent_key};
 use crate::feed::ChangeKind;
-use crate::model::{Agent, Binding, ChildHealth, Department, Entry, Estate, JoinToken, SignIn};
+use crate::model::{Agent, Binding, ChildHealth, Department, Entry, Estate, JoinToken, Policy, SignIn};
 use crate::store::StoreError;
 
 /// Key of the one row of [`Table::Estate`].
@@ -115,6 +115,35 @@ impl Txn<'_> {
             }
         }
         Ok(guarded)
+    }
+
+    /// The parents of the entries with this SPIFFE path.
+    pub fn parents_of(&self, path: &str) -> Result<BTreeSet<String>, StoreError> {
+        let (mut parents, mut others) = (BTreeSet::new(), Vec::<Entry>::new());
+        match self.base.entries_named(path) {
+            None => others = self.records(Table::Entries, &[], usize::MAX / 4)?,
+            Some(mut named) => {
+                let written = self.written(Table::Entries);
+                named.retain(|entry| !written.contains_key(entry.id.as_bytes()));
+                parents.extend(named.iter().map(|entry| entry.parent_path.clone()));
+                let finder = memchr::memmem::Finder::new(path);
+                for value in written.into_values().flatten().filter(|value| finder.find(value).is_some()) {
+                    others.push(decode(Table::Entries, value)?);
+                }
+            }
+        }
+        others.retain(|entry| entry.spiffe_path == path);
+        parents.extend(others.into_iter().map(|entry| entry.parent_path));
+        Ok(parents)
+    }
+
+    /// The department of the whole cluster, if roles can be bound in it. A department of this cluster with
+    /// the same name takes precedence.
+    pub fn department_with_roles(&self) -> Result<Option<Department>, StoreError> {
+        Ok(match self.estate()?.department {
+            Some(own) if self.feature_level()? >= Policy::FEATURE_LEVEL && self.department(&own.name)?.is_none() => Some(own),
+            _ => None,
+        })
     }
 
     /// The rows of a table that this command and earlier ones of its batch have written.

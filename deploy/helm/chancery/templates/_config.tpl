@@ -93,6 +93,9 @@ kubernetes:
       class_name: {{ quote . }}
       {{- end }}
       watch_classless: {{ .Values.registrar.watchClassless }}
+      {{- if .Values.registrar.enforceDepartments }}
+      enforce_departments: true
+      {{- end }}
       {{- $ignored := .Values.registrar.ignoreNamespaces }}
       {{- range $namespaces }}{{ $ignored = printf "^%s$" . | append $ignored }}{{ end }}
       # The server expands variables, and reads $$ as $.

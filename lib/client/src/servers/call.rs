@@ -255,6 +255,11 @@ pub fn is_from_server(status: &Status) -> bool {
     std::error::Error::source(status).is_none()
 }
 
+/// Whether the error is about the quota or the suspension of one department.
+pub fn is_of_department(status: &Status) -> bool {
+    status.metadata().contains_key("chancery-department-limit")
+}
+
 /// Whether the same call may succeed later, or at another node.
 pub fn is_temporary(status: &Status) -> bool {
     matches!(
@@ -275,6 +280,8 @@ pub(super) fn outcome_of(status: &Status) -> Outcome {
         _ if !is_temporary(status) => Outcome::Answered,
         // All nodes share the quota of an outside service, so the caller must wait.
         Some(_) if status.get_details_quota_failure().is_some() => Outcome::Answered,
+        // The node still serves the other departments of this host.
+        Some(_) if is_of_department(status) => Outcome::Abandoned,
         Some(pause) => Outcome::Busy(pause),
         None => Outcome::Failed,
     }

@@ -30,7 +30,7 @@ use tonic::{Code, Status};
 pub use address::Address;
 pub use backoff::Backoff;
 pub(crate) use call::CALL;
-pub use call::{is_from_server, is_temporary, request};
+pub use call::{is_from_server, is_of_department, is_temporary, request};
 
 use crate::proxy::Proxy;
 use crate::tls::{Credential, Trust, client_config, config_with_key};

@@ -13,6 +13,18 @@ kinds! {
         meaning: "A node refused SVIDs in the last 15 seconds because a department reached its quota of signatures.",
         remedy: "Find the cause of the load, or raise the quota with `chancery department update -maxSignatures`.",
         runbook: "departments.md#limits";
+    DEPARTMENT_CHANGES_LIMITED: "department_changes_limited", Warning,
+        meaning: "A node refused changes in the last minute because a department reached its quota of changes.",
+        remedy: "Find who writes with `chancery audit search -department NAME`, or raise the quota with `chancery department update -maxChanges`.",
+        runbook: "departments.md#limits";
+    ADMIN_ID_SHARED: "admin_id_shared", Warning,
+        meaning: "A SPIFFE ID of a department has `admin` or `downstream` by one entry. Other entries give the same ID, and so these rights, to other processes.",
+        remedy: "Delete the other entries, or give the rights to an ID outside all departments.",
+        runbook: "departments.md#roles";
+    REGISTRAR_EXCEEDS_LIMITS: "registrar_exceeds_limits", Warning,
+        meaning: "Resources in Kubernetes declare entries that break the limits of their department.",
+        remedy: "Correct the resources or the department. With `enforce_departments`, the registrar does not write such entries.",
+        runbook: "kubernetes/registrar.md#departments";
     DEPARTMENT_UNHEALTHY: "department_unhealthy", Warning,
         meaning: "The cluster of a department reports a critical condition.",
         remedy: "Run `chancery cluster children` here, and `chancery cluster status` in that cluster.",

@@ -361,7 +361,7 @@ impl Link {
         lines.extend(self.events.iter().map(step));
         if self.events.is_empty() && self.in_force.is_null() {
             lines.push(
-                "not in the logs: it is older than they are, or a node did not answer".to_owned(),
+                "not in the logs that you can read: it is outside your departments, retention has deleted it, or a node did not answer".to_owned(),
             );
         }
         let name = self.name.clone();

@@ -79,8 +79,12 @@ impl Permit {
     /// Only for the layer, which knows the connection.
     pub(super) fn with_actor(self, actor: Actor) -> Self {
         let principal = self.actor.principal.clone();
+        let is_restricted = match &self.rights {
+            Some((rights, _)) => !rights.everywhere(Right::Administer),
+            None => !self.is_administrator(),
+        };
         Self {
-            actor: Actor { principal, ..actor },
+            actor: Actor { principal, is_restricted, ..actor },
             ..self
         }
     }

@@ -25,6 +25,11 @@ pub(super) fn department(root: &str, department: Department) -> Named {
         "max_entries": limits.max_entries,
         "max_agents": limits.max_agents,
         "max_signatures_per_second": limits.max_signatures_per_second,
+        "required_selectors": department.policy().required_selectors,
+        "agents": department.policy().agents,
+        "max_token_ttl": department.policy().max_token_ttl,
+        "max_changes_per_hour": department.policy().max_changes_per_hour,
+        "allows_downstream": department.policy().allows_downstream,
         "enrolled_entries": department.enrolled,
         "revision": department.revision,
     });

@@ -213,6 +213,7 @@ impl Describer {
             "require_bound_proofs": swarm.require_bound_proofs,
             "user_issuer": swarm.users.as_ref().map(|users| &users.issuer),
             "user_audience": swarm.users.as_ref().map(|users| &users.audience),
+            "user_claim": swarm.users.as_ref().map(|users| &users.claim),
             "user_scopes": swarm.users.as_ref().map(|users| &users.scopes),
             "revoked": swarm.revoked,
             "revision": swarm.revision,

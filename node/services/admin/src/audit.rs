@@ -1,5 +1,6 @@
 //! `chancery.audit.v1.Audit`: pages of the audit logs of all members, and their checkpoints.
 
+use chancery_service::notice;
 use chancery_admission::call::permit;
 use chancery_api::chancery::audit::v1 as api;
 use chancery_api::chancery::audit::v1::audit_server::Audit;
@@ -23,10 +24,11 @@ impl Audit for AuditService {
         request: Request<api::GetCheckpointsRequest>,
     ) -> Result<Response<api::GetCheckpointsResponse>, Status> {
         let mut response = self.audit_reader.checkpoints();
-        if !sight(&self.state, &request)?.is_whole() {
+        let sight = sight(&self.state, &request)?;
+if !sight.is_whole() {
             (response.checkpoints, response.downstream) = (Vec::new(), Vec::new());
         }
-        Ok(Response::new(response))
+        Ok(notice::within(&sight, response))
     }
 
     async fn read_events(

@@ -8,13 +8,13 @@ use chancery_api::chancery::department::v1::departments_server::Departments;
 use chancery_base::environment::random;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_department::meter::Meter;
-use chancery_department::{enrol, health, observe, record};
+use chancery_department::{enrol, health, observe, record, warnings};
 use chancery_grpc_service::grpc_service;
 use chancery_issuance::authority::Issuer;
 use chancery_raft_store::command::{DepartmentName, UpdateDepartment};
 use chancery_raft_store::model::Department;
 use chancery_raft_store::{Command, Directory, Refusal};
-use chancery_service::{propagation, sight, status};
+use chancery_service::{notice, propagation, sight, status};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -69,6 +69,14 @@ impl DepartmentsService {
         Ok(Response::new(self.message(&directory, department, false)))
     }
 
+    /// A department that was just written, with its warnings.
+    fn written(&self, name: &str) -> Answer {
+        let (response, directory) = (self.read(name)?, self.state.local());
+        let all = directory.departments();
+        let warnings = all.get(name).map(|own| warnings::of_department(&directory, own, all.all().map(|d| &**d)));
+        Ok(notice::warn(response, warnings.unwrap_or_default()))
+    }
+
     async fn write<T>(
         &self,
         request: &Request<T>,
@@ -114,7 +122,7 @@ impl Departments for DepartmentsService {
         let name = draft.name.clone();
         self.write(&request, &name, Command::CreateDepartment(draft))
             .await?;
-        self.read(&name)
+        self.written(&name)
     }
 
     async fn get_department(&self, request: Request<api::DepartmentName>) -> Answer {
@@ -160,17 +168,19 @@ impl Departments for DepartmentsService {
             revision,
             limits,
         } = request.get_ref();
-        let limits = record::limits(
-            self.issuer.trust_domain(),
-            limits.clone().unwrap_or_default(),
-        );
+        self.state.ensure_latest().await?;
+        let mut limits = limits.clone().unwrap_or_default();
+        if let Some(stored) = self.state.local().departments().get(name) {
+            record::keep_policy(&mut limits, stored);
+        }
+        let limits = record::limits(self.issuer.trust_domain(), limits);
         let command = Command::UpdateDepartment(UpdateDepartment {
             name: name.clone(),
             revision: *revision,
             limits: limits.map_err(Status::invalid_argument)?,
         });
         self.write(&request, name, command).await?;
-        self.read(name)
+        self.written(name)
     }
 
     async fn suspend_department(&self, request: Request<api::DepartmentName>) -> Answer {

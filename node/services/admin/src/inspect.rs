@@ -66,7 +66,10 @@ impl InspectService {
         let agent = search::agent(&self.state.local(), sight, &path).cloned();
         agent.ok_or_else(|| {
             Status::not_found(
-                "agent not found: it has not attested, or was evicted; `chancery agent list` shows the agents",
+                match sight.is_whole() {
+ true => "agent not found: it has not attested, or was evicted; `chancery agent list` shows the agents",
+ false => "agent not found: this covers only the hosts that your departments own or may use; `chancery agent list` shows them",
+}
             )
         })
     }
@@ -103,7 +106,7 @@ impl InspectService {
             agent: Some(agent::filter::message(&self.trust_domain, found, None)),
             name: search::name_of(&directory, sight, &found.path)
                 .map_or_else(String::new, |path| format!("{root}{path}")),
-            department: found.department.clone(),
+            department: Some(directory.owner_of(found)).filter(|owner| sight.has_department(owner)).unwrap_or_default().to_owned(),
             contact: contacts.get(&found.path).copied(),
         };
         agents.iter().map(details).collect()
@@ -230,7 +233,7 @@ impl Inspect for InspectService {
             let agents = EntryOwners::of(&directory, entries.iter().cloned()).agents(&directory);
             let seen = agents
                 .into_iter()
-                .filter(|agent| sight.has_department(&agent.department));
+                .filter(|agent| sight.has_agent(&directory, agent));
             (entries, seen.cloned().collect())
         };
         Ok(freshness.mark(Response::new(

@@ -1,5 +1,6 @@
 //! `chancery.oidc.v1.Oidc`: the documents of OIDC discovery, for static web hosts.
 
+use chancery_service::notice;
 use chancery_admission::call::permit;
 use chancery_api::chancery::oidc::v1 as api;
 use chancery_api::chancery::oidc::v1::oidc_server::Oidc;
@@ -8,9 +9,6 @@ use chancery_grpc_service::grpc_service;
 use chancery_web::key_set::KeySet;
 use chancery_web::oidc::Discovery;
 use tonic::{Request, Response, Status};
-
-/// Metadata with a warning, which the command line prints.
-const WARNING: &str = "chancery-warning";
 
 /// Serves the documents of the configured issuer.
 pub struct OidcService {
@@ -54,14 +52,11 @@ impl Oidc for OidcService {
             .map_err(Status::failed_precondition)?;
         let freshness = self.state.linearizable().await;
         let keys = self.keys.current();
-        let mut response = Response::new(api::GetDiscoveryResponse {
+        let response = Response::new(api::GetDiscoveryResponse {
             issuer: discovery.issuer().to_owned(),
             configuration: discovery.configuration(),
             keys: keys.to_json(),
         });
-        if let Some(warning) = keys.warning().and_then(|text| text.parse().ok()) {
-            response.metadata_mut().insert(WARNING, warning);
-        }
-        Ok(freshness.mark(response))
+        Ok(freshness.mark(notice::warn(response, keys.warning())))
     }
 }

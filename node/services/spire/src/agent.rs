@@ -8,6 +8,11 @@ mod versions;
 
 use std::sync::Arc;
 
+use chancery_raft_store::command::{Breach, Rule};
+use chancery_raft_store::Refusal;
+use chancery_cluster::state_handle::breach_status;
+use chancery_department::sight::Sight;
+use chancery_service::notice;
 use chancery_admission::authz::Permit;
 use chancery_admission::call::{actor, allowance, calling_agent, deadline, permit};
 use chancery_admission::pacing::Class;
@@ -85,11 +90,22 @@ impl AgentService {
         done: &'static str,
     ) -> Result<Response<()>, Status> {
         let outcome = self.state.write(permit.actor(), command).await?;
+        if let Some((rights, right)) = permit.rights().filter(|_| outcome.refusal() == Refusal::NotFound) {
+            let directory = self.state.local();
+            let sight = Sight::of(&directory, rights, right);
+            if directory.agent(id.path()).is_some_and(|agent| sight.has_agent(&directory, agent)) {
+                return Err(breach_status(&Breach::new(Rule::SharedHost, "", "", "")));
+            }
+        }
         outcome
             .accepted()
             .map_err(|refusal| refused(id, status::refused(refusal, "agent")))?;
         tracing::info!(spiffe_id = %id, "{done}");
         Ok(propagation::wait(&self.state, Response::new(())).await)
+    }
+
+    fn is_seen(&self, sight: &Sight, agent: &Record) -> bool {
+        sight.is_whole() || sight.has_agent(&self.state.local(), agent)
     }
 
     /// The entries that are deleted together with this agent: aliases made for its join token.
@@ -135,10 +151,10 @@ impl Agent for AgentService {
         let count = page::count(
             self.records(),
             |a| a.sequence,
-            |a| sight.has_department(&a.department) && filter.matches(a),
+            |a| self.is_seen(&sight, a) && filter.matches(a),
         )
         .await;
-        Ok(freshness.mark(Response::new(api::CountAgentsResponse { count })))
+        Ok(freshness.mark(notice::within(&sight, api::CountAgentsResponse { count })))
     }
 
     async fn list_agents(
@@ -157,7 +173,7 @@ impl Agent for AgentService {
         let freshness = self.state.linearizable().await;
         let (trust_domain, mask) = (self.trust_domain(), request.output_mask.as_ref());
         let convert = |a: &Arc<Record>| {
-            (sight.has_department(&a.department) && filter.matches(a))
+            (self.is_seen(&sight, a) && filter.matches(a))
                 .then(|| filter::message(trust_domain, a, mask))
         };
         let page = pages
@@ -167,7 +183,7 @@ impl Agent for AgentService {
             agents: page.items,
             next_page_token: sight.seal_page_token(page.next),
         };
-        Ok(freshness.mark(Response::new(response)))
+        Ok(freshness.mark(notice::within(&sight, response)))
     }
 
     async fn get_agent(
@@ -179,7 +195,7 @@ impl Agent for AgentService {
         let id = self.parse_id(request.id.as_ref())?;
         let freshness = self.state.linearizable().await;
         let record = self.state.local().agent(id.path()).cloned();
-        let record = record.filter(|agent| sight.has_department(&agent.department));
+        let record = record.filter(|agent| self.is_seen(&sight, agent));
         let record = record.ok_or_else(|| {
             freshness.mark_error(refused(&id, Status::not_found("agent not found")))
         })?;

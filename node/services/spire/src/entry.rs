@@ -11,6 +11,9 @@ pub mod sync;
 
 use std::sync::Arc;
 
+use chancery_raft_store::view::Table;
+use chancery_department::warnings;
+use chancery_service::notice;
 use chancery_admission::call::{actor, calling_agent};
 use chancery_admission::gate::CallAuthorization;
 use chancery_api::spire::api::server::entry::v1 as api;
@@ -85,6 +88,27 @@ impl EntryService {
         convert::message(self.trust_domain(), &entry, mask)
     }
 
+    /// Warnings for entries that promote a department's editors.
+    fn of_rights(&self, ids: &[String]) -> Vec<String> {
+        let directory = self.state.local();
+        ids.iter().filter_map(|id| warnings::of_entry(&directory, directory.entry(id)?)).collect()
+    }
+
+    /// Warnings for entries that files declare.
+    fn of_sets(&self, sight: &Sight, ids: &[String]) -> Vec<String> {
+        let directory = self.state.local();
+        let warning = |id: &String| {
+            directory.entry(id).filter(|entry| sight.has_path(&entry.spiffe_path))?;
+            let set = match sight.set_of(&directory, &Table::Entries.key(id.as_bytes())).as_str() {
+                "" => return None,
+                "*" => "a set outside your departments".to_owned(),
+                name => format!("set {name}"),
+            };
+            Some(format!("{set} owns entry {id}; change its file too, or the next `chancery apply` undoes this"))
+        };
+        ids.iter().filter_map(warning).collect()
+    }
+
     /// Reads entries after a sequence number that may match the filter, up to a limit.
     fn records(&self, filter: &Filter) -> impl Fn(u64, usize) -> Vec<Arc<Record>> {
         |after, limit| filter.candidates(&self.state.local(), after, limit)
@@ -126,7 +150,7 @@ impl Entry for EntryService {
             let is_counted = |e: &Arc<Record>| sight.has_path(&e.spiffe_path) && filter.matches(e);
             page::count(self.records(&filter), |e| e.sequence, is_counted).await
         };
-        Ok(freshness.mark(Response::new(api::CountEntriesResponse { count })))
+        Ok(freshness.mark(notice::within(&sight, api::CountEntriesResponse { count })))
     }
 
     async fn list_entries(
@@ -166,7 +190,7 @@ impl Entry for EntryService {
             entries: page.items,
             next_page_token: sight.seal_page_token(page.next),
         };
-        Ok(freshness.mark(Response::new(response)))
+        Ok(freshness.mark(notice::within(&sight, response)))
     }
 
     async fn get_entry(
@@ -220,7 +244,7 @@ impl Entry for EntryService {
             .filter(|result| result.status == ok)
             .filter_map(|result| Some(result.entry.as_ref()?.id.clone()))
             .collect();
-        let response = Response::new(api::BatchCreateEntryResponse { results });
+        let response = notice::warn(Response::new(api::BatchCreateEntryResponse { results }), self.of_rights(&created));
         Ok(match wait {
             Some(limit) if !created.is_empty() => {
                 watch::wait_for_agents(&self.state, &self.watches, created, limit, response).await
@@ -247,7 +271,9 @@ impl Entry for EntryService {
             request.output_mask.as_ref(),
         )
         .await?;
-        Ok(Response::new(api::BatchUpdateEntryResponse { results }))
+        let updated: Vec<_> = results.iter().filter_map(|result| Some(result.entry.as_ref()?.id.clone())).collect();
+        let warnings = [self.of_rights(&updated), self.of_sets(&sight, &updated)].concat();
+        Ok(notice::warn(Response::new(api::BatchUpdateEntryResponse { results }), warnings))
     }
 
     async fn batch_delete_entry(
@@ -255,11 +281,12 @@ impl Entry for EntryService {
         request: Request<api::BatchDeleteEntryRequest>,
     ) -> Result<Response<api::BatchDeleteEntryResponse>, Status> {
         let actor = actor(&request)?;
+        let warnings = self.of_sets(&sight(&self.state, &request)?, &request.get_ref().ids);
         let results = batch::delete(&self.state, &actor, request.into_inner().ids).await?;
         let any = batch::any_deleted(&results);
         let response = Response::new(api::BatchDeleteEntryResponse { results });
         Ok(if any {
-            propagation::wait(&self.state, response).await
+            propagation::wait(&self.state, notice::warn(response, warnings)).await
         } else {
             response
         })

@@ -186,8 +186,8 @@ impl SvidService {
         } else {
             None
         };
-        let take = |entry: Arc<Entry>| match entry.downstream {
-            // A downstream server must stay attached, also during a suspension.
+        let is_server = |entry: &Entry| entry.downstream && self.state.local().is_attached_server(entry);
+        let take = |entry: Arc<Entry>| match is_server(&entry) {
             true => Ok(entry),
             false => self
                 .queues

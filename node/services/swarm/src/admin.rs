@@ -203,7 +203,7 @@ impl Swarms for SwarmsService {
         template
             .require_bound_proofs
             .get_or_insert(before.require_bound_proofs);
-        template.users = template.users.or(template::message(&before).users);
+        template::keep_users(&mut template, &before);
         let draft = Swarm {
             instance: before.instance,
             revision: request.revision,

@@ -142,17 +142,12 @@ pub fn message(swarm: &Swarm) -> api::Template {
         resources: swarm.resources.clone(),
         scopes: swarm.scopes.clone(),
         require_bound_proofs: Some(swarm.require_bound_proofs),
-        users: swarm.users.clone().map(
-            |SwarmUsers {
-                 issuer,
-                 audience,
-                 scopes,
-             }| api::Users {
-                issuer,
-                audience,
-                scopes,
-            },
-        ),
+        users: swarm.users.clone().map(|users| api::Users {
+            issuer: users.issuer,
+            audience: users.audience,
+            scopes: users.scopes,
+            claim: Some(users.claim),
+        }),
     }
 }
 
@@ -231,14 +226,18 @@ fn minters(trust_domain: &TrustDomain, minters: Vec<String>) -> Result<Vec<Strin
     Ok(minters)
 }
 
-fn users(users: api::Users) -> Result<Option<SwarmUsers>, Status> {
+fn users(mut users: api::Users) -> Result<Option<SwarmUsers>, Status> {
+    let claim = users.claim.take().filter(|claim| claim != "sub").unwrap_or_default();
+    if claim.len() > USERS_TEXT_BYTES_MAX || !claim.bytes().all(|c| c.is_ascii_graphic()) {
+        return Err(Status::invalid_argument("users: the name of the claim is invalid"));
+    }
     if users == api::Users::default() {
         return Ok(None);
     }
     let api::Users {
         issuer,
         audience,
-        scopes,
+        scopes, ..
     } = users;
     for (what, text) in [("issuer", &issuer), ("audience", &audience)] {
         if !(1..=USERS_TEXT_BYTES_MAX).contains(&text.len())
@@ -255,8 +254,17 @@ fn users(users: api::Users) -> Result<Option<SwarmUsers>, Status> {
     Ok(Some(SwarmUsers {
         issuer,
         audience,
-        scopes,
+        scopes, claim,
     }))
+}
+
+/// An older client drops the users or their claim, which must not remove restrictions.
+pub fn keep_users(template: &mut api::Template, stored: &Swarm) {
+    match (&mut template.users, message(stored).users) {
+        (Some(users), Some(stored)) if users.claim.is_none() => users.claim = stored.claim,
+        (users @ None, stored) => *users = stored,
+        _ => {}
+    }
 }
 
 /// All have the characters of a scope (RFC 6749 §3.3), which are enough for URIs.

@@ -3,19 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use chancery_identity::swarm::is_within;
 use prost::Message as _;
 
 use super::{Confinement, Member, Verdict, outside};
 use crate::apply::agent::token_of_agent;
 use crate::command::{Breach, Rule};
 use crate::directory::SERVER_PATH;
-use crate::model::{Agent, Department, Entry, Right};
+use crate::model::{Department, Entry, Right};
 use crate::view::{Table, Txn};
 
 /// Entries below SPIFFE IDs that one command searches for privileged ones. With more, an ID counts as
 /// privileged.
-const DESCENDANTS_MAX: usize = 20_000;
+pub(super) const DESCENDANTS_MAX: usize = 20_000;
 /// Largest entry of a member: the quota of entries must also limit memory.
 const ENTRY_BYTES_MAX: usize = 16 << 10;
 
@@ -28,6 +27,8 @@ pub(super) struct Search {
     harmless: BTreeSet<String>,
     /// Entries read so far.
     read: usize,
+    /// The same in the search for shared hosts.
+    pub(super) read_for_hosts: usize,
 }
 
 impl Confinement {
@@ -39,10 +40,10 @@ impl Confinement {
         member.check_path(Right::Edit, &entry.spiffe_path)?;
         let department = member.editing(&entry.spiffe_path)?;
         // The entries of an evicted agent can still be removed.
-        let is_orphan = owner_of_agent(txn, &entry.parent_path)?.is_none()
+        let is_orphan = member.owner_of(txn, &entry.parent_path)?.is_none()
             && token_of_agent(&entry.parent_path).is_some();
         if !is_orphan {
-            check_parent(txn, department, &entry.parent_path)?;
+            member.check_parent(txn, department, &entry.parent_path)?;
         }
         department.check_dns_names(&entry.dns_names)?;
         member.check_rights(txn, department, entry)
@@ -52,12 +53,23 @@ impl Confinement {
     pub(in crate::apply) fn check_new(&self, txn: &Txn<'_>, entry: &Entry) -> Verdict {
         if let Some(member) = &self.member {
             let department = member.editing(&entry.spiffe_path)?;
-            check_parent(txn, department, &entry.parent_path)?;
-            check_values(department, entry)?;
+            member.check_parent(txn, department, &entry.parent_path)?;
+            member.check_selectors(txn, department, entry)?;
+department.check_values(entry)?;
             if entry.encoded_len() > ENTRY_BYTES_MAX {
                 return Err(Breach::new(Rule::Size, &department.name, "", ENTRY_BYTES_MAX).into());
             }
             member.check_rights(txn, department, entry)?;
+        }
+        if let Some(own) = self.own.as_ref().filter(|own| entry.downstream && !own.may_add_cas()) {
+            let is_same_server = |old: Entry| {
+                old.downstream
+                    && (&old.spiffe_path, &old.parent_path) == (&entry.spiffe_path, &entry.parent_path)
+                    && old.selectors.iter().all(|selector| entry.selectors.contains(selector))
+            };
+            if !txn.entry(&entry.id)?.is_some_and(is_same_server) {
+                return Err(Breach::new(Rule::Downstream, &own.name, "", "").into());
+            }
         }
         match &self.own {
             // No agent receives an SVID for a node alias.
@@ -65,7 +77,7 @@ impl Confinement {
                 if !own.may_issue_entry(entry) {
                     return Err(outside(own, &entry.spiffe_path));
                 }
-                check_values(own, entry)
+                Ok(own.check_values(entry)?)
             }
             _ => Ok(()),
         }
@@ -79,7 +91,7 @@ impl Confinement {
         entry: &Entry,
     ) -> Verdict {
         let member = self.member.as_ref();
-        let entered = member.and_then(|member| member.having(Right::Edit, &entry.spiffe_path));
+        let entered = member.and_then(|member| member.having(Right::Edit, &entry.spiffe_path).filter(|d| d.name != member.own));
         let entered = entered.filter(|d| before.is_none_or(|old| !d.contains(&old.spiffe_path)));
         let own = self.own.as_ref().filter(|_| before.is_none());
         let quotas = [entered.map(|d| (d, Some(d))), own.map(|own| (own, None))];
@@ -150,51 +162,3 @@ impl Member {
     }
 }
 
-fn check_parent(txn: &Txn<'_>, department: &Department, parent: &str) -> Verdict {
-    let breach = |rule, value| Err(Breach::new(rule, &department.name, value, "").into());
-    if parent == SERVER_PATH {
-        return breach(Rule::NodeAlias, "");
-    }
-    let mut allowed = department.limits.allowed_parents.iter();
-    if department.contains(parent)
-        || allowed.any(|path| is_within(parent, path))
-        || owner_of_agent(txn, parent)?.as_ref() == Some(&department.name)
-    {
-        return Ok(());
-    }
-    match token_of_agent(parent) {
-        // The token may be unused, and so secret.
-        Some(_) => breach(Rule::Parent, &format!("{}TOKEN", Agent::JOIN_TOKEN_PATH)),
-        None => breach(Rule::Parent, parent),
-    }
-}
-
-/// The department of the agent with this path, or of its unused join token; empty if it has none.
-fn owner_of_agent(txn: &Txn<'_>, path: &str) -> Verdict<Option<String>> {
-    let Some(sha256) = token_of_agent(path) else {
-        return Ok(None);
-    };
-    Ok(match txn.agent(path)? {
-        Some(agent) => Some(agent.department),
-        None => txn.join_token(&sha256)?.map(|token| token.department),
-    })
-}
-
-fn check_values(department: &Department, entry: &Entry) -> Verdict {
-    let (name, limits) = (&department.name, &department.limits);
-    department.check_dns_names(&entry.dns_names)?;
-    let mut federated = entry.federates_with.iter();
-    if let Some(other) = federated.find(|other| !limits.federates_with.contains(other)) {
-        return Err(Breach::new(Rule::Federation, name, other, "").into());
-    }
-    let longest = (entry.x509_svid_ttl.max(entry.jwt_svid_ttl)).max(entry.wit_svid_ttl);
-    check_ttl(department, longest.into())
-}
-
-pub(super) fn check_ttl(department: &Department, ttl: i64) -> Verdict {
-    let limit = department.limits.max_ttl;
-    match ttl <= limit.into() {
-        true => Ok(()),
-        false => Err(Breach::new(Rule::Ttl, &department.name, &ttl.to_string(), limit).into()),
-    }
-}

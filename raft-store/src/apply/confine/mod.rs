@@ -5,6 +5,7 @@
 //! that the caller cannot see is not found.
 
 mod entries;
+mod hosts;
 mod swarms;
 
 use std::cell::RefCell;
@@ -72,7 +73,10 @@ pub(super) struct Confinement {
 /// A caller with roles.
 struct Member {
     rights: Rights,
+    /// That of the whole cluster is the last.
     departments: Vec<Department>,
+    /// Name of that one; empty if there is none.
+    own: String,
     /// Paths that have rights beyond the caller's, other than by an entry.
     privileged: Vec<String>,
     search: RefCell<entries::Search>,
@@ -108,7 +112,11 @@ impl Confinement {
             return Ok(());
         };
         match command {
-            Command::CreateJoinToken(_) => check_agents(txn, own, None),
+            Command::CreateJoinToken(c) => check_token_ttl(own, c).and_then(|()| check_agents(txn, own, None)),
+            // An isolated department gets no CA.
+            Command::EnrolDepartment(c) if !own.may_add_cas() && txn.department(&c.name)?.is_some_and(|d| !d.is_isolated()) => {
+                Err(Breach::new(Rule::Downstream, &own.name, "", "").into())
+            }
             Command::AttestAgent(c) | Command::AttestNewAgent(c)
                 if c.token_sha256.is_empty() && txn.agent(&c.path)?.is_none() =>
             {
@@ -145,6 +153,13 @@ impl Member {
         if rights.everywhere(Right::Administer) {
             return Ok(None);
         }
+        let (mut departments, mut own) = (txn.departments()?, String::new());
+        if let Some(department) = txn.department_with_roles()? {
+            rights.widen(&department.name);
+            own.clone_from(&department.name);
+            // Here the trust domain of an isolated department is not foreign.
+            departments.push(Department { trust_domain: String::new(), ..department });
+        }
         let mut ids = Vec::new();
         for binding in txn.bindings()? {
             if !rights.include(&binding) {
@@ -153,7 +168,8 @@ impl Member {
         }
         let mut member = Self {
             rights,
-            departments: txn.departments()?,
+            departments,
+own,
             privileged: principal.admin_paths.clone(),
             search: RefCell::default(),
         };
@@ -179,10 +195,7 @@ impl Member {
             // Its changes are checked one by one while it runs.
             Command::ApplySet(c) => self.check_set(&c.set),
             Command::CreateJoinToken(c) => self.check_token(txn, c),
-            Command::BanAgent(c) | Command::DeleteAgent(c) => {
-                let agent = txn.agent(&c.path)?.ok_or(Stop::NotFound)?;
-                self.check_object(Right::Revoke, &agent.department)
-            }
+            Command::BanAgent(c) | Command::DeleteAgent(c) => self.check_ban(txn, &c.path),
             Command::CreateSwarm(_)
             | Command::UpdateSwarm(_)
             | Command::DeleteSwarm(_)
@@ -208,7 +221,7 @@ impl Member {
     fn check_set(&self, name: &str) -> Verdict {
         let all = self.departments.iter();
         let mut own = all.filter(|d| self.rights.within(Right::Edit, &d.name));
-        if own.clone().any(|department| department.has_name(name)) {
+        if own.clone().any(|department| department.has_name(name) || department.name == self.own) {
             return Ok(());
         }
         match own.next() {
@@ -228,6 +241,7 @@ impl Member {
             && txn.entries_of_parent(&alias.parent_path, 1)?.is_empty();
         let token = command.token.as_ref().map(|token| &token.sha256);
         allow(is_new && token == token_of_agent(&alias.parent_path).as_ref())?;
+        check_token_ttl(department, command)?;
         check_agents(txn, department, Some(department))
     }
 
@@ -279,6 +293,13 @@ fn allow(is_allowed: bool) -> Verdict {
 
 fn outside(department: &Department, path: &str) -> Stop {
     Breach::new(Rule::Prefix, &department.name, path, &department.prefix).into()
+}
+
+fn check_token_ttl(department: &Department, command: &CreateJoinToken) -> Verdict {
+    match department.policy().max_token_ttl {
+        limit @ 1.. if i64::from(command.ttl) > limit.into() => Err(Breach::new(Rule::TokenTtl, &department.name, "", limit).into()),
+        _ => Ok(()),
+    }
 }
 
 /// Checks that there is room for one more agent or join token among those of `counted`.

@@ -2,7 +2,6 @@
 
 use chancery_identity::swarm::is_within;
 
-use super::entries::check_ttl;
 use super::{Member, Stop, Verdict, allow, outside, own_path};
 use crate::command::{Breach, Command, Rule, SetSwarm};
 use crate::model::{Department, Right, Swarm};
@@ -19,7 +18,7 @@ pub(super) fn check_own(txn: &Txn<'_>, own: &Department, command: &SetSwarm) -> 
     if !own.may_issue(prefix) {
         return Err(outside(own, prefix));
     }
-    check_ttl(own, draft.ttl.into())
+    Ok(own.check_ttl(draft.ttl.into())?)
 }
 
 impl Member {
@@ -49,7 +48,7 @@ impl Member {
         let breach =
             |rule, value, limit| Err(Breach::new(rule, &department.name, value, limit).into());
         // Any other name could show that another department has a swarm of that name.
-        if !department.has_name(&draft.name) {
+        if !department.has_name(&draft.name) && department.name != self.own {
             return breach(Rule::Name, &draft.name, 0);
         }
         let swarms = txn.swarms()?;
@@ -81,6 +80,6 @@ impl Member {
         if privileged.iter().any(|path| is_within(path, prefix)) {
             return Err(breach(Rule::Privileged, prefix).into());
         }
-        check_ttl(department, draft.ttl.into())
+        Ok(department.check_ttl(draft.ttl.into())?)
     }
 }

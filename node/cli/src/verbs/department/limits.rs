@@ -5,7 +5,7 @@ use std::time::Duration;
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::department::v1::{
-    CreateDepartmentRequest, Department, Limits, UpdateDepartmentRequest,
+    CreateDepartmentRequest, Department, Limits, Policy, UpdateDepartmentRequest,
 };
 use chancery_api::chancery::returns::v1::SetDepartmentWindowRequest;
 use chancery_api::chancery::returns::v1::returns_client::ReturnsClient;
@@ -93,6 +93,21 @@ struct LimitFlags {
     /// Maximum number of signatures per second on each node; 1000 for a new department
     #[arg(long = "maxSignatures", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_signatures: Option<u32>,
+    /// Entries below an allowed parent need one of these selectors, such as k8s:ns:payments; with PATH= only below that parent; may be repeated
+    #[arg(long = "requireSelector", value_name = "[PATH=]SELECTOR")]
+    required_selectors: Vec<String>,
+    /// Gives it the agents below this path, or with this node selector; may be repeated
+    #[arg(long = "agents", value_name = "PATH-OR-SELECTOR")]
+    agents: Vec<String>,
+    /// Longest lifetime of a join token; 0s for no limit, as in a new department
+    #[arg(long = "maxTokenTTL", value_name = "DURATION", value_parser = seconds)]
+    max_token_ttl: Option<u32>,
+    /// Maximum number of changes per hour on each node; by default twice -maxEntries, and at least 20000
+    #[arg(long = "maxChanges", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    max_changes: Option<u32>,
+    /// Allows its own cluster to add downstream servers, whose CAs can sign any SPIFFE ID; =false turns it off
+    #[arg(long = "allowDownstream", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    allows_downstream: Option<bool>,
 }
 
 impl Create {
@@ -113,7 +128,7 @@ impl Create {
         let mut client = client(session).await?;
         let call = client.create_department(request(CreateDepartmentRequest { department }));
         let created = session.call(call).await?;
-        print(session, &created)
+        self.limits.print(session, &created)
     }
 }
 
@@ -156,7 +171,7 @@ impl Update {
             match session.call(call).await {
                 Err(CliError::Refused(status))
                     if status.code() == Code::Aborted && attempts < UPDATE_ATTEMPTS => {}
-                updated => return print(session, &updated?),
+                updated => return self.limits.print(session, &updated?),
             }
         }
     }
@@ -166,6 +181,7 @@ impl LimitFlags {
     /// `limits` with those that have a flag replaced.
     fn applied_to(&self, limits: Limits) -> Limits {
         Limits {
+policy: self.policy(limits.policy),
             federates_with: self.federation(limits.federates_with),
             dns_suffixes: values(&self.dns_suffixes).unwrap_or(limits.dns_suffixes),
             allowed_parents: values(&self.allowed_parents).unwrap_or(limits.allowed_parents),
@@ -176,6 +192,29 @@ impl LimitFlags {
                 .max_signatures
                 .unwrap_or(limits.max_signatures_per_second),
         }
+    }
+
+    fn policy(&self, before: Option<Policy>) -> Option<Policy> {
+        let old = before.clone().unwrap_or_default();
+        let new = Policy {
+            required_selectors: values(&self.required_selectors).unwrap_or(old.required_selectors),
+            agents: values(&self.agents).unwrap_or(old.agents),
+            max_token_ttl: self.max_token_ttl.unwrap_or(old.max_token_ttl),
+            max_changes_per_hour: self.max_changes.unwrap_or(old.max_changes_per_hour),
+            allows_downstream: self.allows_downstream.unwrap_or(old.allows_downstream),
+        };
+        (before.is_some() || new != Policy::default()).then_some(new)
+    }
+
+    /// Fails if the server has ignored flags that it does not know.
+    fn print(&self, session: &mut Session<'_, '_>, saved: &Department) -> Result<(), CliError> {
+        if self.policy(None).is_some() && saved.limits.iter().all(|limits| limits.policy.is_none()) {
+            return Err(CliError::Flags(
+                "the department was saved without -requireSelector, -agents, -maxTokenTTL, -maxChanges and \
+                 -allowDownstream, which this server does not know; upgrade all servers, then set them again",
+            ));
+        }
+        print(session, saved)
     }
 
     /// The API has the estate in the same list as single trust domains. Each flag changes its part.

@@ -61,6 +61,7 @@ pub(super) fn department(department: &Department, paint: Paint) -> String {
         ("Signatures", signatures),
     ]);
 
+    fields.extend(chancery_admin_client::estate::policy_fields(&limits));
     let clusters = department.usage.iter().map(|usage| &usage.clusters[..]);
     text::fields(&fields, paint) + &tree::page(clusters, paint)
 }

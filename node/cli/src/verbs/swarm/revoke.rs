@@ -109,7 +109,7 @@ impl Revoke {
     /// Continues after a failure, so that one swarm does not keep the user's agents alive in the others.
     async fn revoke_user(&self, session: &mut Session<'_, '_>, user: &str) -> Result<(), CliError> {
         let mut client = client(session).await?;
-        let (mut result, mut is_listed) = (Ok(()), false);
+        let (mut result, mut missed) = (Ok(()), Vec::new());
         let (named, others) = self.swarms_of_users(session, &mut client).await?;
         let mut is_found = false;
         for swarm in named.iter().chain(&others).cloned() {
@@ -148,16 +148,17 @@ impl Revoke {
                 printable(&swarm)
             );
             print_as(session, &revoked, done)?;
-            is_listed = is_listed || lists_user(session, swarm, user).await;
+            if !lists_user(session, swarm.clone(), user).await { missed.push(swarm); }
         }
         if !is_found {
             return Err(CliError::Message(
                 "no swarm has such an identity provider; see `chancery swarm show`".to_owned(),
             ));
         }
-        if result.is_ok() && !is_listed {
+        if !missed.is_empty() {
             session.err(&format!(
-                "warning: no node lists a live identity of user {user:?}; check that this is the sub claim of the user's tokens\n"
+                "warning: no node lists a live identity of user {user:?} in swarm {}; check the user's name there with `chancery swarm tree`. At \
+                 Entra ID the sub claim differs for each audience, so set -userClaim oid\n", printable(&missed.join(", "))
             ))?;
         }
         result

@@ -90,6 +90,9 @@ struct Fields {
     /// The audience that the tokens of users must have; required with -userIssuer
     #[arg(long = "userAudience", value_name = "NAME")]
     user_audience: Option<String>,
+    /// The claim that names a user, such as oid at Entra ID; sub by default
+    #[arg(long = "userClaim", value_name = "CLAIM")]
+    user_claim: Option<String>,
     /// Scopes that only identities with a user's token get, separated by spaces; may be repeated
     #[arg(long = "userScope", value_name = "SCOPES")]
     user_scope: Vec<String>,
@@ -129,7 +132,7 @@ impl Fields {
     }
 
     fn users(&self, before: Option<Users>) -> Option<Users> {
-        if self.user_issuer.is_none() && self.user_audience.is_none() && self.user_scope.is_empty()
+        if self.user_issuer.is_none() && self.user_audience.is_none() && self.user_claim.is_none() && self.user_scope.is_empty()
         {
             return before;
         }
@@ -139,6 +142,7 @@ impl Fields {
         Some(Users {
             issuer: self.user_issuer.clone().unwrap_or(before.issuer),
             audience: self.user_audience.clone().unwrap_or(before.audience),
+claim: self.user_claim.clone().or(before.claim),
             scopes: scopes(&self.user_scope).unwrap_or(before.scopes),
         })
     }
@@ -154,6 +158,7 @@ impl Fields {
                 .is_some_and(|users| users != Users::default())
         {
             "-userIssuer"
+} else if self.user_claim.is_some() && saved.users.iter().any(|users| users.claim.is_none()) { "-userClaim"
         } else {
             return Ok(());
         };

@@ -26,13 +26,14 @@ impl Issuer {
     }
 }
 
-/// A downstream server gets its SVID also during a suspension: it must stay attached to learn of it.
 pub(crate) fn longest_ttl_of_entry(directory: &Directory, entry: &Entry) -> Result<i64, Breach> {
-    let own = directory.departments().own();
-    match entry.downstream && own.is_none_or(|own| own.may_issue_entry(entry)) {
-        true => Ok(i64::MAX),
-        false => longest_ttl(directory, &entry.spiffe_path, &entry.dns_names),
+    let (departments, path) = (directory.departments(), &entry.spiffe_path);
+    let own = departments.own();
+    if !directory.is_attached_server(entry) || own.is_some_and(|own| !own.may_issue_entry(entry)) {
+        return longest_ttl(directory, path, &entry.dns_names);
     }
+    let both = own.filter(|own| own.contains(path)).into_iter().chain(departments.of_path(path));
+    Ok(both.map(|department| department.limits.max_ttl.into()).min().unwrap_or(i64::MAX))
 }
 
 fn longest_ttl(directory: &Directory, path: &str, dns_names: &[String]) -> Result<i64, Breach> {

@@ -218,6 +218,8 @@ fn explained(command: &ApplySet, refused: &RefusedChange) -> (Status, api::Probl
                 (Rule::Prefix | Rule::Privileged, _) => "spiffe_id",
                 (Rule::Parent, _) => "parent_id",
                 (Rule::NodeAlias, _) => "node",
+(Rule::Selector, _) => "selectors",
+(Rule::Downstream, _) => "downstream",
                 (Rule::DnsName, _) => "dns_names",
                 (Rule::Federation, _) => "federates_with",
                 (Rule::Minter, _) => "minters",

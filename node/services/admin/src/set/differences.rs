@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use chancery_raft_store::apply::token_of_agent;
+use chancery_department::warnings;
 use chancery_api::chancery::set::v1 as api;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Breach, Rule, SetObject};
-use chancery_raft_store::directory::EntryOwners;
-use chancery_raft_store::model::Entry;
+use chancery_raft_store::directory::{EntryOwners, SERVER_PATH};
+use chancery_raft_store::model::{Department, Entry};
 use chancery_service::batch::ResponseBudget;
 use tonic::Status;
 
@@ -15,6 +17,8 @@ use super::Call;
 use super::objects::{manager, problem, row_key};
 
 const OBJECTS_MAX: usize = 5_000;
+/// Of one object.
+const WARNINGS_MAX: usize = 5;
 /// Objects after which other calls get their turn.
 const YIELD_EVERY: usize = 256;
 
@@ -42,7 +46,7 @@ impl Call<'_> {
                 Ok(object) => {
                     let compared = self
                         .record(object, &mut planned)
-                        .and_then(|wanted| self.compare(wanted));
+                        .and_then(|wanted| self.compare(wanted, &planned));
                     compared.unwrap_or_else(|problem| {
                         let problem = Some(problem);
                         (
@@ -70,7 +74,7 @@ impl Call<'_> {
         let agents = EntryOwners::of(&directory, changed.into_iter()).agents(&directory);
         let seen = agents
             .iter()
-            .filter(|agent| self.sight.has_department(&agent.department));
+            .filter(|agent| self.sight.has_agent(&directory, agent));
         Ok(api::GetDifferencesResponse {
             revision,
             differences,
@@ -78,7 +82,7 @@ impl Call<'_> {
         })
     }
 
-    fn compare(&self, wanted: SetObject) -> Result<Compared, api::Problem> {
+    fn compare(&self, wanted: SetObject, planned: &[Arc<Department>]) -> Result<Compared, api::Problem> {
         let (directory, row_key) = (self.service.state.local(), wanted.row_key());
         let stored = self.stored(&directory, &row_key);
         self.check_object(&directory, &wanted, stored.as_ref())?;
@@ -99,12 +103,37 @@ impl Call<'_> {
         }
         difference.current = stored.as_ref().map(|stored| self.shown(&directory, stored));
         difference.wanted = Some(self.message(&wanted));
+difference.warnings = self.warnings(&directory, &wanted, planned);
         let is_known = |object: &SetObject| match object {
             SetObject::Entry(entry) => self.sight.has_parent(&directory, &entry.parent_path),
             _ => false,
         };
         let wanted = Some(wanted).filter(is_known);
         Ok((difference, entries(stored.into_iter().chain(wanted))))
+    }
+
+    fn warnings(&self, directory: &Directory, wanted: &SetObject, planned: &[Arc<Department>]) -> Vec<api::Problem> {
+        match wanted {
+            SetObject::Department(department) if self.sight.is_whole() => {
+                let stored = directory.departments().all().filter(|d| planned.iter().all(|new| new.name != d.name));
+                warnings::of_department(directory, department, stored.chain(planned).map(|d| &**d))
+                    .into_iter()
+                    .take(WARNINGS_MAX)
+                    .map(|text| problem("", text))
+                    .collect()
+            }
+            SetObject::Entry(entry) if self.sight.has_path(&entry.spiffe_path) => {
+                let parent = &entry.parent_path;
+                let is_orphan = parent != SERVER_PATH
+                    && self.sight.has_parent(directory, parent)
+                    && token_of_agent(parent).is_none()
+                    && directory.agent(parent).is_none()
+                    && directory.entries_named(parent).next().is_none();
+                let orphan = is_orphan.then(|| problem("parent_id", format!("no agent has the ID {parent} yet, and no entry gives it to one")));
+                warnings::of_entry(directory, entry).map(|text| problem("spiffe_id", text)).into_iter().chain(orphan).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     fn unwanted(&self, name: api::Name) -> Result<Compared, Status> {

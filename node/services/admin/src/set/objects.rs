@@ -30,7 +30,7 @@ pub(super) fn problem(field: &str, message: impl ToString) -> api::Problem {
 
 /// The errors of the other services name their field in words.
 fn invalid(message: &str) -> api::Problem {
-    const FIELDS: [(&str, &str); 22] = [
+    const FIELDS: [(&str, &str); 24] = [("required selector", "required_selectors"), ("rule for agents", "agents"),
         ("parent ID", "parent_id"),
         ("endpoint SPIFFE ID", "endpoint_spiffe_id"),
         ("spiffe ID", "spiffe_id"),
@@ -125,7 +125,11 @@ impl Call<'_> {
         let own = &self.service.trust_domain;
         let record = match object.object {
             None => return Err(problem("", "this version does not know the kind of object")),
-            Some(Message::Department(message)) => {
+            Some(Message::Department(mut message)) => {
+                let row_key = Table::Departments.key(message.name.as_bytes());
+                if let Some(SetObject::Department(stored)) = self.stored(&self.service.state.local(), &row_key) {
+                    record::keep_policy(message.limits.get_or_insert_default(), &stored);
+                }
                 let above = self.service.state.local().departments().own().cloned();
                 let above = above.as_ref().map_or("", |above| &above.prefix);
                 let draft = record::draft(own, above, message).map_err(|why| invalid(&why))?;
@@ -152,9 +156,8 @@ impl Call<'_> {
     ) -> Result<SetObject, Status> {
         let row_key = Table::Swarms.key(template.name.as_bytes());
         let stored = self.stored(&self.service.state.local(), &row_key);
-        // An older client drops this field, which must not remove its restrictions.
-        if let (None, Some(SetObject::Swarm(stored))) = (&template.users, &stored) {
-            template.users = swarm::template::message(stored).users;
+        if let Some(SetObject::Swarm(stored)) = &stored {
+            swarm::template::keep_users(&mut template, stored);
         }
         if template.prefix.is_empty() {
             template.prefix = match stored {

@@ -23,6 +23,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::csr::Csr;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::signing::Holder;
+use chancery_raft_store::apply::{hidden_token, is_hidden_token};
 use chancery_raft_store::command::{AttestAgent, Command};
 use chancery_raft_store::model::AuthorityKind;
 use chancery_raft_store::{Actor, Refusal};
@@ -423,18 +424,20 @@ async fn verify_join_token(
     trust_domain: &TrustDomain,
     params: &AttestationParams,
 ) -> Result<Attestation, Status> {
-    let text = std::str::from_utf8(&params.payload).ok();
     // No node creates tokens of another form.
-    let token = text.and_then(|text| JoinToken::parse(trust_domain, text).ok());
-    let token = token.ok_or_else(status::token_unknown)?;
-    if !state.local().has_join_token(token.sha256()) {
-        state.ensure_latest().await?;
-        let is_unused = state.local().has_join_token(token.sha256());
-        if !is_unused && !is_repeat(state, &token, &params.csr) {
-            return Err(status::token_unknown());
-        }
+    let parse = |text: &str| JoinToken::parse(trust_domain, text).map_err(|_| status::token_unknown());
+    let text = std::str::from_utf8(&params.payload).ok().filter(|text| !is_hidden_token(text)).unwrap_or_default();
+    let is_unused = |token: &JoinToken| state.local().has_join_token(token.sha256());
+    let token = parse(text)?;
+    if is_unused(&token) {
+        return Ok(token.attestation());
     }
-    Ok(token.attestation())
+    state.ensure_latest().await?;
+    [token, parse(&hidden_token(text))?]
+        .into_iter()
+        .find(|token| is_unused(token) || is_repeat(state, token, &params.csr))
+        .map(JoinToken::attestation)
+        .ok_or_else(status::token_unknown)
 }
 
 /// Whether the key of `csr` has just used this token. The command checks again.

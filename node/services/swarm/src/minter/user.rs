@@ -1,5 +1,6 @@
 //! The user's token in a call of `Mint`.
 
+use chancery_identity::swarm::user_segment;
 use chancery_api::chancery::swarm::v1 as api;
 use chancery_raft_store::Actor;
 use chancery_sign_in::{UserToken, VerifyError, Wanted};
@@ -36,6 +37,7 @@ impl MinterService {
         let wanted = Wanted {
             issuer: &users.issuer,
             audience: &users.audience,
+claim: if users.claim.is_empty() { "sub" } else { &users.claim },
             minter: caller.name(),
         };
         let now = self.state.expiry_clock();
@@ -45,7 +47,17 @@ impl MinterService {
             .verify(&wanted, &request.subject_token, now)
             .await
         {
-            Ok(token) => Ok(Some(token)),
+            Ok(token) => {
+                self.decide(actor, &request.swarm, |directory, swarm| {
+                    let path = format!("{}/{}", swarm.prefix, user_segment(&swarm.prefix, &token.user.sub));
+                    match directory.swarms().quota(&swarm.name) {
+                        Some(quota) if quota.refuses_token(&path, token.issued_at) => Err(Status::permission_denied(
+                            "the user's token is revoked: it was issued before a revocation of the user",
+                        )),
+                        _ => Ok(Some(token.clone())),
+                    }
+                }).await
+            }
             Err(VerifyError::Refused(why)) => {
                 let text = format!("the user's token is refused: {why}");
                 self.audit.swarm_denied(actor, &request.swarm, &text);

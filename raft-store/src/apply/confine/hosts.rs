@@ -1,0 +1,98 @@
+//! The rules of departments for hosts: who may use one, with which selectors, and who may ban it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::entries::DESCENDANTS_MAX;
+use super::{Member, Stop, Verdict};
+use crate::apply::agent::token_of_agent;
+use crate::command::{Breach, Rule};
+use crate::directory::SERVER_PATH;
+use crate::model::{Agent, Department, Entry, Right};
+use crate::view::Txn;
+
+impl Member {
+    pub(super) fn check_parent(&self, txn: &Txn<'_>, department: &Department, parent: &str) -> Verdict {
+        // All hosts of its own cluster are the department's.
+        if department.name == self.own {
+            return Ok(());
+        }
+        let breach = |rule, value| Err(Breach::new(rule, &department.name, value, "").into());
+        if parent == SERVER_PATH {
+            return breach(Rule::NodeAlias, "");
+        }
+        if department.contains(parent)
+            || department.shares(parent)
+            || self.owner_of(txn, parent)?.as_ref() == Some(&department.name)
+        {
+            return Ok(());
+        }
+        match token_of_agent(parent) {
+            // The token may be unused, and so secret.
+            Some(_) => breach(Rule::Parent, &format!("{}TOKEN", Agent::JOIN_TOKEN_PATH)),
+            None => breach(Rule::Parent, parent),
+        }
+    }
+
+    /// The department of the agent with this path, also before it has attested; empty if it has none. `None`
+    /// for an unknown join token.
+    pub(super) fn owner_of(&self, txn: &Txn<'_>, path: &str) -> Verdict<Option<String>> {
+        let agent = match (txn.agent(path)?, token_of_agent(path)) {
+            (Some(agent), _) => agent,
+            (None, Some(sha256)) => return Ok(txn.join_token(&sha256)?.map(|token| token.department)),
+            (None, None) => Agent { path: path.to_owned(), ..Agent::default() },
+        };
+        Ok(Some(agent.owner(self.local_departments()).to_owned()))
+    }
+
+    pub(super) fn check_ban(&self, txn: &Txn<'_>, path: &str) -> Verdict {
+        let agent = txn.agent(path)?.ok_or(Stop::NotFound)?;
+        let owner = agent.owner(self.local_departments());
+        let is_shared = agent.department.is_empty()
+            && self.local_departments().any(|d| d.name != owner && d.shares(path));
+        self.check_object(Right::Revoke, if owner.is_empty() || is_shared { &self.own } else { owner })
+    }
+
+    /// An agent receives all entries below its IDs. So the entry, and every entry below it, needs the
+    /// selectors of each shared parent above it.
+    pub(super) fn check_selectors(&self, txn: &Txn<'_>, department: &Department, entry: &Entry) -> Verdict {
+        if department.name == self.own || department.policy().required_selectors.is_empty() {
+            return Ok(());
+        }
+        let read = &mut self.search.borrow_mut().read_for_hosts;
+        let mut count = |more: usize| {
+            *read += more;
+            let too_many = || Breach::new(Rule::Privileged, &department.name, &entry.spiffe_path, "");
+            (*read < DESCENDANTS_MAX).then_some(()).ok_or_else(too_many)
+        };
+        count(0)?;
+        // One parent for each list of selectors.
+        let mut shared = BTreeMap::new();
+        let (mut seen, mut todo) = (BTreeSet::new(), vec![entry.parent_path.clone()]);
+        while let Some(path) = todo.pop() {
+            if department.contains(&path) && seen.insert(path.clone()) {
+                count(1)?;
+                todo.extend(txn.parents_of(&path)?);
+            }
+            shared.insert(department.required_below(&path), path);
+        }
+        shared.remove(&Vec::new());
+        let (mut seen, mut todo) = (BTreeSet::new(), vec![entry.clone()]);
+        while let Some(below) = todo.pop().filter(|_| !shared.is_empty()) {
+            for parent in shared.values() {
+                department.check_selectors(parent, &below)?;
+            }
+            if seen.insert(below.spiffe_path.clone()) {
+                let children = txn.entries_of_parent(&below.spiffe_path, DESCENDANTS_MAX)?;
+                count(children.len())?;
+                // `check_rights` refuses children outside the department, without naming them.
+                todo.extend(children.into_iter().filter(|c| c.id != entry.id && department.contains(&c.spiffe_path)));
+            }
+        }
+        Ok(())
+    }
+
+    /// The hosts in the record of the whole cluster's department are those of the parent.
+    fn local_departments(&self) -> impl Iterator<Item = &Department> {
+        self.departments.iter().filter(|department| department.name != self.own)
+    }
+}
