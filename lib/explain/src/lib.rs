@@ -9,4 +9,4 @@ mod selectors;
 
 pub use self::ranking::{Candidate, Obstacle, Ranking};
 pub use self::report::{shell_word, text};
-pub use self::selectors::{Subject, is_secret, warnings, without_secrets};
+pub use self::selectors::{Subject, is_secret, unknown_type, warnings, without_secrets};

@@ -35,7 +35,7 @@ const SINGLE_KEYS: &str = "unix:uid unix:user unix:gid unix:group unix:path unix
 const FREE_KEYS: &str = "docker:label docker:env";
 
 /// Why an entry with these selectors, each as `type:value`, can never match: one sentence for each cause.
-/// Selectors of external plugins get no warning.
+/// Selectors of external plugins get no warning; see [`unknown_type`].
 #[must_use]
 pub fn warnings(selectors: &[String], subject: Subject) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -55,6 +55,19 @@ pub fn warnings(selectors: &[String], subject: Subject) -> Vec<String> {
     warnings
 }
 
+/// The warning for a selector whose type no built-in attestor has.
+#[must_use]
+pub fn unknown_type(kind: &str) -> Option<String> {
+    let lower = kind.trim().to_lowercase();
+    (!is_built_in(&lower) && !has("spiffe_id chancery", &lower)).then(|| {
+        format!("no built-in attestor has the selector type {kind:?}, so it matches only with a plugin of that name")
+    })
+}
+
+fn is_built_in(kind: &str) -> bool {
+    has(NODE_TYPES, kind) || WORKLOAD_KEYS.iter().any(|(name, _)| *name == kind)
+}
+
 fn cause(selector: &str, subject: Subject) -> Option<String> {
     let (kind, rest) = selector.split_once(':')?;
     let (key, value) = rest.split_once(':').unwrap_or((rest, ""));
@@ -62,6 +75,10 @@ fn cause(selector: &str, subject: Subject) -> Option<String> {
     let keys = WORKLOAD_KEYS.iter().find(|(name, _)| *name == lower);
     if keys.is_none() && !has(NODE_TYPES, &lower) {
         return None;
+    }
+    let is_selector = |word: &str| word.split_once(':').is_some_and(|(kind, rest)| is_built_in(kind) && rest.contains(':'));
+    if rest.split([' ', ',']).skip(1).any(is_selector) {
+        return Some("it is two selectors in one; give each its own list item or flag".into());
     }
     let keys = match (keys, subject) {
         _ if kind != lower => return Some(format!("its type must be written {lower}")),

@@ -28,6 +28,8 @@ pub(crate) struct Item {
     pub(crate) lines: Vec<(&'static str, u32)>,
     /// Line, field and message.
     pub(crate) problems: Vec<(u32, String, String)>,
+    /// The same for what is valid, but does not mean what it says.
+    pub(crate) warnings: Vec<(u32, &'static str, &'static str)>,
     /// Size of its values.
     pub(crate) bytes: usize,
     /// Bytes that were allocated to read it, also for invalid values.
@@ -38,13 +40,18 @@ impl Item {
     /// `line` is where the mapping begins.
     pub(crate) fn read(kind: Kind, line: u32, pairs: &[Pair], each: Option<&Node>) -> Self {
         let (mut item, fields) = (Self::default(), fields_of(kind));
+let mut has_for_each = false;
         for pair in pairs {
             item.bytes += VALUE_BYTES;
             item.memory += pair.key.len();
             let exact = fields.iter().find(|field| *field.name == *pair.key);
             match exact.or_else(|| fields.iter().find(|field| is_named(&pair.key, field.name))) {
                 Some(field) => item.read_field(field, pair, each),
-                None if is_named(&pair.key, FOR_EACH) => {}
+                None if is_named(&pair.key, FOR_EACH) => {
+                    if std::mem::replace(&mut has_for_each, true) {
+                        item.warnings.push((pair.line, FOR_EACH, "it is there twice, and only the first one applies"));
+                    }
+                }
                 None => {
                     let known = fields.iter().map(|field| field.name).chain([FOR_EACH]);
                     item.problem(pair.line, &pair.key, unknown(&pair.key, known));
@@ -94,6 +101,9 @@ impl Item {
             },
         };
         match value {
+            Ok(Value::Number(0)) if matches!(field.shape, Shape::Count) || field.name == "max_ttl" => {
+                self.warnings.push((pair.line, field.name, "0 stands for the default, not for none; the lowest limit is 1"));
+            }
             Ok(value) => self.values.set(field.name, value),
             Err(message) => self.problem(pair.value.line, field.name, message),
         }

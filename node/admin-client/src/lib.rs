@@ -7,6 +7,7 @@
 //! It also has the verbs of [`audit`], which the console runs too, and the flags that the command line hands
 //! to [`console`] and [`dev`].
 
+pub mod all_contexts;
 pub mod audit;
 pub mod channel;
 pub mod connect;

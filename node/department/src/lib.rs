@@ -10,6 +10,7 @@
 //! | [`estate`] | what a parent sends to a downstream cluster, and what that cluster records of it |
 //! | [`follow`] | the downstream cluster's side of that stream |
 //! | [`health`] | reports about the health of downstream clusters |
+//! | [`warnings`] | set-ups in which one department can harm another |
 //! | [`observe`] | metrics and conditions |
 //!
 //! `raft-store` decides what a caller may change, and `issuance` what may be signed.

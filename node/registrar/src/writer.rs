@@ -79,7 +79,7 @@ exceeds_limits: None,
         // A deletion makes room in a quota, and an agent that attests may be the department's.
         let lifted = match change {
             ChangeKind::EntryRemoved(_) => Some(Rule::Entries),
-            ChangeKind::AgentSet { .. } => Some(Rule::Parent),
+            ChangeKind::AgentSet(_) => Some(Rule::Parent),
             _ => None,
         };
         if let Some(rule) = lifted {

@@ -26,7 +26,7 @@ const PERSON_TOKEN_SECONDS_MAX: i64 = 600;
 const JOB_TOKEN_SECONDS_MAX: i64 = 24 * 3_600;
 
 /// The payload of a token.
-pub(crate) type Claims = Map<String, Value>;
+pub type Claims = Map<String, Value>;
 
 /// Who a token is for; see [`crate::Verified`].
 #[derive(Debug)]
@@ -37,6 +37,20 @@ pub(crate) struct Accepted {
     pub(crate) accepted_until: i64,
 }
 
+/// Why a sign-in has no groups, although the person may have some.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum UnknownGroups {
+    /// The provider says that it has left them out.
+    #[error(
+        "your groups give you no roles, because the provider left them out: you have too many. Ask its administrator \
+         to send only the groups that are assigned to this application"
+    )]
+    TooMany,
+    /// The claim with this name is missing. Some providers omit it for a person without groups.
+    #[error("the provider sent no `{0}` claim, so groups give you no roles; see `chancery login -debug`")]
+    NoClaim(String),
+}
+
 /// Checks the claims, or says which one is wrong.
 pub(crate) fn check(
     provider: &Provider,
@@ -44,21 +58,15 @@ pub(crate) fn check(
     key_sha256: &[u8; 32],
     now: i64,
 ) -> Result<Accepted, String> {
-    if text(claims, "iss")? != provider.issuer {
-        return Err("the `iss` claim is not the provider's issuer".into());
-    }
-    check_audience(provider, claims)?;
-    let accepted_until = check_times(provider, claims, now)?;
+let accepted_until = check_use(provider, claims, key_sha256, now)?;
     let token_subject = name(claims, "sub", TOKEN_SUBJECT_BYTES_MAX)?;
 
     let (subject, groups) = match &provider.kind {
         Kind::People {
             username_claim,
             groups_claim,
-            require_nonce,
             ..
         } => {
-            check_nonce(claims, key_sha256, *require_nonce)?;
             let subject = person(&provider.name, claims, username_claim)?;
             (subject, groups(&provider.name, claims, groups_claim)?)
         }
@@ -73,6 +81,19 @@ pub(crate) fn check(
         token_subject: token_subject.to_owned(),
         accepted_until,
     })
+}
+
+/// Checks that the token is for this client, this time and this key.
+pub(crate) fn check_use(provider: &Provider, claims: &Claims, key_sha256: &[u8; 32], now: i64) -> Result<i64, String> {
+    if text(claims, "iss")? != provider.issuer {
+        return Err("the `iss` claim is not the provider's issuer".into());
+    }
+    check_audience(provider, claims)?;
+    let accepted_until = check_times(provider, claims, now)?;
+    if let Kind::People { require_nonce, .. } = provider.kind {
+        check_nonce(claims, key_sha256, require_nonce)?;
+    }
+    Ok(accepted_until)
 }
 
 fn check_audience(provider: &Provider, claims: &Claims) -> Result<(), String> {
@@ -138,8 +159,11 @@ fn person(provider: &str, claims: &Claims, username_claim: &str) -> Result<Strin
     }
     // Some providers send the string "true".
     let is_verified = |value: &Value| *value == true || *value == "true";
-    if username_claim == "email" && !claims.get("email_verified").is_some_and(is_verified) {
-        return Err("the email address is not verified (`email_verified` claim)".into());
+    // Entra ID has only the second.
+    let verified = claims.get("email_verified").or(claims.get("xms_edov"));
+    if username_claim == "email" && !verified.is_some_and(is_verified) {
+        let advice = verified.map_or("; if the provider has no such claim, set another `username_claim`, such as `oid` at Entra ID", |_| "");
+        return Err(format!("the email address is not verified (`email_verified` claim){advice}"));
     }
     Ok(prefix + username)
 }
@@ -161,6 +185,28 @@ fn groups(provider: &str, claims: &Claims, groups_claim: &str) -> Result<Vec<Str
         .into_iter()
         .map(|group| format!("{prefix}{group}"))
         .collect())
+}
+
+/// Why a person's groups are unknown, if they are.
+pub(crate) fn unknown_groups(provider: &Provider, claims: &Claims) -> Option<UnknownGroups> {
+    let Kind::People { groups_claim, .. } = &provider.kind else {
+        return None;
+    };
+    // OpenID Connect Core §5.6.2.
+    let is_elsewhere = claims.get("_claim_names").is_some_and(|names| names.get(groups_claim).is_some());
+    match find(claims, groups_claim) {
+        Some(_) => None,
+        None if is_elsewhere || claims.contains_key("hasgroups") => Some(UnknownGroups::TooMany),
+        None => Some(UnknownGroups::NoClaim(groups_claim.clone())),
+    }
+}
+
+/// The claim with this name, or else the nested one that its dots name.
+pub(crate) fn find<'a>(claims: &'a Claims, name: &str) -> Option<&'a Value> {
+    claims.get(name).or_else(|| {
+        let (outer, inner) = name.split_once('.')?;
+        find(claims.get(outer)?.as_object()?, inner)
+    })
 }
 
 fn check_exact(claims: &Claims, expected: &BTreeMap<String, String>) -> Result<(), String> {
@@ -209,7 +255,7 @@ pub(crate) fn text<'a>(claims: &'a Claims, claim: &str) -> Result<&'a str, Strin
 
 /// A string or a list of strings; empty if the claim is missing.
 pub(crate) fn texts<'a>(claims: &'a Claims, claim: &str) -> Result<Vec<&'a str>, String> {
-    let texts = match claims.get(claim) {
+    let texts = match find(claims, claim) {
         None | Some(Value::Null) => Some(Vec::new()),
         Some(Value::Array(items)) => items.iter().map(Value::as_str).collect(),
         Some(value) => value.as_str().map(|text| vec![text]),

@@ -23,6 +23,10 @@ pub struct Discovery {
     pub token: Option<Url>,
     /// Starts the device flow (RFC 8628).
     pub device_authorization: Option<Url>,
+    /// Returns the claims of an access token's user.
+    pub userinfo: Option<Url>,
+    /// The `iss` claim of its access tokens, if that differs from the issuer, as at AD FS.
+    pub access_token_issuer: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -32,18 +36,17 @@ struct Document {
     authorization_endpoint: Option<String>,
     token_endpoint: Option<String>,
     device_authorization_endpoint: Option<String>,
+userinfo_endpoint: Option<String>,
+access_token_issuer: Option<String>,
 }
 
 impl Discovery {
-    /// Fetches the document of `issuer`.
+    /// Fetches the document of `issuer`, from `url` if there is one.
     ///
     /// # Errors
     /// The provider cannot be reached, or its document cannot be used.
-    pub async fn fetch(client: &Client, issuer: &str) -> Result<Self, String> {
-        let mut url = parse_issuer(issuer)?;
-        let path = url.path().trim_end_matches('/');
-        url.set_path(&format!("{path}/.well-known/openid-configuration"));
-        Self::parse(issuer, &get(client, url).await?)
+    pub async fn fetch(client: &Client, issuer: &str, url: Option<&str>) -> Result<Self, String> {
+        Self::parse(issuer, &get(client, document_url(issuer, url)?).await?)
     }
 
     pub(crate) fn parse(issuer: &str, bytes: &[u8]) -> Result<Self, String> {
@@ -71,6 +74,9 @@ impl Discovery {
             |name, text: Option<String>| text.map(|text| endpoint(name, &text)).transpose();
         Ok(Self {
             jwks: endpoint("jwks_uri", &document.jwks_uri)?,
+// Most sign-ins do not need it.
+userinfo: optional("userinfo_endpoint", document.userinfo_endpoint).unwrap_or_default(),
+access_token_issuer: document.access_token_issuer,
             authorization: optional("authorization_endpoint", document.authorization_endpoint)?,
             token: optional("token_endpoint", document.token_endpoint)?,
             device_authorization: optional(
@@ -128,9 +134,23 @@ pub fn parse_issuer(issuer: &str) -> Result<Url, String> {
     Ok(url)
 }
 
+/// A cluster names `url` to `chancery login`. On another host, it could redirect the tokens of the issuer.
+pub(crate) fn document_url(issuer: &str, url: Option<&str>) -> Result<Url, String> {
+    let mut issuer = parse_issuer(issuer)?;
+    let Some(url) = url else {
+        let path = format!("{}/.well-known/openid-configuration", issuer.path().trim_end_matches('/'));
+        issuer.set_path(&path);
+        return Ok(issuer);
+    };
+    Some(parse_url(url, true).map_err(|why| format!("`discovery_url` {why}"))?)
+        .filter(|url| url.origin() == issuer.origin())
+        .ok_or_else(|| "`discovery_url` must have the scheme, host and port of the issuer".into())
+}
+
 /// The body of a successful response.
 pub(crate) async fn get(client: &Client, url: Url) -> Result<Vec<u8>, String> {
-    let request = Request::get(url.clone()).header("accept", "application/json");
+    // kube-apiserver serves its keys only with the second type.
+    let request = Request::get(url.clone()).header("accept", "application/json, application/jwk-set+json");
     let response = client.send(request.follow_redirects()).await;
     let response = response.map_err(|error| error.to_string())?;
     if !response.status().is_success() {

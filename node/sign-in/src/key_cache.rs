@@ -24,7 +24,8 @@ pub(crate) const FETCH_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct KeyCache {
     issuer: String,
-    client: Client,
+    discovery_url: Option<String>,
+    pub(crate) client: Client,
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
     /// When the last fetch ended. Locked during a fetch.
@@ -36,12 +37,13 @@ struct State {
     /// The keys, and when they were received.
     keys: Option<(KeySet, Duration)>,
     failure: Option<String>,
+    discovery: Option<Arc<Discovery>>,
 }
 
 impl KeyCache {
-    pub(crate) fn new(issuer: String, client: Client, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(issuer: String, discovery_url: Option<String>, client: Client, clock: Arc<dyn Clock>) -> Self {
         Self {
-            issuer,
+issuer, discovery_url,
             client,
             clock,
             state: Mutex::default(),
@@ -102,9 +104,16 @@ impl KeyCache {
         self.state().failure.clone()
     }
 
+    /// The last discovery document.
+    pub(crate) fn discovery(&self) -> Option<Arc<Discovery>> {
+        self.state().discovery.clone()
+    }
+
     async fn fetch(&self) -> Result<KeySet, String> {
-        let discovery = Discovery::fetch(&self.client, &self.issuer).await?;
-        KeySet::parse(&discovery::get(&self.client, discovery.jwks).await?)
+        let discovery = Discovery::fetch(&self.client, &self.issuer, self.discovery_url.as_deref()).await?;
+        let keys = KeySet::parse(&discovery::get(&self.client, discovery.jwks.clone()).await?)?;
+        self.state().discovery = Some(discovery.into());
+        Ok(keys)
     }
 
     fn cached(&self, token: &Unverified<'_>, age_max: Duration) -> Vec<PublicKey> {

@@ -7,6 +7,7 @@
 //! | `verifier` | [`Verifier`]: finds the provider and its key, and verifies a token |
 //! | `users` | [`UserTokens`]: verifies a user's access token |
 //! | `claims` | the rules for claims, as a pure function |
+//! | [`userinfo`] | the claims that an ID token leaves out |
 //! | `key_set` | parses a provider's keys (JWKS) |
 //! | `key_cache` | keeps the keys, and limits how often they are fetched |
 //! | [`discovery`] | a provider's discovery document; `chancery login` uses it too |
@@ -20,11 +21,12 @@ mod key_set;
 mod settings;
 #[cfg(test)]
 mod tests;
+pub mod userinfo;
 mod users;
 mod verifier;
 
-pub use claims::{GROUPS_MAX, SUBJECT_BYTES_MAX};
-pub use settings::{Kind, Provider, Settings};
+pub use claims::{GROUPS_MAX, SUBJECT_BYTES_MAX, UnknownGroups};
+pub use settings::{Kind, Provider, ProviderOptions, Settings};
 pub use users::{UserToken, UserTokens, Wanted};
 pub use verifier::{Verified, Verifier, VerifyError};
 
@@ -37,6 +39,7 @@ pub fn read_as_every_input(bytes: &[u8]) {
     let _ = key_set::KeySet::parse(bytes);
     if let Ok(text) = std::str::from_utf8(bytes) {
         let _ = chancery_identity::jws::Unverified::parse(text);
+let _ = userinfo::unverified_claims(text);
     }
     let Ok(claims) = serde_json::from_slice(bytes) else {
         return;
@@ -44,9 +47,9 @@ pub fn read_as_every_input(bytes: &[u8]) {
     let wanted = Wanted {
         issuer: ISSUER,
         audience: "chancery",
-        minter: "local",
+        minter: "local", claim: "sub",
     };
-    let _ = users::check(&wanted, &claims, 1_800_000_000);
+    let _ = users::check(&wanted, None, &claims, 1_800_000_000);
     let people = Kind::People {
         username_claim: "email".into(),
         groups_claim: "groups".into(),

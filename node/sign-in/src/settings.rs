@@ -41,6 +41,19 @@ pub struct Provider {
     pub ca_file: Option<PathBuf>,
     /// Who receives its tokens.
     pub kind: Kind,
+    /// What only some providers need.
+    pub options: ProviderOptions,
+}
+
+/// Settings for providers that depart from the usual.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ProviderOptions {
+    /// URL of its discovery document, if that is not below the issuer.
+    pub discovery_url: Option<String>,
+    /// Secret of a public client. Anybody who can reach the API receives it.
+    pub client_secret: Option<String>,
+    /// The redirect URI has `localhost` in place of `127.0.0.1`.
+    pub redirects_to_localhost: bool,
 }
 
 /// Who receives a provider's tokens.
@@ -68,10 +81,13 @@ pub enum Kind {
 const PEOPLE_KEYS: &[Key] = &[
     key("name", Type::Text { bytes_max: NAME_BYTES_MAX }, Required, "Name of the provider in subjects such as `user:NAME:alice`: lower-case letters, digits and hyphens."),
     key("issuer", Type::Text { bytes_max: 1_024 }, Required, "URL of the issuer, exactly as in the `iss` claim. It must begin with `https://`, unless its host is a loopback address."),
-    key("client_id", Type::Text { bytes_max: 256 }, Required, "ID of a public OAuth client that only this cluster uses."),
+    key("client_id", Type::Text { bytes_max: 256 }, Required, "ID of a public OAuth client that only Chancery uses."),
+    key("client_secret", Type::Text { bytes_max: 256 }, Absent("none"), "Secret of a desktop client at Google. The node gives it to anybody who asks, so never set that of a confidential client."),
+    key("discovery_url", Type::Text { bytes_max: 1_024 }, Absent("below `issuer`"), "URL of the discovery document, on the issuer's host."),
+    key("redirect_to_localhost", Type::Bool, Absent("`false`"), "`chancery login` has `localhost` in its redirect URI, in place of `127.0.0.1`."),
     key("ca_file", Type::Path, Absent("the system's CAs"), "PEM file with the CA certificates of the provider's HTTPS server. Read when the server starts."),
     key("username_claim", Type::Text { bytes_max: 256 }, Absent("`\"sub\"`"), "Claim with the person's name. Choose one that people cannot change. With `email`, the claim `email_verified` must be true."),
-    key("groups_claim", Type::Text { bytes_max: 256 }, Absent("`\"groups\"`"), "Claim with the person's groups."),
+    key("groups_claim", Type::Text { bytes_max: 256 }, Absent("`\"groups\"`"), "Claim with the person's groups. Dots name a nested claim, as in `realm_access.roles`."),
     key("scopes", Type::Texts { items_max: 32 }, Absent("none"), "Scopes that `chancery login` requests in addition to `openid`."),
     key("require_nonce", Type::Bool, Absent("`true`"), "Refuses ID tokens without a `nonce` claim, which binds a token to the key of the sign-in. Set it to `false` only for a provider whose device flow drops the nonce."),
 ];
@@ -96,6 +112,10 @@ struct RawPeople {
     #[serde(default)]
     scopes: Vec<String>,
     require_nonce: Option<bool>,
+client_secret: Option<String>,
+discovery_url: Option<String>,
+#[serde(default)]
+redirect_to_localhost: bool,
 }
 
 #[derive(Deserialize)]
@@ -177,12 +197,21 @@ impl Provider {
         matches!(self.kind, Kind::Jobs { .. })
     }
 
+    /// The claims of a person that may come from the userinfo endpoint.
+    pub fn wanted_claims(&self) -> Vec<String> {
+        let Kind::People { username_claim, groups_claim, .. } = &self.kind else {
+            return Vec::new();
+        };
+        let verified = (username_claim == "email").then(|| "email_verified".to_owned());
+        [username_claim.clone(), groups_claim.clone()].into_iter().chain(verified).collect()
+    }
+
     fn check(&self) -> Result<(), String> {
         let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         if !(1..=NAME_BYTES_MAX).contains(&self.name.len()) || !self.name.chars().all(is_allowed) {
             return Err("the name must be 1 to 63 lower-case letters, digits and hyphens".into());
         }
-        discovery::parse_issuer(&self.issuer)?;
+        discovery::document_url(&self.issuer, self.options.discovery_url.as_deref())?;
         if self.audience.is_empty() {
             return Err("the audience must not be empty".into());
         }
@@ -225,6 +254,7 @@ impl From<RawPeople> for Provider {
             name: raw.name,
             issuer: raw.issuer,
             audience: raw.client_id,
+options: ProviderOptions { discovery_url: raw.discovery_url, client_secret: raw.client_secret, redirects_to_localhost: raw.redirect_to_localhost },
             ca_file: raw.ca_file,
             kind: Kind::People {
                 username_claim: raw.username_claim.unwrap_or_else(|| "sub".into()),

@@ -17,6 +17,9 @@ use crate::{VerifyError, discovery};
 /// Many providers give their access tokens the type of any JWT, or none.
 const TYPES: [&str; 4] = ["at+jwt", "application/at+jwt", "jwt", ""];
 
+/// A token without `iat` counts as issued so many seconds before it expires.
+const LIFETIME_ASSUMED: i64 = 24 * 3_600;
+
 /// The keys of the swarms' identity providers.
 #[derive(Debug)]
 pub struct UserTokens {
@@ -35,6 +38,8 @@ pub struct Wanted<'a> {
     pub audience: &'a str,
     /// Who presents it.
     pub minter: &'a str,
+    /// The claim that names the user.
+    pub claim: &'a str,
 }
 
 /// What a valid token says.
@@ -46,6 +51,8 @@ pub struct UserToken {
     pub scopes: Vec<String>,
     /// Its expiry, Unix seconds.
     pub expires_at: i64,
+    /// When it was issued at the earliest, Unix seconds.
+    pub issued_at: i64,
 }
 
 impl UserTokens {
@@ -86,7 +93,9 @@ impl UserTokens {
         // `refresh` replaces old keys, so that calls do not wait for a provider that is down.
         let keys = cache.keys_for(&token, AGE_MAX).await;
         let claims: Claims = token.verify_by_any(&keys.map_err(VerifyError::Unavailable)?)?;
-        check(wanted, &claims, now).map_err(VerifyError::Refused)
+        let discovery = cache.discovery();
+let other_issuer = discovery.as_ref().and_then(|d| d.access_token_issuer.as_deref());
+check(wanted, other_issuer, &claims, now).map_err(VerifyError::Refused)
     }
 
     /// Fetches missing and old keys of these issuers, and forgets all other issuers. Returns each issuer
@@ -115,7 +124,7 @@ impl UserTokens {
             return Ok(Arc::clone(cache));
         }
         let client = discovery::http_client(self.ca_file.as_deref())?;
-        let new = KeyCache::new(issuer.to_owned(), client, Arc::clone(&self.clock));
+        let new = KeyCache::new(issuer.to_owned(), None, client, Arc::clone(&self.clock));
         Ok(Arc::clone(
             self.caches().entry(issuer.to_owned()).or_insert(new.into()),
         ))
@@ -127,13 +136,13 @@ impl UserTokens {
 }
 
 /// Checks the claims of a token whose signature is valid, or says which one is wrong.
-pub(crate) fn check(wanted: &Wanted<'_>, claims: &Claims, now: i64) -> Result<UserToken, String> {
+pub(crate) fn check(wanted: &Wanted<'_>, other_issuer: Option<&str>, claims: &Claims, now: i64) -> Result<UserToken, String> {
     let Wanted {
         issuer,
         audience,
-        minter,
+        minter, claim,
     } = *wanted;
-    if text(claims, "iss")? != issuer {
+    if ![Some(issuer), other_issuer].contains(&Some(text(claims, "iss")?)) {
         return Err(format!("the `iss` claim is not {issuer}"));
     }
     if !texts(claims, "aud")?.contains(&audience) {
@@ -150,10 +159,13 @@ pub(crate) fn check(wanted: &Wanted<'_>, claims: &Claims, now: i64) -> Result<Us
             "the token is not valid yet; check the clocks of the server and the provider".into(),
         );
     }
-    let sub = name(claims, "sub", USER_BYTES_MAX)?;
+    let sub = name(claims, claim, USER_BYTES_MAX)?;
     // Otherwise an agent could escape its revocation by presenting its own token to another swarm.
-    if is_spiffe_id(sub) || claims.contains_key("act") {
+    if is_spiffe_id(sub) || text(claims, "sub").is_ok_and(is_spiffe_id) || claims.contains_key("act") {
         return Err("the token belongs to a workload or an agent, not to a user".into());
+    }
+    if is_of_client(claims) {
+        return Err("the token belongs to a program (client credentials), not to a user".into());
     }
     if claims.contains_key("cnf") {
         return Err("the token is bound to a key (`cnf` claim); pass a bearer token".into());
@@ -182,7 +194,25 @@ pub(crate) fn check(wanted: &Wanted<'_>, claims: &Claims, now: i64) -> Result<Us
         },
         scopes: scopes.map(str::to_owned).collect(),
         expires_at,
+        issued_at: time(claims, "iat").unwrap_or(expires_at.saturating_sub(LIFETIME_ASSUMED)),
     })
+}
+
+/// Whether it is a token of the client credentials grant. Each provider shows that in another way.
+fn is_of_client(claims: &Claims) -> bool {
+    let of = |name| text(claims, name).ok();
+    let is_subject = |name| of(name).is_some() && of(name) == of("sub");
+    // RFC 9068 §2.2, and Okta.
+    ["client_id", "azp", "cid"].into_iter().any(is_subject)
+        // Auth0.
+        || matches!(of("gty"), Some("client-credentials" | "client_credentials"))
+        || of("sub").is_some_and(|sub| sub.ends_with("@clients"))
+        // Entra ID.
+        || of("idtyp") == Some("app")
+        || is_subject("oid") && !claims.contains_key("scp")
+        // Keycloak.
+        || claims.contains_key("clientHost")
+        || of("preferred_username").is_some_and(|name| name.starts_with("service-account-"))
 }
 
 #[cfg(test)]
@@ -194,7 +224,7 @@ mod tests {
 
     const WANTED: Wanted<'_> = Wanted {
         issuer: "https://id.example.org",
-        audience: "agents",
+        audience: "agents", claim: "sub",
         minter: "spiffe://example.org/supervisor",
     };
 
@@ -204,13 +234,14 @@ mod tests {
         let mut claims = valid.as_object().unwrap().clone();
         claims.extend(changes.as_object().unwrap().clone());
         claims.retain(|_, value| !value.is_null());
-        check(&WANTED, &claims, 1_000)
+        check(&WANTED, Some("http://fs/trust"), &claims, 1_000)
     }
 
     #[test]
     fn check_scopes_in_each_usual_form_are_read() {
         for changes in [
             json!({"may_act": {"sub": WANTED.minter}}),
+json!({"iss": "http://fs/trust", "client_id": "app"}),
             json!({"scope": null, "scp": "read write"}),
             json!({"scope": null, "scp": ["read", "write"]}),
         ] {
@@ -232,6 +263,11 @@ mod tests {
             (json!({"sub": "a".repeat(257)}), "`sub`"),
             (json!({"sub": "SPIFFE://example.org/a"}), "not to a user"),
             (json!({"act": {"sub": "a"}}), "not to a user"),
+(json!({"client_id": "alice"}), "a program"),
+(json!({"cid": "alice"}), "a program"),
+(json!({"gty": "client-credentials"}), "a program"),
+(json!({"oid": "alice"}), "a program"),
+(json!({"clientHost": "::1"}), "a program"),
             (json!({"cnf": {"jkt": "a"}}), "`cnf`"),
             (json!({"may_act": {"sub": "another"}}), "`may_act`"),
             (json!({"may_act": 1}), "`may_act`"),

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::key_cache::{KeyCache, REFRESH_AFTER};
 use crate::settings::Settings;
-use crate::{claims, discovery};
+use crate::{UnknownGroups, claims, discovery, userinfo};
 
 /// Verifies the tokens of the configured providers. Its clones share the cached keys.
 #[derive(Debug, Clone)]
@@ -38,6 +38,10 @@ pub struct Verified {
     /// After this Unix second, [`Verifier::verify`] never accepts the token for this provider. At
     /// most 24 hours after its `iat` claim.
     pub accepted_until: i64,
+    /// The `iat` claim.
+    pub issued_at: i64,
+    /// Why `groups` may be incomplete.
+    pub unknown_groups: Option<UnknownGroups>,
 }
 
 /// Why a token is not accepted. No message contains the token.
@@ -76,12 +80,13 @@ impl Verifier {
         }
         let (mut by_issuer, mut caches) = (BTreeMap::new(), BTreeMap::new());
         for provider in &settings.providers {
-            let cache = match by_issuer.entry((&provider.issuer, &provider.ca_file)) {
+            let url = &provider.options.discovery_url;
+let cache = match by_issuer.entry((&provider.issuer, url, &provider.ca_file)) {
                 Entry::Occupied(shared) => shared.into_mut(),
                 Entry::Vacant(new) => {
                     let client = discovery::http_client(provider.ca_file.as_deref())
                         .map_err(|why| format!("identity provider {}: {why}", provider.name))?;
-                    let cache = KeyCache::new(provider.issuer.clone(), client, Arc::clone(clock));
+                    let cache = KeyCache::new(provider.issuer.clone(), url.clone(), client, Arc::clone(clock));
                     new.insert(Arc::new(cache))
                 }
             };
@@ -95,7 +100,8 @@ impl Verifier {
         &self.0.settings
     }
 
-    /// Verifies a token that the holder of the key with the hash `key_sha256` presents.
+    /// Verifies a token that the holder of the key with the hash `key_sha256` presents. With an access token,
+    /// claims that it lacks come from the userinfo endpoint.
     ///
     /// # Errors
     /// [`VerifyError`].
@@ -103,6 +109,7 @@ impl Verifier {
         &self,
         provider: &str,
         token: &str,
+access_token: Option<&str>,
         key_sha256: &[u8; 32],
         now_unix: i64,
     ) -> Result<Verified, VerifyError> {
@@ -118,7 +125,14 @@ impl Verifier {
             return Err(TokenError::Type("that of an ID token").into());
         }
         let keys = cache.keys_for(&token, REFRESH_AFTER).await;
-        let claims = token.verify_by_any(&keys.map_err(VerifyError::Unavailable)?)?;
+        let mut claims = token.verify_by_any(&keys.map_err(VerifyError::Unavailable)?)?;
+        if let Some((access_token, endpoint)) = access_token.zip(cache.discovery().and_then(|d| d.userinfo.clone())) {
+            // Only the holder of a fresh token makes this node call the provider.
+            claims::check_use(provider, &claims, key_sha256, now_unix).map_err(VerifyError::Refused)?;
+            userinfo::complete(&cache.client, &endpoint, access_token, &provider.wanted_claims(), &mut claims)
+                .await
+                .map_err(|why| VerifyError::Refused(format!("its missing claims cannot be read: {why}")))?;
+        }
         let accepted =
             claims::check(provider, &claims, key_sha256, now_unix).map_err(VerifyError::Refused)?;
         Ok(Verified {
@@ -127,6 +141,8 @@ impl Verifier {
             token_subject: accepted.token_subject,
             token_sha256: token.sha256(),
             accepted_until: accepted.accepted_until,
+issued_at: claims::time(&claims, "iat").map_err(VerifyError::Refused)?,
+unknown_groups: claims::unknown_groups(provider, &claims),
         })
     }
 

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_raft_store::command::{Actor, Command, EndSignIns};
+use chancery_cluster::state_handle::StateHandle;
 use chancery_admin_services::estate_bundles;
 use chancery_conditions::catalogue::departments::SIGN_IN_PROVIDER_FAILING;
 use chancery_department::follow::Follower;
 use chancery_issuance::upstream::parent::Parent;
-use chancery_sign_in::Verifier;
+use chancery_sign_in::{Settings, Verifier};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -17,6 +19,8 @@ use super::parts::Parts;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How often their keys are fetched while nobody signs in and nothing fails.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+/// Sign-ins in one command.
+const ENDED_AT_ONCE: usize = 1_000;
 
 /// Keeps the metrics of departments current, and follows the parent if there is one.
 pub(super) fn spawn_department_tasks(
@@ -46,6 +50,12 @@ pub(super) fn spawn_department_tasks(
 pub(super) fn verifier(parts: &Parts, tasks: &mut JoinSet<()>) -> anyhow::Result<Verifier> {
     let verifier = Verifier::new(parts.config.sign_in.clone());
     let verifier = verifier.map_err(|why| anyhow::anyhow!("[sign_in]: {why}"))?;
+    let (state, settings) = (parts.cluster.state.clone(), verifier.settings().clone());
+    tasks.spawn(async move {
+        while end_sign_ins_without_provider(&state, &settings).await.is_err() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    });
     let watched = verifier.clone();
     tasks.spawn(async move {
         let mut refresh_at = Instant::now();
@@ -59,4 +69,18 @@ pub(super) fn verifier(parts: &Parts, tasks: &mut JoinSet<()>) -> anyhow::Result
         }
     });
     Ok(verifier)
+}
+
+/// Runs once after a start. Later sign-ins may be of a provider that other nodes have already.
+async fn end_sign_ins_without_provider(state: &StateHandle, settings: &Settings) -> Result<(), tonic::Status> {
+    state.ensure_latest().await?;
+    let has_provider = |subject: &str| subject.split(':').nth(1).is_some_and(|name| settings.provider(name).is_some());
+    let row_keys: Vec<_> = state.local().access().sign_ins_after(&[])
+        .filter(|sign_in| !sign_in.ended && !has_provider(&sign_in.subject))
+        .map(|sign_in| sign_in.row_key())
+        .collect();
+    for row_keys in row_keys.chunks(ENDED_AT_ONCE).map(<[_]>::to_vec) {
+        state.write(&Actor::automatic(), Command::EndSignIns(EndSignIns { row_keys })).await?;
+    }
+    Ok(())
 }

@@ -11,6 +11,7 @@ use num_bigint::BigUint;
 use super::source::{log_name, logs_or_default};
 use super::times::Moment;
 use super::{Place, pretty};
+use crate::all_contexts::AllContexts;
 use crate::error::CliError;
 use crate::estate;
 use crate::input;
@@ -29,6 +30,7 @@ const DEPARTMENT_FIELDS: [&str; 4] = ["department", "id", "spiffe_id", "prefix"]
     chancery audit search -actor uid:1000 -since 7d -output json\n\n\
     An event must meet all flags. With a flag that names an identity, a credential or an entry, -since also \
     finds SVIDs that were issued earlier and were still valid then. The exit code is 1 if a node did not answer.")]
+#[command(mut_arg("all_contexts", |flag| flag.conflicts_with("dirs")))]
 pub struct Search {
     /// SPIFFE ID that was issued, registered or attested
     #[arg(long = "spiffeID", value_name = "ID")]
@@ -71,6 +73,8 @@ pub struct Search {
     limit: usize,
     #[command(flatten)]
     pub(super) place: Place,
+    #[command(flatten)]
+    pub(super) all_contexts: AllContexts,
 }
 
 impl Search {
@@ -106,7 +110,25 @@ impl Search {
         } else if count == 0 {
             session.err("No events match.\n")?;
         }
+        if reading.is_of_server() && !self.all_contexts.is_set {
+            self.note_other_clusters(session).await?;
+        }
         reading.check_answered()
+    }
+
+    async fn note_other_clusters(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        // An older server has no departments.
+        let clusters = estate::clusters(session).await.unwrap_or_default();
+        let mut names: Vec<_> = clusters.into_iter().map(|cluster| cluster.department).collect();
+        names.retain(|name| self.department.as_ref().is_none_or(|wanted| wanted.trim() == name));
+        names.dedup();
+        if names.is_empty() {
+            return Ok(());
+        }
+        session.err(&format!(
+            "note: these departments have their events in their own clusters: {}; search them with -allContexts\n",
+            chancery_base::printable(&names.join(", "))
+        ))
     }
 
     /// The filter of all flags.

@@ -1,5 +1,7 @@
 //! `context`: named clusters that commands call over the network.
 
+mod departments;
+
 use std::path::PathBuf;
 
 use chancery_admin_client::connect::SOCKET_VARIABLE;
@@ -21,6 +23,8 @@ use serde_json::json;
 pub(crate) enum Verb {
     /// Calls a cluster, and stores the addresses and keys of its nodes under a name
     Add(Box<Add>),
+    /// Adds a context for the cluster of each department of a parent
+    AddDepartments(Box<departments::AddDepartments>),
     /// Makes a context the current one, which commands use by default
     #[command(after_help = "Example:\n  chancery context use prod")]
     Use(Named),
@@ -84,6 +88,7 @@ impl Verb {
         let contexts = Contexts::of(host)?;
         let (format, text) = match self {
             Self::Add(verb) => (verb.common.output, verb.add(&contexts, host)?),
+Self::AddDepartments(verb) => (verb.common.output, verb.add(&contexts, host)?),
             Self::Use(Named { name, format }) => {
                 contexts.named(&name)?.load()?;
                 make_current(&contexts, &name, host)?;

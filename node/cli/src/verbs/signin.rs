@@ -1,5 +1,6 @@
 //! `signin`: the sign-ins of all people and CI jobs.
 
+use chancery_admin_client::all_contexts::{self, AllContexts};
 use chancery_admin_client::channel::Channel;
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
@@ -47,6 +48,8 @@ pub(crate) struct End {
     subject: Option<String>,
     #[command(flatten)]
     common: Common,
+#[command(flatten)]
+all_contexts: AllContexts,
 }
 
 impl Verb {
@@ -55,28 +58,38 @@ impl Verb {
             Self::List(verb) => {
                 Session::run(&verb.common, host, async |session| list(session).await)
             }
+            Self::End(verb) if verb.all_contexts.is_set => {
+                let mut total = 0;
+                all_contexts::run(verb.common.output, host, async |session| verb.end(session).await.map(|ended| total += ended))?;
+                (total > 0).then_some(()).ok_or(CliError::Flags("no cluster has such a sign-in; see `chancery signin list`"))
+            }
             Self::End(verb) => {
-                Session::run(&verb.common, host, async |session| verb.end(session).await)
+                Session::run(&verb.common, host, async |session| verb.end(session).await.map(drop))
             }
         }
     }
 }
 
 impl End {
-    async fn end(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+    /// Returns how many it has ended.
+async fn end(&self, session: &mut Session<'_, '_>) -> Result<u64, CliError> {
         let mut client = client(session).await?;
         let call = client.end_sign_ins(request(EndSignInsRequest {
             id: self.id.clone().unwrap_or_default(),
             subject: self.subject.clone().unwrap_or_default(),
         }));
-        let response = session.call(call).await?;
+        let response = match session.call(call).await {
+            Err(CliError::Refused(status)) if self.all_contexts.is_set && status.code() == tonic::Code::NotFound => Default::default(),
+            response => response?,
+        };
         session.print("chancery.access.v1.EndSignInsResponse", &response, || {
             let ended = usize::try_from(response.ended).unwrap_or(usize::MAX);
             Ok(format!(
                 "Ended {}.\n",
                 text::count(ended, "sign-in", "sign-ins")
             ))
-        })
+        })?;
+Ok(response.ended)
     }
 }
 

@@ -40,7 +40,7 @@ impl Setup {
     }
 
     async fn verify(&self, token: &str) -> Result<Verified, VerifyError> {
-        self.verifier.verify("corp", token, &KEY_HASH, NOW).await
+        self.verifier.verify("corp", token, None, &KEY_HASH, NOW).await
     }
 
     async fn verify_signed_by(&self, key: &SigningKey) -> Result<Verified, VerifyError> {
@@ -83,7 +83,7 @@ async fn verify_bad_header_or_signature_is_refused() {
     let without_kid = with_header(json!({ "alg": "ES256" }));
     setup.verify(&without_kid).await.unwrap();
 
-    let result = setup.verifier.verify("a\n", "", &KEY_HASH, NOW).await;
+    let result = setup.verifier.verify("a\n", "", None, &KEY_HASH, NOW).await;
     assert_eq!(result, Err(VerifyError::UnknownProvider("a\\n".into())));
 }
 

@@ -1,6 +1,7 @@
 //! `backup inspect`, `backup verify`, `backup restore`, and the last step of `backup save` and `copy`.
 
 mod report;
+mod undone;
 
 use chancery_admin_client::{Format, Host, output, text};
 use chancery_server_cli::{BackupFile, BackupRestore, ReceivedBackup};
@@ -61,6 +62,7 @@ pub(super) fn print_renewed(
     host: &mut Host<'_>,
 ) -> anyhow::Result<()> {
     let begun = &renewed.begun;
+let undone = undone::commands(&config.audit.directory, &begun.past);
     let aside = renewed.aside.as_ref().map(|dir| dir.display().to_string());
     let text = match format {
         Format::Json => output::value_json(&serde_json::json!({
@@ -76,6 +78,7 @@ pub(super) fn print_renewed(
             "data_dir": config.data_dir.display().to_string(),
             "kept_in": aside,
             "discarded_join_tokens": begun.discarded_join_tokens,
+            "commands_to_repeat": undone.as_deref().ok(),
         }))?,
         Format::Pretty => {
             let kept = aside.map_or_else(String::new, |dir| {
@@ -97,5 +100,6 @@ pub(super) fn print_renewed(
         }
     };
     host.out(&text)?;
+    host.err(&undone::warning(undone))?;
     Ok(())
 }

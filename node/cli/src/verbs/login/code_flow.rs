@@ -8,7 +8,7 @@ use chancery_admin_client::host::Host;
 use tokio::net::TcpListener;
 
 use super::oauth::{Failure, OAuth, random_text};
-use super::{Token, browser, callback};
+use super::{Tokens, browser, callback};
 
 /// Longest wait for the person.
 const DEADLINE: Duration = Duration::from_secs(300);
@@ -18,7 +18,7 @@ pub(super) async fn run(
     oauth: &OAuth<'_>,
     port: u16,
     host: &mut Host<'_>,
-) -> Result<Token, CliError> {
+) -> Result<Tokens, CliError> {
     let mut url = oauth
         .endpoints
         .authorization
@@ -35,7 +35,8 @@ pub(super) async fn run(
         .await
         .map_err(cannot_listen)?;
     let address = listener.local_addr().map_err(cannot_listen)?;
-    let redirect_uri = format!("http://{address}{}", callback::PATH);
+    let name = if oauth.provider.redirects_to_localhost { "localhost" } else { "127.0.0.1" };
+let redirect_uri = format!("http://{name}:{}{}", address.port(), callback::PATH);
     let state = random_text();
     url.query_pairs_mut()
         .append_pair("response_type", "code")

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use url::Url;
 
 use super::oauth::{Failure, OAuth};
-use super::{Token, browser};
+use super::{Tokens, browser};
 
 const GRANT_TYPE: &str = "urn:ietf:params:oauth:grant-type:device_code";
 
@@ -29,16 +29,18 @@ const FAILURES_MAX: u32 = 3;
 struct Authorization {
     device_code: String,
     user_code: String,
-    /// Google has another name.
-    #[serde(alias = "verification_url")]
-    verification_uri: String,
+    verification_uri: Option<String>,
+    /// Google has only this name, and AD FS both.
+    verification_url: Option<String>,
     verification_uri_complete: Option<String>,
-    expires_in: u64,
+    #[serde(default, deserialize_with = "seconds")]
+    expires_in: Option<u64>,
+    #[serde(default, deserialize_with = "seconds")]
     interval: Option<u64>,
 }
 
 /// Prints a code, and waits until the person has confirmed it in a browser.
-pub(super) async fn run(oauth: &OAuth<'_>, host: &mut Host<'_>) -> Result<Token, CliError> {
+pub(super) async fn run(oauth: &OAuth<'_>, host: &mut Host<'_>) -> Result<Tokens, CliError> {
     let endpoint = oauth
         .endpoints
         .device_authorization
@@ -55,7 +57,7 @@ pub(super) async fn run(oauth: &OAuth<'_>, host: &mut Host<'_>) -> Result<Token,
         "Visit this page on any machine, and enter or confirm the code {code:.64}:\n\n  {url}\n\n"
     ))?;
 
-    let limit = Duration::from_secs(authorization.expires_in.min(WAIT_SECONDS_MAX));
+    let limit = Duration::from_secs(authorization.expires_in.unwrap_or(u64::MAX).min(WAIT_SECONDS_MAX));
     let polled = tokio::time::timeout(limit, poll(oauth, &authorization));
     // This flow is for machines without a browser, so there is no default.
     let polled = match browser::of_user(host) {
@@ -80,13 +82,13 @@ impl Authorization {
         let url = self
             .verification_uri_complete
             .as_ref()
-            .unwrap_or(&self.verification_uri);
+            .or(self.verification_uri.as_ref()).or(self.verification_url.as_ref()).map_or("", String::as_str);
         parse_url(url, allows_http)
             .map_err(|why| Failure::Invalid(format!("its verification URI {why}")))
     }
 }
 
-async fn poll(oauth: &OAuth<'_>, authorization: &Authorization) -> Result<Token, Failure> {
+async fn poll(oauth: &OAuth<'_>, authorization: &Authorization) -> Result<Tokens, Failure> {
     let grant = [
         ("grant_type", GRANT_TYPE),
         ("device_code", &authorization.device_code),
@@ -110,4 +112,10 @@ async fn poll(oauth: &OAuth<'_>, authorization: &Authorization) -> Result<Token,
             result => return result,
         }
     }
+}
+
+/// Azure sends numbers as strings.
+fn seconds<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    let value = serde_json::Value::deserialize(deserializer)?;
+    Ok(value.as_u64().or_else(|| value.as_str()?.parse().ok()))
 }

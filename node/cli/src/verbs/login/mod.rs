@@ -10,9 +10,13 @@
 //! | `device_flow` | the device flow |
 //! | `browser` | opens a URL |
 //! | `job` | the token of a CI job |
+//! | `claims` | claims from the userinfo endpoint, and `-debug` |
+//! | `all` | `-allContexts` |
 
+mod all;
 mod browser;
 mod callback;
+mod claims;
 mod code_flow;
 mod device_flow;
 mod job;
@@ -20,6 +24,8 @@ mod oauth;
 
 use std::path::PathBuf;
 
+use chancery_sign_in::userinfo::unverified_claims;
+use chancery_admin_client::all_contexts::AllContexts;
 use chancery_admin_client::contexts::{Context, ContextFiles, Contexts};
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
@@ -39,6 +45,13 @@ use crate::flags::seconds;
 /// A token of an identity provider.
 type Token = Zeroizing<String>;
 
+/// What a login presents to the cluster.
+struct Tokens {
+    id: Token,
+    /// For the provider's userinfo endpoint.
+    access: Option<Token>,
+}
+
 /// `login`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
@@ -48,6 +61,7 @@ type Token = Zeroizing<String>;
     chancery login -server chancery.example.org:8081 -trustBundle bundle.pem -provider deploy -tokenFile token.jwt\n\n\
     With -server and no context, it adds a context with the name of the trust domain. In GitHub Actions it requests \
     the job's token by itself, for -audience.")]
+#[command(mut_arg("all_contexts", |flag| flag.conflicts_with_all(["token_file", "audience"])))]
 pub(crate) struct Login {
     /// Name of the identity provider; required if the cluster has several
     #[arg(long, value_name = "NAME")]
@@ -74,8 +88,13 @@ pub(crate) struct Login {
     /// PEM file with the CA certificates of the identity provider; by default the context's, or the system's
     #[arg(long = "providerCAFile", value_name = "FILE")]
     provider_ca_file: Option<PathBuf>,
+    /// Prints the claims and the role bindings that they match on standard error; never the token
+    #[arg(long)]
+    debug: bool,
     #[command(flatten)]
     common: Common,
+    #[command(flatten)]
+    all_contexts: AllContexts,
 }
 
 /// `logout`.
@@ -88,6 +107,7 @@ pub(crate) struct Logout {
 
 impl Login {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
+if self.all_contexts.is_set { return self.run_everywhere(host); }
         let contexts = Contexts::of(host)?;
         let remote = self.common.target.resolve_remote(host)?;
         if let (Some(files), Some(_)) = (&remote.files, &remote.network.context.workload_socket) {
@@ -126,24 +146,37 @@ impl Login {
             None => unused_name(contexts, &discovery.trust_domain)?,
         };
 
-        let token = self
-            .token(session, provider, &key, &network.context)
-            .await?;
+        let tokens = self.tokens(session, provider, &key, &network.context).await?;
+        self.present(session, remote, &files, provider, (&key, &tokens)).await
+    }
+
+    /// Creates the sign-in, and stores its key.
+    async fn present(
+        &self,
+        session: &mut Session<'_, '_>,
+        remote: &Remote,
+        files: &ContextFiles,
+        provider: &Provider,
+        (key, tokens): (&SignInKey, &Tokens),
+    ) -> Result<(), CliError> {
+        let network = &remote.network;
         network.set_credentials(Credentials::Key(key.clone()));
         let mut client = client(session).await?;
         let call = client.create_sign_in(request(CreateSignInRequest {
             provider: provider.name.clone(),
-            token: token.to_string(),
+            token: tokens.id.to_string(),
+access_token: tokens.access.as_deref().cloned(),
             ttl: self.ttl.unwrap_or(0).into(),
         }));
         let sign_in = session.call(call).await?;
 
         if remote.files.is_none() {
-            self.add_context(session, remote, &files).await?;
+            self.add_context(session, remote, files).await?;
         }
         let previous = files.load_key().unwrap_or_default();
-        files.save_key(&key)?;
-        print(session, &sign_in, &files)?;
+        files.save_key(key)?;
+        print(session, &sign_in, files)?;
+if self.debug { claims::print_bindings(session).await?; }
         if let Some(previous) = previous {
             network.set_credentials(Credentials::Key(previous));
             if let Err(error) = sign_out(session).await {
@@ -195,29 +228,31 @@ impl Login {
         }))
     }
 
-    async fn token(
+    async fn tokens(
         &self,
         session: &mut Session<'_, '_>,
         provider: &Provider,
         key: &SignInKey,
         context: &Context,
-    ) -> Result<Token, CliError> {
-        if let Some(path) = &self.token_file {
-            return job::from_file(path, session.host());
-        }
-        if provider.is_for_jobs {
-            return job::from_github_actions(self.audience.as_deref(), provider, session.host())
-                .await;
+    ) -> Result<Tokens, CliError> {
+        if self.token_file.is_some() || provider.is_for_jobs {
+            let id = match &self.token_file {
+                Some(path) => job::from_file(path, session.host())?,
+                None => job::from_github_actions(self.audience.as_deref(), provider, session.host()).await?,
+            };
+            self.print_claims(&unverified_claims(&id).unwrap_or_default(), session.host())?;
+            return Ok(Tokens { id, access: None });
         }
         let ca_file = self
             .provider_ca_file
             .as_deref()
             .or(context.provider_ca_file.as_deref());
         let oauth = OAuth::discover(provider, ca_file, key.nonce()).await?;
-        match self.device {
+        let tokens = match self.device {
             true => device_flow::run(&oauth, session.host()).await,
             false => code_flow::run(&oauth, self.callback_port.unwrap_or(0), session.host()).await,
-        }
+        };
+self.needed(&oauth, tokens?, session.host()).await
     }
 
     async fn add_context(

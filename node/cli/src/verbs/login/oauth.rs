@@ -16,13 +16,13 @@ use serde::de::DeserializeOwned;
 use url::{Url, form_urlencoded};
 use zeroize::Zeroizing;
 
-use super::Token;
+use super::Tokens;
 
 /// One login at a provider.
 pub(super) struct OAuth<'a> {
     pub(super) provider: &'a Provider,
     pub(super) endpoints: Discovery,
-    client: Client,
+    pub(super) client: Client,
     nonce: String,
     code_verifier: Zeroizing<String>,
 }
@@ -51,7 +51,7 @@ impl<'a> OAuth<'a> {
         nonce: String,
     ) -> Result<Self, CliError> {
         let client = discovery::http_client(ca_file).map_err(CliError::Message)?;
-        let endpoints = Discovery::fetch(&client, &provider.issuer)
+        let endpoints = Discovery::fetch(&client, &provider.issuer, provider.discovery_url.as_deref())
             .await
             .map_err(|why| {
                 let hint = match why.contains("TLS") {
@@ -92,9 +92,10 @@ impl<'a> OAuth<'a> {
     }
 
     /// Exchanges a grant for an ID token. The cluster verifies the token.
-    pub(super) async fn id_token(&self, grant: &[(&'static str, &str)]) -> Result<Token, Failure> {
+    pub(super) async fn id_token(&self, grant: &[(&'static str, &str)]) -> Result<Tokens, Failure> {
         #[derive(Deserialize)]
-        struct Tokens {
+        struct Body {
+access_token: Option<String>,
             id_token: Option<String>,
         }
         let invalid = |why: &str| Failure::Invalid(why.to_owned());
@@ -107,11 +108,10 @@ impl<'a> OAuth<'a> {
             ("client_id", &*self.provider.audience),
             ("code_verifier", &**self.code_verifier),
         ];
-        let tokens: Tokens = self.post(url, &[grant, &own].concat()).await?;
-        let token = tokens.id_token.map(Zeroizing::new);
-        token.ok_or_else(|| {
-            invalid("it returned no ID token; allow the scope `openid` for the client")
-        })
+        let secret = self.provider.client_secret.as_deref().map(|secret| ("client_secret", secret));
+        let body: Body = self.post(url, &[grant, &own, secret.as_slice()].concat()).await?;
+        let id = body.id_token.ok_or_else(|| invalid("it returned no ID token; allow the scope `openid` for the client"))?;
+        Ok(Tokens { id: id.into(), access: body.access_token.map(Zeroizing::new) })
     }
 
     /// Sends a form, and parses the response. No error contains the response.

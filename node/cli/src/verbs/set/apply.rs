@@ -1,7 +1,9 @@
 //! `apply`.
 
 use std::io::Read as _;
+use std::ops::Range;
 
+use chancery_api::chancery::set::v1::GetDifferencesRequest;
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::progress::Progress;
@@ -9,7 +11,7 @@ use chancery_admin_client::session::{Session, request};
 use clap::Args;
 
 use super::plan::{self, SetPlan};
-use super::{PlanFlags, client, files, print, steps};
+use super::{PlanFlags, client, files, print, steps, undeclared};
 
 /// Longest answer to the question.
 const ANSWER_BYTES_MAX: u64 = 64;
@@ -42,29 +44,61 @@ impl Apply {
                 "standard input has the file, so it cannot confirm the plan; pass -yes",
             ));
         }
-        let manifest = files::read(&self.flags.paths, host)?;
+        let manifest = files::read(&self.flags, host)?;
         Session::run(&self.flags.common, host, async |session| {
             let mut plans = plan::make(session, &manifest, &self.flags).await?;
             print::plans(session, &plans, self.flags.all)?;
+let left = undeclared::report(session, &manifest, &self.flags).await?;
             plans.retain(|plan| !plan.changes.is_empty());
             if !plans.is_empty() && !self.yes {
                 confirm(session)?;
             }
-            for plan in &plans {
-                apply(session, plan).await?;
-                let done = format!(
-                    "Applied set {}: {}.\n",
-                    plan.name,
-                    print::counts(plan, true)
-                );
-                // With JSON, standard output has only the plan.
-                match session.is_json() {
-                    true => session.err(&done)?,
-                    false => session.out(&done)?,
-                }
+            apply_all(session, &plans).await?;
+            match left.is_empty() {
+                true => Ok(()),
+                false => Err(CliError::Flags("the files are applied, but sets of -owns have no file; delete them with -pruneSet")),
             }
-            Ok(())
         })
+    }
+}
+
+async fn apply_all(session: &mut Session<'_, '_>, plans: &[SetPlan<'_>]) -> Result<(), CliError> {
+    let mut later = Vec::new();
+    for plan in plans {
+        let total = plan.changes.len();
+        let end = plan.changes.partition_point(|change| !plan.deletes_departments_last || !change.deletes_department());
+        let revision = revision(session, plans, plan).await?;
+        let revision = apply(session, plan, 0..end, revision).await?;
+        match end < total {
+            true => later.push((plan, end..total, revision)),
+            false => print_done(session, plan)?,
+        }
+    }
+    for (plan, rest, revision) in later {
+        apply(session, plan, rest, revision).await?;
+        print_done(session, plan)?;
+    }
+    Ok(())
+}
+
+/// A set has no revision after other sets have adopted all its objects.
+async fn revision(session: &mut Session<'_, '_>, plans: &[SetPlan<'_>], plan: &SetPlan<'_>) -> Result<u64, CliError> {
+    if plans.iter().flat_map(|other| &other.changes).any(|change| change.from_set == plan.name) {
+        let (mut client, set) = (client(session).await?, plan.name.to_owned());
+        let call = client.get_differences(request(GetDifferencesRequest { set, ..Default::default() }));
+        if session.call(call).await?.revision == 0 {
+            return Ok(0);
+        }
+    }
+    Ok(plan.revision.unwrap_or(0))
+}
+
+fn print_done(session: &mut Session<'_, '_>, plan: &SetPlan<'_>) -> Result<(), CliError> {
+    let done = format!("Applied set {}: {}.\n", plan.name, print::counts(plan, true));
+    // With JSON, standard output has only the plan.
+    match session.is_json() {
+        true => session.err(&done),
+        false => session.out(&done),
     }
 }
 
@@ -89,16 +123,16 @@ fn confirm(session: &mut Session<'_, '_>) -> Result<(), CliError> {
     }
 }
 
-async fn apply(session: &mut Session<'_, '_>, plan: &SetPlan<'_>) -> Result<(), CliError> {
+/// Makes a part of the changes. Returns the set's new revision.
+async fn apply(session: &mut Session<'_, '_>, plan: &SetPlan<'_>, part: Range<usize>, mut revision: u64) -> Result<u64, CliError> {
     // A new connection: the question may have taken long.
-    let (mut client, steps) = (client(session).await?, steps::steps(&plan.changes));
+    let (mut client, steps) = (client(session).await?, steps::steps(&plan.changes[part.clone()]));
     let total = plan.changes.len();
     let mut progress =
-        (steps.len() > 1).then(|| Progress::start("changes applied", total as u64, session));
-    let mut revision = plan.revision.unwrap_or(0);
+        (steps.len() > 1).then(|| Progress::start("changes applied", part.len() as u64, session));
     for step in steps {
-        let (done, count) = (step.start, step.len());
-        let call = client.apply_changes(request(steps::message(plan, step, revision)));
+        let (done, count) = (part.start + step.start, step.len());
+        let call = client.apply_changes(request(steps::message(plan, done..done + count, revision)));
         revision = match session.call(call).await {
             Ok(answer) => answer.revision,
             Err(error) => {
@@ -122,5 +156,6 @@ async fn apply(session: &mut Session<'_, '_>, plan: &SetPlan<'_>) -> Result<(), 
             .as_mut()
             .map_or(Ok(()), |progress| progress.add(count, session))?;
     }
-    progress.map_or(Ok(()), |progress| progress.finish(session))
+    progress.map_or(Ok(()), |progress| progress.finish(session))?;
+Ok(revision)
 }

@@ -98,7 +98,7 @@ async fn write(
     Ok(())
 }
 
-async fn sets(session: &mut Session<'_, '_>) -> Result<Vec<String>, CliError> {
+pub(super) async fn sets(session: &mut Session<'_, '_>) -> Result<Vec<String>, CliError> {
     let (mut client, mut sets) = (client(session).await?, Vec::<String>::new());
     loop {
         let after = sets.last().cloned().unwrap_or_default();

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_api::spire::api::types::Bundle;
-use chancery_manifest::{Manifest, Reader};
+use chancery_manifest::{DeclaredSet, Manifest, Place, Reader};
 
+use super::PlanFlags;
 use crate::bundle_file::{self, Form};
 
 /// About a million entries.
@@ -22,9 +23,9 @@ pub(super) fn is_standard_input(path: &Path) -> bool {
 }
 
 /// What the files declare, with their problems.
-pub(super) fn read(paths: &[PathBuf], host: &mut Host<'_>) -> Result<Manifest, CliError> {
+pub(super) fn read(flags: &PlanFlags, host: &mut Host<'_>) -> Result<Manifest, CliError> {
     let mut files = Vec::new();
-    for path in paths {
+    for path in &flags.paths {
         match !is_standard_input(path) && path.is_dir() {
             true => list(path, 0, &mut files)?,
             false => files.push(path.clone()),
@@ -41,7 +42,13 @@ pub(super) fn read(paths: &[PathBuf], host: &mut Host<'_>) -> Result<Manifest, C
         };
         reader.read(&path.to_string_lossy(), &bytes);
     }
-    let manifest = reader.finish();
+    let mut manifest = reader.finish();
+    for name in std::collections::BTreeSet::from_iter(&flags.pruned_sets) {
+        let empty = DeclaredSet { place: Place { file: "-pruneSet".into(), line: 1 }, objects: Vec::new() };
+        if let Some(DeclaredSet { place, .. }) = manifest.sets.insert(name.clone(), empty) {
+            return Err(CliError::Message(format!("-pruneSet would delete set {name}, but {place} declares it")));
+        }
+    }
     if manifest.sets.is_empty() && manifest.problems.is_empty() {
         return Err(CliError::Flags(
             "no file declares a set; a file begins with `set: NAME`, and in a folder its name ends with .yaml, \
@@ -71,7 +78,12 @@ fn list(folder: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), Cli
         if name.starts_with('.') || name.ends_with(".schema.json") {
             continue;
         }
-        if path.is_dir() {
+        // A broken link may have led to a folder, whose objects `-prune` would delete.
+        let found = fs::metadata(&path).map_err(|error| match path.is_symlink() {
+            true => io::Error::other(format!("it is a broken link ({error}); repair or remove it")),
+            false => error,
+        });
+        if found.map_err(unreadable(&path))?.is_dir() {
             list(&path, depth + 1, files)?;
         } else if name
             .rsplit_once('.')

@@ -6,13 +6,17 @@ mod files;
 mod plan;
 mod print;
 mod steps;
+mod undeclared;
+mod warnings;
 
 use std::path::PathBuf;
 
+use chancery_manifest::Manifest;
+use chancery_admin_client::{output, text};
 use chancery_admin_client::channel::Channel;
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
-use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Format, Session, request};
 use chancery_api::chancery::set::v1::sets_client::SetsClient;
 use chancery_api::chancery::set::v1::{Kind, ListObjectsRequest, ListObjectsResponse};
 use clap::Args;
@@ -28,6 +32,9 @@ pub(crate) use self::export::Export;
     chancery plan shop.yaml -prune -output json\n\n\
     The exit code is 0 without differences, 2 with differences, and 1 after an error.")]
 pub(crate) struct Plan {
+    /// Only checks the files, and calls no cluster
+    #[arg(long, conflicts_with_all = ["pruned_sets", "owns"])]
+    offline: bool,
     #[command(flatten)]
     flags: PlanFlags,
 }
@@ -36,11 +43,17 @@ pub(crate) struct Plan {
 #[derive(Debug, Args)]
 struct PlanFlags {
     /// YAML or JSON files, or folders with such files; - reads standard input
-    #[arg(value_name = "PATH", required = true)]
+    #[arg(value_name = "PATH", required_unless_present = "pruned_sets")]
     paths: Vec<PathBuf>,
     /// Deletes the objects of these sets that the files no longer declare
     #[arg(long)]
     prune: bool,
+    /// Deletes all objects of this set, which no file declares; may be repeated
+    #[arg(long = "pruneSet", value_name = "NAME")]
+    pruned_sets: Vec<String>,
+    /// Fails if the cluster has such a set and no file declares it: a name, or the start of one and *; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    owns: Vec<String>,
     /// Takes objects that exist already into the set that declares them
     #[arg(long)]
     adopt: bool,
@@ -59,14 +72,32 @@ pub(crate) struct Schema {}
 
 impl Plan {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
-        let manifest = files::read(&self.flags.paths, host)?;
+        let manifest = files::read(&self.flags, host)?;
+if self.offline { return self.check(&manifest, host); }
         Session::run(&self.flags.common, host, async |session| {
             let plans = plan::make(session, &manifest, &self.flags).await?;
             print::plans(session, &plans, self.flags.all)?;
-            match plans.iter().all(|plan| plan.changes.is_empty()) {
+            let left = undeclared::report(session, &manifest, &self.flags).await?;
+match left.is_empty() && plans.iter().all(|plan| plan.changes.is_empty()) {
                 true => Ok(()),
                 false => Err(CliError::Differences),
             }
+        })
+    }
+
+    fn check(&self, manifest: &Manifest, host: &mut Host<'_>) -> Result<(), CliError> {
+        if !manifest.problems.is_empty() {
+            return Err(plan::error(manifest.problems.clone()));
+        }
+        warnings::of_files(manifest, host)?;
+        let (sets, objects) = (manifest.sets.len(), manifest.sets.values().map(|set| set.objects.len()).sum());
+        host.out(&match self.flags.common.output {
+            Format::Json => output::value_json(&serde_json::json!({"sets": sets, "objects": objects}))?,
+            Format::Pretty => format!(
+                "The files declare {} in {}. Only a cluster can check roles, limits and references.\n",
+                text::count(objects, "object", "objects"),
+                text::count(sets, "set", "sets")
+            ),
         })
     }
 }

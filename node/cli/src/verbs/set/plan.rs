@@ -1,10 +1,10 @@
 //! Asks the server how the declared objects differ from those that exist, and decides what to change.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::session::{Session, request};
-use chancery_admin_client::{input, text};
+use chancery_admin_client::text;
 use chancery_api::chancery::set::v1::object::Object as Message;
 use chancery_api::chancery::set::v1::{
     Action, Difference, GetDifferencesRequest, Kind, Name, Object,
@@ -13,8 +13,7 @@ use chancery_manifest::{Declared, DeclaredSet, KINDS, Manifest, Problem, kind_na
 use prost::Message as _;
 use tonic::Code;
 
-use super::{PlanFlags, client, for_each_page, of_old_server, steps};
-use crate::verbs::entry::SelectorWarnings;
+use super::{PlanFlags, client, for_each_page, of_old_server, steps, warnings};
 
 /// Limits of one comparison.
 const OBJECTS_MAX: usize = 5_000;
@@ -37,6 +36,10 @@ pub(super) struct SetPlan<'m> {
     pub(super) not_pruned: usize,
     /// Hashes of the agents that see a change.
     pub(super) agents: HashSet<u64>,
+    /// The warnings of the server, each with the first object and field that has it.
+    pub(super) warnings: BTreeMap<String, (&'m Declared, String)>,
+    /// Other sets lose or change objects, which may be in the departments that this plan deletes.
+    pub(super) deletes_departments_last: bool,
 }
 
 /// A change of one object.
@@ -69,9 +72,14 @@ pub(super) async fn make<'m>(
     let plans = compare_all(session, manifest, flags, &mut problems).await;
     session.host().bar().erase();
     if problems.is_empty() {
-        return plans.and_then(|plans| warn(session, &plans).map(|()| plans));
+        return plans.and_then(|plans| warnings::of_plans(manifest, &plans, session.host()).map(|()| plans));
     }
     // Mistakes in the files can be corrected without a server.
+    Err(error(problems))
+}
+
+/// The error that lists problems.
+pub(super) fn error(mut problems: Vec<Problem>) -> CliError {
     problems.sort();
     let mut lines: Vec<_> = problems
         .iter()
@@ -82,10 +90,7 @@ pub(super) async fn make<'m>(
         lines.push("and more".to_owned());
     }
     let count = text::count(problems.len(), "problem", "problems");
-    Err(CliError::Message(format!(
-        "{count}; nothing was changed\n{}",
-        lines.join("\n")
-    )))
+    CliError::Message(format!("{count}; nothing was changed\n{}", lines.join("\n")))
 }
 
 async fn compare_all<'m>(
@@ -105,6 +110,7 @@ async fn compare_all<'m>(
             not_adopted: 0,
             not_pruned: 0,
             agents: HashSet::new(),
+warnings: BTreeMap::new(), deletes_departments_last: false,
         };
         match plan
             .compare(session, flags.adopt, &mut names, problems)
@@ -124,12 +130,17 @@ async fn compare_all<'m>(
     let is_whole = problems.is_empty();
     for plan in &mut plans {
         if is_whole {
-            plan.find_undeclared(session, flags.prune, &names).await?;
+            let prunes = flags.prune || flags.pruned_sets.iter().any(|name| name == plan.name);
+plan.find_undeclared(session, prunes, &names).await?;
         }
         plan.changes.sort_by_key(|change| match change.action {
             Action::Delete => (true, -i32::from(change.kind), change.action),
             action => (false, i32::from(change.kind), action),
         });
+    }
+    let changing = plans.iter().filter(|plan| plan.changes.iter().any(|change| change.action != Action::Create)).count();
+    for plan in &mut plans {
+        plan.deletes_departments_last = changing > 1;
         steps::check(session, plan, &names, problems).await?;
     }
     // Other sets may need the departments and relationships of a set.
@@ -197,10 +208,16 @@ impl<'m> SetPlan<'m> {
             set,
             current,
             wanted,
-            problem,
+            problem, warnings,
         } = difference;
+        for warning in warnings {
+            self.warnings.entry(warning.message).or_insert((declared, warning.field));
+        }
         if let Some(problem) = problem {
             return Err(declared.problem(&problem.field, problem.message));
+        }
+        if wanted.as_ref().is_some_and(|wanted| has_policy(&declared.object) && !has_policy(wanted)) {
+            return Err(declared.problem("", "this server does not know all its fields; upgrade the server".to_owned()));
         }
         if let Some(first) = names.insert((declared.kind, name.clone()), declared)
             && first.name != declared.name
@@ -321,70 +338,20 @@ impl<'m> SetPlan<'m> {
 }
 
 impl Change<'_> {
+    pub(super) fn deletes_department(&self) -> bool {
+        (self.action, self.kind) == (Action::Delete, Kind::Department)
+    }
+
     /// `entry web`.
     pub(super) fn subject(&self) -> String {
         format!("{} {}", kind_name(self.kind), self.name)
     }
 }
 
-/// Warns of new and changed entries that are valid, but cannot be what the user wants.
-fn warn(session: &mut Session<'_, '_>, plans: &[SetPlan<'_>]) -> Result<(), CliError> {
-    let mut warnings = SelectorWarnings::default();
-    for plan in plans.iter().filter(|plan| !plan.changes.is_empty()) {
-        let mut same: HashMap<_, Vec<&Declared>> = HashMap::new();
-        for declared in &plan.declared.objects {
-            same.entry(likeness(&declared.object))
-                .or_default()
-                .push(declared);
-        }
-        for change in &plan.changes {
-            let wanted = change
-                .wanted
-                .as_ref()
-                .and_then(|wanted| wanted.object.as_ref());
-            let (Some(declared), Some(Message::Entry(entry))) = (change.declared, wanted) else {
-                continue;
-            };
-            let at = |field, message| declared.problem(field, message).to_string();
-            warnings.check(entry, |warning| at("selectors", warning));
-            if entry.expires_at != 0 && entry.expires_at < session.now_unix_s() {
-                warnings.add(at(
-                    "expires_at",
-                    "it has passed, so the server deletes the entry again".to_owned(),
-                ));
-            }
-            if let Some(other) = same[&likeness(&declared.object)]
-                .iter()
-                .find(|other| other.name != declared.name)
-            {
-                warnings.add(at(
-                    "",
-                    format!(
-                        "entry {} has the same SPIFFE ID, parent and selectors",
-                        other.name
-                    ),
-                ));
-            }
-        }
-    }
-    input::warn(&warnings.finish(), session.host())
-}
-
-/// The paths and the selectors of an entry.
-type Likeness<'a> = ([Option<&'a str>; 2], BTreeSet<(&'a str, &'a str)>);
-
-fn likeness(object: &Object) -> Option<Likeness<'_>> {
-    let Some(Message::Entry(entry)) = &object.object else {
-        return None;
+/// Whether it is a department with values that an older server drops.
+fn has_policy(object: &Object) -> bool {
+    let Some(Message::Department(department)) = &object.object else {
+        return false;
     };
-    let paths =
-        [&entry.spiffe_id, &entry.parent_id].map(|id| id.as_ref().map(|id| id.path.as_str()));
-    Some((
-        paths,
-        entry
-            .selectors
-            .iter()
-            .map(|s| (&*s.r#type, &*s.value))
-            .collect(),
-    ))
+    department.limits.iter().flat_map(|limits| &limits.policy).any(|policy| *policy != Default::default())
 }

@@ -111,11 +111,35 @@ pub(super) fn message(
 
 /// Adds the reasons for which the server would refuse the plan. Each step is checked against the state
 /// before the first, so what another step or set provides does not count as missing.
+///
+/// An object that is as declared, and that the caller may not adopt, leaves the plan. A member's export has
+/// such objects.
 pub(super) async fn check(
+    session: &mut Session<'_, '_>,
+    plan: &mut SetPlan<'_>,
+    names: &Names<'_>,
+    problems: &mut Vec<Problem>,
+) -> Result<(), CliError> {
+    // The server names a limited number of problems.
+    loop {
+        let (mut found, mut skipped) = (Vec::new(), BTreeSet::new());
+        check_once(session, plan, names, &mut found, &mut skipped).await?;
+        if skipped.is_empty() {
+            problems.append(&mut found);
+            return Ok(());
+        }
+        plan.unchanged += skipped.len();
+        let warning = |at| format!("you may not adopt {}, so it stays in no set", chancery_base::printable(&plan.changes.remove(at).subject()));
+        input::warn(&Vec::from_iter(skipped.into_iter().rev().map(warning)), session.host())?;
+    }
+}
+
+async fn check_once(
     session: &mut Session<'_, '_>,
     plan: &SetPlan<'_>,
     names: &Names<'_>,
     problems: &mut Vec<Problem>,
+    skipped: &mut BTreeSet<usize>,
 ) -> Result<(), CliError> {
     let (mut client, steps) = (client(session).await?, steps(&plan.changes));
     for step in steps.iter().cloned() {
@@ -123,7 +147,7 @@ pub(super) async fn check(
             .host()
             .bar()
             .show("changes checked", step.start, plan.changes.len());
-        let changes = &plan.changes[step.clone()];
+        let (first, changes) = (step.start, &plan.changes[step.clone()]);
         let call = client.check_changes(request(message(plan, step, plan.revision.unwrap_or(0))));
         let found = match session.call(call).await {
             Ok(answer) => answer.problems,
@@ -148,8 +172,10 @@ pub(super) async fn check(
             let is_provided = problem
                 .missing
                 .is_some_and(|name| names.contains_key(&(name.kind(), name.name)));
-            let is_emptied = steps.len() > 1
-                && (change.action, change.kind) == (Action::Delete, Kind::Department);
+            if change.action == Action::Adopt && change.wanted.is_none() && change.from_set.is_empty() {
+                skipped.insert(first + problem.position as usize);
+            }
+            let is_emptied = change.deletes_department() && (steps.len() > 1 || plan.deletes_departments_last);
             problems.extend(match change.declared {
                 _ if is_provided || is_emptied => None,
                 Some(declared) => Some(declared.problem(&problem.field, problem.message)),

@@ -1,0 +1,82 @@
+//! The suspensions, bans and removals that a restore undoes, as far as this node's audit log has them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use chancery_audit_log::LogName;
+use chancery_audit_log::read::{Filter, Match, Start, page};
+use chancery_explain::shell_word;
+use chancery_raft_store::Actor;
+use chancery_raft_store::model::PastEpoch;
+use serde_json::Value;
+
+/// The commands that repeat them, in their first order.
+pub(super) fn commands(directory: &Path, past: &PastEpoch) -> io::Result<Vec<String>> {
+    let values = ["department", "agent", "role_binding", "entry"].map(str::to_owned).into();
+    let filter = Filter { matches: vec![Match { values, ..Match::new(&["object"], "") }], ..Filter::default() };
+    // By object: whether the restored state has it, and the command for its last change.
+    let mut changed = BTreeMap::new();
+    let (mut start, mut has_begun) = (Some(Start::Oldest), false);
+    while let Some(from) = start {
+        let page = page(directory, LogName::Admin, from, &filter)?;
+        for record in &page.records {
+            let Some(change) = record.change() else { continue };
+            // The backup may be older than an earlier restore.
+            has_begun = match record.origin.writer.cluster == past.cluster_id {
+                true => change.log_index > past.log_index,
+                false => has_begun || change.time().micros() / 1_000 > past.state_at_ms,
+            };
+            let event: Value = serde_json::from_str(record.json()).unwrap_or_default();
+            if has_begun && event["actor"] != Actor::REGISTRAR {
+                let (before, after) = (&event["before"], &event["after"]);
+                let values = if after.is_null() { before } else { after };
+                let key = [&event["object"], &event["name"], &values["role"], &values["department"]].map(Value::to_string);
+                let (existed, command) = changed.entry(key).or_insert((!before.is_null(), None));
+                *command = repetition(&event, *existed).map(|line| (record.time, line));
+            }
+        }
+        start = page.next.filter(|_| page.has_more).map(Start::At);
+    }
+    let mut commands: Vec<_> = changed.into_values().filter_map(|(_, command)| command).collect();
+    commands.sort();
+    Ok(commands.into_iter().map(|(_, line)| format!("chancery {line}")).collect())
+}
+
+/// The text for standard error.
+pub(super) fn warning(commands: io::Result<Vec<String>>) -> String {
+    let known = match commands {
+        Err(error) => format!("This node's audit log cannot be read: {error}."),
+        Ok(commands) if commands.is_empty() => "This node's audit log has none.".to_owned(),
+        Ok(commands) => format!("Repeat those that this node's audit log has:\n\n  {}\n", commands.join("\n  ")),
+    };
+    format!(
+        "warning: later suspensions, bans and removals are undone. {known}\n\
+         Look for others, and for revocations, in the logs of all nodes with `chancery audit search -dir`.\n"
+    )
+}
+
+fn repetition(event: &Value, existed: bool) -> Option<String> {
+    let (name, before, after) = (event["name"].as_str()?, &event["before"], &event["after"]);
+    let word = shell_word(name);
+    Some(match event["object"].as_str()? {
+        "department" if after["suspended"] == true => format!("department suspend {word}"),
+        "agent" if after["banned"] == true => format!("agent ban -spiffeID {word}"),
+        _ if !existed || !after.is_null() || event["actor"] == Actor::AUTOMATIC => return None,
+        "department" if before["suspended"] == true => format!("department suspend {word}"),
+        "agent" => format!("agent evict -spiffeID {word}"),
+        "entry" if event["command"] != "delete_agent" => format!("entry delete -entryID {word}"),
+        "role_binding" => {
+            let subject = match name.split_once(':')? {
+                (kind @ ("user" | "group" | "job"), name) => format!("-{kind} {}", shell_word(name)),
+                _ => format!("-spiffeID {word}"),
+            };
+            let place = match before["department"].as_str()? {
+                "" => "-all".to_owned(),
+                name => format!("-department {}", shell_word(name)),
+            };
+            format!("role unbind {} {subject} {place}", shell_word(before["role"].as_str()?))
+        }
+        _ => return None,
+    })
+}
