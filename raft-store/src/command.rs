@@ -578,7 +578,8 @@ impl Command {
     /// Whether it has a department's policy or the claim of a swarm's users, which older members would drop.
     fn has_policy_or_user_claim(&self) -> bool {
         let has_policy = |department: &Department| department.limits.policy.is_some();
-        let has_claim = |swarm: &crate::model::Swarm| swarm.users.iter().any(|users| !users.claim.is_empty());
+        let has_claim =
+            |swarm: &crate::model::Swarm| swarm.users.iter().any(|users| !users.claim.is_empty());
         match self {
             Self::CreateDepartment(department) => has_policy(department),
             Self::UpdateDepartment(c) => c.limits.policy.is_some(),

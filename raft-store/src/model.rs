@@ -12,10 +12,10 @@ mod authority;
 mod bundle;
 mod cluster;
 mod department;
-mod policy;
 mod entry;
 mod login;
 mod nested;
+mod policy;
 mod returns;
 mod set;
 mod swarm;
@@ -35,10 +35,10 @@ pub use self::cluster::{
     Cluster, EpochEnd, Member, MemberRole, NodeToken, PastEpoch, RequestMemory,
 };
 pub use self::department::{ChildHealth, Department, Estate, Limits};
-pub use self::policy::Policy;
 pub use self::entry::{Entry, Selector};
 pub use self::login::{LoginAttempt, LoginRefused, TokenLogin};
 pub use self::nested::{BundleBounds, Child, UpstreamSeen};
+pub use self::policy::Policy;
 pub use self::returns::DownstreamMember;
 pub use self::set::Set;
 pub use self::swarm::{Revocation, Share, Swarm, SwarmQuota, SwarmUsers};

@@ -27,6 +27,7 @@ fn department() -> Department {
         prefix: "/lab".into(),
         trust_domain: "lab.example.org".into(),
         limits: Limits {
+            policy: Default::default(),
             dns_suffixes: vec!["lab.test".into()],
             allowed_parents: vec!["/hosts".into()],
             federates_with: vec![Estate::NAME.into()],

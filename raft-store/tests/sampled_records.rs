@@ -200,6 +200,7 @@ pub(crate) fn checkpoint() -> AuditCheckpoint {
 
 fn actor() -> Actor {
     Actor {
+        is_restricted: Default::default(),
         principal: None,
         id: "uid:0".into(),
         method: "/a.B/C".into(),

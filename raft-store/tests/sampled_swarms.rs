@@ -92,6 +92,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
     let with_users = Swarm {
         kinds: vec![AuthorityKind::Access.into()],
         users: Some(chancery_raft_store::model::SwarmUsers {
+            claim: Default::default(),
             issuer: "https://id.example.org".into(),
             audience: "agents".into(),
             scopes: vec!["publish".into()],
@@ -107,6 +108,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         ..RevokeInSwarm::default()
     };
     let quota = SwarmQuota {
+        revoked_users: Default::default(),
         milli_permits: -1_500,
         refilled_at_ms: 1_800_000_000_123,
         shares: vec![Share {

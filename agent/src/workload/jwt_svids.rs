@@ -316,7 +316,9 @@ impl JwtSvids {
             match token {
                 Ok((_, token)) if token.has_expired(now) => {}
                 Ok(token) => valid.push(token),
-                Err(status) if is_definite(&status) && !servers::is_of_department(&status) => return Err(status),
+                Err(status) if is_definite(&status) && !servers::is_of_department(&status) => {
+                    return Err(status);
+                }
                 Err(status) => failure = failure.or(Some(status)),
             }
         }
@@ -324,7 +326,9 @@ impl JwtSvids {
             return Err(failure.unwrap_or_else(expired));
         }
         // After a change of an entry, the caller starts again.
-        if let Some(status) = failure.filter(|status| status.code() != Code::Aborted && !servers::is_of_department(status)) {
+        if let Some(status) = failure
+            .filter(|status| status.code() != Code::Aborted && !servers::is_of_department(status))
+        {
             tracing::warn!(%status, "a response lacks the JWT-SVIDs of some identities");
             let cause = format!("requesting JWT-SVIDs: {}", status.message());
             CLUSTER_CALL_FAILING.note("sign_jwt", cause);
@@ -425,7 +429,9 @@ fn track_outcome(signing: Signing, is_failing: Arc<AtomicBool>) -> Signing {
     async move {
         let mut outcome = Outcome(is_failing, true);
         let signed = signing.await;
-        outcome.1 = signed.as_ref().is_err_and(|status| !servers::is_of_department(status));
+        outcome.1 = signed
+            .as_ref()
+            .is_err_and(|status| !servers::is_of_department(status));
         if signed.is_ok() {
             CLUSTER_CALL_FAILING.clear("sign_jwt");
         }

@@ -85,7 +85,8 @@ impl<'a> Extract<'a> {
     }
 
     pub(crate) fn parse(file: &'a [u8]) -> Option<Self> {
-        let (head, leaves) = file.split_at(memchr::memchr_iter(b'\n', file).nth(HEAD_LINES - 1)? + 1);
+        let (head, leaves) =
+            file.split_at(memchr::memchr_iter(b'\n', file).nth(HEAD_LINES - 1)? + 1);
         let (key, note) = str::from_utf8(head).ok()?.split_once('\n')?;
         Some(Self {
             key: PublicKey::parse(key)?,
@@ -109,7 +110,10 @@ impl<'a> Extract<'a> {
             let (level, hash) = match line.strip_prefix(b"#") {
                 Some(omitted) => {
                     let (level, hash) = str::from_utf8(omitted).ok()?.trim_end().split_once(' ')?;
-                    (level.parse().ok().filter(|level| *level < 32)?, decode_hash(hash)?)
+                    (
+                        level.parse().ok().filter(|level| *level < 32)?,
+                        decode_hash(hash)?,
+                    )
                 }
                 None => (0, leaf_hash(line)),
             };

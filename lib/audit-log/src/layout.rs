@@ -173,7 +173,9 @@ impl SegmentDir {
     /// a segment, time never goes back.
     pub(crate) fn last_bundle_before(&self, time: Timestamp, end: u64) -> io::Result<u64> {
         let is_before = |number| {
-            Ok::<_, io::Error>(number * WIDTH < end && self.first_time(number)?.is_some_and(|t| t < time))
+            Ok::<_, io::Error>(
+                number * WIDTH < end && self.first_time(number)?.is_some_and(|t| t < time),
+            )
         };
         let (mut low, mut high) = (0, 1);
         while high < 1 << 40 && is_before(high)? {

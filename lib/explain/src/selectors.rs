@@ -76,7 +76,10 @@ fn cause(selector: &str, subject: Subject) -> Option<String> {
     if keys.is_none() && !has(NODE_TYPES, &lower) {
         return None;
     }
-    let is_selector = |word: &str| word.split_once(':').is_some_and(|(kind, rest)| is_built_in(kind) && rest.contains(':'));
+    let is_selector = |word: &str| {
+        word.split_once(':')
+            .is_some_and(|(kind, rest)| is_built_in(kind) && rest.contains(':'))
+    };
     if rest.split([' ', ',']).skip(1).any(is_selector) {
         return Some("it is two selectors in one; give each its own list item or flag".into());
     }

@@ -40,7 +40,7 @@ impl Item {
     /// `line` is where the mapping begins.
     pub(crate) fn read(kind: Kind, line: u32, pairs: &[Pair], each: Option<&Node>) -> Self {
         let (mut item, fields) = (Self::default(), fields_of(kind));
-let mut has_for_each = false;
+        let mut has_for_each = false;
         for pair in pairs {
             item.bytes += VALUE_BYTES;
             item.memory += pair.key.len();
@@ -49,7 +49,11 @@ let mut has_for_each = false;
                 Some(field) => item.read_field(field, pair, each),
                 None if is_named(&pair.key, FOR_EACH) => {
                     if std::mem::replace(&mut has_for_each, true) {
-                        item.warnings.push((pair.line, FOR_EACH, "it is there twice, and only the first one applies"));
+                        item.warnings.push((
+                            pair.line,
+                            FOR_EACH,
+                            "it is there twice, and only the first one applies",
+                        ));
                     }
                 }
                 None => {
@@ -101,8 +105,14 @@ let mut has_for_each = false;
             },
         };
         match value {
-            Ok(Value::Number(0)) if matches!(field.shape, Shape::Count) || field.name == "max_ttl" => {
-                self.warnings.push((pair.line, field.name, "0 stands for the default, not for none; the lowest limit is 1"));
+            Ok(Value::Number(0))
+                if matches!(field.shape, Shape::Count) || field.name == "max_ttl" =>
+            {
+                self.warnings.push((
+                    pair.line,
+                    field.name,
+                    "0 stands for the default, not for none; the lowest limit is 1",
+                ));
             }
             Ok(value) => self.values.set(field.name, value),
             Err(message) => self.problem(pair.value.line, field.name, message),

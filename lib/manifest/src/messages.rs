@@ -127,9 +127,13 @@ pub(crate) fn message(
                 max_entries: v.number("max_entries"),
                 max_agents: v.number("max_agents"),
                 max_signatures_per_second: v.number("max_signatures_per_second"),
-policy: Some(Policy {
- required_selectors: v.list("required_selectors"), agents: v.list("agents"), max_token_ttl: v.number("max_token_ttl"),
- max_changes_per_hour: v.number("max_changes_per_hour"), allows_downstream: v.flag("allows_downstream"), }),
+                policy: Some(Policy {
+                    required_selectors: v.list("required_selectors"),
+                    agents: v.list("agents"),
+                    max_token_ttl: v.number("max_token_ttl"),
+                    max_changes_per_hour: v.number("max_changes_per_hour"),
+                    allows_downstream: v.flag("allows_downstream"),
+                }),
             }),
             ..Department::default()
         })),
@@ -155,7 +159,7 @@ policy: Some(Policy {
             users: Some(Users {
                 issuer: v.text("user_issuer"),
                 audience: v.text("user_audience"),
-claim: Some(v.text("user_claim")),
+                claim: Some(v.text("user_claim")),
                 scopes: v.list("user_scopes"),
             }),
         })),
@@ -292,7 +296,7 @@ pub(crate) fn values(object: &Object) -> (Kind, Values) {
         None => (Kind::Unspecified, Vec::new()),
         Some(Message::Department(d)) => {
             let limits = d.limits.clone().unwrap_or_default();
-let policy = limits.policy.unwrap_or_default();
+            let policy = limits.policy.unwrap_or_default();
             let all = vec![
                 ("name", text(&d.name)),
                 ("prefix", text(&d.prefix)),
@@ -307,8 +311,11 @@ let policy = limits.policy.unwrap_or_default();
                     "max_signatures_per_second",
                     count(limits.max_signatures_per_second),
                 ),
-("required_selectors", Value::List(policy.required_selectors)), ("agents", Value::List(policy.agents)),
-("max_token_ttl", count(policy.max_token_ttl)), ("max_changes_per_hour", count(policy.max_changes_per_hour)), ("allows_downstream", Value::Flag(policy.allows_downstream)),
+                ("required_selectors", Value::List(policy.required_selectors)),
+                ("agents", Value::List(policy.agents)),
+                ("max_token_ttl", count(policy.max_token_ttl)),
+                ("max_changes_per_hour", count(policy.max_changes_per_hour)),
+                ("allows_downstream", Value::Flag(policy.allows_downstream)),
             ];
             (Kind::Department, all)
         }
@@ -354,7 +361,7 @@ let policy = limits.policy.unwrap_or_default();
                 ),
                 ("user_issuer", text(&users.issuer)),
                 ("user_audience", text(&users.audience)),
-("user_claim", text(users.claim())),
+                ("user_claim", text(users.claim())),
                 ("user_scopes", list(&users.scopes)),
             ];
             (Kind::Swarm, all)

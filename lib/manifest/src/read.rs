@@ -366,10 +366,15 @@ impl<'a> Reader<'a> {
 
     fn declared(&mut self, kind: Kind, line: u32, item: Item) -> Option<Declared> {
         let (name, mut problems) = (item.values.name(kind), item.problems);
-for (line, field, message) in item.warnings {
+        for (line, field, message) in item.warnings {
             if self.manifest.warnings.len() < PROBLEMS_MAX {
                 let (place, subject) = (self.place(line), kind_name(kind).to_owned());
-                self.manifest.warnings.insert(Problem { place, subject, field: field.to_owned(), message: message.to_owned() });
+                self.manifest.warnings.insert(Problem {
+                    place,
+                    subject,
+                    field: field.to_owned(),
+                    message: message.to_owned(),
+                });
             }
         }
         let line_of = |field| {

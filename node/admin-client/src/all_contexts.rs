@@ -43,7 +43,12 @@ pub fn run(
             host.out(&format!("{gap}Context {}\n", files.name))?;
         }
         missed.attempt(&files.name, format, host, |host| {
-            Session::run_at(Target::of_context(files.clone())?, format, host, async |session| verb(session).await)
+            Session::run_at(
+                Target::of_context(files.clone())?,
+                format,
+                host,
+                async |session| verb(session).await,
+            )
         })?;
     }
     missed.finish()
@@ -56,7 +61,9 @@ pub fn run(
 pub fn all(host: &Host<'_>) -> Result<Vec<ContextFiles>, CliError> {
     Some(Contexts::of(host)?.all())
         .filter(|all| !all.is_empty())
-        .ok_or(CliError::Flags("there are no contexts; add one with `chancery context add`"))
+        .ok_or(CliError::Flags(
+            "there are no contexts; add one with `chancery context add`",
+        ))
 }
 
 impl Missed {
@@ -75,9 +82,17 @@ impl Missed {
         let mut json = Vec::new();
         let result = match format {
             Format::Pretty => step(host),
-            Format::Json => step(&mut Host { stdin: &mut *host.stdin, stdout: &mut json, stderr: &mut *host.stderr, ..*host }),
+            Format::Json => step(&mut Host {
+                stdin: &mut *host.stdin,
+                stdout: &mut json,
+                stderr: &mut *host.stderr,
+                ..*host
+            }),
         };
-        for mut value in serde_json::Deserializer::from_slice(&json).into_iter::<Value>().map_while(Result::ok) {
+        for mut value in serde_json::Deserializer::from_slice(&json)
+            .into_iter::<Value>()
+            .map_while(Result::ok)
+        {
             if let Some(object) = value.as_object_mut() {
                 object.insert("context".to_owned(), context.into());
             }
@@ -88,7 +103,8 @@ impl Missed {
             Err(error @ CliError::Output(_)) => Err(error),
             Err(error) => {
                 self.0.push(context.to_owned());
-                host.err(&format!("{context}: {}\n", error.with_causes())).map(|()| None)
+                host.err(&format!("{context}: {}\n", error.with_causes()))
+                    .map(|()| None)
             }
         }
     }
@@ -100,7 +116,10 @@ impl Missed {
     pub fn finish(self) -> Result<(), CliError> {
         match self.0.is_empty() {
             true => Ok(()),
-            false => Err(CliError::Message(format!("the command failed in these contexts: {}", self.0.join(", ")))),
+            false => Err(CliError::Message(format!(
+                "the command failed in these contexts: {}",
+                self.0.join(", ")
+            ))),
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use chancery_api::chancery::cluster::v1::ClusterReport;
 use chancery_api::chancery::department::v1::departments_client::DepartmentsClient;
-use chancery_api::chancery::department::v1::{Department, DepartmentName, Limits, ListDepartmentsRequest};
+use chancery_api::chancery::department::v1::{
+    Department, DepartmentName, Limits, ListDepartmentsRequest,
+};
 
 use crate::error::CliError;
 use crate::session::{ANSWER_BYTES_MAX, Session, request};
@@ -22,9 +24,17 @@ pub async fn department(session: &mut Session<'_, '_>, name: &str) -> Result<Dep
 
 /// The clusters of the departments that the caller sees.
 pub async fn clusters(session: &mut Session<'_, '_>) -> Result<Vec<ClusterReport>, CliError> {
-    let mut client = DepartmentsClient::new(session.channel().await?).max_decoding_message_size(ANSWER_BYTES_MAX);
-    let listed = session.call(client.list_departments(request(ListDepartmentsRequest {}))).await?;
-    Ok(listed.departments.into_iter().filter_map(|d| d.usage).flat_map(|usage| usage.clusters).collect())
+    let mut client = DepartmentsClient::new(session.channel().await?)
+        .max_decoding_message_size(ANSWER_BYTES_MAX);
+    let listed = session
+        .call(client.list_departments(request(ListDepartmentsRequest {})))
+        .await?;
+    Ok(listed
+        .departments
+        .into_iter()
+        .filter_map(|d| d.usage)
+        .flat_map(|usage| usage.clusters)
+        .collect())
 }
 
 /// Labels and texts for those values of a department's policy that are set.
@@ -33,11 +43,19 @@ pub fn policy_fields(limits: &Limits) -> Vec<(&'static str, String)> {
     let policy = limits.policy.clone().unwrap_or_default();
     let (token_ttl, changes) = (policy.max_token_ttl, policy.max_changes_per_hour);
     [
-        (!policy.required_selectors.is_empty()).then(|| ("Needs selector", policy.required_selectors.join(" or "))),
+        (!policy.required_selectors.is_empty())
+            .then(|| ("Needs selector", policy.required_selectors.join(" or "))),
         (!policy.agents.is_empty()).then(|| ("Owns agents", policy.agents.join(", "))),
-        (token_ttl > 0).then(|| ("Join tokens", format!("at most {}", crate::text::duration(token_ttl.into())))),
+        (token_ttl > 0).then(|| {
+            (
+                "Join tokens",
+                format!("at most {}", crate::text::duration(token_ttl.into())),
+            )
+        }),
         (changes > 0).then(|| ("Changes", format!("at most {changes} per hour"))),
-        policy.allows_downstream.then(|| ("Further CAs", "allowed".to_owned())),
+        policy
+            .allows_downstream
+            .then(|| ("Further CAs", "allowed".to_owned())),
     ]
     .into_iter()
     .flatten()

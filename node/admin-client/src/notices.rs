@@ -44,7 +44,10 @@ pub fn of(metadata: &MetadataMap) -> Vec<String> {
         _ => format!("warning: only {have} of {watching} authorized agents have received the entries so far"),
     });
     let note = value(NOTE).map(|text| format!("note: {}", printable(text)));
-    let warnings = metadata.get_all(WARNING).into_iter().filter_map(|text| text.to_str().ok());
+    let warnings = metadata
+        .get_all(WARNING)
+        .into_iter()
+        .filter_map(|text| text.to_str().ok());
     [stale, holds, agents, note]
         .into_iter()
         .flatten()

@@ -234,8 +234,7 @@ pub fn is_signed_here(state: &StateHandle, trust_domain: &TrustDomain, caller: &
 pub fn is_administrator(state: &StateHandle, caller: &KeyCaller) -> bool {
     let now = state.expiry_clock();
     let directory = state.local();
-    let rights =
-        sign_in_of(&directory, caller, now).map(|s| directory.rights(s.subjects()));
+    let rights = sign_in_of(&directory, caller, now).map(|s| directory.rights(s.subjects()));
     rights.is_some_and(|rights| rights.everywhere(Right::Administer))
 }
 

@@ -60,7 +60,7 @@ pub fn actor(caller: &Caller, method: &str) -> Actor {
         method: method.to_owned(),
         address,
         principal: None,
-is_restricted: false,
+        is_restricted: false,
     }
 }
 
@@ -226,7 +226,7 @@ impl AuditedCall {
         events
             .add(event)
             .field("actor", actor)
-.optional("restricted", self.actor.is_restricted.then_some(true))
+            .optional("restricted", self.actor.is_restricted.then_some(true))
             .field("address", address)
             .field("method", method)
             .field("result", result)

@@ -15,13 +15,25 @@ struct Fields {
 }
 
 pub(crate) fn is_cluster_wide(event: &[u8]) -> bool {
-    let Ok(Fields { event, object, actor, restricted }) = serde_json::from_slice(event) else {
+    let Ok(Fields {
+        event,
+        object,
+        actor,
+        restricted,
+    }) = serde_json::from_slice(event)
+    else {
         return false;
     };
     match (event.as_str(), object.as_str()) {
-        (Change::EVENT, "cluster" | "member" | "authority" | "key_slot" | "department" | "estate") => true,
-        (Change::EVENT, "sign_in") | ("segment_started" | "segments_deleted" | "registrar_entry", _) => false,
-        (Change::EVENT, _) => !restricted && ![Actor::AUTOMATIC, Actor::REGISTRAR, "parent"].contains(&actor.as_str()),
+        (
+            Change::EVENT,
+            "cluster" | "member" | "authority" | "key_slot" | "department" | "estate",
+        ) => true,
+        (Change::EVENT, "sign_in")
+        | ("segment_started" | "segments_deleted" | "registrar_entry", _) => false,
+        (Change::EVENT, _) => {
+            !restricted && ![Actor::AUTOMATIC, Actor::REGISTRAR, "parent"].contains(&actor.as_str())
+        }
         // Each of these has a change too.
         (event, _) if event.starts_with("swarm_") => false,
         _ => !restricted,
@@ -45,7 +57,11 @@ mod tests {
             ("sign_in", "user:corp:alice", false, false),
         ] {
             let event = json!({"event": "state_changed", "object": object, "actor": actor, "restricted": restricted});
-            assert_eq!(is_cluster_wide(event.to_string().as_bytes()), expected, "{event}");
+            assert_eq!(
+                is_cluster_wide(event.to_string().as_bytes()),
+                expected,
+                "{event}"
+            );
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::redact;
 
 /// Fields that are never in an event: join tokens, and the credentials of a swarm's agents and
 /// their users.
-const SECRETS: [&str; 4] = ["token", "proof", "parent", "subject_token"];
+const SECRETS: [&str; 5] = ["token", "access_token", "proof", "parent", "subject_token"];
 
 static DESCRIPTORS: LazyLock<Option<DescriptorPool>> =
     LazyLock::new(|| DescriptorPool::decode(chancery_api::FILE_DESCRIPTOR_SET).ok());

@@ -10,7 +10,7 @@ use chancery_audit_log::{Events, LogName, Timestamp};
 use chancery_base::environment::Stopwatch;
 use chancery_conditions::catalogue::audit::{
     AUDIT_ADMIN_LOG_CUT, AUDIT_CHECKPOINTS_FAILING, AUDIT_DAMAGED, AUDIT_DISK_LOW,
-    AUDIT_RETENTION_CUT, AUDIT_LOG_TOO_SMALL,
+    AUDIT_LOG_TOO_SMALL, AUDIT_RETENTION_CUT,
 };
 
 use crate::writer::{DAMAGE_NOTED_FOR, Job};
@@ -75,7 +75,9 @@ fn keep(inner: &Inner, name: LogName, log: &Log, signs: bool) -> io::Result<()> 
         let bytes = log.retain(now(), now().min(agreed))?;
         chancery_telemetry::audit_bytes(name.as_str(), bytes);
         if let Some(begins) = log.take_cut() {
-            let cause = format!("the {name} log has reached audit.{name}.max_size_mib, and now begins at {begins}");
+            let cause = format!(
+                "the {name} log has reached audit.{name}.max_size_mib, and now begins at {begins}"
+            );
             AUDIT_LOG_TOO_SMALL.note_for(DAMAGE_NOTED_FOR, name.as_str(), cause);
         }
     }

@@ -17,14 +17,28 @@ pub(crate) struct ChangeQuotas(Arc<Mutex<BTreeMap<(String, u32), Bucket>>>);
 
 impl ChangeQuotas {
     /// An hour's worth may be used at once. A larger command passes if nothing is used.
-    pub(crate) fn take(&self, department: &str, count: u32, quota: u32, now: Duration) -> Result<(), Breach> {
+    pub(crate) fn take(
+        &self,
+        department: &str,
+        count: u32,
+        quota: u32,
+        now: Duration,
+    ) -> Result<(), Breach> {
         let (mut buckets, cost) = (lock(&self.0), HOUR * count / quota);
         buckets.retain(|_, bucket| bucket.full_at() > now);
         let bucket = buckets.entry((department.to_owned(), quota)).or_default();
-        bucket.take(cost, cost.max(HOUR), now, Duration::ZERO).map(drop).map_err(|wait| {
-            let breach = Breach::new(Rule::Changes, department, &(wait.as_secs() + 1).to_string(), quota);
-            DEPARTMENT_CHANGES_LIMITED.note(department, &breach);
-            breach
-        })
+        bucket
+            .take(cost, cost.max(HOUR), now, Duration::ZERO)
+            .map(drop)
+            .map_err(|wait| {
+                let breach = Breach::new(
+                    Rule::Changes,
+                    department,
+                    &(wait.as_secs() + 1).to_string(),
+                    quota,
+                );
+                DEPARTMENT_CHANGES_LIMITED.note(department, &breach);
+                breach
+            })
     }
 }

@@ -83,6 +83,7 @@ impl StateHandle {
         members: Members,
     ) -> Self {
         Self {
+            change_quotas: Default::default(),
             consensus,
             proposer,
             barriers,
@@ -281,9 +282,14 @@ impl StateHandle {
     /// The same with gRPC errors, for an API caller.
     pub async fn write(&self, actor: &Actor, command: Command) -> Result<Outcome, Status> {
         if let Some(principal) = actor.principal.as_ref().filter(|_| actor.is_restricted) {
-            let (changes, now) = (self.local().changes_of(principal, &command), self.consensus.clock().boottime());
+            let (changes, now) = (
+                self.local().changes_of(principal, &command),
+                self.consensus.clock().boottime(),
+            );
             for (department, (count, quota)) in changes {
-                self.change_quotas.take(&department, count, quota, now).map_err(|breach| breach_status(&breach))?;
+                self.change_quotas
+                    .take(&department, count, quota, now)
+                    .map_err(|breach| breach_status(&breach))?;
             }
         }
         let proposed = self.propose_for(actor, command).await;
@@ -307,7 +313,9 @@ pub fn breach_status(breach: &Breach) -> Status {
 
 /// Marks an error that says nothing about the node, or about the identities of other departments.
 pub fn of_department(mut status: Status) -> Status {
-    status.metadata_mut().insert("chancery-department-limit", 1.into());
+    status
+        .metadata_mut()
+        .insert("chancery-department-limit", 1.into());
     status
 }
 

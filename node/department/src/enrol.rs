@@ -5,9 +5,9 @@ use chancery_base::environment::{random, uuid_v4};
 use chancery_identity::bundle::Bundle;
 use chancery_issuance::upstream::parent::Enrolment;
 use chancery_raft_store::Directory;
+use chancery_raft_store::apply::hidden_token;
 use chancery_raft_store::command::{EnrolDepartment, RETURNS_LEVEL};
 use chancery_raft_store::model::{Agent, Department, Entry, Policy, Selector};
-use chancery_raft_store::apply::hidden_token;
 
 use crate::returns::{WINDOW_DEFAULT, check_window};
 

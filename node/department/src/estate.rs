@@ -56,7 +56,11 @@ pub fn department_of(directory: &Directory, path: &str) -> Option<Department> {
     let policy = limits.policy.get_or_insert_default();
     policy.allows_downstream &= own.may_add_cas();
     let token_ttls = [policy.max_token_ttl, own.policy().max_token_ttl];
-    policy.max_token_ttl = token_ttls.into_iter().filter(|ttl| *ttl > 0).min().unwrap_or(0);
+    policy.max_token_ttl = token_ttls
+        .into_iter()
+        .filter(|ttl| *ttl > 0)
+        .min()
+        .unwrap_or(0);
     Some(department)
 }
 
@@ -88,7 +92,9 @@ pub fn response(
     let mut message = department.as_ref().map(record::message);
     if let Some(limits) = message.as_mut().and_then(|message| message.limits.as_mut()) {
         // Below that level, nobody could change the default.
-        limits.policy.take_if(|_| directory.cluster().feature_level < Policy::FEATURE_LEVEL);
+        limits
+            .policy
+            .take_if(|_| directory.cluster().feature_level < Policy::FEATURE_LEVEL);
     }
     api::AttachResponse {
         department: message,
@@ -155,7 +161,9 @@ pub fn next_command(directory: &Directory, wanted: &SyncEstate) -> Option<SyncEs
     let withdrawn = withdrawn.filter(|name| is_received(name) && stored.bundle(name).is_some());
     let mut department = wanted.department.clone();
     if let Some(Department { limits, .. }) = &mut department {
-        limits.policy.take_if(|_| directory.cluster().feature_level < Policy::FEATURE_LEVEL);
+        limits
+            .policy
+            .take_if(|_| directory.cluster().feature_level < Policy::FEATURE_LEVEL);
     }
     let command = SyncEstate {
         department,

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chancery_api::chancery::cluster::v1::{ClusterReport, Condition, ReportedMember, StatusResponse};
+use chancery_api::chancery::cluster::v1::{
+    ClusterReport, Condition, ReportedMember, StatusResponse,
+};
 use chancery_api::chancery::department::v1::AttachRequest;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Child, ChildHealth};
@@ -59,17 +61,20 @@ pub fn own(
             .own()
             .is_some_and(|own| own.suspended),
         cluster_id: status.cluster_id,
-members: directory.members().map(|member| ReportedMember {
-            id: member.node_id.to_string(),
-            address: member.api_address.clone(),
-            key_sha256: hex::encode(&member.spki_sha256),
-        }).collect(),
+        members: directory
+            .members()
+            .map(|member| ReportedMember {
+                id: member.node_id.to_string(),
+                address: member.api_address.clone(),
+                key_sha256: hex::encode(&member.spki_sha256),
+            })
+            .collect(),
         ..ClusterReport::default()
     };
     let mut below = all(directory, now);
     for report in below.iter_mut().filter(|r| r.parent_cluster_id.is_empty()) {
         report.parent_cluster_id.clone_from(&own.cluster_id);
-report.members.clear();
+        report.members.clear();
     }
     bounded([own].into_iter().chain(below))
 }
@@ -83,8 +88,15 @@ pub fn record(path: &str, reports: Vec<ClusterReport>) -> Option<ChildHealth> {
     if first.cluster_id.is_empty() {
         return None;
     }
-    let own: BTreeSet<_> = below.iter().map(|r| r.cluster_id.clone()).filter(|id| !id.is_empty()).collect();
-    for report in below.iter_mut().filter(|r| !own.contains(&r.parent_cluster_id)) {
+    let own: BTreeSet<_> = below
+        .iter()
+        .map(|r| r.cluster_id.clone())
+        .filter(|id| !id.is_empty())
+        .collect();
+    for report in below
+        .iter_mut()
+        .filter(|r| !own.contains(&r.parent_cluster_id))
+    {
         report.parent_cluster_id.clone_from(&first.cluster_id);
     }
     Some(ChildHealth {
@@ -106,17 +118,36 @@ pub fn reports(directory: &Directory, health: &ChildHealth, now: i64) -> Vec<Clu
 
 /// By cluster ID, the record of the caller that attached with it first.
 fn first_attached(directory: &Directory) -> BTreeMap<&str, &Child> {
-    let mut children: Vec<_> = directory.children().filter(|child| directory.downstream_entry(&child.path).is_some()).collect();
+    let mut children: Vec<_> = directory
+        .children()
+        .filter(|child| directory.downstream_entry(&child.path).is_some())
+        .collect();
     children.sort_by_key(|child| std::cmp::Reverse(child.first_seen));
-    children.into_iter().map(|child| (child.cluster_id.as_str(), &**child)).collect()
+    children
+        .into_iter()
+        .map(|child| (child.cluster_id.as_str(), &**child))
+        .collect()
 }
 
 /// A caller can report anything. So this leaves out the IDs of other departments' clusters, and marks the
 /// names of other departments.
-fn own_reports(directory: &Directory, attached: &BTreeMap<&str, &Child>, health: &ChildHealth, now: i64) -> Vec<ClusterReport> {
-    let department = |path: &str| directory.departments().of_server(path).map(|d| d.name.as_str());
+fn own_reports(
+    directory: &Directory,
+    attached: &BTreeMap<&str, &Child>,
+    health: &ChildHealth,
+    now: i64,
+) -> Vec<ClusterReport> {
+    let department = |path: &str| {
+        directory
+            .departments()
+            .of_server(path)
+            .map(|d| d.name.as_str())
+    };
     let own = department(&health.path);
-    if attached.get(&*health.cluster_id).is_some_and(|first| department(&first.path).is_some_and(|d| Some(d) != own)) {
+    if attached
+        .get(&*health.cluster_id)
+        .is_some_and(|first| department(&first.path).is_some_and(|d| Some(d) != own))
+    {
         return Vec::new();
     }
     let request = AttachRequest::decode(health.reports.as_slice());
@@ -145,7 +176,8 @@ pub fn all(directory: &Directory, now: i64) -> Vec<ClusterReport> {
     let records = directory.departments().health();
     let records = records.filter(|health| directory.downstream_entry(&health.path).is_some());
     let attached = first_attached(directory);
-    records.flat_map(|health| own_reports(directory, &attached, health, now))
+    records
+        .flat_map(|health| own_reports(directory, &attached, health, now))
         .collect()
 }
 
@@ -174,7 +206,7 @@ pub fn differ_in_health(one: &[ClusterReport], other: &[ClusterReport]) -> bool 
             report.nodes,
             report.ready_nodes,
             report.suspended,
-report.members.clone(),
+            report.members.clone(),
             conditions,
         )
     };
@@ -220,11 +252,16 @@ fn bounded(reports: impl IntoIterator<Item = ClusterReport>) -> Vec<ClusterRepor
             .take(CONDITIONS_MAX)
             .map(condition)
             .collect(),
-members: report.members.iter().take(MEMBERS_MAX).map(|member| ReportedMember {
-            id: name(&member.id),
-            address: name(&member.address),
-            key_sha256: name(&member.key_sha256),
-        }).collect(),
+        members: report
+            .members
+            .iter()
+            .take(MEMBERS_MAX)
+            .map(|member| ReportedMember {
+                id: name(&member.id),
+                address: name(&member.address),
+                key_sha256: name(&member.key_sha256),
+            })
+            .collect(),
         ..report
     };
     let mut bytes = 0;
@@ -295,10 +332,22 @@ mod tests {
 
         let mut directory = Directory::default();
         for name in ["a", "b"] {
-            let department = Department { name: name.into(), prefix: format!("/{name}"), ..Department::default() };
-            directory.absorb_row(&Table::Departments.key(name.as_bytes()), Some(&department.encode_to_vec())).unwrap();
+            let department = Department {
+                name: name.into(),
+                prefix: format!("/{name}"),
+                ..Department::default()
+            };
+            directory
+                .absorb_row(
+                    &Table::Departments.key(name.as_bytes()),
+                    Some(&department.encode_to_vec()),
+                )
+                .unwrap();
         }
-        let sibling = Child { path: "/b/server".into(), ..Child::default() };
+        let sibling = Child {
+            path: "/b/server".into(),
+            ..Child::default()
+        };
         let shown = |ids: &[&str]| -> Vec<String> {
             let forged = |id: &&str| ClusterReport {
                 cluster_id: (*id).into(),
@@ -308,7 +357,10 @@ mod tests {
             };
             let health = record("/a/server", ids.iter().map(forged).collect()).unwrap();
             let reports = own_reports(&directory, &[("of-b", &sibling)].into(), &health, 0);
-            reports.into_iter().map(|report| report.department).collect()
+            reports
+                .into_iter()
+                .map(|report| report.department)
+                .collect()
         };
         assert_eq!(shown(&["of-b", "other"]), [""; 0]);
         assert_eq!(shown(&["of-a", "of-b", "other"]), ["a", "a/b"]);

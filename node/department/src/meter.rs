@@ -82,7 +82,11 @@ impl Meter {
             let breach = Breach::new(Rule::Signatures, name, "", rate);
             DEPARTMENT_THROTTLED.note_for(THROTTLED_FOR, name, &breach);
             let status = pushback::exhausted(breach.to_string(), pause);
-            if is_own { status } else { of_department(status) }
+            if is_own {
+                status
+            } else {
+                of_department(status)
+            }
         })
     }
 

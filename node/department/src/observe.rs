@@ -58,8 +58,14 @@ pub async fn run(state: StateHandle, meter: Meter) {
 
 /// By the ID of the entry that gives the rights.
 fn promotions(directory: &Directory) -> Vec<(String, String)> {
-    directory.privileged_entries()
-        .filter_map(|entry| Some((entry.id.clone(), crate::warnings::promotion(directory, entry)?)))
+    directory
+        .privileged_entries()
+        .filter_map(|entry| {
+            Some((
+                entry.id.clone(),
+                crate::warnings::promotion(directory, entry)?,
+            ))
+        })
         .collect()
 }
 

@@ -3,9 +3,9 @@
 use chancery_api::chancery::department::v1 as api;
 use chancery_identity::dns;
 use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_identity::selector::Selector;
 use chancery_identity::swarm::is_within;
 use chancery_raft_store::model::{Department, Estate, Limits, Policy};
-use chancery_identity::selector::Selector;
 
 const NAME_CHARS_MAX: usize = 63;
 /// Longest prefix or allowed parent.
@@ -118,9 +118,13 @@ fn policy(trust_domain: &TrustDomain, message: api::Policy) -> Result<Policy, St
 
 fn selector(text: &str) -> Result<String, String> {
     if text.len() > PATH_CHARS_MAX || text.contains(char::is_control) {
-        return Err(format!("it is longer than {PATH_CHARS_MAX} characters, or has control characters"));
+        return Err(format!(
+            "it is longer than {PATH_CHARS_MAX} characters, or has control characters"
+        ));
     }
-    Selector::parse(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
+    Selector::parse(text)
+        .map(|_| text.to_owned())
+        .map_err(|error| error.to_string())
 }
 
 /// An older client drops the policy, which must not remove its restrictions.
@@ -145,7 +149,7 @@ pub fn message(department: &Department) -> api::Department {
             max_entries: limits.max_entries,
             max_agents: limits.max_agents,
             max_signatures_per_second: limits.max_signatures_per_second,
-policy: Some(api::Policy {
+            policy: Some(api::Policy {
                 required_selectors: policy.required_selectors,
                 agents: policy.agents,
                 max_token_ttl: policy.max_token_ttl,

@@ -70,7 +70,10 @@ impl Sight {
 
     /// Whether it may know which agents are below this parent.
     pub fn has_parent(&self, directory: &Directory, path: &str) -> bool {
-        self.may_use(path) || directory.agent(path).is_some_and(|agent| self.has_agent(directory, agent))
+        self.may_use(path)
+            || directory
+                .agent(path)
+                .is_some_and(|agent| self.has_agent(directory, agent))
     }
 
     /// Whether it sees this agent: one of its own, or a host that it may use.
@@ -78,7 +81,9 @@ impl Sight {
         self.has_department(&agent.department)
             || self.may_use(&agent.path)
             || self.has(|d| d.claim(agent).is_some() && directory.owner_of(agent) == d.name)
-            || directory.direct_entries(agent).any(|entry| self.may_use(&entry.spiffe_path))
+            || directory
+                .direct_entries(agent)
+                .any(|entry| self.may_use(&entry.spiffe_path))
     }
 
     fn may_use(&self, parent: &str) -> bool {
@@ -113,7 +118,10 @@ impl Sight {
     pub fn count(&self, directory: &Directory, table: Table) -> usize {
         let count = |of| directory.count(table, of).unwrap_or(0);
         match &self.departments {
-            Some(_) if table == Table::Agents => directory.agents_after(0).filter(|agent| self.has_agent(directory, agent)).count(),
+            Some(_) if table == Table::Agents => directory
+                .agents_after(0)
+                .filter(|agent| self.has_agent(directory, agent))
+                .count(),
             Some(own) => own
                 .iter()
                 .map(|department| count(Some(&**department)))

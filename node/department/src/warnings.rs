@@ -15,27 +15,56 @@ pub fn of_department<'a>(
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     for other in others.filter(|other| other.name != department.name) {
-        warnings.extend([unguarded(department, other), unguarded(other, department)].into_iter().flatten());
+        warnings.extend(
+            [unguarded(department, other), unguarded(other, department)]
+                .into_iter()
+                .flatten(),
+        );
         let mut agents = department.policy().agents.iter();
-        warnings.extend(agents.find(|rule| other.policy().agents.contains(rule)).map(|rule| {
-            format!("department {} also claims the agents of {rule}, so neither owns them", other.name)
-        }));
+        warnings.extend(
+            agents
+                .find(|rule| other.policy().agents.contains(rule))
+                .map(|rule| {
+                    format!(
+                        "department {} also claims the agents of {rule}, so neither owns them",
+                        other.name
+                    )
+                }),
+        );
     }
     if !department.policy().required_selectors.is_empty() {
         let lacks_selector = |entry: &&std::sync::Arc<Entry>| {
             department.contains(&entry.spiffe_path)
-                && directory.above(entry).paths.iter().any(|path| department.check_selectors(path, entry).is_err())
+                && directory
+                    .above(entry)
+                    .paths
+                    .iter()
+                    .any(|path| department.check_selectors(path, entry).is_err())
         };
-        let ids = ids(directory.entries_after(0).filter(lacks_selector).map(|entry| &**entry));
-        warnings.extend(ids.map(|ids| format!("existing entries lack a required selector, and stay in force: {ids}")));
+        let ids = ids(directory
+            .entries_after(0)
+            .filter(lacks_selector)
+            .map(|entry| &**entry));
+        warnings.extend(ids.map(|ids| {
+            format!("existing entries lack a required selector, and stay in force: {ids}")
+        }));
     }
     warnings
 }
 
 /// Whether `one` can match the processes of `other` on hosts that both use.
 fn unguarded(one: &Department, other: &Department) -> Option<String> {
-    let theirs = || other.limits.allowed_parents.iter().chain(&other.policy().agents);
-    let shared = one.limits.allowed_parents.iter()
+    let theirs = || {
+        other
+            .limits
+            .allowed_parents
+            .iter()
+            .chain(&other.policy().agents)
+    };
+    let shared = one
+        .limits
+        .allowed_parents
+        .iter()
         .filter(|path| theirs().any(|their| is_within(path, their)))
         .chain(theirs().filter(|their| one.shares(their)))
         .find(|path| one.required_below(path).is_empty())?;
@@ -60,10 +89,15 @@ pub fn of_entry(directory: &Directory, entry: &Entry) -> Option<String> {
 
 /// Which other entries get the rights of this one, if they may be those of a department's editors.
 pub fn promotion(directory: &Directory, entry: &Entry) -> Option<String> {
-    let flag = [(entry.admin, "admin"), (entry.downstream, "downstream")].into_iter().find(|(is_set, _)| *is_set)?.1;
+    let flag = [(entry.admin, "admin"), (entry.downstream, "downstream")]
+        .into_iter()
+        .find(|(is_set, _)| *is_set)?
+        .1;
     let (departments, path) = (directory.departments(), &entry.spiffe_path);
     let department = departments.of_path(path).or(departments.own())?;
-    let others = directory.entries_named(path).filter(|other| !other.admin && !other.downstream && other.id != entry.id);
+    let others = directory
+        .entries_named(path)
+        .filter(|other| !other.admin && !other.downstream && other.id != entry.id);
     Some(format!(
         "{path} has `{flag}`, and so have the processes of these entries of department {}: {}",
         department.name,
@@ -72,7 +106,10 @@ pub fn promotion(directory: &Directory, entry: &Entry) -> Option<String> {
 }
 
 fn ids<'a>(entries: impl Iterator<Item = &'a Entry>) -> Option<String> {
-    let mut ids: Vec<_> = entries.take(NAMED_MAX + 1).map(|entry| entry.id.as_str()).collect();
+    let mut ids: Vec<_> = entries
+        .take(NAMED_MAX + 1)
+        .map(|entry| entry.id.as_str())
+        .collect();
     if let Some(more) = ids.get_mut(NAMED_MAX) {
         *more = "and more";
     }

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use chancery_api::chancery::department::v1::{CreateDepartmentRequest, Department};
-use chancery_api::chancery::department::v1::departments_client::DepartmentsClient;
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{StatusRequest, StatusResponse};
+use chancery_api::chancery::department::v1::departments_client::DepartmentsClient;
+use chancery_api::chancery::department::v1::{CreateDepartmentRequest, Department};
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::agent::v1::{DeleteAgentRequest, GetAgentRequest};
 use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
@@ -53,10 +53,16 @@ pub(crate) async fn create_entries(socket: &Path, entries: &[Entry]) -> anyhow::
 }
 
 /// Creates a department, unless it exists.
-pub(crate) async fn create_department(socket: &Path, department: &Department) -> anyhow::Result<()> {
+pub(crate) async fn create_department(
+    socket: &Path,
+    department: &Department,
+) -> anyhow::Result<()> {
     let mut client = DepartmentsClient::new(channel(socket).await?);
     let department = Some(department.clone());
-    match client.create_department(CreateDepartmentRequest { department }).await {
+    match client
+        .create_department(CreateDepartmentRequest { department })
+        .await
+    {
         Err(status) if status.code() != Code::AlreadyExists => Err(refused(status)),
         _ => Ok(()),
     }

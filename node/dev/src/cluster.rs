@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use chancery_api::chancery::department::v1::{Department, Limits};
 use chancery_admin_client::DevKeys;
 use chancery_api::chancery::cluster::v1::StatusResponse;
+use chancery_api::chancery::department::v1::{Department, Limits};
 use chancery_api::spire::api::types::{Entry, Selector, Spiffeid};
 use chancery_base::environment::{Stopwatch, random};
 use chancery_client::workload::{Client, Socket};
@@ -158,7 +158,10 @@ impl Cluster {
             let record = Department {
                 name: department.layout.department.iter().collect(),
                 prefix: department.layout.id_path(""),
-                limits: Some(Limits { dns_suffixes: vec!["localhost".to_owned()], ..Limits::default() }),
+                limits: Some(Limits {
+                    dns_suffixes: vec!["localhost".to_owned()],
+                    ..Limits::default()
+                }),
                 ..Department::default()
             };
             self.repeat("register a department", async || {

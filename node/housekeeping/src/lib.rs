@@ -118,14 +118,14 @@ impl Housekeeping {
         trust_domain: TrustDomain,
         agents: Option<AgentPruning>,
         intervals: Intervals,
-return_within: u32,
+        return_within: u32,
     ) -> Self {
         Self {
             state,
             trust_domain,
             agents,
             intervals,
-return_within,
+            return_within,
         }
     }
 
@@ -137,7 +137,7 @@ return_within,
             (Job::Holders, self.intervals.entries),
             (Job::Bundle, self.intervals.bundle),
             (Job::Children, self.intervals.children),
-(Job::Quotas, quotas::INTERVAL),
+            (Job::Quotas, quotas::INTERVAL),
         ];
         if let Some(agents) = self.agents {
             jobs.push((Job::Agents, self.intervals.agents));
@@ -185,7 +185,11 @@ return_within,
                 "Could not prune CA certificates",
                 self.intervals.bundle,
             ),
-Job::Quotas => (self.free_quotas().await, "Failed pruning the agents of full departments", quotas::INTERVAL),
+            Job::Quotas => (
+                self.free_quotas().await,
+                "Failed pruning the agents of full departments",
+                quotas::INTERVAL,
+            ),
             Job::Children => (
                 self.prune_children().await,
                 "Failed pruning child clusters",
@@ -269,7 +273,8 @@ Job::Quotas => (self.free_quotas().await, "Failed pruning the agents of full dep
     }
 
     async fn free_quotas(&self) -> Result<(), PruneError> {
-        if let Some(command) = self.candidates(|d, now| quotas::expired(d, now, self.return_within)) {
+        if let Some(command) = self.candidates(|d, now| quotas::expired(d, now, self.return_within))
+        {
             for alias in entries_of(&self.propose(command).await?) {
                 events::cascade_deleted(&self.trust_domain, alias);
             }

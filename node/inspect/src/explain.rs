@@ -106,7 +106,9 @@ pub async fn explain(
     }
     explanation.notes.extend(facts.collisions(&own, process));
     if !sight.is_whole() {
-        explanation.notes.push("This covers only the entries of your departments.".to_owned());
+        explanation
+            .notes
+            .push("This covers only the entries of your departments.".to_owned());
     }
     explanation
 }
@@ -239,23 +241,47 @@ impl Facts<'_> {
     /// Entries of other departments that compete with one that the caller sees. It learns nothing else
     /// about those that are hidden.
     fn collisions(&self, entries: &[Arc<Entry>], process: &Process) -> BTreeSet<String> {
-        let matches = |entry: &&Arc<Entry>| !entry.store_svid && entry.selectors.iter().all(|s| process.selectors.contains(s));
+        let matches = |entry: &&Arc<Entry>| {
+            !entry.store_svid
+                && entry
+                    .selectors
+                    .iter()
+                    .all(|s| process.selectors.contains(s))
+        };
         let matching: Vec<_> = entries.iter().filter(matches).take(CHUNK).collect();
-        let department = |entry: &Entry| self.directory.departments().of_path(&entry.spiffe_path).map(|d| &d.name);
+        let department = |entry: &Entry| {
+            self.directory
+                .departments()
+                .of_path(&entry.spiffe_path)
+                .map(|d| &d.name)
+        };
         let mut notes = BTreeSet::new();
-        for own in matching.iter().filter(|entry| self.sight.has_path(&entry.spiffe_path)) {
-            for other in matching.iter().filter(|other| department(other) != department(own)) {
+        for own in matching
+            .iter()
+            .filter(|entry| self.sight.has_path(&entry.spiffe_path))
+        {
+            for other in matching
+                .iter()
+                .filter(|other| department(other) != department(own))
+            {
                 let name = match department(other) {
                     None => continue,
-                    Some(name) if self.sight.has_department(name) => format!("entry {} of department {name}", other.id),
+                    Some(name) if self.sight.has_department(name) => {
+                        format!("entry {} of department {name}", other.id)
+                    }
                     Some(_) => "an entry of another department".to_owned(),
                 };
                 let effect = match !own.hint.is_empty() && own.hint == other.hint {
-                    true if (other.created_at, &other.id) < (own.created_at, &own.id) => "has the same hint, so it replaces",
+                    true if (other.created_at, &other.id) < (own.created_at, &own.id) => {
+                        "has the same hint, so it replaces"
+                    }
                     false if other.id < own.id => "is served before",
                     _ => "competes with",
                 };
-                notes.insert(format!("Collision: {name} matches this process too, and {effect} entry {}.", own.id));
+                notes.insert(format!(
+                    "Collision: {name} matches this process too, and {effect} entry {}.",
+                    own.id
+                ));
             }
         }
         notes.into_iter().take(COLLISIONS_MAX).collect()

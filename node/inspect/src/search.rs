@@ -101,8 +101,7 @@ pub async fn agents(
             let directory = state.local();
             for agent in directory.agents_after(before).take(CHUNK) {
                 after = agent.sequence;
-                if sight.has_agent(&directory, agent)
-                    && query.finds_agent(&directory, sight, agent)
+                if sight.has_agent(&directory, agent) && query.finds_agent(&directory, sight, agent)
                 {
                     found.push(Arc::clone(agent));
                 }

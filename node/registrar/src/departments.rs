@@ -12,22 +12,39 @@ pub(crate) fn check(directory: &Directory, entry: &Entry, created: &[Entry]) -> 
     };
     let (name, parent) = (&department.name, &entry.parent_path);
     if entry.admin || entry.downstream {
-        return Err(Breach::new(Rule::Flag, name, if entry.admin { "admin" } else { "downstream" }, ""));
+        return Err(Breach::new(
+            Rule::Flag,
+            name,
+            if entry.admin { "admin" } else { "downstream" },
+            "",
+        ));
     }
     if parent == SERVER_PATH {
         return Err(Breach::new(Rule::NodeAlias, name, "", ""));
     }
-    let future = Agent { path: parent.clone(), ..Agent::default() };
+    let future = Agent {
+        path: parent.clone(),
+        ..Agent::default()
+    };
     let agent = directory.agent(parent).map_or(&future, |agent| &**agent);
-    if !department.contains(parent) && !department.shares(parent) && directory.owner_of(agent) != name {
+    if !department.contains(parent)
+        && !department.shares(parent)
+        && directory.owner_of(agent) != name
+    {
         return Err(Breach::new(Rule::Parent, name, parent, ""));
     }
     for path in directory.above(&entry.clone().into()).paths {
         department.check_selectors(&path, entry)?;
     }
     department.check_values(entry)?;
-    let count = directory.departments().entry_count(&department.prefix).unwrap_or(0)
-        + created.iter().filter(|new| department.contains(&new.spiffe_path)).count();
+    let count = directory
+        .departments()
+        .entry_count(&department.prefix)
+        .unwrap_or(0)
+        + created
+            .iter()
+            .filter(|new| department.contains(&new.spiffe_path))
+            .count();
     let limit = department.limits.max_entries;
     match directory.entry(&entry.id) {
         None if count >= limit as usize => Err(Breach::new(Rule::Entries, name, "", limit)),
@@ -46,24 +63,48 @@ mod tests {
 
     #[test]
     fn check_entry_beyond_its_department_names_the_rule() {
-        let mut department = Department { name: "a".into(), prefix: "/a".into(), ..Department::default() };
+        let mut department = Department {
+            name: "a".into(),
+            prefix: "/a".into(),
+            ..Department::default()
+        };
         let limits = &mut department.limits;
         (limits.allowed_parents, limits.max_entries) = (vec!["/nodes".into()], 1);
-        limits.policy.get_or_insert_default().required_selectors = vec!["k8s:ns:a".into(), "k8s:ns:a2".into()];
+        limits.policy.get_or_insert_default().required_selectors =
+            vec!["k8s:ns:a".into(), "k8s:ns:a2".into()];
         let mut directory = Directory::default();
-        directory.absorb_row(&Table::Departments.key(b"a"), Some(&department.encode_to_vec())).unwrap();
+        directory
+            .absorb_row(
+                &Table::Departments.key(b"a"),
+                Some(&department.encode_to_vec()),
+            )
+            .unwrap();
         let entry = |parent: &str, value: &str| Entry {
             spiffe_path: "/a/web".into(),
             parent_path: parent.into(),
-            selectors: vec![Selector { kind: "k8s".into(), value: value.into() }],
+            selectors: vec![Selector {
+                kind: "k8s".into(),
+                value: value.into(),
+            }],
             ..Entry::default()
         };
-        let rule = |entry: Entry, created: &[Entry]| check(&directory, &entry, created).err().map(|b| b.rule());
+        let rule = |entry: Entry, created: &[Entry]| {
+            check(&directory, &entry, created).err().map(|b| b.rule())
+        };
         let good = || entry("/nodes/1", "ns:a2");
         assert_eq!(rule(good(), &[]), None);
         assert_eq!(rule(good(), &[good()]), Some(Rule::Entries));
         assert_eq!(rule(entry("/nodes/1", "ns:b"), &[]), Some(Rule::Selector));
         assert_eq!(rule(entry("/other/1", "ns:a"), &[]), Some(Rule::Parent));
-        assert_eq!(rule(Entry { x509_svid_ttl: 9, ..good() }, &[]), Some(Rule::Ttl));
+        assert_eq!(
+            rule(
+                Entry {
+                    x509_svid_ttl: 9,
+                    ..good()
+                },
+                &[]
+            ),
+            Some(Rule::Ttl)
+        );
     }
 }

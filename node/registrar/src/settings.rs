@@ -71,7 +71,7 @@ impl Settings {
             cluster_domain: raw.cluster_domain.unwrap_or_else(|| "cluster.local".into()),
             parent_id: parent_id.map_err(|error| format!("parent_id_template: {error}"))?,
             class_name: raw.class_name,
-enforces_departments: raw.enforce_departments,
+            enforces_departments: raw.enforce_departments,
             watch_classless: raw.watch_classless,
             ignored: Patterns(ignored.map_err(|error| format!("ignore_namespaces: {error}"))?),
         })

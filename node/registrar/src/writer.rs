@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chancery_conditions::catalogue::departments::REGISTRAR_EXCEEDS_LIMITS;
-use chancery_conditions::Scoped;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_conditions::Scoped;
+use chancery_conditions::catalogue::departments::REGISTRAR_EXCEEDS_LIMITS;
 use chancery_raft_store::command::{
-    Actor, AgentPath, Breach, Rule, Command, CreateEntries, DeleteEntries, EntryFields, EntryUpdate,
-    FederatedBundles, Outcome, UpdateEntries,
+    Actor, AgentPath, Breach, Command, CreateEntries, DeleteEntries, EntryFields, EntryUpdate,
+    FederatedBundles, Outcome, Rule, UpdateEntries,
 };
 use chancery_raft_store::model::Entry;
 use chancery_raft_store::{ChangeKind, Refusal};
@@ -52,8 +52,8 @@ impl Writer {
             federation,
             obsolete: BTreeSet::new(),
             failures: BTreeMap::new(),
-breaches: BTreeMap::new(),
-exceeds_limits: None,
+            breaches: BTreeMap::new(),
+            exceeds_limits: None,
         }
     }
 
@@ -83,8 +83,13 @@ exceeds_limits: None,
             _ => None,
         };
         if let Some(rule) = lifted {
-            let waiting = self.breaches.iter().filter(|(_, breach)| breach.rule() == rule);
-            model.changed_entries.extend(waiting.map(|(id, _)| id.clone()));
+            let waiting = self
+                .breaches
+                .iter()
+                .filter(|(_, breach)| breach.rule() == rule);
+            model
+                .changed_entries
+                .extend(waiting.map(|(id, _)| id.clone()));
         }
         let (id, before) = match change {
             ChangeKind::EntrySet { id, before } => (id, before.as_ref()),
@@ -101,7 +106,9 @@ exceeds_limits: None,
             ChangeKind::SwarmRemoved => {
                 return model.changed_entries.extend(self.failures.keys().cloned());
             }
-            ChangeKind::FederatedBundleRemoved(_) | ChangeKind::DepartmentsChanged | ChangeKind::StateReplaced => {
+            ChangeKind::FederatedBundleRemoved(_)
+            | ChangeKind::DepartmentsChanged
+            | ChangeKind::StateReplaced => {
                 return self.mark_all(model);
             }
             _ => return,
@@ -132,9 +139,14 @@ exceeds_limits: None,
         } = self.next_batch(model);
         let cluster = &model.settings.name;
         let cause = self.breaches.values().next().map(|first| {
-            format!("{} of the entries of {cluster} break limits, for example: {first}", self.breaches.len())
+            format!(
+                "{} of the entries of {cluster} break limits, for example: {first}",
+                self.breaches.len()
+            )
         });
-        self.exceeds_limits.get_or_insert_with(|| REGISTRAR_EXCEEDS_LIMITS.scoped(cluster)).set(cause);
+        self.exceeds_limits
+            .get_or_insert_with(|| REGISTRAR_EXCEEDS_LIMITS.scoped(cluster))
+            .set(cause);
         // New entries first, so that a pod whose SPIFFE ID changes always has one.
         let ids = create.iter().map(|entry| entry.id.clone()).collect();
         self.write_entries(
@@ -174,7 +186,7 @@ exceeds_limits: None,
                 continue;
             };
             self.failures.remove(&id);
-self.breaches.remove(&id);
+            self.breaches.remove(&id);
             self.obsolete.remove(&id);
             let stored = directory.entry(&id);
             let Some((_, declared)) = model.declared(&id) else {

@@ -47,7 +47,9 @@ pub enum UnknownGroups {
     )]
     TooMany,
     /// The claim with this name is missing. Some providers omit it for a person without groups.
-    #[error("the provider sent no `{0}` claim, so groups give you no roles; see `chancery login -debug`")]
+    #[error(
+        "the provider sent no `{0}` claim, so groups give you no roles; see `chancery login -debug`"
+    )]
     NoClaim(String),
 }
 
@@ -58,7 +60,7 @@ pub(crate) fn check(
     key_sha256: &[u8; 32],
     now: i64,
 ) -> Result<Accepted, String> {
-let accepted_until = check_use(provider, claims, key_sha256, now)?;
+    let accepted_until = check_use(provider, claims, key_sha256, now)?;
     let token_subject = name(claims, "sub", TOKEN_SUBJECT_BYTES_MAX)?;
 
     let (subject, groups) = match &provider.kind {
@@ -84,7 +86,12 @@ let accepted_until = check_use(provider, claims, key_sha256, now)?;
 }
 
 /// Checks that the token is for this client, this time and this key.
-pub(crate) fn check_use(provider: &Provider, claims: &Claims, key_sha256: &[u8; 32], now: i64) -> Result<i64, String> {
+pub(crate) fn check_use(
+    provider: &Provider,
+    claims: &Claims,
+    key_sha256: &[u8; 32],
+    now: i64,
+) -> Result<i64, String> {
     if text(claims, "iss")? != provider.issuer {
         return Err("the `iss` claim is not the provider's issuer".into());
     }
@@ -163,7 +170,9 @@ fn person(provider: &str, claims: &Claims, username_claim: &str) -> Result<Strin
     let verified = claims.get("email_verified").or(claims.get("xms_edov"));
     if username_claim == "email" && !verified.is_some_and(is_verified) {
         let advice = verified.map_or("; if the provider has no such claim, set another `username_claim`, such as `oid` at Entra ID", |_| "");
-        return Err(format!("the email address is not verified (`email_verified` claim){advice}"));
+        return Err(format!(
+            "the email address is not verified (`email_verified` claim){advice}"
+        ));
     }
     Ok(prefix + username)
 }
@@ -193,7 +202,9 @@ pub(crate) fn unknown_groups(provider: &Provider, claims: &Claims) -> Option<Unk
         return None;
     };
     // OpenID Connect Core §5.6.2.
-    let is_elsewhere = claims.get("_claim_names").is_some_and(|names| names.get(groups_claim).is_some());
+    let is_elsewhere = claims
+        .get("_claim_names")
+        .is_some_and(|names| names.get(groups_claim).is_some());
     match find(claims, groups_claim) {
         Some(_) => None,
         None if is_elsewhere || claims.contains_key("hasgroups") => Some(UnknownGroups::TooMany),

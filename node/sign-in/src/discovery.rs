@@ -36,8 +36,8 @@ struct Document {
     authorization_endpoint: Option<String>,
     token_endpoint: Option<String>,
     device_authorization_endpoint: Option<String>,
-userinfo_endpoint: Option<String>,
-access_token_issuer: Option<String>,
+    userinfo_endpoint: Option<String>,
+    access_token_issuer: Option<String>,
 }
 
 impl Discovery {
@@ -74,9 +74,9 @@ impl Discovery {
             |name, text: Option<String>| text.map(|text| endpoint(name, &text)).transpose();
         Ok(Self {
             jwks: endpoint("jwks_uri", &document.jwks_uri)?,
-// Most sign-ins do not need it.
-userinfo: optional("userinfo_endpoint", document.userinfo_endpoint).unwrap_or_default(),
-access_token_issuer: document.access_token_issuer,
+            // Most sign-ins do not need it.
+            userinfo: optional("userinfo_endpoint", document.userinfo_endpoint).unwrap_or_default(),
+            access_token_issuer: document.access_token_issuer,
             authorization: optional("authorization_endpoint", document.authorization_endpoint)?,
             token: optional("token_endpoint", document.token_endpoint)?,
             device_authorization: optional(
@@ -138,7 +138,10 @@ pub fn parse_issuer(issuer: &str) -> Result<Url, String> {
 pub(crate) fn document_url(issuer: &str, url: Option<&str>) -> Result<Url, String> {
     let mut issuer = parse_issuer(issuer)?;
     let Some(url) = url else {
-        let path = format!("{}/.well-known/openid-configuration", issuer.path().trim_end_matches('/'));
+        let path = format!(
+            "{}/.well-known/openid-configuration",
+            issuer.path().trim_end_matches('/')
+        );
         issuer.set_path(&path);
         return Ok(issuer);
     };
@@ -150,7 +153,8 @@ pub(crate) fn document_url(issuer: &str, url: Option<&str>) -> Result<Url, Strin
 /// The body of a successful response.
 pub(crate) async fn get(client: &Client, url: Url) -> Result<Vec<u8>, String> {
     // kube-apiserver serves its keys only with the second type.
-    let request = Request::get(url.clone()).header("accept", "application/json, application/jwk-set+json");
+    let request =
+        Request::get(url.clone()).header("accept", "application/json, application/jwk-set+json");
     let response = client.send(request.follow_redirects()).await;
     let response = response.map_err(|error| error.to_string())?;
     if !response.status().is_success() {

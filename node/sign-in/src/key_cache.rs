@@ -41,9 +41,15 @@ struct State {
 }
 
 impl KeyCache {
-    pub(crate) fn new(issuer: String, discovery_url: Option<String>, client: Client, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(
+        issuer: String,
+        discovery_url: Option<String>,
+        client: Client,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         Self {
-issuer, discovery_url,
+            issuer,
+            discovery_url,
             client,
             clock,
             state: Mutex::default(),
@@ -110,7 +116,8 @@ issuer, discovery_url,
     }
 
     async fn fetch(&self) -> Result<KeySet, String> {
-        let discovery = Discovery::fetch(&self.client, &self.issuer, self.discovery_url.as_deref()).await?;
+        let discovery =
+            Discovery::fetch(&self.client, &self.issuer, self.discovery_url.as_deref()).await?;
         let keys = KeySet::parse(&discovery::get(&self.client, discovery.jwks.clone()).await?)?;
         self.state().discovery = Some(discovery.into());
         Ok(keys)

@@ -39,7 +39,7 @@ pub fn read_as_every_input(bytes: &[u8]) {
     let _ = key_set::KeySet::parse(bytes);
     if let Ok(text) = std::str::from_utf8(bytes) {
         let _ = chancery_identity::jws::Unverified::parse(text);
-let _ = userinfo::unverified_claims(text);
+        let _ = userinfo::unverified_claims(text);
     }
     let Ok(claims) = serde_json::from_slice(bytes) else {
         return;
@@ -47,7 +47,8 @@ let _ = userinfo::unverified_claims(text);
     let wanted = Wanted {
         issuer: ISSUER,
         audience: "chancery",
-        minter: "local", claim: "sub",
+        minter: "local",
+        claim: "sub",
     };
     let _ = users::check(&wanted, None, &claims, 1_800_000_000);
     let people = Kind::People {
@@ -61,6 +62,7 @@ let _ = userinfo::unverified_claims(text);
     };
     for kind in [people, jobs] {
         let provider = Provider {
+            options: Default::default(),
             name: "corp".into(),
             issuer: ISSUER.into(),
             audience: "chancery".into(),

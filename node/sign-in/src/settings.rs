@@ -112,10 +112,10 @@ struct RawPeople {
     #[serde(default)]
     scopes: Vec<String>,
     require_nonce: Option<bool>,
-client_secret: Option<String>,
-discovery_url: Option<String>,
-#[serde(default)]
-redirect_to_localhost: bool,
+    client_secret: Option<String>,
+    discovery_url: Option<String>,
+    #[serde(default)]
+    redirect_to_localhost: bool,
 }
 
 #[derive(Deserialize)]
@@ -199,11 +199,19 @@ impl Provider {
 
     /// The claims of a person that may come from the userinfo endpoint.
     pub fn wanted_claims(&self) -> Vec<String> {
-        let Kind::People { username_claim, groups_claim, .. } = &self.kind else {
+        let Kind::People {
+            username_claim,
+            groups_claim,
+            ..
+        } = &self.kind
+        else {
             return Vec::new();
         };
         let verified = (username_claim == "email").then(|| "email_verified".to_owned());
-        [username_claim.clone(), groups_claim.clone()].into_iter().chain(verified).collect()
+        [username_claim.clone(), groups_claim.clone()]
+            .into_iter()
+            .chain(verified)
+            .collect()
     }
 
     fn check(&self) -> Result<(), String> {
@@ -254,7 +262,11 @@ impl From<RawPeople> for Provider {
             name: raw.name,
             issuer: raw.issuer,
             audience: raw.client_id,
-options: ProviderOptions { discovery_url: raw.discovery_url, client_secret: raw.client_secret, redirects_to_localhost: raw.redirect_to_localhost },
+            options: ProviderOptions {
+                discovery_url: raw.discovery_url,
+                client_secret: raw.client_secret,
+                redirects_to_localhost: raw.redirect_to_localhost,
+            },
             ca_file: raw.ca_file,
             kind: Kind::People {
                 username_claim: raw.username_claim.unwrap_or_else(|| "sub".into()),
@@ -269,6 +281,7 @@ options: ProviderOptions { discovery_url: raw.discovery_url, client_secret: raw.
 impl From<RawJobs> for Provider {
     fn from(raw: RawJobs) -> Self {
         Self {
+            options: Default::default(),
             name: raw.name,
             issuer: raw.issuer,
             audience: raw.audience,

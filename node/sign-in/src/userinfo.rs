@@ -36,10 +36,16 @@ pub async fn complete(
     let request = Request::get(endpoint.clone())
         .header("accept", "application/json")
         .header("authorization", &format!("Bearer {access_token}"));
-    let response = client.send(request).await.map_err(|error| error.to_string())?;
+    let response = client
+        .send(request)
+        .await
+        .map_err(|error| error.to_string())?;
     match serde_json::from_slice(response.body()) {
         Ok(info) if response.status().is_success() => merge(claims, &info, wanted),
-        _ => Err(format!("{endpoint} returned HTTP status {} without claims", response.status())),
+        _ => Err(format!(
+            "{endpoint} returned HTTP status {} without claims",
+            response.status()
+        )),
     }
 }
 

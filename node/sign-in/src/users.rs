@@ -94,8 +94,10 @@ impl UserTokens {
         let keys = cache.keys_for(&token, AGE_MAX).await;
         let claims: Claims = token.verify_by_any(&keys.map_err(VerifyError::Unavailable)?)?;
         let discovery = cache.discovery();
-let other_issuer = discovery.as_ref().and_then(|d| d.access_token_issuer.as_deref());
-check(wanted, other_issuer, &claims, now).map_err(VerifyError::Refused)
+        let other_issuer = discovery
+            .as_ref()
+            .and_then(|d| d.access_token_issuer.as_deref());
+        check(wanted, other_issuer, &claims, now).map_err(VerifyError::Refused)
     }
 
     /// Fetches missing and old keys of these issuers, and forgets all other issuers. Returns each issuer
@@ -136,11 +138,17 @@ check(wanted, other_issuer, &claims, now).map_err(VerifyError::Refused)
 }
 
 /// Checks the claims of a token whose signature is valid, or says which one is wrong.
-pub(crate) fn check(wanted: &Wanted<'_>, other_issuer: Option<&str>, claims: &Claims, now: i64) -> Result<UserToken, String> {
+pub(crate) fn check(
+    wanted: &Wanted<'_>,
+    other_issuer: Option<&str>,
+    claims: &Claims,
+    now: i64,
+) -> Result<UserToken, String> {
     let Wanted {
         issuer,
         audience,
-        minter, claim,
+        minter,
+        claim,
     } = *wanted;
     if ![Some(issuer), other_issuer].contains(&Some(text(claims, "iss")?)) {
         return Err(format!("the `iss` claim is not {issuer}"));
@@ -161,7 +169,10 @@ pub(crate) fn check(wanted: &Wanted<'_>, other_issuer: Option<&str>, claims: &Cl
     }
     let sub = name(claims, claim, USER_BYTES_MAX)?;
     // Otherwise an agent could escape its revocation by presenting its own token to another swarm.
-    if is_spiffe_id(sub) || text(claims, "sub").is_ok_and(is_spiffe_id) || claims.contains_key("act") {
+    if is_spiffe_id(sub)
+        || text(claims, "sub").is_ok_and(is_spiffe_id)
+        || claims.contains_key("act")
+    {
         return Err("the token belongs to a workload or an agent, not to a user".into());
     }
     if is_of_client(claims) {
@@ -224,7 +235,8 @@ mod tests {
 
     const WANTED: Wanted<'_> = Wanted {
         issuer: "https://id.example.org",
-        audience: "agents", claim: "sub",
+        audience: "agents",
+        claim: "sub",
         minter: "spiffe://example.org/supervisor",
     };
 
@@ -241,7 +253,7 @@ mod tests {
     fn check_scopes_in_each_usual_form_are_read() {
         for changes in [
             json!({"may_act": {"sub": WANTED.minter}}),
-json!({"iss": "http://fs/trust", "client_id": "app"}),
+            json!({"iss": "http://fs/trust", "client_id": "app"}),
             json!({"scope": null, "scp": "read write"}),
             json!({"scope": null, "scp": ["read", "write"]}),
         ] {
@@ -263,11 +275,11 @@ json!({"iss": "http://fs/trust", "client_id": "app"}),
             (json!({"sub": "a".repeat(257)}), "`sub`"),
             (json!({"sub": "SPIFFE://example.org/a"}), "not to a user"),
             (json!({"act": {"sub": "a"}}), "not to a user"),
-(json!({"client_id": "alice"}), "a program"),
-(json!({"cid": "alice"}), "a program"),
-(json!({"gty": "client-credentials"}), "a program"),
-(json!({"oid": "alice"}), "a program"),
-(json!({"clientHost": "::1"}), "a program"),
+            (json!({"client_id": "alice"}), "a program"),
+            (json!({"cid": "alice"}), "a program"),
+            (json!({"gty": "client-credentials"}), "a program"),
+            (json!({"oid": "alice"}), "a program"),
+            (json!({"clientHost": "::1"}), "a program"),
             (json!({"cnf": {"jkt": "a"}}), "`cnf`"),
             (json!({"may_act": {"sub": "another"}}), "`may_act`"),
             (json!({"may_act": 1}), "`may_act`"),

@@ -81,12 +81,17 @@ impl Verifier {
         let (mut by_issuer, mut caches) = (BTreeMap::new(), BTreeMap::new());
         for provider in &settings.providers {
             let url = &provider.options.discovery_url;
-let cache = match by_issuer.entry((&provider.issuer, url, &provider.ca_file)) {
+            let cache = match by_issuer.entry((&provider.issuer, url, &provider.ca_file)) {
                 Entry::Occupied(shared) => shared.into_mut(),
                 Entry::Vacant(new) => {
                     let client = discovery::http_client(provider.ca_file.as_deref())
                         .map_err(|why| format!("identity provider {}: {why}", provider.name))?;
-                    let cache = KeyCache::new(provider.issuer.clone(), url.clone(), client, Arc::clone(clock));
+                    let cache = KeyCache::new(
+                        provider.issuer.clone(),
+                        url.clone(),
+                        client,
+                        Arc::clone(clock),
+                    );
                     new.insert(Arc::new(cache))
                 }
             };
@@ -109,7 +114,7 @@ let cache = match by_issuer.entry((&provider.issuer, url, &provider.ca_file)) {
         &self,
         provider: &str,
         token: &str,
-access_token: Option<&str>,
+        access_token: Option<&str>,
         key_sha256: &[u8; 32],
         now_unix: i64,
     ) -> Result<Verified, VerifyError> {
@@ -126,12 +131,23 @@ access_token: Option<&str>,
         }
         let keys = cache.keys_for(&token, REFRESH_AFTER).await;
         let mut claims = token.verify_by_any(&keys.map_err(VerifyError::Unavailable)?)?;
-        if let Some((access_token, endpoint)) = access_token.zip(cache.discovery().and_then(|d| d.userinfo.clone())) {
+        if let Some((access_token, endpoint)) =
+            access_token.zip(cache.discovery().and_then(|d| d.userinfo.clone()))
+        {
             // Only the holder of a fresh token makes this node call the provider.
-            claims::check_use(provider, &claims, key_sha256, now_unix).map_err(VerifyError::Refused)?;
-            userinfo::complete(&cache.client, &endpoint, access_token, &provider.wanted_claims(), &mut claims)
-                .await
-                .map_err(|why| VerifyError::Refused(format!("its missing claims cannot be read: {why}")))?;
+            claims::check_use(provider, &claims, key_sha256, now_unix)
+                .map_err(VerifyError::Refused)?;
+            userinfo::complete(
+                &cache.client,
+                &endpoint,
+                access_token,
+                &provider.wanted_claims(),
+                &mut claims,
+            )
+            .await
+            .map_err(|why| {
+                VerifyError::Refused(format!("its missing claims cannot be read: {why}"))
+            })?;
         }
         let accepted =
             claims::check(provider, &claims, key_sha256, now_unix).map_err(VerifyError::Refused)?;
@@ -141,8 +157,8 @@ access_token: Option<&str>,
             token_subject: accepted.token_subject,
             token_sha256: token.sha256(),
             accepted_until: accepted.accepted_until,
-issued_at: claims::time(&claims, "iat").map_err(VerifyError::Refused)?,
-unknown_groups: claims::unknown_groups(provider, &claims),
+            issued_at: claims::time(&claims, "iat").map_err(VerifyError::Refused)?,
+            unknown_groups: claims::unknown_groups(provider, &claims),
         })
     }
 

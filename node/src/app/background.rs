@@ -80,7 +80,7 @@ pub(super) fn spawn_maintenance_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
         config.trust_domain.clone(),
         agent_pruning(config),
         intervals,
-config.agents.return_within,
+        config.agents.return_within,
     );
     tasks.spawn(housekeeping.run());
     let ledger = parts.issuance.ledger.clone();

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_raft_store::command::{Actor, Command, EndSignIns};
-use chancery_cluster::state_handle::StateHandle;
 use chancery_admin_services::estate_bundles;
+use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::departments::SIGN_IN_PROVIDER_FAILING;
 use chancery_department::follow::Follower;
 use chancery_issuance::upstream::parent::Parent;
+use chancery_raft_store::command::{Actor, Command, EndSignIns};
 use chancery_sign_in::{Settings, Verifier};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -52,7 +52,10 @@ pub(super) fn verifier(parts: &Parts, tasks: &mut JoinSet<()>) -> anyhow::Result
     let verifier = verifier.map_err(|why| anyhow::anyhow!("[sign_in]: {why}"))?;
     let (state, settings) = (parts.cluster.state.clone(), verifier.settings().clone());
     tasks.spawn(async move {
-        while end_sign_ins_without_provider(&state, &settings).await.is_err() {
+        while end_sign_ins_without_provider(&state, &settings)
+            .await
+            .is_err()
+        {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     });
@@ -72,15 +75,31 @@ pub(super) fn verifier(parts: &Parts, tasks: &mut JoinSet<()>) -> anyhow::Result
 }
 
 /// Runs once after a start. Later sign-ins may be of a provider that other nodes have already.
-async fn end_sign_ins_without_provider(state: &StateHandle, settings: &Settings) -> Result<(), tonic::Status> {
+async fn end_sign_ins_without_provider(
+    state: &StateHandle,
+    settings: &Settings,
+) -> Result<(), tonic::Status> {
     state.ensure_latest().await?;
-    let has_provider = |subject: &str| subject.split(':').nth(1).is_some_and(|name| settings.provider(name).is_some());
-    let row_keys: Vec<_> = state.local().access().sign_ins_after(&[])
+    let has_provider = |subject: &str| {
+        subject
+            .split(':')
+            .nth(1)
+            .is_some_and(|name| settings.provider(name).is_some())
+    };
+    let row_keys: Vec<_> = state
+        .local()
+        .access()
+        .sign_ins_after(&[])
         .filter(|sign_in| !sign_in.ended && !has_provider(&sign_in.subject))
         .map(|sign_in| sign_in.row_key())
         .collect();
     for row_keys in row_keys.chunks(ENDED_AT_ONCE).map(<[_]>::to_vec) {
-        state.write(&Actor::automatic(), Command::EndSignIns(EndSignIns { row_keys })).await?;
+        state
+            .write(
+                &Actor::automatic(),
+                Command::EndSignIns(EndSignIns { row_keys }),
+            )
+            .await?;
     }
     Ok(())
 }

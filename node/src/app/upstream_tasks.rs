@@ -83,6 +83,7 @@ pub(super) fn parent(parts: &Parts) -> anyhow::Result<Option<Arc<Parent>>> {
         LocalCluster {
             audit_checkpoints: chancery_audit::of_members(&directory),
             cluster_id: cluster.id.clone(),
+            member_of: state.consensus().cluster_id().to_owned(),
             node_id: state.consensus().me(),
             bundle_sequence: federated.unwrap_or(cluster.bundle_sequence),
             upstream_sequence: federated

@@ -14,8 +14,10 @@ pub(super) fn bind(txn: &mut Txn<'_>, binding: &Binding) -> Ruling {
     if subject.is_empty() || subject.contains('\0') || Role::try_from(binding.role).is_err() {
         return Ok(Err(Refusal::Malformed));
     }
-    let is_own = txn.department_with_roles()?.is_some_and(|own| own.name == *name);
- if !name.is_empty() && !is_own && txn.department(name)?.is_none() {
+    let is_own = txn
+        .department_with_roles()?
+        .is_some_and(|own| own.name == *name);
+    if !name.is_empty() && !is_own && txn.department(name)?.is_none() {
         return Ok(Err(Refusal::NotFound));
     }
     let all = txn.bindings()?;

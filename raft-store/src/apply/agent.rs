@@ -30,7 +30,8 @@ pub fn hidden_token(token: &str) -> String {
 
 /// Whether a text has the form of a [`hidden_token`], which nobody may present as a token.
 pub fn is_hidden_token(text: &str) -> bool {
-    text.strip_prefix(HIDDEN).is_some_and(|digest| digest.len() == 64)
+    text.strip_prefix(HIDDEN)
+        .is_some_and(|digest| digest.len() == 64)
 }
 
 /// The token and its agent belong to the department of its alias.

@@ -50,7 +50,10 @@ pub(super) fn revoke(txn: &mut Txn<'_>, command: &RevokeInSwarm) -> Ruling {
     {
         return Ok(Err(refusal));
     }
-    let is_of_user = command.path.rsplit_once('/').is_some_and(|(prefix, last)| prefix == swarm.prefix && is_user(last));
+    let is_of_user = command
+        .path
+        .rsplit_once('/')
+        .is_some_and(|(prefix, last)| prefix == swarm.prefix && is_user(last));
     if is_of_user && txn.feature_level()? >= Policy::FEATURE_LEVEL {
         let mut quota = txn.swarm_quota(&swarm.name)?;
         quota.revoke_user(&command.path, txn.now());
@@ -66,14 +69,19 @@ pub(super) fn revoke(txn: &mut Txn<'_>, command: &RevokeInSwarm) -> Ruling {
 /// A revoked swarm mints again, also if the revocation of its prefix has ended.
 pub(super) fn withdraw(txn: &mut Txn<'_>, command: &WithdrawRevocation) -> Ruling {
     let (swarms, mut was_user) = (txn.swarms()?, false);
-    if let Some(swarm) = swarms.iter().find(|swarm| is_within(&command.path, &swarm.prefix)) {
+    if let Some(swarm) = swarms
+        .iter()
+        .find(|swarm| is_within(&command.path, &swarm.prefix))
+    {
         let mut quota = txn.swarm_quota(&swarm.name)?;
         was_user = quota.revoked_users.remove(&command.path).is_some();
         if was_user {
             txn.put_swarm_quota(&swarm.name, &quota);
         }
     }
-    let swarm = swarms.into_iter().find(|swarm| swarm.revoked && swarm.prefix == command.path);
+    let swarm = swarms
+        .into_iter()
+        .find(|swarm| swarm.revoked && swarm.prefix == command.path);
     let revocation = in_force(txn, &command.path)?;
     if swarm.is_none() && revocation.is_none() && !was_user {
         return Ok(Err(Refusal::NotFound));

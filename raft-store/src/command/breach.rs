@@ -96,7 +96,12 @@ impl Breach {
     pub fn is_quota(&self) -> bool {
         matches!(
             self.rule(),
-            Rule::Entries | Rule::Agents | Rule::Swarms | Rule::Bindings | Rule::Signatures | Rule::Changes
+            Rule::Entries
+                | Rule::Agents
+                | Rule::Swarms
+                | Rule::Bindings
+                | Rule::Signatures
+                | Rule::Changes
         )
     }
 }

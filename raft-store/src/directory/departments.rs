@@ -160,12 +160,14 @@ impl Departments {
     }
 
     pub(super) fn add_entry(&mut self, entry: &Entry) {
-if entry.admin || entry.downstream { self.privileged.insert(entry.id.clone()); }
+        if entry.admin || entry.downstream {
+            self.privileged.insert(entry.id.clone());
+        }
         self.change(entry, |counted, department| counted.add(department, entry));
     }
 
     pub(super) fn remove_entry(&mut self, entry: &Entry) {
-self.privileged.remove(&entry.id);
+        self.privileged.remove(&entry.id);
         self.change(entry, |counted, department| {
             counted.count -= usize::from(department.contains(&entry.spiffe_path));
             counted.guarded.remove(&entry.id);

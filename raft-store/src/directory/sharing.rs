@@ -25,7 +25,10 @@ impl Directory {
 
     /// The entries with `admin` or `downstream`.
     pub fn privileged_entries(&self) -> impl Iterator<Item = &Arc<Entry>> {
-        self.departments.privileged.iter().filter_map(|id| self.entry(id))
+        self.departments
+            .privileged
+            .iter()
+            .filter_map(|id| self.entry(id))
     }
 
     /// The department that owns an agent; empty if none does.
@@ -35,7 +38,9 @@ impl Directory {
 
     /// The node aliases of an agent, and the entries that have it as their parent.
     pub fn direct_entries<'a>(&'a self, agent: &'a Agent) -> impl Iterator<Item = &'a Arc<Entry>> {
-        agent.selectors.iter()
+        agent
+            .selectors
+            .iter()
             .flat_map(|selector| self.entries.aliases(selector))
             .filter(|alias| alias.selectors.iter().all(|s| agent.selectors.contains(s)))
             .chain(self.entries_of_parent_after(&agent.path, 0))
@@ -53,7 +58,11 @@ impl Directory {
 
     /// What a member's command takes from the quotas of changes, with each quota, by department. Deletions,
     /// bans and revocations are free, so that a quota never stands in the way of a response.
-    pub fn changes_of(&self, principal: &Principal, command: &Command) -> BTreeMap<String, (u32, u32)> {
+    pub fn changes_of(
+        &self,
+        principal: &Principal,
+        command: &Command,
+    ) -> BTreeMap<String, (u32, u32)> {
         let rights = match self.access.sign_in(&principal.sign_in) {
             Some(sign_in) => self.rights(sign_in.subjects()),
             None => self.rights([principal.spiffe_id.as_str()]),
@@ -72,7 +81,9 @@ impl Directory {
                 && rights.within(Right::Edit, &department.name)
             {
                 let bytes = object.encoded_len() + stored.map_or(0, |stored| stored.encoded_len());
-                let (count, _) = changes.entry(department.name.clone()).or_insert((0, department.changes_per_hour()));
+                let (count, _) = changes
+                    .entry(department.name.clone())
+                    .or_insert((0, department.changes_per_hour()));
                 *count += bytes.div_ceil(CHANGE_BYTES) as u32;
             }
         }
@@ -82,16 +93,24 @@ impl Directory {
     fn written_by(&self, command: &Command) -> Vec<SetObject> {
         match command {
             Command::CreateEntries(c) => c.entries.iter().cloned().map(SetObject::Entry).collect(),
-            Command::UpdateEntries(c) => c.updates.iter()
+            Command::UpdateEntries(c) => c
+                .updates
+                .iter()
                 .filter_map(|update| Some(SetObject::Entry(update.onto(self.entry(&update.id)?))))
                 .collect(),
             Command::CreateJoinToken(c) => Vec::from_iter(c.alias.clone().map(SetObject::Entry)),
-            Command::CreateSwarm(c) | Command::UpdateSwarm(c) => Vec::from_iter(c.swarm.clone().map(SetObject::Swarm)),
-            Command::WithdrawRevocation(c) => {
-                Vec::from_iter(self.swarms().of_path(&c.path).map(|swarm| SetObject::Swarm((**swarm).clone())))
+            Command::CreateSwarm(c) | Command::UpdateSwarm(c) => {
+                Vec::from_iter(c.swarm.clone().map(SetObject::Swarm))
             }
+            Command::WithdrawRevocation(c) => Vec::from_iter(
+                self.swarms()
+                    .of_path(&c.path)
+                    .map(|swarm| SetObject::Swarm((**swarm).clone())),
+            ),
             Command::Bind(binding) => vec![SetObject::Binding(binding.clone())],
-            Command::ApplySet(c) => c.changes.iter()
+            Command::ApplySet(c) => c
+                .changes
+                .iter()
                 .filter(|change| change.action() != SetAction::Delete)
                 .filter_map(|change| change.object.clone())
                 .collect(),

@@ -177,7 +177,12 @@ impl Rights {
     /// In the cluster of the department `name`, a role in that department applies to all objects. Its
     /// administrator does not become one of the cluster, who controls the keys.
     pub fn widen(&mut self, name: &str) {
-        for binding in self.0.clone().into_iter().filter(|binding| binding.department == name) {
+        for binding in self
+            .0
+            .clone()
+            .into_iter()
+            .filter(|binding| binding.department == name)
+        {
             let roles = match binding.role() {
                 Role::Administrator => vec![Role::Editor, Role::Responder],
                 role => vec![role],

@@ -147,7 +147,13 @@ impl Department {
         if let Some(other) = federated.find(|other| !self.limits.federates_with.contains(other)) {
             return Err(Breach::new(Rule::Federation, &self.name, other, ""));
         }
-        self.check_ttl(entry.x509_svid_ttl.max(entry.jwt_svid_ttl).max(entry.wit_svid_ttl).into())
+        self.check_ttl(
+            entry
+                .x509_svid_ttl
+                .max(entry.jwt_svid_ttl)
+                .max(entry.wit_svid_ttl)
+                .into(),
+        )
     }
 
     /// Checks the lifetime of a credential, in seconds.
@@ -164,7 +170,10 @@ impl Department {
 
     /// Whether a path is one of its allowed parents, or below one.
     pub fn shares(&self, path: &str) -> bool {
-        self.limits.allowed_parents.iter().any(|parent| is_within(path, parent))
+        self.limits
+            .allowed_parents
+            .iter()
+            .any(|parent| is_within(path, parent))
     }
 
     /// The path in this department by which the entry gives rights beyond it, if it does.

@@ -50,7 +50,11 @@ impl Department {
     /// Its quota of changes. The default is enough to write each entry twice.
     pub fn changes_per_hour(&self) -> u32 {
         match self.policy().max_changes_per_hour {
-            0 => self.limits.max_entries.saturating_mul(2).max(Policy::CHANGES_DEFAULT_MIN),
+            0 => self
+                .limits
+                .max_entries
+                .saturating_mul(2)
+                .max(Policy::CHANGES_DEFAULT_MIN),
             limit => limit,
         }
     }
@@ -58,16 +62,23 @@ impl Department {
     /// Whether the cluster that has received this record may add downstream servers. An older parent cannot
     /// give the permission, and an isolated department risks only its own trust domain.
     pub fn may_add_cas(&self) -> bool {
-        self.is_isolated() || self.limits.policy.as_ref().is_none_or(|policy| policy.allows_downstream)
+        self.is_isolated()
+            || self
+                .limits
+                .policy
+                .as_ref()
+                .is_none_or(|policy| policy.allows_downstream)
     }
 
     /// An entry below this parent needs one of these selectors, if there are any.
     pub fn required_below(&self, parent: &str) -> Vec<&str> {
         let all = self.policy().required_selectors.iter();
-        all.filter_map(|item| match item.split_once('=').filter(|_| item.starts_with('/')) {
-            Some((path, selector)) => is_within(parent, path).then_some(selector),
-            None => self.shares(parent).then_some(item.as_str()),
-        })
+        all.filter_map(
+            |item| match item.split_once('=').filter(|_| item.starts_with('/')) {
+                Some((path, selector)) => is_within(parent, path).then_some(selector),
+                None => self.shares(parent).then_some(item.as_str()),
+            },
+        )
         .collect()
     }
 
@@ -79,7 +90,12 @@ impl Department {
         let required = self.required_below(parent);
         match required.is_empty() || required.iter().any(|text| has(&entry.selectors, text)) {
             true => Ok(()),
-            false => Err(Breach::new(Rule::Selector, &self.name, &entry.spiffe_path, required.join(" or "))),
+            false => Err(Breach::new(
+                Rule::Selector,
+                &self.name,
+                &entry.spiffe_path,
+                required.join(" or "),
+            )),
         }
     }
 
@@ -114,7 +130,9 @@ impl Agent {
 
 fn has(selectors: &[Selector], text: &str) -> bool {
     let wanted = text.split_once(':');
-    selectors.iter().any(|s| wanted == Some((&s.kind, &s.value)))
+    selectors
+        .iter()
+        .any(|s| wanted == Some((&s.kind, &s.value)))
 }
 
 #[cfg(test)]
@@ -125,7 +143,10 @@ mod tests {
     fn owner_of_several_claims_is_the_strongest_or_none() {
         let agent = Agent {
             path: "/hosts/a/1".into(),
-            selectors: vec![Selector { kind: "t".into(), value: "k:v".into() }],
+            selectors: vec![Selector {
+                kind: "t".into(),
+                value: "k:v".into(),
+            }],
             ..Agent::default()
         };
         for (claims, expected) in [
@@ -136,8 +157,16 @@ mod tests {
             (["t:k", "/other"], ""),
         ] {
             let departments = claims.map(|claim| {
-                let mut department = Department { name: claim.into(), ..Department::default() };
-                department.limits.policy.get_or_insert_default().agents.push(claim.into());
+                let mut department = Department {
+                    name: claim.into(),
+                    ..Department::default()
+                };
+                department
+                    .limits
+                    .policy
+                    .get_or_insert_default()
+                    .agents
+                    .push(claim.into());
                 department
             });
             assert_eq!(agent.owner(&departments), expected, "{claims:?}");

@@ -138,7 +138,11 @@ impl SwarmQuota {
 
     /// Whether a revocation applies to a token that this user received at `issued_at`.
     pub fn refuses_token(&self, path: &str, issued_at: i64) -> bool {
-        ["", path].iter().any(|path| self.revoked_users.get(*path).is_some_and(|at| issued_at <= *at))
+        ["", path].iter().any(|path| {
+            self.revoked_users
+                .get(*path)
+                .is_some_and(|at| issued_at <= *at)
+        })
     }
 }
 
@@ -210,5 +214,21 @@ impl Revocation {
     /// Whether an administrator has withdrawn it.
     pub fn is_withdrawn(&self) -> bool {
         self.withdrawn_at != 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refuses_token_from_before_the_revocation_also_beyond_the_limit() {
+        let mut quota = SwarmQuota::default();
+        for at in 1..=1_000 {
+            quota.revoke_user(&format!("/{at}"), at);
+        }
+        assert!(quota.revoked_users.len() <= SwarmQuota::REVOKED_USERS_MAX + 1);
+        assert!((1..=1_000).all(|at| quota.refuses_token(&format!("/{at}"), at)));
+        assert!(!quota.refuses_token("/900", 901) && !quota.refuses_token("/other", 900));
     }
 }

@@ -6,7 +6,9 @@ use prost::Message;
 
 use super::{Lookup, Table, Txn, decode, parent_key};
 use crate::feed::ChangeKind;
-use crate::model::{Agent, Binding, ChildHealth, Department, Entry, Estate, JoinToken, Policy, SignIn};
+use crate::model::{
+    Agent, Binding, ChildHealth, Department, Entry, Estate, JoinToken, Policy, SignIn,
+};
 use crate::store::StoreError;
 
 /// Key of the one row of [`Table::Estate`].
@@ -127,7 +129,11 @@ impl Txn<'_> {
                 named.retain(|entry| !written.contains_key(entry.id.as_bytes()));
                 parents.extend(named.iter().map(|entry| entry.parent_path.clone()));
                 let finder = memchr::memmem::Finder::new(path);
-                for value in written.into_values().flatten().filter(|value| finder.find(value).is_some()) {
+                for value in written
+                    .into_values()
+                    .flatten()
+                    .filter(|value| finder.find(value).is_some())
+                {
                     others.push(decode(Table::Entries, value)?);
                 }
             }
@@ -141,7 +147,12 @@ impl Txn<'_> {
     /// the same name takes precedence.
     pub fn department_with_roles(&self) -> Result<Option<Department>, StoreError> {
         Ok(match self.estate()?.department {
-            Some(own) if self.feature_level()? >= Policy::FEATURE_LEVEL && self.department(&own.name)?.is_none() => Some(own),
+            Some(own)
+                if self.feature_level()? >= Policy::FEATURE_LEVEL
+                    && self.department(&own.name)?.is_none() =>
+            {
+                Some(own)
+            }
             _ => None,
         })
     }

@@ -208,6 +208,7 @@ pub(super) fn set_up() -> Vec<Command> {
         name: name.into(),
         prefix: format!("/{name}"),
         limits: Limits {
+            policy: Default::default(),
             dns_suffixes: vec![format!("{name}.test")],
             allowed_parents: vec![format!("/hosts/{name}")],
             federates_with: (name == "a").then(|| PARTNER.into()).into_iter().collect(),

@@ -5,9 +5,11 @@ pub(crate) mod issuer;
 mod limits;
 mod members;
 mod nested;
+mod providers;
 mod real;
 mod secrets;
 mod sets;
+mod sharing;
 
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
@@ -40,6 +42,17 @@ trait Terminal {
         let output = self.run(line)?;
         ensure!(output.status.success(), "{line}: {}", text(&output));
         Ok(String::from_utf8(output.stdout)?)
+    }
+
+    /// Checks that a command succeeds and mentions `what`, also on standard error.
+    fn says(&self, line: &str, what: &str) -> anyhow::Result<String> {
+        let output = self.run(line)?;
+        let said = text(&output);
+        ensure!(
+            output.status.success() && said.contains(what),
+            "{line}: no success with {what:?}: {said}"
+        );
+        Ok(said)
     }
 
     fn value(&self, line: &str) -> anyhow::Result<Value> {

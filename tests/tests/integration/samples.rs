@@ -176,6 +176,17 @@ const LEVEL_16: Sample = Sample {
     ..LEVEL_10
 };
 
+/// Like [`LEVEL_12`], with feature level 17. Its agent may return, its department has a policy, and its swarm
+/// names users by another claim.
+const LEVEL_17: Sample = Sample {
+    archive: "level-17.tar.gz",
+    peer: "127.0.0.1:19763",
+    cluster: "CLUSTER17",
+    applied: 17_017,
+    written: 17_171_717,
+    ..LEVEL_10
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -506,6 +517,23 @@ async fn server_run_level_16_data_and_backup_keep_users() -> anyhow::Result<()> 
         .map(drop)
 }
 
+#[tokio::test]
+async fn server_run_level_17_data_backup_and_agent_keep_everything() -> anyhow::Result<()> {
+    serves_all(&LEVEL_17).await?;
+    restores_all(&LEVEL_17).await?;
+    agent_keeps_its_identity(&LEVEL_17).await?;
+    let opened = Opened::unpack(&LEVEL_17)?;
+    let (_server, _) = opened.serve().await?;
+    let department = opened.cli(&["department", "show", "payments"])?;
+    ensure!(
+        department["limits"]["policy"]["required_selectors"][0] == "k8s:ns:payments",
+        "{department}"
+    );
+    let swarm = opened.cli(&["swarm", "show", "research"])?;
+    ensure!(swarm["template"]["users"]["claim"] == "oid", "{swarm}");
+    Ok(())
+}
+
 async fn restores_all(sample: &Sample) -> anyhow::Result<()> {
     let opened = Opened::unpack(sample)?;
     opened.restore()?;
@@ -661,6 +689,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_14.archive,
                 LEVEL_15.archive,
                 LEVEL_16.archive,
+                LEVEL_17.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,

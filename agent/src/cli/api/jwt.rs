@@ -45,7 +45,11 @@ impl Fetch {
         for svid in &svids {
             text.push_str(&format!("token({}):\n\t{}\n", svid.spiffe_id, svid.svid));
             if !svid.hint.is_empty() {
-                text.push_str(&format!("hint({}):\n\t{}\n", svid.spiffe_id, chancery_base::printable(&svid.hint)));
+                text.push_str(&format!(
+                    "hint({}):\n\t{}\n",
+                    svid.spiffe_id,
+                    chancery_base::printable(&svid.hint)
+                ));
             }
         }
         text.extend(keys.iter().map(|(id, jwks)| bundles::jwks(id, jwks)));

@@ -40,7 +40,10 @@ impl Merge {
 
     /// The same for copies, to which anybody can add unsigned events. Those never replace another event.
     pub fn of_copies(cursor: Cursor) -> Self {
-        Self { unsigned: Some(BTreeSet::new()), ..Self::new(cursor) }
+        Self {
+            unsigned: Some(BTreeSet::new()),
+            ..Self::new(cursor)
+        }
     }
 
     /// The name of the stream of a node's log.

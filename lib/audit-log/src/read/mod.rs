@@ -99,7 +99,11 @@ impl Record {
             segment,
         } = &self.origin;
         let (cluster, node) = (&writer.cluster, writer.node);
-        let mark = if self.is_unsigned { ",\"unsigned\":true" } else { "" };
+        let mark = if self.is_unsigned {
+            ",\"unsigned\":true"
+        } else {
+            ""
+        };
         let event = &self.json[..self.json.len() - 1];
         format!(
             "{event},\"source\":{{\"cluster\":\"{cluster}\",\"node\":{node},\"log\":\"{log}\",\"segment\":\"{segment}\"{mark}}}}}\n"

@@ -132,7 +132,11 @@ impl Scan<'_> {
             from.segment.to_string() == link.segment && Some(from.index) >= link.size
         };
         if !from.is_some_and(has_read_all) {
-            let rest = match dir.0.parent().is_some_and(|log| Extracts::of(log).0.exists()) {
+            let rest = match dir
+                .0
+                .parent()
+                .is_some_and(|log| Extracts::of(log).0.exists())
+            {
                 true => ", except the latest cluster-wide changes",
                 false => "",
             };
@@ -156,9 +160,19 @@ impl Scan<'_> {
                 (self.page.next, self.page.has_more) = (Some(Position { index, ..at }), true);
                 return;
             }
-            self.event(origin, Frame { event, is_intact: true }, false);
+            self.event(
+                origin,
+                Frame {
+                    event,
+                    is_intact: true,
+                },
+                false,
+            );
         }
-        self.page.next = Some(Position { index: at.index.max(*size), ..at });
+        self.page.next = Some(Position {
+            index: at.index.max(*size),
+            ..at
+        });
         self.page.has_more = at.index < *size && self.began.elapsed() >= PAGE_TIME;
     }
 
@@ -175,14 +189,18 @@ impl Scan<'_> {
         };
         // Read before the events, so that a growing segment never seems too short.
         let is_valid = |found: &Checkpoint| found.origin == origin && found.is_signed_by(&key);
-        let signed = dir.checkpoint()?.flatten().filter(is_valid).map_or(0, |found| found.size);
+        let signed = dir
+            .checkpoint()?
+            .flatten()
+            .filter(is_valid)
+            .map_or(0, |found| found.size);
         if let Some(since) = self
             .filter
             .since
             .filter(|_| at.index == 0 && !self.includes_valid())
         {
             // The times of unsigned events must not hide signed ones.
- at.index = dir.last_bundle_before(since, signed)? * WIDTH;
+            at.index = dir.last_bundle_before(since, signed)? * WIDTH;
         }
         let mut bundle = Vec::new();
         loop {
@@ -238,7 +256,10 @@ impl Scan<'_> {
         match json.and_then(|json| Record::new(origin.clone(), json.to_owned())) {
             Some(record) => {
                 self.bytes += frame.event.len();
-                self.page.records.push(Record { is_unsigned, ..record });
+                self.page.records.push(Record {
+                    is_unsigned,
+                    ..record
+                });
             }
             None => self.warn_of_damage(origin.segment),
         }

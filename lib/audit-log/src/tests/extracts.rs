@@ -5,7 +5,10 @@ use std::fs;
 use super::*;
 use crate::extract::Extracts;
 
-const SMALL: Retention = Retention { bytes: 1 << 20, age: Duration::from_secs(10 * DAY as u64) };
+const SMALL: Retention = Retention {
+    bytes: 1 << 20,
+    age: Duration::from_secs(10 * DAY as u64),
+};
 
 fn ends_with_77(event: &[u8]) -> bool {
     event.ends_with(b"77\"}\n")
@@ -17,7 +20,8 @@ fn flooded(is_protected: fn(&[u8]) -> bool) -> (Home, Log, String) {
     let log = Log::new(home.path(), LogName::Admin, key(1), SMALL).protecting(is_protected);
     for round in 0..32 {
         let now = at(round as i64);
-        log.append(now, &svids(round * 1_000..(round + 1) * 1_000)).unwrap();
+        log.append(now, &svids(round * 1_000..(round + 1) * 1_000))
+            .unwrap();
         log.finish_segment().unwrap();
         kept += &log.checkpoint().unwrap().to_string();
         assert!(log.retain(now, now).unwrap() <= SMALL.bytes);

@@ -11,8 +11,19 @@ use crate::read::{Cursor, Merge};
 #[derive(Clone, Debug)]
 enum Forgery {
     /// A segment in a node's name. If it has a signature, that is from the forger's own key.
-    Segment { home: usize, cluster: &'static str, node: u64, second: i64, log_index: u64, is_signed: bool },
-    Remove { home: usize, segment: usize, files: &'static [&'static str] },
+    Segment {
+        home: usize,
+        cluster: &'static str,
+        node: u64,
+        second: i64,
+        log_index: u64,
+        is_signed: bool,
+    },
+    Remove {
+        home: usize,
+        segment: usize,
+        files: &'static [&'static str],
+    },
     RemoveNode(usize),
 }
 
@@ -55,20 +66,39 @@ impl Forgery {
     /// An earlier forgery may have removed the files.
     fn commit(&self, homes: &[Home]) -> Option<()> {
         match *self {
-            Self::Segment { home, cluster, node, second, log_index, is_signed } => {
-                let writer = Writer { cluster: cluster.to_owned(), node };
-                let public = SigningKey::derive(writer.clone(), b"secret").public().to_string();
+            Self::Segment {
+                home,
+                cluster,
+                node,
+                second,
+                log_index,
+                is_signed,
+            } => {
+                let writer = Writer {
+                    cluster: cluster.to_owned(),
+                    node,
+                };
+                let public = SigningKey::derive(writer.clone(), b"secret")
+                    .public()
+                    .to_string();
                 let own = Arc::new(SigningKey::derive(writer, b"forger"));
                 let log = Log::new(homes[home].path(), LogName::Admin, own, FOR_EVER);
-                log.append(at(second), &change(log_index, 0, "forged")).ok()?;
+                log.append(at(second), &change(log_index, 0, "forged"))
+                    .ok()?;
                 match is_signed {
                     true => log.finish_segment().ok(),
                     false => fs::write(homes[home].segments().pop()?.key_path(), public).ok(),
                 }
             }
-            Self::Remove { home, segment, files } => files.iter().try_for_each(|file| {
+            Self::Remove {
+                home,
+                segment,
+                files,
+            } => files.iter().try_for_each(|file| {
                 let path = homes[home].segments().get(segment)?.0.join(file);
-                fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).ok()
+                fs::remove_file(&path)
+                    .or_else(|_| fs::remove_dir_all(&path))
+                    .ok()
             }),
             Self::RemoveNode(home) => fs::remove_dir_all(homes[home].path().join("admin")).ok(),
         }
@@ -80,7 +110,16 @@ fn shown(homes: &[Home]) -> Vec<String> {
     let mut merge = Merge::of_copies(Cursor::default());
     for (home, node) in homes.iter().zip(1..) {
         let stream = merge.open(&Merge::stream_name(node, LogName::Admin), Start::Oldest);
-        merge.supply(stream, page(home.path(), LogName::Admin, Start::Oldest, &Filter::default()).unwrap());
+        merge.supply(
+            stream,
+            page(
+                home.path(),
+                LogName::Admin,
+                Start::Oldest,
+                &Filter::default(),
+            )
+            .unwrap(),
+        );
     }
     std::iter::from_fn(|| merge.pop())
         .map(|record| record.line())
@@ -93,8 +132,20 @@ fn verify_segment_of_another_cluster_excuses_no_missing_node() {
     for (home, cluster, is_signed) in [(0, "c2", false), (0, "c2", true), (2, "c1", false)] {
         let (homes, kept) = copy();
         Forgery::RemoveNode(1).commit(&homes).unwrap();
-        Forgery::Segment { home, cluster, node: 2, second: 30, log_index: 9, is_signed }.commit(&homes).unwrap();
-        assert_eq!(report(&homes.each_ref(), &kept).problems[0].place, "node 2 of cluster c1");
+        Forgery::Segment {
+            home,
+            cluster,
+            node: 2,
+            second: 30,
+            log_index: 9,
+            is_signed,
+        }
+        .commit(&homes)
+        .unwrap();
+        assert_eq!(
+            report(&homes.each_ref(), &kept).problems[0].place,
+            "node 2 of cluster c1"
+        );
     }
 }
 

@@ -217,7 +217,11 @@ fn verify_deletion_of_the_newest_segment_or_by_an_unknown_node_excuses_nothing()
         log.sign().unwrap();
         let expected =
             "segment 20260101T000001.000Z is missing, although a kept checkpoint names it";
-        assert_eq!(problems(&report(&[&home], &kept)).last().unwrap(), expected, "{node}");
+        assert_eq!(
+            problems(&report(&[&home], &kept)).last().unwrap(),
+            expected,
+            "{node}"
+        );
     }
 }
 

@@ -62,8 +62,8 @@ impl Run<'_> {
         let mut chain = Chain {
             log,
             origins: Vec::new(),
-unsigned: Vec::new(),
-extracts: None,
+            unsigned: Vec::new(),
+            extracts: None,
             deleted_through: None,
             known_deleted_through: None,
             missing: Vec::new(),
@@ -106,7 +106,7 @@ extracts: None,
             ));
         }
         if let Some(oldest) = names.first() {
- self.check_extracts(&log_dir, *oldest, &chain, &mut report)?;
+            self.check_extracts(&log_dir, *oldest, &chain, &mut report)?;
             self.report.logs.push(report);
             self.chains.push((log_dir, chain));
         }
@@ -167,7 +167,10 @@ extracts: None,
         // A damaged segment is not reported again as missing.
         if checked.signed > 0 || !checked.problems.is_empty() {
             let linked = chain.origins.last().into_iter().chain(&chain.unsigned);
-            self.vouched.entry(key.writer).or_default().extend(linked.map(|own| own.writer.clone()));
+            self.vouched
+                .entry(key.writer)
+                .or_default()
+                .extend(linked.map(|own| own.writer.clone()));
             chain.origins.append(&mut chain.unsigned);
         }
         Ok(Some((origin, checked)))
@@ -217,7 +220,10 @@ extracts: None,
             }
             b"checkpoint" if signed != Signed::No && !has(b"\"downstream\":") => {
                 let member = PublicKey::parse(&fields().key).map(|key| key.writer);
-                self.vouched.entry(writer.clone()).or_default().extend(member);
+                self.vouched
+                    .entry(writer.clone())
+                    .or_default()
+                    .extend(member);
             }
             b"events_lost" if fields().count > 0 => {
                 let count = fields().count;

@@ -15,7 +15,11 @@ impl Run<'_> {
         let supplied = self.kept.segments().filter(|(_, s)| s.supplied.is_some());
         let clusters: BTreeSet<_> = supplied.map(|(origin, _)| &origin.writer.cluster).collect();
         let place = Path::new("kept checkpoints");
-        if !clusters.is_empty() && !self.signed().any(|origin| clusters.contains(&origin.writer.cluster)) {
+        if !clusters.is_empty()
+            && !self
+                .signed()
+                .any(|origin| clusters.contains(&origin.writer.cluster))
+        {
             self.problem(place, "none is of a cluster in this copy".to_owned());
         }
         if self.kept.is_thinned {
@@ -49,7 +53,10 @@ impl Run<'_> {
         let mut added = Vec::new();
         for (log_dir, chain) in &self.chains {
             for origin in &chain.unsigned {
-                let own = || self.signed().filter(|o| o.writer == origin.writer && o.log == origin.log);
+                let own = || {
+                    self.signed()
+                        .filter(|o| o.writer == origin.writer && o.log == origin.log)
+                };
                 if own().any(|other| other > origin) && own().all(|other| other != origin) {
                     added.push(log_dir.join(origin.segment.to_string()));
                 }
@@ -67,7 +74,9 @@ impl Run<'_> {
             self.report.keys.extend(keys.iter().cloned());
             // The changes of such a node could take the place of the real ones.
             if !confirmed.contains(&writer)
-                && confirmed.iter().any(|other| other.cluster == writer.cluster)
+                && confirmed
+                    .iter()
+                    .any(|other| other.cluster == writer.cluster)
                 && self.signed().any(|origin| origin.writer == writer)
             {
                 let text = "neither -checkpoints nor another node knows its key; add a checkpoint of this node, or remove its directory";
@@ -100,7 +109,9 @@ impl Run<'_> {
             .map(|(one, _)| one.writer.cluster.clone())
             .collect();
         for writer in known {
-            if self.signed().any(|origin| origin.writer == writer) || !self.has_cluster(&writer.cluster) {
+            if self.signed().any(|origin| origin.writer == writer)
+                || !self.has_cluster(&writer.cluster)
+            {
                 continue;
             }
             let has_left =

@@ -26,7 +26,11 @@ impl Run<'_> {
             hashes.push(sha256(&[&file]));
             let is_right = |extract: &Extract<'_>| {
                 let signed = &extract.checkpoint;
-                let mut kept = self.kept.of(&signed.origin).into_iter().flat_map(|kept| &kept.roots);
+                let mut kept = self
+                    .kept
+                    .of(&signed.origin)
+                    .into_iter()
+                    .flat_map(|kept| &kept.roots);
                 (signed.origin.log, signed.origin.segment) == (chain.log, name)
                     && kept.all(|(size, root)| *size < signed.size || *root == signed.root)
                     && extract.is_intact()
@@ -37,9 +41,15 @@ impl Run<'_> {
                 continue;
             };
             let writer = &extract.key.writer;
-            self.keys.entry(writer.clone()).or_default().insert(extract.key.to_string());
+            self.keys
+                .entry(writer.clone())
+                .or_default()
+                .insert(extract.key.to_string());
             if let Some(owner) = chain.origins.last() {
-                self.vouched.entry(owner.writer.clone()).or_default().insert(writer.clone());
+                self.vouched
+                    .entry(owner.writer.clone())
+                    .or_default()
+                    .insert(writer.clone());
             }
             let count = extract.events().count() as u64;
             self.report.events += count;

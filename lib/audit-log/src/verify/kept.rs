@@ -164,7 +164,9 @@ impl Kept {
 /// requests do not count.
 fn is_checkpoint_event(line: &str) -> bool {
     let has_note = |event: serde_json::Value| event.get("note").is_some();
-    line.starts_with('{') && line.contains("\"note\"") && serde_json::from_str(line).map_or(true, has_note)
+    line.starts_with('{')
+        && line.contains("\"note\"")
+        && serde_json::from_str(line).map_or(true, has_note)
 }
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ pub fn verify(
         chains: Vec::new(),
         keys: BTreeMap::new(),
         members: BTreeMap::new(),
-vouched: BTreeMap::new(),
+        vouched: BTreeMap::new(),
     };
     for (dir, log) in logs(directories) {
         run.check_log(dir, log).map_err(failed(dir, log))?;

@@ -61,6 +61,8 @@ impl Log {
             };
             sizes.extract_hashes.insert(*name, hash);
         }
-        Ok(summary(&Vec::from_iter(sizes.extract_hashes.values().copied())))
+        Ok(summary(&Vec::from_iter(
+            sizes.extract_hashes.values().copied(),
+        )))
     }
 }

@@ -79,7 +79,10 @@ impl Log {
     #[must_use]
     pub fn protecting(self, is_protected: fn(&[u8]) -> bool) -> Self {
         let is_protected = Some(is_protected);
-        Self { is_protected, ..self }
+        Self {
+            is_protected,
+            ..self
+        }
     }
 
     /// Finishes the segment that the previous process left open, if there is one. Returns what it

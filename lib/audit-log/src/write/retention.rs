@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::Log;
 use crate::event::leading_number;
 use crate::extract::Extracts;
-use crate::merkle::Hash;
 use crate::layout::{SegmentDir, if_found, read_small, segments};
+use crate::merkle::Hash;
 use crate::{Events, SegmentName, Timestamp};
 
 /// How much of a log is kept. Whichever limit is reached first applies.
@@ -68,7 +68,9 @@ impl Log {
             let extracted = total(&extracts[dropped..]);
             let bytes = extracted + total(&found[count..]);
             match (extracts.get(dropped), found.get(count)) {
-                (Some(old), _) if !is_young(old) || extracted > self.retention.bytes / 2 => dropped += 1,
+                (Some(old), _) if !is_young(old) || extracted > self.retention.bytes / 2 => {
+                    dropped += 1
+                }
                 (_, Some(old)) if !is_young(old) => count += 1,
                 (_, Some(old)) if bytes > room => {
                     extracts.extend(self.extract_if_room(sizes, old.name)?);
@@ -78,7 +80,13 @@ impl Log {
             }
         };
         let reason = cut_at.map_or("age", |_| "size");
-        self.delete(sizes, &found[..count], extracts.split_at(dropped), reason, now)?;
+        self.delete(
+            sizes,
+            &found[..count],
+            extracts.split_at(dropped),
+            reason,
+            now,
+        )?;
         if cut_at.is_some() {
             self.state().cut_at = cut_at;
         }
@@ -175,7 +183,7 @@ impl Log {
             .field("through", last.name.to_string())
             .field("count", old.len())
             .field("reason", reason)
-.optional("extracts", self.summary(sizes, kept_extracts)?);
+            .optional("extracts", self.summary(sizes, kept_extracts)?);
         let record = || {
             self.append_to_segment(now, &events)?;
             self.flush(sizes, Some(&self.key))

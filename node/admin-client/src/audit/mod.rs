@@ -44,7 +44,9 @@ impl Verb {
     pub fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
         match &self {
             Verb::Search(verb) if verb.all_contexts.is_set => {
-                crate::all_contexts::run(verb.place.common.output, host, async |s| verb.run(s).await)
+                crate::all_contexts::run(verb.place.common.output, host, async |s| {
+                    verb.run(s).await
+                })
             }
             Verb::Search(verb) => {
                 Session::run(&verb.place.common, host, async |s| verb.run(s).await)

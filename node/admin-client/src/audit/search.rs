@@ -119,8 +119,15 @@ impl Search {
     async fn note_other_clusters(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         // An older server has no departments.
         let clusters = estate::clusters(session).await.unwrap_or_default();
-        let mut names: Vec<_> = clusters.into_iter().map(|cluster| cluster.department).collect();
-        names.retain(|name| self.department.as_ref().is_none_or(|wanted| wanted.trim() == name));
+        let mut names: Vec<_> = clusters
+            .into_iter()
+            .map(|cluster| cluster.department)
+            .collect();
+        names.retain(|name| {
+            self.department
+                .as_ref()
+                .is_none_or(|wanted| wanted.trim() == name)
+        });
         names.dedup();
         if names.is_empty() {
             return Ok(());

@@ -120,7 +120,10 @@ impl Reading {
 
     /// Forgets what was read, for another search.
     pub(super) fn rewind(&mut self) {
-        (self.merge, self.streams) = (merge(self.is_of_server(), Cursor::default()), BTreeMap::new());
+        (self.merge, self.streams) = (
+            merge(self.is_of_server(), Cursor::default()),
+            BTreeMap::new(),
+        );
     }
 
     /// Reads these logs up to their current ends: from where they were left, or else from `start`.

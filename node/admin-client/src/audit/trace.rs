@@ -323,7 +323,9 @@ impl Searcher<'_, '_, '_> {
             if !events.iter().all(pretty::is_unsigned) {
                 events.retain(|event| !pretty::is_unsigned(event));
             }
-            if events.len() > HISTORY_MAX { events.drain(1..events.len() - HISTORY_MAX); }
+            if events.len() > HISTORY_MAX {
+                events.drain(1..events.len() - HISTORY_MAX);
+            }
         }
         Ok(events)
     }
@@ -408,6 +410,10 @@ fn step(event: &Value) -> String {
             format!("{name} on node {}: {values}", event["source"]["node"])
         }
     };
-    let mark = if pretty::is_unsigned(event) { pretty::UNSIGNED } else { "" };
- format!("{at}  {mark}{what}")
+    let mark = if pretty::is_unsigned(event) {
+        pretty::UNSIGNED
+    } else {
+        ""
+    };
+    format!("{at}  {mark}{what}")
 }

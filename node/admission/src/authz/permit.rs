@@ -84,7 +84,11 @@ impl Permit {
             None => !self.is_administrator(),
         };
         Self {
-            actor: Actor { principal, is_restricted, ..actor },
+            actor: Actor {
+                principal,
+                is_restricted,
+                ..actor
+            },
             ..self
         }
     }

@@ -165,7 +165,13 @@ fn add(events: &mut Events, record: &Record, change: &Described, place: Place) {
         .field("action", action)
         .optional("entry", (*object == "entry").then_some(name))
         .field("actor", actor)
-        .optional("restricted", record.actor.as_ref().and_then(|actor| actor.is_restricted.then_some(true)))
+        .optional(
+            "restricted",
+            record
+                .actor
+                .as_ref()
+                .and_then(|actor| actor.is_restricted.then_some(true)),
+        )
         .optional("address", address)
         .optional("method", method)
         .field("command", &record.command)

@@ -23,6 +23,7 @@ const ENROL: &str = "/chancery.department.v1.Departments/EnrolDepartment";
 
 fn limits() -> Limits {
     Limits {
+        policy: Default::default(),
         dns_suffixes: vec!["pay.example.org".into()],
         allowed_parents: vec!["/hosts".into()],
         federates_with: vec!["other.org".into(), "estate.invalid".into()],

@@ -132,6 +132,10 @@ impl Cluster {
 
     pub(super) fn add_provider(&self, name: &str, issuer: &str, is_for_jobs: bool) {
         self.discovery.lock().unwrap().providers.push(Provider {
+            client_secret: None,
+            wanted_claims: Vec::new(),
+            discovery_url: Default::default(),
+            redirects_to_localhost: Default::default(),
             name: name.into(),
             issuer: issuer.into(),
             audience: "chancery".into(),

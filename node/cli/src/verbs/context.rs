@@ -88,7 +88,7 @@ impl Verb {
         let contexts = Contexts::of(host)?;
         let (format, text) = match self {
             Self::Add(verb) => (verb.common.output, verb.add(&contexts, host)?),
-Self::AddDepartments(verb) => (verb.common.output, verb.add(&contexts, host)?),
+            Self::AddDepartments(verb) => (verb.common.output, verb.add(&contexts, host)?),
             Self::Use(Named { name, format }) => {
                 contexts.named(&name)?.load()?;
                 make_current(&contexts, &name, host)?;

@@ -48,8 +48,8 @@ pub(crate) struct End {
     subject: Option<String>,
     #[command(flatten)]
     common: Common,
-#[command(flatten)]
-all_contexts: AllContexts,
+    #[command(flatten)]
+    all_contexts: AllContexts,
 }
 
 impl Verb {
@@ -60,26 +60,34 @@ impl Verb {
             }
             Self::End(verb) if verb.all_contexts.is_set => {
                 let mut total = 0;
-                all_contexts::run(verb.common.output, host, async |session| verb.end(session).await.map(|ended| total += ended))?;
-                (total > 0).then_some(()).ok_or(CliError::Flags("no cluster has such a sign-in; see `chancery signin list`"))
+                all_contexts::run(verb.common.output, host, async |session| {
+                    verb.end(session).await.map(|ended| total += ended)
+                })?;
+                (total > 0).then_some(()).ok_or(CliError::Flags(
+                    "no cluster has such a sign-in; see `chancery signin list`",
+                ))
             }
-            Self::End(verb) => {
-                Session::run(&verb.common, host, async |session| verb.end(session).await.map(drop))
-            }
+            Self::End(verb) => Session::run(&verb.common, host, async |session| {
+                verb.end(session).await.map(drop)
+            }),
         }
     }
 }
 
 impl End {
     /// Returns how many it has ended.
-async fn end(&self, session: &mut Session<'_, '_>) -> Result<u64, CliError> {
+    async fn end(&self, session: &mut Session<'_, '_>) -> Result<u64, CliError> {
         let mut client = client(session).await?;
         let call = client.end_sign_ins(request(EndSignInsRequest {
             id: self.id.clone().unwrap_or_default(),
             subject: self.subject.clone().unwrap_or_default(),
         }));
         let response = match session.call(call).await {
-            Err(CliError::Refused(status)) if self.all_contexts.is_set && status.code() == tonic::Code::NotFound => Default::default(),
+            Err(CliError::Refused(status))
+                if self.all_contexts.is_set && status.code() == tonic::Code::NotFound =>
+            {
+                Default::default()
+            }
             response => response?,
         };
         session.print("chancery.access.v1.EndSignInsResponse", &response, || {
@@ -89,7 +97,7 @@ async fn end(&self, session: &mut Session<'_, '_>) -> Result<u64, CliError> {
                 text::count(ended, "sign-in", "sign-ins")
             ))
         })?;
-Ok(response.ended)
+        Ok(response.ended)
     }
 }
 

@@ -167,11 +167,15 @@ fn limits(department: &Department) -> Markup {
             chips(values)
         }
     };
-let policy = chancery_admin_client::estate::policy_fields(&limits);
-    html::facts([
-        ("Longest SVID", plain(html::duration(limits.max_ttl))),
-        ("DNS suffixes", list(&limits.dns_suffixes)),
-        ("Other parents", list(&limits.allowed_parents)),
-        ("May federate with", list(&limits.federates_with)),
-    ].into_iter().chain(policy.into_iter().map(|(name, text)| (name, plain(text)))))
+    let policy = chancery_admin_client::estate::policy_fields(&limits);
+    html::facts(
+        [
+            ("Longest SVID", plain(html::duration(limits.max_ttl))),
+            ("DNS suffixes", list(&limits.dns_suffixes)),
+            ("Other parents", list(&limits.allowed_parents)),
+            ("May federate with", list(&limits.federates_with)),
+        ]
+        .into_iter()
+        .chain(policy.into_iter().map(|(name, text)| (name, plain(text)))),
+    )
 }

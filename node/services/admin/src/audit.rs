@@ -1,6 +1,5 @@
 //! `chancery.audit.v1.Audit`: pages of the audit logs of all members, and their checkpoints.
 
-use chancery_service::notice;
 use chancery_admission::call::permit;
 use chancery_api::chancery::audit::v1 as api;
 use chancery_api::chancery::audit::v1::audit_server::Audit;
@@ -8,6 +7,7 @@ use chancery_audit::Reader;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_grpc_service::grpc_service;
 use chancery_identity::id::TrustDomain;
+use chancery_service::notice;
 use chancery_service::sight;
 use tonic::{Request, Response, Status};
 
@@ -25,7 +25,7 @@ impl Audit for AuditService {
     ) -> Result<Response<api::GetCheckpointsResponse>, Status> {
         let mut response = self.audit_reader.checkpoints();
         let sight = sight(&self.state, &request)?;
-if !sight.is_whole() {
+        if !sight.is_whole() {
             (response.checkpoints, response.downstream) = (Vec::new(), Vec::new());
         }
         Ok(notice::within(&sight, response))

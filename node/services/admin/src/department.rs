@@ -73,7 +73,9 @@ impl DepartmentsService {
     fn written(&self, name: &str) -> Answer {
         let (response, directory) = (self.read(name)?, self.state.local());
         let all = directory.departments();
-        let warnings = all.get(name).map(|own| warnings::of_department(&directory, own, all.all().map(|d| &**d)));
+        let warnings = all
+            .get(name)
+            .map(|own| warnings::of_department(&directory, own, all.all().map(|d| &**d)));
         Ok(notice::warn(response, warnings.unwrap_or_default()))
     }
 

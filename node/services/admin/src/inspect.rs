@@ -106,7 +106,10 @@ impl InspectService {
             agent: Some(agent::filter::message(&self.trust_domain, found, None)),
             name: search::name_of(&directory, sight, &found.path)
                 .map_or_else(String::new, |path| format!("{root}{path}")),
-            department: Some(directory.owner_of(found)).filter(|owner| sight.has_department(owner)).unwrap_or_default().to_owned(),
+            department: Some(directory.owner_of(found))
+                .filter(|owner| sight.has_department(owner))
+                .unwrap_or_default()
+                .to_owned(),
             contact: contacts.get(&found.path).copied(),
         };
         agents.iter().map(details).collect()

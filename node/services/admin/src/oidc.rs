@@ -1,11 +1,11 @@
 //! `chancery.oidc.v1.Oidc`: the documents of OIDC discovery, for static web hosts.
 
-use chancery_service::notice;
 use chancery_admission::call::permit;
 use chancery_api::chancery::oidc::v1 as api;
 use chancery_api::chancery::oidc::v1::oidc_server::Oidc;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_grpc_service::grpc_service;
+use chancery_service::notice;
 use chancery_web::key_set::KeySet;
 use chancery_web::oidc::Discovery;
 use tonic::{Request, Response, Status};

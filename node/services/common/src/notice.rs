@@ -8,7 +8,10 @@ const WARNINGS_MAX: usize = 5;
 const CHARS_MAX: usize = 1_000;
 
 /// Adds the first warnings to a response.
-pub fn warn<T>(mut response: Response<T>, warnings: impl IntoIterator<Item = String>) -> Response<T> {
+pub fn warn<T>(
+    mut response: Response<T>,
+    warnings: impl IntoIterator<Item = String>,
+) -> Response<T> {
     for warning in warnings.into_iter().take(WARNINGS_MAX) {
         let ascii = warning.replace(|c| !matches!(c, ' '..='~'), "?");
         if let Ok(value) = format!("{ascii:.CHARS_MAX$}").parse() {

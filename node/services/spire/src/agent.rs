@@ -8,11 +8,6 @@ mod versions;
 
 use std::sync::Arc;
 
-use chancery_raft_store::command::{Breach, Rule};
-use chancery_raft_store::Refusal;
-use chancery_cluster::state_handle::breach_status;
-use chancery_department::sight::Sight;
-use chancery_service::notice;
 use chancery_admission::authz::Permit;
 use chancery_admission::call::{actor, allowance, calling_agent, deadline, permit};
 use chancery_admission::pacing::Class;
@@ -25,14 +20,19 @@ use chancery_attest::join_token::JoinToken;
 use chancery_audit::Audit;
 use chancery_base::environment::uuid_v4;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_cluster::state_handle::breach_status;
+use chancery_department::sight::Sight;
 use chancery_grpc_service::grpc_service;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::signing::SvidSigner;
+use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{AgentPath, Command, CreateJoinToken};
+use chancery_raft_store::command::{Breach, Rule};
 use chancery_raft_store::model::{
     Agent as Record, AuthorityKind, Entry, JoinToken as StoredToken, Right,
 };
 use chancery_service::SigningQueues;
+use chancery_service::notice;
 use chancery_service::page::{self, PageRequest};
 use chancery_service::status::{self, Subject};
 use chancery_service::{propagation, sight, wire};
@@ -90,10 +90,16 @@ impl AgentService {
         done: &'static str,
     ) -> Result<Response<()>, Status> {
         let outcome = self.state.write(permit.actor(), command).await?;
-        if let Some((rights, right)) = permit.rights().filter(|_| outcome.refusal() == Refusal::NotFound) {
+        if let Some((rights, right)) = permit
+            .rights()
+            .filter(|_| outcome.refusal() == Refusal::NotFound)
+        {
             let directory = self.state.local();
             let sight = Sight::of(&directory, rights, right);
-            if directory.agent(id.path()).is_some_and(|agent| sight.has_agent(&directory, agent)) {
+            if directory
+                .agent(id.path())
+                .is_some_and(|agent| sight.has_agent(&directory, agent))
+            {
                 return Err(breach_status(&Breach::new(Rule::SharedHost, "", "", "")));
             }
         }

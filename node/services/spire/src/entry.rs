@@ -11,9 +11,6 @@ pub mod sync;
 
 use std::sync::Arc;
 
-use chancery_raft_store::view::Table;
-use chancery_department::warnings;
-use chancery_service::notice;
 use chancery_admission::call::{actor, calling_agent};
 use chancery_admission::gate::CallAuthorization;
 use chancery_api::spire::api::server::entry::v1 as api;
@@ -21,10 +18,13 @@ use chancery_api::spire::api::server::entry::v1::entry_server::Entry;
 use chancery_api::spire::api::types;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_department::sight::Sight;
+use chancery_department::warnings;
 use chancery_grpc_service::grpc_service;
 use chancery_identity::id::TrustDomain;
 use chancery_identity::swarm::is_within;
 use chancery_raft_store::model::Entry as Record;
+use chancery_raft_store::view::Table;
+use chancery_service::notice;
 use chancery_service::page::{self, PageRequest, RESPONSE_BYTES_MAX};
 use chancery_service::status::{self, Subject};
 use chancery_service::{propagation, sight};
@@ -91,20 +91,29 @@ impl EntryService {
     /// Warnings for entries that promote a department's editors.
     fn of_rights(&self, ids: &[String]) -> Vec<String> {
         let directory = self.state.local();
-        ids.iter().filter_map(|id| warnings::of_entry(&directory, directory.entry(id)?)).collect()
+        ids.iter()
+            .filter_map(|id| warnings::of_entry(&directory, directory.entry(id)?))
+            .collect()
     }
 
     /// Warnings for entries that files declare.
     fn of_sets(&self, sight: &Sight, ids: &[String]) -> Vec<String> {
         let directory = self.state.local();
         let warning = |id: &String| {
-            directory.entry(id).filter(|entry| sight.has_path(&entry.spiffe_path))?;
-            let set = match sight.set_of(&directory, &Table::Entries.key(id.as_bytes())).as_str() {
+            directory
+                .entry(id)
+                .filter(|entry| sight.has_path(&entry.spiffe_path))?;
+            let set = match sight
+                .set_of(&directory, &Table::Entries.key(id.as_bytes()))
+                .as_str()
+            {
                 "" => return None,
                 "*" => "a set outside your departments".to_owned(),
                 name => format!("set {name}"),
             };
-            Some(format!("{set} owns entry {id}; change its file too, or the next `chancery apply` undoes this"))
+            Some(format!(
+                "{set} owns entry {id}; change its file too, or the next `chancery apply` undoes this"
+            ))
         };
         ids.iter().filter_map(warning).collect()
     }
@@ -244,7 +253,10 @@ impl Entry for EntryService {
             .filter(|result| result.status == ok)
             .filter_map(|result| Some(result.entry.as_ref()?.id.clone()))
             .collect();
-        let response = notice::warn(Response::new(api::BatchCreateEntryResponse { results }), self.of_rights(&created));
+        let response = notice::warn(
+            Response::new(api::BatchCreateEntryResponse { results }),
+            self.of_rights(&created),
+        );
         Ok(match wait {
             Some(limit) if !created.is_empty() => {
                 watch::wait_for_agents(&self.state, &self.watches, created, limit, response).await
@@ -271,9 +283,15 @@ impl Entry for EntryService {
             request.output_mask.as_ref(),
         )
         .await?;
-        let updated: Vec<_> = results.iter().filter_map(|result| Some(result.entry.as_ref()?.id.clone())).collect();
+        let updated: Vec<_> = results
+            .iter()
+            .filter_map(|result| Some(result.entry.as_ref()?.id.clone()))
+            .collect();
         let warnings = [self.of_rights(&updated), self.of_sets(&sight, &updated)].concat();
-        Ok(notice::warn(Response::new(api::BatchUpdateEntryResponse { results }), warnings))
+        Ok(notice::warn(
+            Response::new(api::BatchUpdateEntryResponse { results }),
+            warnings,
+        ))
     }
 
     async fn batch_delete_entry(

@@ -186,7 +186,8 @@ impl SvidService {
         } else {
             None
         };
-        let is_server = |entry: &Entry| entry.downstream && self.state.local().is_attached_server(entry);
+        let is_server =
+            |entry: &Entry| entry.downstream && self.state.local().is_attached_server(entry);
         let take = |entry: Arc<Entry>| match is_server(&entry) {
             true => Ok(entry),
             false => self

@@ -227,9 +227,15 @@ fn minters(trust_domain: &TrustDomain, minters: Vec<String>) -> Result<Vec<Strin
 }
 
 fn users(mut users: api::Users) -> Result<Option<SwarmUsers>, Status> {
-    let claim = users.claim.take().filter(|claim| claim != "sub").unwrap_or_default();
+    let claim = users
+        .claim
+        .take()
+        .filter(|claim| claim != "sub")
+        .unwrap_or_default();
     if claim.len() > USERS_TEXT_BYTES_MAX || !claim.bytes().all(|c| c.is_ascii_graphic()) {
-        return Err(Status::invalid_argument("users: the name of the claim is invalid"));
+        return Err(Status::invalid_argument(
+            "users: the name of the claim is invalid",
+        ));
     }
     if users == api::Users::default() {
         return Ok(None);
@@ -237,7 +243,8 @@ fn users(mut users: api::Users) -> Result<Option<SwarmUsers>, Status> {
     let api::Users {
         issuer,
         audience,
-        scopes, ..
+        scopes,
+        ..
     } = users;
     for (what, text) in [("issuer", &issuer), ("audience", &audience)] {
         if !(1..=USERS_TEXT_BYTES_MAX).contains(&text.len())
@@ -254,7 +261,8 @@ fn users(mut users: api::Users) -> Result<Option<SwarmUsers>, Status> {
     Ok(Some(SwarmUsers {
         issuer,
         audience,
-        scopes, claim,
+        scopes,
+        claim,
     }))
 }
 
@@ -317,6 +325,7 @@ mod tests {
 
     fn users(issuer: &str, audience: &str) -> Option<api::Users> {
         Some(api::Users {
+            claim: Default::default(),
             issuer: issuer.into(),
             audience: audience.into(),
             scopes: Vec::new(),

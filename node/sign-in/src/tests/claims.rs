@@ -175,7 +175,9 @@ fn merge_takes_only_missing_claims_of_the_same_person_and_address() {
     let merged = |token: Value, info: Value| {
         let [mut claims, info] = [token, info].map(|claims| claims.as_object().unwrap().clone());
         let wanted = people_by("email", true).wanted_claims();
-        crate::userinfo::merge(&mut claims, &info, &wanted).ok().map(|_| Value::from(claims))
+        crate::userinfo::merge(&mut claims, &info, &wanted)
+            .ok()
+            .map(|_| Value::from(claims))
     };
     let info = || json!({"sub": "a", "email": "a@x", "email_verified": true, "groups": ["g"]});
     assert_eq!(merged(json!({"sub": "a"}), info()), Some(info()));
@@ -191,5 +193,8 @@ fn check_nested_groups_and_entra_verification_are_read() {
         *groups_claim = "realm.roles".into();
     }
     let changes = json!({"email": "a@x", "xms_edov": true, "realm": {"roles": ["r"]}});
-    assert_eq!(check_with(&provider, &changes, NOW).unwrap().groups, ["group:corp:r"]);
+    assert_eq!(
+        check_with(&provider, &changes, NOW).unwrap().groups,
+        ["group:corp:r"]
+    );
 }

@@ -21,6 +21,7 @@ const KEY_HASH: [u8; 32] = [7; 32];
 
 fn people(issuer: &str) -> Provider {
     Provider {
+        options: Default::default(),
         name: "corp".into(),
         issuer: issuer.into(),
         audience: "chancery".into(),

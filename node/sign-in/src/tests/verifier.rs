@@ -40,7 +40,9 @@ impl Setup {
     }
 
     async fn verify(&self, token: &str) -> Result<Verified, VerifyError> {
-        self.verifier.verify("corp", token, None, &KEY_HASH, NOW).await
+        self.verifier
+            .verify("corp", token, None, &KEY_HASH, NOW)
+            .await
     }
 
     async fn verify_signed_by(&self, key: &SigningKey) -> Result<Verified, VerifyError> {

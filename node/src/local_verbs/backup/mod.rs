@@ -62,7 +62,7 @@ pub(super) fn print_renewed(
     host: &mut Host<'_>,
 ) -> anyhow::Result<()> {
     let begun = &renewed.begun;
-let undone = undone::commands(&config.audit.directory, &begun.past);
+    let undone = undone::commands(&config.audit.directory, &begun.past);
     let aside = renewed.aside.as_ref().map(|dir| dir.display().to_string());
     let text = match format {
         Format::Json => output::value_json(&serde_json::json!({

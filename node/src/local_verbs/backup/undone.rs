@@ -13,15 +13,25 @@ use serde_json::Value;
 
 /// The commands that repeat them, in their first order.
 pub(super) fn commands(directory: &Path, past: &PastEpoch) -> io::Result<Vec<String>> {
-    let values = ["department", "agent", "role_binding", "entry"].map(str::to_owned).into();
-    let filter = Filter { matches: vec![Match { values, ..Match::new(&["object"], "") }], ..Filter::default() };
+    let values = ["department", "agent", "role_binding", "entry"]
+        .map(str::to_owned)
+        .into();
+    let filter = Filter {
+        matches: vec![Match {
+            values,
+            ..Match::new(&["object"], "")
+        }],
+        ..Filter::default()
+    };
     // By object: whether the restored state has it, and the command for its last change.
     let mut changed = BTreeMap::new();
     let (mut start, mut has_begun) = (Some(Start::Oldest), false);
     while let Some(from) = start {
         let page = page(directory, LogName::Admin, from, &filter)?;
         for record in &page.records {
-            let Some(change) = record.change() else { continue };
+            let Some(change) = record.change() else {
+                continue;
+            };
             // The backup may be older than an earlier restore.
             has_begun = match record.origin.writer.cluster == past.cluster_id {
                 true => change.log_index > past.log_index,
@@ -31,16 +41,28 @@ pub(super) fn commands(directory: &Path, past: &PastEpoch) -> io::Result<Vec<Str
             if has_begun && event["actor"] != Actor::REGISTRAR {
                 let (before, after) = (&event["before"], &event["after"]);
                 let values = if after.is_null() { before } else { after };
-                let key = [&event["object"], &event["name"], &values["role"], &values["department"]].map(Value::to_string);
+                let key = [
+                    &event["object"],
+                    &event["name"],
+                    &values["role"],
+                    &values["department"],
+                ]
+                .map(Value::to_string);
                 let (existed, command) = changed.entry(key).or_insert((!before.is_null(), None));
                 *command = repetition(&event, *existed).map(|line| (record.time, line));
             }
         }
         start = page.next.filter(|_| page.has_more).map(Start::At);
     }
-    let mut commands: Vec<_> = changed.into_values().filter_map(|(_, command)| command).collect();
+    let mut commands: Vec<_> = changed
+        .into_values()
+        .filter_map(|(_, command)| command)
+        .collect();
     commands.sort();
-    Ok(commands.into_iter().map(|(_, line)| format!("chancery {line}")).collect())
+    Ok(commands
+        .into_iter()
+        .map(|(_, line)| format!("chancery {line}"))
+        .collect())
 }
 
 /// The text for standard error.
@@ -48,7 +70,10 @@ pub(super) fn warning(commands: io::Result<Vec<String>>) -> String {
     let known = match commands {
         Err(error) => format!("This node's audit log cannot be read: {error}."),
         Ok(commands) if commands.is_empty() => "This node's audit log has none.".to_owned(),
-        Ok(commands) => format!("Repeat those that this node's audit log has:\n\n  {}\n", commands.join("\n  ")),
+        Ok(commands) => format!(
+            "Repeat those that this node's audit log has:\n\n  {}\n",
+            commands.join("\n  ")
+        ),
     };
     format!(
         "warning: later suspensions, bans and removals are undone. {known}\n\
@@ -68,14 +93,19 @@ fn repetition(event: &Value, existed: bool) -> Option<String> {
         "entry" if event["command"] != "delete_agent" => format!("entry delete -entryID {word}"),
         "role_binding" => {
             let subject = match name.split_once(':')? {
-                (kind @ ("user" | "group" | "job"), name) => format!("-{kind} {}", shell_word(name)),
+                (kind @ ("user" | "group" | "job"), name) => {
+                    format!("-{kind} {}", shell_word(name))
+                }
                 _ => format!("-spiffeID {word}"),
             };
             let place = match before["department"].as_str()? {
                 "" => "-all".to_owned(),
                 name => format!("-department {}", shell_word(name)),
             };
-            format!("role unbind {} {subject} {place}", shell_word(before["role"].as_str()?))
+            format!(
+                "role unbind {} {subject} {place}",
+                shell_word(before["role"].as_str()?)
+            )
         }
         _ => return None,
     })

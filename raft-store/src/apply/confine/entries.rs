@@ -55,17 +55,25 @@ impl Confinement {
             let department = member.editing(&entry.spiffe_path)?;
             member.check_parent(txn, department, &entry.parent_path)?;
             member.check_selectors(txn, department, entry)?;
-department.check_values(entry)?;
+            department.check_values(entry)?;
             if entry.encoded_len() > ENTRY_BYTES_MAX {
                 return Err(Breach::new(Rule::Size, &department.name, "", ENTRY_BYTES_MAX).into());
             }
             member.check_rights(txn, department, entry)?;
         }
-        if let Some(own) = self.own.as_ref().filter(|own| entry.downstream && !own.may_add_cas()) {
+        if let Some(own) = self
+            .own
+            .as_ref()
+            .filter(|own| entry.downstream && !own.may_add_cas())
+        {
             let is_same_server = |old: Entry| {
                 old.downstream
-                    && (&old.spiffe_path, &old.parent_path) == (&entry.spiffe_path, &entry.parent_path)
-                    && old.selectors.iter().all(|selector| entry.selectors.contains(selector))
+                    && (&old.spiffe_path, &old.parent_path)
+                        == (&entry.spiffe_path, &entry.parent_path)
+                    && old
+                        .selectors
+                        .iter()
+                        .all(|selector| entry.selectors.contains(selector))
             };
             if !txn.entry(&entry.id)?.is_some_and(is_same_server) {
                 return Err(Breach::new(Rule::Downstream, &own.name, "", "").into());
@@ -91,7 +99,11 @@ department.check_values(entry)?;
         entry: &Entry,
     ) -> Verdict {
         let member = self.member.as_ref();
-        let entered = member.and_then(|member| member.having(Right::Edit, &entry.spiffe_path).filter(|d| d.name != member.own));
+        let entered = member.and_then(|member| {
+            member
+                .having(Right::Edit, &entry.spiffe_path)
+                .filter(|d| d.name != member.own)
+        });
         let entered = entered.filter(|d| before.is_none_or(|old| !d.contains(&old.spiffe_path)));
         let own = self.own.as_ref().filter(|_| before.is_none());
         let quotas = [entered.map(|d| (d, Some(d))), own.map(|own| (own, None))];
@@ -161,4 +173,3 @@ impl Member {
         Ok(paths)
     }
 }
-

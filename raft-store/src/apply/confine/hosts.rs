@@ -11,7 +11,12 @@ use crate::model::{Agent, Department, Entry, Right};
 use crate::view::Txn;
 
 impl Member {
-    pub(super) fn check_parent(&self, txn: &Txn<'_>, department: &Department, parent: &str) -> Verdict {
+    pub(super) fn check_parent(
+        &self,
+        txn: &Txn<'_>,
+        department: &Department,
+        parent: &str,
+    ) -> Verdict {
         // All hosts of its own cluster are the department's.
         if department.name == self.own {
             return Ok(());
@@ -38,8 +43,13 @@ impl Member {
     pub(super) fn owner_of(&self, txn: &Txn<'_>, path: &str) -> Verdict<Option<String>> {
         let agent = match (txn.agent(path)?, token_of_agent(path)) {
             (Some(agent), _) => agent,
-            (None, Some(sha256)) => return Ok(txn.join_token(&sha256)?.map(|token| token.department)),
-            (None, None) => Agent { path: path.to_owned(), ..Agent::default() },
+            (None, Some(sha256)) => {
+                return Ok(txn.join_token(&sha256)?.map(|token| token.department));
+            }
+            (None, None) => Agent {
+                path: path.to_owned(),
+                ..Agent::default()
+            },
         };
         Ok(Some(agent.owner(self.local_departments()).to_owned()))
     }
@@ -48,20 +58,35 @@ impl Member {
         let agent = txn.agent(path)?.ok_or(Stop::NotFound)?;
         let owner = agent.owner(self.local_departments());
         let is_shared = agent.department.is_empty()
-            && self.local_departments().any(|d| d.name != owner && d.shares(path));
-        self.check_object(Right::Revoke, if owner.is_empty() || is_shared { &self.own } else { owner })
+            && self
+                .local_departments()
+                .any(|d| d.name != owner && d.shares(path));
+        self.check_object(
+            Right::Revoke,
+            if owner.is_empty() || is_shared {
+                &self.own
+            } else {
+                owner
+            },
+        )
     }
 
     /// An agent receives all entries below its IDs. So the entry, and every entry below it, needs the
     /// selectors of each shared parent above it.
-    pub(super) fn check_selectors(&self, txn: &Txn<'_>, department: &Department, entry: &Entry) -> Verdict {
+    pub(super) fn check_selectors(
+        &self,
+        txn: &Txn<'_>,
+        department: &Department,
+        entry: &Entry,
+    ) -> Verdict {
         if department.name == self.own || department.policy().required_selectors.is_empty() {
             return Ok(());
         }
         let read = &mut self.search.borrow_mut().read_for_hosts;
         let mut count = |more: usize| {
             *read += more;
-            let too_many = || Breach::new(Rule::Privileged, &department.name, &entry.spiffe_path, "");
+            let too_many =
+                || Breach::new(Rule::Privileged, &department.name, &entry.spiffe_path, "");
             (*read < DESCENDANTS_MAX).then_some(()).ok_or_else(too_many)
         };
         count(0)?;
@@ -85,7 +110,11 @@ impl Member {
                 let children = txn.entries_of_parent(&below.spiffe_path, DESCENDANTS_MAX)?;
                 count(children.len())?;
                 // `check_rights` refuses children outside the department, without naming them.
-                todo.extend(children.into_iter().filter(|c| c.id != entry.id && department.contains(&c.spiffe_path)));
+                todo.extend(
+                    children
+                        .into_iter()
+                        .filter(|c| c.id != entry.id && department.contains(&c.spiffe_path)),
+                );
             }
         }
         Ok(())
@@ -93,6 +122,8 @@ impl Member {
 
     /// The hosts in the record of the whole cluster's department are those of the parent.
     fn local_departments(&self) -> impl Iterator<Item = &Department> {
-        self.departments.iter().filter(|department| department.name != self.own)
+        self.departments
+            .iter()
+            .filter(|department| department.name != self.own)
     }
 }

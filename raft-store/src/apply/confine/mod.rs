@@ -112,9 +112,14 @@ impl Confinement {
             return Ok(());
         };
         match command {
-            Command::CreateJoinToken(c) => check_token_ttl(own, c).and_then(|()| check_agents(txn, own, None)),
+            Command::CreateJoinToken(c) => {
+                check_token_ttl(own, c).and_then(|()| check_agents(txn, own, None))
+            }
             // An isolated department gets no CA.
-            Command::EnrolDepartment(c) if !own.may_add_cas() && txn.department(&c.name)?.is_some_and(|d| !d.is_isolated()) => {
+            Command::EnrolDepartment(c)
+                if !own.may_add_cas()
+                    && txn.department(&c.name)?.is_some_and(|d| !d.is_isolated()) =>
+            {
                 Err(Breach::new(Rule::Downstream, &own.name, "", "").into())
             }
             Command::AttestAgent(c) | Command::AttestNewAgent(c)
@@ -158,7 +163,10 @@ impl Member {
             rights.widen(&department.name);
             own.clone_from(&department.name);
             // Here the trust domain of an isolated department is not foreign.
-            departments.push(Department { trust_domain: String::new(), ..department });
+            departments.push(Department {
+                trust_domain: String::new(),
+                ..department
+            });
         }
         let mut ids = Vec::new();
         for binding in txn.bindings()? {
@@ -169,7 +177,7 @@ impl Member {
         let mut member = Self {
             rights,
             departments,
-own,
+            own,
             privileged: principal.admin_paths.clone(),
             search: RefCell::default(),
         };
@@ -221,7 +229,10 @@ own,
     fn check_set(&self, name: &str) -> Verdict {
         let all = self.departments.iter();
         let mut own = all.filter(|d| self.rights.within(Right::Edit, &d.name));
-        if own.clone().any(|department| department.has_name(name) || department.name == self.own) {
+        if own
+            .clone()
+            .any(|department| department.has_name(name) || department.name == self.own)
+        {
             return Ok(());
         }
         match own.next() {
@@ -297,7 +308,9 @@ fn outside(department: &Department, path: &str) -> Stop {
 
 fn check_token_ttl(department: &Department, command: &CreateJoinToken) -> Verdict {
     match department.policy().max_token_ttl {
-        limit @ 1.. if i64::from(command.ttl) > limit.into() => Err(Breach::new(Rule::TokenTtl, &department.name, "", limit).into()),
+        limit @ 1.. if i64::from(command.ttl) > limit.into() => {
+            Err(Breach::new(Rule::TokenTtl, &department.name, "", limit).into())
+        }
         _ => Ok(()),
     }
 }

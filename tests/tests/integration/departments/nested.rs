@@ -1,5 +1,6 @@
 //! Departments with clusters of their own.
 
+mod guards;
 mod returns;
 mod revocation;
 
@@ -116,7 +117,13 @@ fn report_of(root: &Cluster, department: &str) -> anyhow::Result<Option<Value>> 
 #[tokio::test]
 async fn enrolled_cluster_obeys_its_department_on_all_levels() -> anyhow::Result<()> {
     let root = root()?;
-    let mut a = department(&root, "a", "-maxTTL 5m -dnsSuffix a.test", 3).await?;
+    let mut a = department(
+        &root,
+        "a",
+        "-maxTTL 5m -dnsSuffix a.test -allowDownstream",
+        3,
+    )
+    .await?;
     // Each node has its own token from the one file.
     until(&root, "agent count", "3").await?;
 

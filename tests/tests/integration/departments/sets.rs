@@ -251,3 +251,106 @@ fn apply_prune_of_swarm_records_its_revocation() -> anyhow::Result<()> {
     ensure!(events.contains("swarm_revoked"), "{events}");
     Ok(())
 }
+
+/// A set with an entry for each of these paths.
+fn set(name: &str, paths: &[&str]) -> String {
+    let entry = |path: &&str| {
+        format!(
+            "- {{name: {}, spiffe_id: /{path}, parent_id: /host, selectors: ['unix:uid:1']}}\n",
+            path.replace('/', ".")
+        )
+    };
+    format!(
+        "---\nset: {name}\nentries:\n{}",
+        paths.iter().map(entry).collect::<String>()
+    )
+}
+
+#[test]
+fn apply_changes_across_sets_work_and_undeclared_sets_are_named() -> anyhow::Result<()> {
+    let cluster = start(1, "")?;
+    let base = "---\nset: base\ndepartments: [{name: pay}]\n";
+    let path = file(
+        &cluster,
+        &[
+            set("a", &["one"]),
+            set("b", &["moved"]),
+            base.into(),
+            set("pay", &["pay/api"]),
+        ]
+        .concat(),
+    )?;
+    cluster.says(&format!("apply {path} -yes"), "no agent has the ID /host")?;
+    file(
+        &cluster,
+        &[
+            set("a", &["one", "moved"]),
+            set("b", &["new"]),
+            set("base", &[]),
+            set("pay", &[]),
+        ]
+        .concat(),
+    )?;
+    cluster.ok(&format!("apply {path} -yes -prune -adopt"))?;
+    cluster.says("department list", "no departments")?;
+
+    file(&cluster, &set("a", &["one", "moved"]))?;
+    cluster.says(&format!("plan {path} -prune"), "stay in force: b;")?;
+    cluster.ok(&format!("plan {path} -owns a*"))?;
+    assert_eq!(
+        cluster.run(&format!("plan {path} -owns *"))?.status.code(),
+        Some(2)
+    );
+    cluster.refused(&format!("apply {path} -yes -pruneSet a"), "declares it")?;
+    cluster.says("apply -yes -pruneSet b", "1 deleted")?;
+    cluster.ok(&format!("plan {path} -owns *"))?;
+    cluster
+        .says("entry delete -entryID one", "set a owns entry one")
+        .map(drop)
+}
+
+#[test]
+fn apply_export_of_an_editor_adopts_what_the_editor_may() -> anyhow::Result<()> {
+    let issuer = Issuer::start()?;
+    let cluster = start(1, &issuer.config(&["a"]))?;
+    cluster.ok("department create a -maxTokenTTL 1h")?;
+    let editor = issuer.job(&cluster, "a", "editor -department a")?;
+    editor.register("-parentID @/a/host -spiffeID @/a/web")?;
+    let path = file(&cluster, &editor.ok("export")?)?;
+    editor.says(&format!("apply {path} -adopt -yes"), "1 adopted")?;
+    editor.ok(&format!("plan {path} -adopt -prune")).map(drop)
+}
+
+#[test]
+fn plan_offline_warns_of_slips_and_refuses_a_broken_link() -> anyhow::Result<()> {
+    let laptop = super::Laptop(tempfile::tempdir()?);
+    let (folder, entry) = (
+        laptop.0.path(),
+        "entries:\n- name: t\n  spiffe_id: /t\n  parent_id: /host\n  selectors:",
+    );
+    let plan = format!("plan -offline {}", folder.display());
+    for (objects, warning) in [
+        (
+            format!("{entry}\n  - k8s:ns:prod\n    - k8s:sa:web"),
+            "two selectors in one",
+        ),
+        (
+            format!("{entry} k8s:ns:prod, k8s:sa:web"),
+            "two selectors in one",
+        ),
+        (format!("{entry} k9s:ns:prod"), "selector type \"k9s\""),
+        (
+            format!("{entry} k8s:ns:a\n  for_each: [a]\n  for_each: [b]"),
+            "for_each: it is there twice",
+        ),
+        (
+            "departments: [{name: a, max_agents: 0}]".to_owned(),
+            "max_agents: 0 stands for the default",
+        ),
+    ] {
+        std::fs::write(folder.join("t.yaml"), format!("set: t\n{objects}\n"))?;
+        laptop.says(&plan, warning)?;
+    }
+    std::os::unix::fs::symlink("missing", folder.join("team"))?;
+    laptop.refused(&plan, "broken link").map(drop)
+}

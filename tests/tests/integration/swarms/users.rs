@@ -11,6 +11,7 @@ async fn scene(provider: &Issuer) -> anyhow::Result<Scene> {
     Scene::start_with("memory", Some(""), |template| {
         with_tools(template);
         template.users = Some(api::Users {
+            claim: Default::default(),
             issuer: provider.url.clone(),
             audience: "agents".into(),
             scopes: vec!["publish".into()],
@@ -217,7 +218,7 @@ async fn swarm_revoke_user_ends_its_agents_in_all_tasks_and_swarms() -> anyhow::
     refused(
         mint(&client, 1, for_user("v", alice)).await,
         Code::PermissionDenied,
-        "the user",
+        "issued before a revocation of the user",
     )?;
     ensure!(cli("swarm revoke s -user alicia")?.contains("no node lists a live identity"));
     cli("swarm unrevoke s -user alice")?;
@@ -260,4 +261,19 @@ async fn swarm_revoke_user_ends_its_agents_in_all_tasks_and_swarms() -> anyhow::
     cli("swarm unrevoke second -user alice")?;
     ensure!(cli("swarm revoke -user alice")?.contains("in swarm second"));
     scene.cluster.until_well(node).await
+}
+
+#[tokio::test]
+async fn mint_with_user_claim_names_the_user_by_it() -> anyhow::Result<()> {
+    let provider = Issuer::start()?;
+    let scene = scene(&provider).await?;
+    let node = &scene.cluster.nodes()[0];
+    scene
+        .cluster
+        .json(node, &["swarm", "update", "s", "-userClaim", "oid"])?;
+    let token = provider.sign(json!({"iss": provider.url, "aud": "agents", "sub": "pairwise", "oid": "alice", "exp": now() + 200, "scp": "read"}))?;
+    let client = scene.client(node, Some(SUPERVISOR)).await?;
+    let agent = mint(&client, 1, for_user("t", token)).await?.remove(0);
+    assert_eq!(part(&agent.identity.access_token, 1)?["sub"], "alice");
+    Ok(())
 }

@@ -83,8 +83,8 @@ pub(crate) struct Status {
     check: bool,
     #[command(flatten)]
     common: Common,
-#[command(flatten)]
-all_contexts: AllContexts,
+    #[command(flatten)]
+    all_contexts: AllContexts,
 }
 
 /// `cluster members`.
@@ -165,7 +165,11 @@ impl Verb {
             Self::Init(verb) => LocalVerb::ClusterInit(verb).run(host, run_local),
             Self::Rejoin(verb) => LocalVerb::ClusterRejoin(verb).run(host, run_local),
             Self::Recover(verb) => LocalVerb::ClusterRecover(verb).run(host, run_local),
-Self::Status(verb) if verb.all_contexts.is_set => all_contexts::run(verb.common.output, host, async |session| verb.show(session).await),
+            Self::Status(verb) if verb.all_contexts.is_set => {
+                all_contexts::run(verb.common.output, host, async |session| {
+                    verb.show(session).await
+                })
+            }
             Self::Status(verb) => Session::run_on_one_node(&verb.common, host, async |session| {
                 verb.show(session).await
             }),

@@ -14,8 +14,10 @@ use clap::Args;
 
 /// `context add-departments`.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  chancery context add-departments -context prod\n\n\
-    The contexts are named like prod.payments. They pin the node keys that each cluster has reported to the parent.")]
+#[command(
+    after_help = "Example:\n  chancery context add-departments -context prod\n\n\
+    The contexts are named like prod.payments. They pin the node keys that each cluster has reported to the parent."
+)]
 pub(crate) struct AddDepartments {
     /// Replaces contexts that exist
     #[arg(long)]
@@ -27,16 +29,37 @@ pub(crate) struct AddDepartments {
 impl AddDepartments {
     pub(super) fn add(&self, contexts: &Contexts, host: &mut Host<'_>) -> Result<String, CliError> {
         let target = self.common.target.resolve_remote(host)?;
-        let parent = target.files.clone().ok_or(CliError::Flags("name the parent's context with -context"))?;
+        let parent = target
+            .files
+            .clone()
+            .ok_or(CliError::Flags("name the parent's context with -context"))?;
         let provider_ca_file = &parent.load()?.provider_ca_file;
-        let mut clusters = Session::run_at(Target::Remote(target), self.common.output, host, estate::clusters)?;
+        let mut clusters = Session::run_at(
+            Target::Remote(target),
+            self.common.output,
+            host,
+            estate::clusters,
+        )?;
         // A restored cluster leaves the report of its old ID behind.
         clusters.sort_by_key(|cluster| (cluster.department.clone(), cluster.age_seconds));
         let (mut page, mut seen) = (String::new(), BTreeSet::new());
         for cluster in clusters {
             let files = contexts.named(&format!("{}.{}", parent.name, cluster.department))?;
-            let node = |ReportedMember { id, address, key_sha256 }| Node { id, address, key_sha256 };
-            let nodes: Vec<_> = cluster.members.into_iter().map(node).filter(|node| !node.address.is_empty()).collect();
+            let node = |ReportedMember {
+                            id,
+                            address,
+                            key_sha256,
+                        }| Node {
+                id,
+                address,
+                key_sha256,
+            };
+            let nodes: Vec<_> = cluster
+                .members
+                .into_iter()
+                .map(node)
+                .filter(|node| !node.address.is_empty())
+                .collect();
             if !seen.insert(files.name.clone()) || nodes.is_empty() {
                 let warning = format!(
                     "cluster {:?} gets no context: it runs an older version, or department {} has another one; use \
@@ -47,7 +70,11 @@ impl AddDepartments {
             } else if files.exists() && !self.force {
                 page += &format!("The context {} exists.\n", files.name);
             } else {
-                page += &format!("Added the context {} with {}.\n", files.name, text::count(nodes.len(), "node", "nodes"));
+                page += &format!(
+                    "Added the context {} with {}.\n",
+                    files.name,
+                    text::count(nodes.len(), "node", "nodes")
+                );
                 files.delete_key()?;
                 files.save(&Context {
                     servers: nodes.iter().map(|node| node.address.clone()).collect(),

@@ -181,7 +181,7 @@ impl LimitFlags {
     /// `limits` with those that have a flag replaced.
     fn applied_to(&self, limits: Limits) -> Limits {
         Limits {
-policy: self.policy(limits.policy),
+            policy: self.policy(limits.policy),
             federates_with: self.federation(limits.federates_with),
             dns_suffixes: values(&self.dns_suffixes).unwrap_or(limits.dns_suffixes),
             allowed_parents: values(&self.allowed_parents).unwrap_or(limits.allowed_parents),
@@ -208,7 +208,8 @@ policy: self.policy(limits.policy),
 
     /// Fails if the server has ignored flags that it does not know.
     fn print(&self, session: &mut Session<'_, '_>, saved: &Department) -> Result<(), CliError> {
-        if self.policy(None).is_some() && saved.limits.iter().all(|limits| limits.policy.is_none()) {
+        if self.policy(None).is_some() && saved.limits.iter().all(|limits| limits.policy.is_none())
+        {
             return Err(CliError::Flags(
                 "the department was saved without -requireSelector, -agents, -maxTokenTTL, -maxChanges and \
                  -allowDownstream, which this server does not know; upgrade all servers, then set them again",

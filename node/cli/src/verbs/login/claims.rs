@@ -16,18 +16,42 @@ const SCOPES_OF_USERINFO: [&str; 5] = ["openid", "profile", "email", "groups", "
 
 impl Login {
     /// Keeps the access token only if the userinfo endpoint has claims that the ID token lacks.
-    pub(super) async fn needed(&self, oauth: &OAuth<'_>, mut tokens: Tokens, host: &mut Host<'_>) -> Result<Tokens, CliError> {
-        let (provider, mut claims) = (oauth.provider, unverified_claims(&tokens.id).unwrap_or_default());
-        if let Some((token, endpoint)) = tokens.access.take().zip(oauth.endpoints.userinfo.as_ref()) {
-            let is_only_for_userinfo = provider.scopes.iter().all(|scope| SCOPES_OF_USERINFO.contains(&&**scope))
-                && unverified_claims(&token).is_none_or(|own| own.get("aud").is_none_or(|aud| *aud == provider.issuer));
+    pub(super) async fn needed(
+        &self,
+        oauth: &OAuth<'_>,
+        mut tokens: Tokens,
+        host: &mut Host<'_>,
+    ) -> Result<Tokens, CliError> {
+        let (provider, mut claims) = (
+            oauth.provider,
+            unverified_claims(&tokens.id).unwrap_or_default(),
+        );
+        if let Some((token, endpoint)) = tokens.access.take().zip(oauth.endpoints.userinfo.as_ref())
+        {
+            let is_only_for_userinfo = provider
+                .scopes
+                .iter()
+                .all(|scope| SCOPES_OF_USERINFO.contains(&&**scope))
+                && unverified_claims(&token)
+                    .is_none_or(|own| own.get("aud").is_none_or(|aud| *aud == provider.issuer));
             let mut more = claims.clone();
-            let failure = match userinfo::complete(&oauth.client, endpoint, &token, &provider.wanted_claims, &mut more).await {
+            let failure = match userinfo::complete(
+                &oauth.client,
+                endpoint,
+                &token,
+                &provider.wanted_claims,
+                &mut more,
+            )
+            .await
+            {
                 Ok(true) if is_only_for_userinfo => {
                     (claims, tokens.access) = (more, Some(token));
                     None
                 }
-                Ok(true) => Some("the cluster would need an access token that other services accept too".to_owned()),
+                Ok(true) => Some(
+                    "the cluster would need an access token that other services accept too"
+                        .to_owned(),
+                ),
                 completed => completed.err(),
             };
             let warning = failure.map(|why| {
@@ -42,8 +66,14 @@ impl Login {
         Ok(tokens)
     }
 
-    pub(super) fn print_claims(&self, claims: &Claims, host: &mut Host<'_>) -> Result<(), CliError> {
-        let lines = claims.iter().map(|(name, value)| format!("{name}: {value}"));
+    pub(super) fn print_claims(
+        &self,
+        claims: &Claims,
+        host: &mut Host<'_>,
+    ) -> Result<(), CliError> {
+        let lines = claims
+            .iter()
+            .map(|(name, value)| format!("{name}: {value}"));
         match self.debug {
             true => host.err(&section("Claims", lines.collect())),
             false => Ok(()),
@@ -53,7 +83,9 @@ impl Login {
 
 pub(super) async fn print_bindings(session: &mut Session<'_, '_>) -> Result<(), CliError> {
     let mut client = client(session).await?;
-    let caller = session.call(client.get_caller(request(GetCallerRequest {}))).await?;
+    let caller = session
+        .call(client.get_caller(request(GetCallerRequest {})))
+        .await?;
     let lines = caller.bindings.iter().map(|binding| {
         let place = chancery_admin_client::text::or(&binding.department, "all departments");
         format!("{}: {} in {place}", binding.subject, binding.role)
@@ -65,5 +97,7 @@ fn section(title: &str, mut lines: Vec<String>) -> String {
     if lines.is_empty() {
         lines.push("none".to_owned());
     }
-    lines.iter().fold(format!("{title}:\n"), |text, line| text + "  " + &printable(line) + "\n")
+    lines.iter().fold(format!("{title}:\n"), |text, line| {
+        text + "  " + &printable(line) + "\n"
+    })
 }

@@ -35,8 +35,12 @@ pub(super) async fn run(
         .await
         .map_err(cannot_listen)?;
     let address = listener.local_addr().map_err(cannot_listen)?;
-    let name = if oauth.provider.redirects_to_localhost { "localhost" } else { "127.0.0.1" };
-let redirect_uri = format!("http://{name}:{}{}", address.port(), callback::PATH);
+    let name = if oauth.provider.redirects_to_localhost {
+        "localhost"
+    } else {
+        "127.0.0.1"
+    };
+    let redirect_uri = format!("http://{name}:{}{}", address.port(), callback::PATH);
     let state = random_text();
     url.query_pairs_mut()
         .append_pair("response_type", "code")

@@ -57,7 +57,12 @@ pub(super) async fn run(oauth: &OAuth<'_>, host: &mut Host<'_>) -> Result<Tokens
         "Visit this page on any machine, and enter or confirm the code {code:.64}:\n\n  {url}\n\n"
     ))?;
 
-    let limit = Duration::from_secs(authorization.expires_in.unwrap_or(u64::MAX).min(WAIT_SECONDS_MAX));
+    let limit = Duration::from_secs(
+        authorization
+            .expires_in
+            .unwrap_or(u64::MAX)
+            .min(WAIT_SECONDS_MAX),
+    );
     let polled = tokio::time::timeout(limit, poll(oauth, &authorization));
     // This flow is for machines without a browser, so there is no default.
     let polled = match browser::of_user(host) {
@@ -82,7 +87,9 @@ impl Authorization {
         let url = self
             .verification_uri_complete
             .as_ref()
-            .or(self.verification_uri.as_ref()).or(self.verification_url.as_ref()).map_or("", String::as_str);
+            .or(self.verification_uri.as_ref())
+            .or(self.verification_url.as_ref())
+            .map_or("", String::as_str);
         parse_url(url, allows_http)
             .map_err(|why| Failure::Invalid(format!("its verification URI {why}")))
     }

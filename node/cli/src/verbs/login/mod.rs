@@ -24,7 +24,6 @@ mod oauth;
 
 use std::path::PathBuf;
 
-use chancery_sign_in::userinfo::unverified_claims;
 use chancery_admin_client::all_contexts::AllContexts;
 use chancery_admin_client::contexts::{Context, ContextFiles, Contexts};
 use chancery_admin_client::error::CliError;
@@ -35,6 +34,7 @@ use chancery_admin_client::target::{Remote, Target, absolute};
 use chancery_admin_client::{input, output, text};
 use chancery_api::chancery::access::v1::{CreateSignInRequest, Provider, SignIn, SignOutRequest};
 use chancery_base::printable;
+use chancery_sign_in::userinfo::unverified_claims;
 use clap::Args;
 use zeroize::Zeroizing;
 
@@ -107,7 +107,9 @@ pub(crate) struct Logout {
 
 impl Login {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
-if self.all_contexts.is_set { return self.run_everywhere(host); }
+        if self.all_contexts.is_set {
+            return self.run_everywhere(host);
+        }
         let contexts = Contexts::of(host)?;
         let remote = self.common.target.resolve_remote(host)?;
         if let (Some(files), Some(_)) = (&remote.files, &remote.network.context.workload_socket) {
@@ -146,8 +148,11 @@ if self.all_contexts.is_set { return self.run_everywhere(host); }
             None => unused_name(contexts, &discovery.trust_domain)?,
         };
 
-        let tokens = self.tokens(session, provider, &key, &network.context).await?;
-        self.present(session, remote, &files, provider, (&key, &tokens)).await
+        let tokens = self
+            .tokens(session, provider, &key, &network.context)
+            .await?;
+        self.present(session, remote, &files, provider, (&key, &tokens))
+            .await
     }
 
     /// Creates the sign-in, and stores its key.
@@ -165,7 +170,7 @@ if self.all_contexts.is_set { return self.run_everywhere(host); }
         let call = client.create_sign_in(request(CreateSignInRequest {
             provider: provider.name.clone(),
             token: tokens.id.to_string(),
-access_token: tokens.access.as_deref().cloned(),
+            access_token: tokens.access.as_deref().cloned(),
             ttl: self.ttl.unwrap_or(0).into(),
         }));
         let sign_in = session.call(call).await?;
@@ -176,7 +181,9 @@ access_token: tokens.access.as_deref().cloned(),
         let previous = files.load_key().unwrap_or_default();
         files.save_key(key)?;
         print(session, &sign_in, files)?;
-if self.debug { claims::print_bindings(session).await?; }
+        if self.debug {
+            claims::print_bindings(session).await?;
+        }
         if let Some(previous) = previous {
             network.set_credentials(Credentials::Key(previous));
             if let Err(error) = sign_out(session).await {
@@ -238,7 +245,10 @@ if self.debug { claims::print_bindings(session).await?; }
         if self.token_file.is_some() || provider.is_for_jobs {
             let id = match &self.token_file {
                 Some(path) => job::from_file(path, session.host())?,
-                None => job::from_github_actions(self.audience.as_deref(), provider, session.host()).await?,
+                None => {
+                    job::from_github_actions(self.audience.as_deref(), provider, session.host())
+                        .await?
+                }
             };
             self.print_claims(&unverified_claims(&id).unwrap_or_default(), session.host())?;
             return Ok(Tokens { id, access: None });
@@ -252,7 +262,7 @@ if self.debug { claims::print_bindings(session).await?; }
             true => device_flow::run(&oauth, session.host()).await,
             false => code_flow::run(&oauth, self.callback_port.unwrap_or(0), session.host()).await,
         };
-self.needed(&oauth, tokens?, session.host()).await
+        self.needed(&oauth, tokens?, session.host()).await
     }
 
     async fn add_context(

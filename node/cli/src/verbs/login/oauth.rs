@@ -51,18 +51,19 @@ impl<'a> OAuth<'a> {
         nonce: String,
     ) -> Result<Self, CliError> {
         let client = discovery::http_client(ca_file).map_err(CliError::Message)?;
-        let endpoints = Discovery::fetch(&client, &provider.issuer, provider.discovery_url.as_deref())
-            .await
-            .map_err(|why| {
-                let hint = match why.contains("TLS") {
-                    true => "; -providerCAFile names the CA certificates of a provider",
-                    false => "",
-                };
-                CliError::Message(format!(
-                    "cannot use the identity provider {}: {why}{hint}",
-                    printable(&provider.name)
-                ))
-            })?;
+        let endpoints =
+            Discovery::fetch(&client, &provider.issuer, provider.discovery_url.as_deref())
+                .await
+                .map_err(|why| {
+                    let hint = match why.contains("TLS") {
+                        true => "; -providerCAFile names the CA certificates of a provider",
+                        false => "",
+                    };
+                    CliError::Message(format!(
+                        "cannot use the identity provider {}: {why}{hint}",
+                        printable(&provider.name)
+                    ))
+                })?;
         Ok(Self {
             provider,
             endpoints,
@@ -95,7 +96,7 @@ impl<'a> OAuth<'a> {
     pub(super) async fn id_token(&self, grant: &[(&'static str, &str)]) -> Result<Tokens, Failure> {
         #[derive(Deserialize)]
         struct Body {
-access_token: Option<String>,
+            access_token: Option<String>,
             id_token: Option<String>,
         }
         let invalid = |why: &str| Failure::Invalid(why.to_owned());
@@ -108,10 +109,21 @@ access_token: Option<String>,
             ("client_id", &*self.provider.audience),
             ("code_verifier", &**self.code_verifier),
         ];
-        let secret = self.provider.client_secret.as_deref().map(|secret| ("client_secret", secret));
-        let body: Body = self.post(url, &[grant, &own, secret.as_slice()].concat()).await?;
-        let id = body.id_token.ok_or_else(|| invalid("it returned no ID token; allow the scope `openid` for the client"))?;
-        Ok(Tokens { id: id.into(), access: body.access_token.map(Zeroizing::new) })
+        let secret = self
+            .provider
+            .client_secret
+            .as_deref()
+            .map(|secret| ("client_secret", secret));
+        let body: Body = self
+            .post(url, &[grant, &own, secret.as_slice()].concat())
+            .await?;
+        let id = body.id_token.ok_or_else(|| {
+            invalid("it returned no ID token; allow the scope `openid` for the client")
+        })?;
+        Ok(Tokens {
+            id: id.into(),
+            access: body.access_token.map(Zeroizing::new),
+        })
     }
 
     /// Sends a form, and parses the response. No error contains the response.

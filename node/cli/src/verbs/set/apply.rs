@@ -3,11 +3,11 @@
 use std::io::Read as _;
 use std::ops::Range;
 
-use chancery_api::chancery::set::v1::GetDifferencesRequest;
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::progress::Progress;
 use chancery_admin_client::session::{Session, request};
+use chancery_api::chancery::set::v1::GetDifferencesRequest;
 use clap::Args;
 
 use super::plan::{self, SetPlan};
@@ -48,7 +48,7 @@ impl Apply {
         Session::run(&self.flags.common, host, async |session| {
             let mut plans = plan::make(session, &manifest, &self.flags).await?;
             print::plans(session, &plans, self.flags.all)?;
-let left = undeclared::report(session, &manifest, &self.flags).await?;
+            let left = undeclared::report(session, &manifest, &self.flags).await?;
             plans.retain(|plan| !plan.changes.is_empty());
             if !plans.is_empty() && !self.yes {
                 confirm(session)?;
@@ -56,7 +56,9 @@ let left = undeclared::report(session, &manifest, &self.flags).await?;
             apply_all(session, &plans).await?;
             match left.is_empty() {
                 true => Ok(()),
-                false => Err(CliError::Flags("the files are applied, but sets of -owns have no file; delete them with -pruneSet")),
+                false => Err(CliError::Flags(
+                    "the files are applied, but sets of -owns have no file; delete them with -pruneSet",
+                )),
             }
         })
     }
@@ -66,7 +68,9 @@ async fn apply_all(session: &mut Session<'_, '_>, plans: &[SetPlan<'_>]) -> Resu
     let mut later = Vec::new();
     for plan in plans {
         let total = plan.changes.len();
-        let end = plan.changes.partition_point(|change| !plan.deletes_departments_last || !change.deletes_department());
+        let end = plan.changes.partition_point(|change| {
+            !plan.deletes_departments_last || !change.deletes_department()
+        });
         let revision = revision(session, plans, plan).await?;
         let revision = apply(session, plan, 0..end, revision).await?;
         match end < total {
@@ -82,10 +86,21 @@ async fn apply_all(session: &mut Session<'_, '_>, plans: &[SetPlan<'_>]) -> Resu
 }
 
 /// A set has no revision after other sets have adopted all its objects.
-async fn revision(session: &mut Session<'_, '_>, plans: &[SetPlan<'_>], plan: &SetPlan<'_>) -> Result<u64, CliError> {
-    if plans.iter().flat_map(|other| &other.changes).any(|change| change.from_set == plan.name) {
+async fn revision(
+    session: &mut Session<'_, '_>,
+    plans: &[SetPlan<'_>],
+    plan: &SetPlan<'_>,
+) -> Result<u64, CliError> {
+    if plans
+        .iter()
+        .flat_map(|other| &other.changes)
+        .any(|change| change.from_set == plan.name)
+    {
         let (mut client, set) = (client(session).await?, plan.name.to_owned());
-        let call = client.get_differences(request(GetDifferencesRequest { set, ..Default::default() }));
+        let call = client.get_differences(request(GetDifferencesRequest {
+            set,
+            ..Default::default()
+        }));
         if session.call(call).await?.revision == 0 {
             return Ok(0);
         }
@@ -94,7 +109,11 @@ async fn revision(session: &mut Session<'_, '_>, plans: &[SetPlan<'_>], plan: &S
 }
 
 fn print_done(session: &mut Session<'_, '_>, plan: &SetPlan<'_>) -> Result<(), CliError> {
-    let done = format!("Applied set {}: {}.\n", plan.name, print::counts(plan, true));
+    let done = format!(
+        "Applied set {}: {}.\n",
+        plan.name,
+        print::counts(plan, true)
+    );
     // With JSON, standard output has only the plan.
     match session.is_json() {
         true => session.err(&done),
@@ -124,15 +143,24 @@ fn confirm(session: &mut Session<'_, '_>) -> Result<(), CliError> {
 }
 
 /// Makes a part of the changes. Returns the set's new revision.
-async fn apply(session: &mut Session<'_, '_>, plan: &SetPlan<'_>, part: Range<usize>, mut revision: u64) -> Result<u64, CliError> {
+async fn apply(
+    session: &mut Session<'_, '_>,
+    plan: &SetPlan<'_>,
+    part: Range<usize>,
+    mut revision: u64,
+) -> Result<u64, CliError> {
     // A new connection: the question may have taken long.
-    let (mut client, steps) = (client(session).await?, steps::steps(&plan.changes[part.clone()]));
+    let (mut client, steps) = (
+        client(session).await?,
+        steps::steps(&plan.changes[part.clone()]),
+    );
     let total = plan.changes.len();
     let mut progress =
         (steps.len() > 1).then(|| Progress::start("changes applied", part.len() as u64, session));
     for step in steps {
         let (done, count) = (part.start + step.start, step.len());
-        let call = client.apply_changes(request(steps::message(plan, done..done + count, revision)));
+        let call =
+            client.apply_changes(request(steps::message(plan, done..done + count, revision)));
         revision = match session.call(call).await {
             Ok(answer) => answer.revision,
             Err(error) => {
@@ -157,5 +185,5 @@ async fn apply(session: &mut Session<'_, '_>, plan: &SetPlan<'_>, part: Range<us
             .map_or(Ok(()), |progress| progress.add(count, session))?;
     }
     progress.map_or(Ok(()), |progress| progress.finish(session))?;
-Ok(revision)
+    Ok(revision)
 }

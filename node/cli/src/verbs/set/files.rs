@@ -44,9 +44,17 @@ pub(super) fn read(flags: &PlanFlags, host: &mut Host<'_>) -> Result<Manifest, C
     }
     let mut manifest = reader.finish();
     for name in std::collections::BTreeSet::from_iter(&flags.pruned_sets) {
-        let empty = DeclaredSet { place: Place { file: "-pruneSet".into(), line: 1 }, objects: Vec::new() };
+        let empty = DeclaredSet {
+            place: Place {
+                file: "-pruneSet".into(),
+                line: 1,
+            },
+            objects: Vec::new(),
+        };
         if let Some(DeclaredSet { place, .. }) = manifest.sets.insert(name.clone(), empty) {
-            return Err(CliError::Message(format!("-pruneSet would delete set {name}, but {place} declares it")));
+            return Err(CliError::Message(format!(
+                "-pruneSet would delete set {name}, but {place} declares it"
+            )));
         }
     }
     if manifest.sets.is_empty() && manifest.problems.is_empty() {
@@ -80,7 +88,9 @@ fn list(folder: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), Cli
         }
         // A broken link may have led to a folder, whose objects `-prune` would delete.
         let found = fs::metadata(&path).map_err(|error| match path.is_symlink() {
-            true => io::Error::other(format!("it is a broken link ({error}); repair or remove it")),
+            true => io::Error::other(format!(
+                "it is a broken link ({error}); repair or remove it"
+            )),
             false => error,
         });
         if found.map_err(unreadable(&path))?.is_dir() {

@@ -11,14 +11,14 @@ mod warnings;
 
 use std::path::PathBuf;
 
-use chancery_manifest::Manifest;
-use chancery_admin_client::{output, text};
 use chancery_admin_client::channel::Channel;
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Format, Session, request};
+use chancery_admin_client::{output, text};
 use chancery_api::chancery::set::v1::sets_client::SetsClient;
 use chancery_api::chancery::set::v1::{Kind, ListObjectsRequest, ListObjectsResponse};
+use chancery_manifest::Manifest;
 use clap::Args;
 use tonic::Code;
 
@@ -73,12 +73,14 @@ pub(crate) struct Schema {}
 impl Plan {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
         let manifest = files::read(&self.flags, host)?;
-if self.offline { return self.check(&manifest, host); }
+        if self.offline {
+            return self.check(&manifest, host);
+        }
         Session::run(&self.flags.common, host, async |session| {
             let plans = plan::make(session, &manifest, &self.flags).await?;
             print::plans(session, &plans, self.flags.all)?;
             let left = undeclared::report(session, &manifest, &self.flags).await?;
-match left.is_empty() && plans.iter().all(|plan| plan.changes.is_empty()) {
+            match left.is_empty() && plans.iter().all(|plan| plan.changes.is_empty()) {
                 true => Ok(()),
                 false => Err(CliError::Differences),
             }
@@ -90,7 +92,10 @@ match left.is_empty() && plans.iter().all(|plan| plan.changes.is_empty()) {
             return Err(plan::error(manifest.problems.clone()));
         }
         warnings::of_files(manifest, host)?;
-        let (sets, objects) = (manifest.sets.len(), manifest.sets.values().map(|set| set.objects.len()).sum());
+        let (sets, objects) = (
+            manifest.sets.len(),
+            manifest.sets.values().map(|set| set.objects.len()).sum(),
+        );
         host.out(&match self.flags.common.output {
             Format::Json => output::value_json(&serde_json::json!({"sets": sets, "objects": objects}))?,
             Format::Pretty => format!(

@@ -72,7 +72,9 @@ pub(super) async fn make<'m>(
     let plans = compare_all(session, manifest, flags, &mut problems).await;
     session.host().bar().erase();
     if problems.is_empty() {
-        return plans.and_then(|plans| warnings::of_plans(manifest, &plans, session.host()).map(|()| plans));
+        return plans.and_then(|plans| {
+            warnings::of_plans(manifest, &plans, session.host()).map(|()| plans)
+        });
     }
     // Mistakes in the files can be corrected without a server.
     Err(error(problems))
@@ -90,7 +92,10 @@ pub(super) fn error(mut problems: Vec<Problem>) -> CliError {
         lines.push("and more".to_owned());
     }
     let count = text::count(problems.len(), "problem", "problems");
-    CliError::Message(format!("{count}; nothing was changed\n{}", lines.join("\n")))
+    CliError::Message(format!(
+        "{count}; nothing was changed\n{}",
+        lines.join("\n")
+    ))
 }
 
 async fn compare_all<'m>(
@@ -110,7 +115,8 @@ async fn compare_all<'m>(
             not_adopted: 0,
             not_pruned: 0,
             agents: HashSet::new(),
-warnings: BTreeMap::new(), deletes_departments_last: false,
+            warnings: BTreeMap::new(),
+            deletes_departments_last: false,
         };
         match plan
             .compare(session, flags.adopt, &mut names, problems)
@@ -131,14 +137,21 @@ warnings: BTreeMap::new(), deletes_departments_last: false,
     for plan in &mut plans {
         if is_whole {
             let prunes = flags.prune || flags.pruned_sets.iter().any(|name| name == plan.name);
-plan.find_undeclared(session, prunes, &names).await?;
+            plan.find_undeclared(session, prunes, &names).await?;
         }
         plan.changes.sort_by_key(|change| match change.action {
             Action::Delete => (true, -i32::from(change.kind), change.action),
             action => (false, i32::from(change.kind), action),
         });
     }
-    let changing = plans.iter().filter(|plan| plan.changes.iter().any(|change| change.action != Action::Create)).count();
+    let changing = plans
+        .iter()
+        .filter(|plan| {
+            plan.changes
+                .iter()
+                .any(|change| change.action != Action::Create)
+        })
+        .count();
     for plan in &mut plans {
         plan.deletes_departments_last = changing > 1;
         steps::check(session, plan, &names, problems).await?;
@@ -208,16 +221,25 @@ impl<'m> SetPlan<'m> {
             set,
             current,
             wanted,
-            problem, warnings,
+            problem,
+            warnings,
         } = difference;
         for warning in warnings {
-            self.warnings.entry(warning.message).or_insert((declared, warning.field));
+            self.warnings
+                .entry(warning.message)
+                .or_insert((declared, warning.field));
         }
         if let Some(problem) = problem {
             return Err(declared.problem(&problem.field, problem.message));
         }
-        if wanted.as_ref().is_some_and(|wanted| has_policy(&declared.object) && !has_policy(wanted)) {
-            return Err(declared.problem("", "this server does not know all its fields; upgrade the server".to_owned()));
+        if wanted
+            .as_ref()
+            .is_some_and(|wanted| has_policy(&declared.object) && !has_policy(wanted))
+        {
+            return Err(declared.problem(
+                "",
+                "this server does not know all its fields; upgrade the server".to_owned(),
+            ));
         }
         if let Some(first) = names.insert((declared.kind, name.clone()), declared)
             && first.name != declared.name
@@ -353,5 +375,9 @@ fn has_policy(object: &Object) -> bool {
     let Some(Message::Department(department)) = &object.object else {
         return false;
     };
-    department.limits.iter().flat_map(|limits| &limits.policy).any(|policy| *policy != Default::default())
+    department
+        .limits
+        .iter()
+        .flat_map(|limits| &limits.policy)
+        .any(|policy| *policy != Default::default())
 }

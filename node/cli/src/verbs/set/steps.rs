@@ -129,8 +129,16 @@ pub(super) async fn check(
             return Ok(());
         }
         plan.unchanged += skipped.len();
-        let warning = |at| format!("you may not adopt {}, so it stays in no set", chancery_base::printable(&plan.changes.remove(at).subject()));
-        input::warn(&Vec::from_iter(skipped.into_iter().rev().map(warning)), session.host())?;
+        let warning = |at| {
+            format!(
+                "you may not adopt {}, so it stays in no set",
+                chancery_base::printable(&plan.changes.remove(at).subject())
+            )
+        };
+        input::warn(
+            &Vec::from_iter(skipped.into_iter().rev().map(warning)),
+            session.host(),
+        )?;
     }
 }
 
@@ -172,10 +180,14 @@ async fn check_once(
             let is_provided = problem
                 .missing
                 .is_some_and(|name| names.contains_key(&(name.kind(), name.name)));
-            if change.action == Action::Adopt && change.wanted.is_none() && change.from_set.is_empty() {
+            if change.action == Action::Adopt
+                && change.wanted.is_none()
+                && change.from_set.is_empty()
+            {
                 skipped.insert(first + problem.position as usize);
             }
-            let is_emptied = change.deletes_department() && (steps.len() > 1 || plan.deletes_departments_last);
+            let is_emptied =
+                change.deletes_department() && (steps.len() > 1 || plan.deletes_departments_last);
             problems.extend(match change.declared {
                 _ if is_provided || is_emptied => None,
                 Some(declared) => Some(declared.problem(&problem.field, problem.message)),

@@ -11,15 +11,29 @@ use super::{PlanFlags, export};
 const NAMED_MAX: usize = 50;
 
 /// Names them on standard error. Returns those that `-owns` matches.
-pub(super) async fn report(session: &mut Session<'_, '_>, manifest: &Manifest, flags: &PlanFlags) -> Result<Vec<String>, CliError> {
+pub(super) async fn report(
+    session: &mut Session<'_, '_>,
+    manifest: &Manifest,
+    flags: &PlanFlags,
+) -> Result<Vec<String>, CliError> {
     let is_owned = |name: &String| {
-        flags.owns.iter().any(|pattern| pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start)))
+        flags.owns.iter().any(|pattern| {
+            pattern
+                .strip_suffix('*')
+                .map_or(pattern == name, |start| name.starts_with(start))
+        })
     };
     let mut names = export::sets(session).await?;
-    names.retain(|name| !manifest.sets.contains_key(name) && (flags.owns.is_empty() || is_owned(name)));
+    names.retain(|name| {
+        !manifest.sets.contains_key(name) && (flags.owns.is_empty() || is_owned(name))
+    });
     if !names.is_empty() && !flags.paths.is_empty() {
         let list = match names.len() > NAMED_MAX && !flags.all {
-            true => format!("{} and {} more", names[..NAMED_MAX].join(", "), names.len() - NAMED_MAX),
+            true => format!(
+                "{} and {} more",
+                names[..NAMED_MAX].join(", "),
+                names.len() - NAMED_MAX
+            ),
             false => names.join(", "),
         };
         session.err(&format!(

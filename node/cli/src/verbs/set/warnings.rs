@@ -22,13 +22,25 @@ pub(super) fn of_files(manifest: &Manifest, host: &mut Host<'_>) -> Result<(), C
 }
 
 /// For new and changed objects, with the warnings of the server.
-pub(super) fn of_plans(manifest: &Manifest, plans: &[SetPlan<'_>], host: &mut Host<'_>) -> Result<(), CliError> {
+pub(super) fn of_plans(
+    manifest: &Manifest,
+    plans: &[SetPlan<'_>],
+    host: &mut Host<'_>,
+) -> Result<(), CliError> {
     let mut warnings = Warnings::new(manifest);
     for plan in plans.iter().filter(|plan| !plan.changes.is_empty()) {
         let changed = plan.changes.iter().filter(|change| change.wanted.is_some());
-        warnings.check(plan.declared, changed.filter_map(|change| change.declared), host.now_unix_s);
+        warnings.check(
+            plan.declared,
+            changed.filter_map(|change| change.declared),
+            host.now_unix_s,
+        );
     }
-    let paths = |declared| likeness(declared).map(|(paths, _)| paths).unwrap_or_default();
+    let paths = |declared| {
+        likeness(declared)
+            .map(|(paths, _)| paths)
+            .unwrap_or_default()
+    };
     let all = manifest.sets.values().flat_map(|set| &set.objects);
     let given: HashSet<_> = all.map(|declared| paths(&declared.object)[0]).collect();
     for (message, (declared, field)) in plans.iter().flat_map(|plan| &plan.warnings) {
@@ -50,21 +62,37 @@ struct Warnings {
 impl Warnings {
     fn new(manifest: &Manifest) -> Self {
         let mut warnings = Self::default();
-        manifest.warnings.iter().for_each(|warning| warnings.shown.add(warning.to_string()));
+        manifest
+            .warnings
+            .iter()
+            .for_each(|warning| warnings.shown.add(warning.to_string()));
         warnings
     }
 
-    fn check<'m>(&mut self, set: &DeclaredSet, objects: impl Iterator<Item = &'m Declared>, now: i64) {
+    fn check<'m>(
+        &mut self,
+        set: &DeclaredSet,
+        objects: impl Iterator<Item = &'m Declared>,
+        now: i64,
+    ) {
         let mut same: HashMap<_, Vec<&Declared>> = HashMap::new();
         for declared in &set.objects {
-            same.entry(likeness(&declared.object)).or_default().push(declared);
+            same.entry(likeness(&declared.object))
+                .or_default()
+                .push(declared);
         }
         for declared in objects {
             let Some(Message::Entry(entry)) = &declared.object.object else {
                 continue;
             };
-            self.shown.check(entry, |warning| declared.problem("selectors", warning).to_string());
-            for selector in entry.selectors.iter().filter(|_| !entry.store_svid && !entry.downstream) {
+            self.shown.check(entry, |warning| {
+                declared.problem("selectors", warning).to_string()
+            });
+            for selector in entry
+                .selectors
+                .iter()
+                .filter(|_| !entry.store_svid && !entry.downstream)
+            {
                 if self.types.insert(selector.r#type.clone())
                     && let Some(warning) = chancery_explain::unknown_type(&selector.r#type)
                 {
@@ -72,10 +100,24 @@ impl Warnings {
                 }
             }
             if entry.expires_at != 0 && entry.expires_at < now {
-                self.add(declared, "expires_at", "it has passed, so the server deletes the entry again".to_owned());
+                self.add(
+                    declared,
+                    "expires_at",
+                    "it has passed, so the server deletes the entry again".to_owned(),
+                );
             }
-            if let Some(other) = same[&likeness(&declared.object)].iter().find(|other| other.name != declared.name) {
-                self.add(declared, "", format!("entry {} has the same SPIFFE ID, parent and selectors", other.name));
+            if let Some(other) = same[&likeness(&declared.object)]
+                .iter()
+                .find(|other| other.name != declared.name)
+            {
+                self.add(
+                    declared,
+                    "",
+                    format!(
+                        "entry {} has the same SPIFFE ID, parent and selectors",
+                        other.name
+                    ),
+                );
             }
         }
     }

@@ -84,7 +84,9 @@ pub(super) fn swarm(swarm: &Swarm, paint: Paint) -> Result<String, CliError> {
     if let Some(users) = &template.users {
         line("User issuer", &users.issuer);
         line("User audience", &users.audience);
-if !users.claim().is_empty() { line("User claim", users.claim()); }
+        if !users.claim().is_empty() {
+            line("User claim", users.claim());
+        }
         if !users.scopes.is_empty() {
             line("User scopes", &users.scopes.join(" "));
         }

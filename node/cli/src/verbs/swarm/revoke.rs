@@ -148,7 +148,9 @@ impl Revoke {
                 printable(&swarm)
             );
             print_as(session, &revoked, done)?;
-            if !lists_user(session, swarm.clone(), user).await { missed.push(swarm); }
+            if !lists_user(session, swarm.clone(), user).await {
+                missed.push(swarm);
+            }
         }
         if !is_found {
             return Err(CliError::Message(

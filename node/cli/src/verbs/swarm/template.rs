@@ -132,7 +132,10 @@ impl Fields {
     }
 
     fn users(&self, before: Option<Users>) -> Option<Users> {
-        if self.user_issuer.is_none() && self.user_audience.is_none() && self.user_claim.is_none() && self.user_scope.is_empty()
+        if self.user_issuer.is_none()
+            && self.user_audience.is_none()
+            && self.user_claim.is_none()
+            && self.user_scope.is_empty()
         {
             return before;
         }
@@ -142,7 +145,7 @@ impl Fields {
         Some(Users {
             issuer: self.user_issuer.clone().unwrap_or(before.issuer),
             audience: self.user_audience.clone().unwrap_or(before.audience),
-claim: self.user_claim.clone().or(before.claim),
+            claim: self.user_claim.clone().or(before.claim),
             scopes: scopes(&self.user_scope).unwrap_or(before.scopes),
         })
     }
@@ -158,7 +161,9 @@ claim: self.user_claim.clone().or(before.claim),
                 .is_some_and(|users| users != Users::default())
         {
             "-userIssuer"
-} else if self.user_claim.is_some() && saved.users.iter().any(|users| users.claim.is_none()) { "-userClaim"
+        } else if self.user_claim.is_some() && saved.users.iter().any(|users| users.claim.is_none())
+        {
+            "-userClaim"
         } else {
             return Ok(());
         };

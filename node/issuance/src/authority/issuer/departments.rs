@@ -32,8 +32,14 @@ pub(crate) fn longest_ttl_of_entry(directory: &Directory, entry: &Entry) -> Resu
     if !directory.is_attached_server(entry) || own.is_some_and(|own| !own.may_issue_entry(entry)) {
         return longest_ttl(directory, path, &entry.dns_names);
     }
-    let both = own.filter(|own| own.contains(path)).into_iter().chain(departments.of_path(path));
-    Ok(both.map(|department| department.limits.max_ttl.into()).min().unwrap_or(i64::MAX))
+    let both = own
+        .filter(|own| own.contains(path))
+        .into_iter()
+        .chain(departments.of_path(path));
+    Ok(both
+        .map(|department| department.limits.max_ttl.into())
+        .min()
+        .unwrap_or(i64::MAX))
 }
 
 fn longest_ttl(directory: &Directory, path: &str, dns_names: &[String]) -> Result<i64, Breach> {

@@ -32,6 +32,8 @@ use identity::Identity;
 pub struct LocalCluster {
     /// Cluster id; empty before the cluster is founded.
     pub cluster_id: String,
+    /// Id of the cluster that this node has joined, also before the state has it.
+    pub member_of: String,
     /// Id of this node.
     pub node_id: u64,
     /// Sequence number of this cluster's trust bundle. It changes with every change of the parent's

@@ -50,6 +50,7 @@ fn parent_at(address: &str, dir: &Path, proxy: Proxy) -> Parent {
         },
     };
     let local_cluster: ReadLocalCluster = Arc::new(|| LocalCluster {
+        member_of: String::new(),
         node_id: 1,
         cluster_id: "c1".into(),
         bundle_sequence: 1,

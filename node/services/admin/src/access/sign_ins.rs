@@ -64,18 +64,36 @@ impl SignInsService {
 
     /// A restored cluster does not know which tokens were used. Those of people are bound to a key.
     fn check_epoch(&self, verified: &Verified) -> Result<(), Status> {
-        let began = self.state.local().cluster().past_epochs.last().map(|past| past.ended_at_ms.div_euclid(1_000));
+        let began = self
+            .state
+            .local()
+            .cluster()
+            .past_epochs
+            .last()
+            .map(|past| past.ended_at_ms.div_euclid(1_000));
         // The clock of the restoring machine may have been ahead.
-        match verified.subject.starts_with("job:") && began.is_some_and(|at| verified.issued_at < at && at <= self.now() + 60) {
-            true => Err(Status::unauthenticated("the token is older than the restore of this cluster; get a new one")),
+        match verified.subject.starts_with("job:")
+            && began.is_some_and(|at| verified.issued_at < at && at <= self.now() + 60)
+        {
+            true => Err(Status::unauthenticated(
+                "the token is older than the restore of this cluster; get a new one",
+            )),
             false => Ok(()),
         }
     }
 
     /// A missing claim matters only if a group of the provider has a role.
     fn warning(&self, provider: &str, verified: &Verified) -> Option<String> {
-        let (unknown, prefix) = (verified.unknown_groups.as_ref()?, format!("group:{provider}:"));
-        let has_roles = self.state.local().access().bindings().any(|b| b.subject.starts_with(&prefix));
+        let (unknown, prefix) = (
+            verified.unknown_groups.as_ref()?,
+            format!("group:{provider}:"),
+        );
+        let has_roles = self
+            .state
+            .local()
+            .access()
+            .bindings()
+            .any(|b| b.subject.starts_with(&prefix));
         (has_roles || *unknown == UnknownGroups::TooMany).then(|| unknown.to_string())
     }
 
@@ -147,7 +165,7 @@ impl SignIns for SignInsService {
         let verified = self.verifier.verify(
             &asked.provider,
             &asked.token,
-asked.access_token.as_deref(),
+            asked.access_token.as_deref(),
             caller.key_sha256(),
             self.now(),
         );
@@ -156,8 +174,8 @@ asked.access_token.as_deref(),
             _ => Status::unauthenticated(error.to_string()),
         })?;
         self.check_room(&verified.subject)?;
-self.check_epoch(&verified)?;
-let warning = self.warning(&asked.provider, &verified);
+        self.check_epoch(&verified)?;
+        let warning = self.warning(&asked.provider, &verified);
         let settings = self.verifier.settings();
         let ttl = u64::try_from(asked.ttl).ok().filter(|ttl| *ttl > 0);
         let ttl = ttl
@@ -314,7 +332,10 @@ fn provider(provider: &Provider) -> api::Provider {
             Kind::Jobs { .. } => Vec::new(),
         },
         is_for_jobs: provider.is_for_jobs(),
-client_secret: provider.options.client_secret.clone(), discovery_url: provider.options.discovery_url.clone(), redirects_to_localhost: provider.options.redirects_to_localhost, wanted_claims: provider.wanted_claims(),
+        client_secret: provider.options.client_secret.clone(),
+        discovery_url: provider.options.discovery_url.clone(),
+        redirects_to_localhost: provider.options.redirects_to_localhost,
+        wanted_claims: provider.wanted_claims(),
     }
 }
 

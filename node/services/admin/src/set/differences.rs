@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use chancery_raft_store::apply::token_of_agent;
-use chancery_department::warnings;
 use chancery_api::chancery::set::v1 as api;
+use chancery_department::warnings;
 use chancery_raft_store::Directory;
+use chancery_raft_store::apply::token_of_agent;
 use chancery_raft_store::command::{Breach, Rule, SetObject};
 use chancery_raft_store::directory::{EntryOwners, SERVER_PATH};
 use chancery_raft_store::model::{Department, Entry};
@@ -82,7 +82,11 @@ impl Call<'_> {
         })
     }
 
-    fn compare(&self, wanted: SetObject, planned: &[Arc<Department>]) -> Result<Compared, api::Problem> {
+    fn compare(
+        &self,
+        wanted: SetObject,
+        planned: &[Arc<Department>],
+    ) -> Result<Compared, api::Problem> {
         let (directory, row_key) = (self.service.state.local(), wanted.row_key());
         let stored = self.stored(&directory, &row_key);
         self.check_object(&directory, &wanted, stored.as_ref())?;
@@ -103,7 +107,7 @@ impl Call<'_> {
         }
         difference.current = stored.as_ref().map(|stored| self.shown(&directory, stored));
         difference.wanted = Some(self.message(&wanted));
-difference.warnings = self.warnings(&directory, &wanted, planned);
+        difference.warnings = self.warnings(&directory, &wanted, planned);
         let is_known = |object: &SetObject| match object {
             SetObject::Entry(entry) => self.sight.has_parent(&directory, &entry.parent_path),
             _ => false,
@@ -112,10 +116,18 @@ difference.warnings = self.warnings(&directory, &wanted, planned);
         Ok((difference, entries(stored.into_iter().chain(wanted))))
     }
 
-    fn warnings(&self, directory: &Directory, wanted: &SetObject, planned: &[Arc<Department>]) -> Vec<api::Problem> {
+    fn warnings(
+        &self,
+        directory: &Directory,
+        wanted: &SetObject,
+        planned: &[Arc<Department>],
+    ) -> Vec<api::Problem> {
         match wanted {
             SetObject::Department(department) if self.sight.is_whole() => {
-                let stored = directory.departments().all().filter(|d| planned.iter().all(|new| new.name != d.name));
+                let stored = directory
+                    .departments()
+                    .all()
+                    .filter(|d| planned.iter().all(|new| new.name != d.name));
                 warnings::of_department(directory, department, stored.chain(planned).map(|d| &**d))
                     .into_iter()
                     .take(WARNINGS_MAX)
@@ -129,8 +141,17 @@ difference.warnings = self.warnings(&directory, &wanted, planned);
                     && token_of_agent(parent).is_none()
                     && directory.agent(parent).is_none()
                     && directory.entries_named(parent).next().is_none();
-                let orphan = is_orphan.then(|| problem("parent_id", format!("no agent has the ID {parent} yet, and no entry gives it to one")));
-                warnings::of_entry(directory, entry).map(|text| problem("spiffe_id", text)).into_iter().chain(orphan).collect()
+                let orphan = is_orphan.then(|| {
+                    problem(
+                        "parent_id",
+                        format!("no agent has the ID {parent} yet, and no entry gives it to one"),
+                    )
+                });
+                warnings::of_entry(directory, entry)
+                    .map(|text| problem("spiffe_id", text))
+                    .into_iter()
+                    .chain(orphan)
+                    .collect()
             }
             _ => Vec::new(),
         }

@@ -30,7 +30,9 @@ pub(super) fn problem(field: &str, message: impl ToString) -> api::Problem {
 
 /// The errors of the other services name their field in words.
 fn invalid(message: &str) -> api::Problem {
-    const FIELDS: [(&str, &str); 24] = [("required selector", "required_selectors"), ("rule for agents", "agents"),
+    const FIELDS: [(&str, &str); 24] = [
+        ("required selector", "required_selectors"),
+        ("rule for agents", "agents"),
         ("parent ID", "parent_id"),
         ("endpoint SPIFFE ID", "endpoint_spiffe_id"),
         ("spiffe ID", "spiffe_id"),
@@ -127,7 +129,9 @@ impl Call<'_> {
             None => return Err(problem("", "this version does not know the kind of object")),
             Some(Message::Department(mut message)) => {
                 let row_key = Table::Departments.key(message.name.as_bytes());
-                if let Some(SetObject::Department(stored)) = self.stored(&self.service.state.local(), &row_key) {
+                if let Some(SetObject::Department(stored)) =
+                    self.stored(&self.service.state.local(), &row_key)
+                {
                     record::keep_policy(message.limits.get_or_insert_default(), &stored);
                 }
                 let above = self.service.state.local().departments().own().cloned();

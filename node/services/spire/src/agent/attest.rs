@@ -425,8 +425,12 @@ async fn verify_join_token(
     params: &AttestationParams,
 ) -> Result<Attestation, Status> {
     // No node creates tokens of another form.
-    let parse = |text: &str| JoinToken::parse(trust_domain, text).map_err(|_| status::token_unknown());
-    let text = std::str::from_utf8(&params.payload).ok().filter(|text| !is_hidden_token(text)).unwrap_or_default();
+    let parse =
+        |text: &str| JoinToken::parse(trust_domain, text).map_err(|_| status::token_unknown());
+    let text = std::str::from_utf8(&params.payload)
+        .ok()
+        .filter(|text| !is_hidden_token(text))
+        .unwrap_or_default();
     let is_unused = |token: &JoinToken| state.local().has_join_token(token.sha256());
     let token = parse(text)?;
     if is_unused(&token) {

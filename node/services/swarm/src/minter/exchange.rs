@@ -24,6 +24,7 @@ impl Exchange for MinterService {
         let deadline = CallDeadline::in_time(WAIT_MAX);
         let (id, swarm) = (&grant.member.id, &grant.member.membership.name);
         let actor = Actor {
+            is_restricted: true,
             id: id.to_string(),
             method: "POST /token".to_owned(),
             address: from.map(|from| from.to_string()).unwrap_or_default(),

@@ -1,7 +1,7 @@
 //! The user's token in a call of `Mint`.
 
-use chancery_identity::swarm::user_segment;
 use chancery_api::chancery::swarm::v1 as api;
+use chancery_identity::swarm::user_segment;
 use chancery_raft_store::Actor;
 use chancery_sign_in::{UserToken, VerifyError, Wanted};
 use tonic::Status;
@@ -37,7 +37,11 @@ impl MinterService {
         let wanted = Wanted {
             issuer: &users.issuer,
             audience: &users.audience,
-claim: if users.claim.is_empty() { "sub" } else { &users.claim },
+            claim: if users.claim.is_empty() {
+                "sub"
+            } else {
+                &users.claim
+            },
             minter: caller.name(),
         };
         let now = self.state.expiry_clock();

@@ -177,6 +177,7 @@ fn swarm_with_users() -> Swarm {
     Swarm {
         kinds: AuthorityKind::ALL.map(i32::from).into(),
         users: Some(SwarmUsers {
+            claim: Default::default(),
             issuer: "https://id.test".into(),
             audience: "agents".into(),
             scopes: names("c d"),
@@ -192,6 +193,7 @@ fn token(scopes: Vec<String>, expires_at: i64) -> UserToken {
         jti: None,
     };
     UserToken {
+        issued_at: Default::default(),
         user,
         scopes,
         expires_at,

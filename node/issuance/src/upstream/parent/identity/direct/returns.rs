@@ -36,11 +36,11 @@ impl Direct {
     /// Sends this node's id, by which the parent learns of its removal later.
     pub(super) async fn report_member(&mut self) {
         let local = (self.local_cluster)();
-        if self.is_reported || local.cluster_id.is_empty() {
+        if self.is_reported || local.member_of.is_empty() {
             return;
         }
         let request = ReportMemberRequest {
-            cluster_id: local.cluster_id,
+            cluster_id: local.member_of,
             node_id: local.node_id,
         };
         let reported = self.servers.call(|channel| {

@@ -1,0 +1,173 @@
+//! Sign-ins of people at a provider that departs from the usual as Google, Okta, Entra ID, AD FS and
+//! kube-apiserver do.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use anyhow::ensure;
+use chancery_base::environment;
+use chancery_tests::cluster::{Cluster, Options, eventually};
+use serde_json::{Value, json};
+
+use super::issuer::Issuer;
+use super::{LIMIT, Laptop, Terminal as _};
+
+/// It has the device flow, in which Alice agrees at once. The client `many` leaves out her groups.
+struct Provider {
+    url: String,
+    keys: Issuer,
+    visits: AtomicUsize,
+}
+
+impl Provider {
+    fn start() -> anyhow::Result<Arc<Self>> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let url = format!("http://{}", listener.local_addr()?);
+        let provider = Arc::new(Self {
+            url,
+            keys: Issuer::start()?,
+            visits: 0.into(),
+        });
+        let served = Arc::clone(&provider);
+        std::thread::spawn(move || {
+            listener
+                .incoming()
+                .flatten()
+                .for_each(|stream| drop(served.serve(&stream)))
+        });
+        Ok(provider)
+    }
+
+    fn config(&self, client: &str) -> String {
+        let url = &self.url;
+        format!(
+            "\n[[sign_in.people]]\nname = {client:?}\nissuer = {url:?}\nclient_id = {client:?}\nclient_secret = \"published\"\n\
+             discovery_url = \"{url}/discovery?appid=1\"\nusername_claim = \"email\"\nscopes = [\"email\", \"groups\"]\n"
+        )
+    }
+
+    fn serve(&self, mut stream: &TcpStream) -> anyhow::Result<()> {
+        let (mut reader, mut head, mut body) =
+            (BufReader::new(stream), String::new(), String::new());
+        while !head.ends_with("\r\n\r\n") && reader.read_line(&mut head)? > 0 {}
+        let length = head
+            .lines()
+            .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        reader.take(length.unwrap_or(0)).read_to_string(&mut body)?;
+        let form = body
+            .split('&')
+            .filter_map(|pair| pair.split_once('='))
+            .collect();
+        let body = self.answer(&head, &form)?.to_string();
+        Ok(write!(
+            stream,
+            "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        )?)
+    }
+
+    fn answer(&self, head: &str, form: &BTreeMap<&str, &str>) -> anyhow::Result<Value> {
+        let (url, now) = (&self.url, environment::now());
+        Ok(match head.split(' ').nth(1).unwrap_or_default() {
+            "/discovery?appid=1" if head.contains("application/jwk-set+json") => json!({
+                "issuer": url, "jwks_uri": self.keys.url, "token_endpoint": format!("{url}/token"),
+                "device_authorization_endpoint": format!("{url}/device"), "userinfo_endpoint": format!("{url}/userinfo"),
+            }),
+            "/device" => {
+                self.visits.fetch_add(1, Ordering::Relaxed);
+                json!({"device_code": form["nonce"], "user_code": "A", "verification_uri": url, "verification_url": url, "expires_in": "600", "interval": "1"})
+            }
+            "/token" if form.get("client_secret") == Some(&"published") => {
+                let client = form["client_id"];
+                let mut claims = json!({"iss": url, "aud": client, "sub": "1", "email": "alice@x", "nonce": form["device_code"], "iat": now, "exp": now + 600});
+                if client == "many" {
+                    (claims["xms_edov"], claims["_claim_names"]) =
+                        (true.into(), json!({"groups": "src1"}));
+                }
+                json!({"id_token": self.keys.sign(claims)?, "access_token": format!("s3cr3t-{client}")})
+            }
+            "/userinfo" if head.contains("Bearer s3cr3t-thin") => {
+                json!({"sub": "1", "email": "alice@x", "email_verified": true, "groups": ["ops"]})
+            }
+            "/userinfo" => json!({"sub": "1"}),
+            _ => json!({"error": "invalid_request"}),
+        })
+    }
+}
+
+fn start(extra: &str) -> anyhow::Result<Cluster> {
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        extra,
+        ..Options::default()
+    })?;
+    cluster.ok("role bind responder -group thin:ops -all")?;
+    Ok(cluster)
+}
+
+#[test]
+fn login_thin_token_reads_userinfo_and_missing_groups_are_named() -> anyhow::Result<()> {
+    let provider = Provider::start()?;
+    let cluster = start(&(provider.config("thin") + &provider.config("many")))?;
+    let laptop = Laptop::new(&cluster)?;
+    let said = laptop.says(
+        "login -device -provider thin -debug",
+        "group:thin:ops: responder in all departments",
+    )?;
+    ensure!(
+        said.contains("groups: [\"ops\"]") && !said.contains("eyJ"),
+        "{said}"
+    );
+    ensure!(!(said + &cluster.ok("audit export")? + &cluster.logs()).contains("s3cr3t"));
+    laptop
+        .says("login -device -provider many", "you have too many")
+        .map(drop)
+}
+
+#[tokio::test]
+async fn login_all_contexts_needs_one_visit_and_names_missed_clusters() -> anyhow::Result<()> {
+    let provider = Provider::start()?;
+    let config = provider.config("thin");
+    let root = start(&config)?;
+    let file = root.dir().join("a.json");
+    root.ok("department create a")?;
+    root.ok(&format!("department enrol a -write {}", file.display()))?;
+    let nested = start(&format!("[upstream]\nenrolment_file = {file:?}\n{config}"))?;
+    let laptop = Laptop::new(&root)?;
+    laptop.ok("login -device")?;
+    eventually("the department's report", LIMIT, || async {
+        Ok(laptop
+            .says("context add-departments", "Added the context test.a")
+            .ok())
+    })
+    .await?;
+    laptop.says("audit search -log admin", "in their own clusters: a;")?;
+
+    laptop.says(
+        "login -device -allContexts",
+        "Signed in to test.a as user:thin:alice@x",
+    )?;
+    assert_eq!(provider.visits.load(Ordering::Relaxed), 2);
+    laptop.says(
+        "audit search -allContexts -log admin -output json",
+        "\"context\":\"test.a\"",
+    )?;
+    let ended = laptop.ok("signin end -allContexts -subject user:alice@x")?;
+    assert_eq!(ended.matches("Ended 1 sign-in").count(), 2, "{ended}");
+
+    nested.signal("1", libc::SIGKILL)?;
+    laptop.refused(
+        "login -device -allContexts",
+        "failed in these contexts: test.a\n",
+    )?;
+    laptop
+        .refused(
+            "cluster status -allContexts",
+            "failed in these contexts: test.a\n",
+        )
+        .map(drop)
+}
