@@ -44,3 +44,23 @@ def start_cluster(shell: Shell, config: str, workloads: list[str]) -> Shell:
     fetch = "\n".join(f"chancery-agent api fetch jwt -spiffeID {workload} -audience test" for workload in workloads)
     eventually(lambda: shell.run(fetch))
     return shell
+
+
+def start_department(parent: Shell, name: str, config: str) -> Shell:
+    """Enrols a department of one node. Returns a shell that reaches that node."""
+    home = parent.folder / f"department-{name}"
+    api, peer = free_ports(2)
+    parent.run(f"chancery department create {name}; chancery department enrol {name} -nodes 1 -write {home}.json")
+    home.with_suffix(".toml").write_text(f"""
+        trust_domain = "example.org"
+        data_dir = "{home}"
+        api = {{ address = "127.0.0.1:{api}", admin_socket = "{home}.sock" }}
+        peer.address = "127.0.0.1:{peer}"
+        keys.backend = "memory"
+        upstream.enrolment_file = "{home}.json"
+        {config}
+    """)
+    shell = parent.having(SPIRE_SERVER_PRIVATE_SOCKET=f"{home}.sock")
+    shell.run(f"chancery cluster init -config {home}.toml")
+    shell.start(home.name, f"exec chancery server run -config {home}.toml").logs("server SVID issued")
+    return shell

@@ -9,7 +9,7 @@ import time
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from cluster import start_cluster
+from cluster import start_cluster, start_department
 from guide import (
     Page,
     Server,
@@ -41,7 +41,7 @@ def main() -> None:
             "/etc/keycloak/bundle-endpoint-ca.pem": certificate,
         }
         page = Page("docs/oidc/keycloak.md", replacements)
-        config = page.block("[federation.bundle_endpoint]") + page.block("[issuance]")
+        config = page.block("[federation.bundle_endpoint]") + page.block("[issuance]") + page.block("[[sign_in.people]]")
         shell = start_cluster(shell, config, [WEB, OTHER, SUPERVISOR])
         step("Keycloak starts")
         shell, keycloak = start_keycloak(shell, keycloak_port, page.block("kc.sh start"))
@@ -51,6 +51,8 @@ def main() -> None:
         check_rotation(page, shell)
         step("an agent acts for a user")
         check_user(page, shell)
+        step("one login for three clusters")
+        check_administrators(page, shell)
         page.finish()
     print("ok")
 
@@ -123,7 +125,9 @@ def check_user(page: Page, shell: Shell) -> None:
     credentials = {"credentials": [{"type": "password", "value": PASSWORD}]}
     alice = shell.run(f"kcadm.sh create users -r shop --id -b '{json.dumps(user | credentials)}'")
 
-    code = sign_in(shell, page.block("https://").strip(), "alice")
+    redirect = sign_in(shell, page.block("https://").strip(), "alice")
+    assert redirect.startswith("https://supervisor.example.org/callback?"), redirect
+    code = parse_qs(urlsplit(redirect).query)["code"][0]
     shell.having(code=code).run(page.block("# As the supervisor"))
     mint = page.block("# On a node")
     shell.run(mint)
@@ -142,14 +146,41 @@ def check_user(page: Page, shell: Shell) -> None:
     shell.fails(mint, "is revoked")
 
 
+def check_administrators(page: Page, shell: Shell) -> None:
+    shell.run(page.block("# As an administrator of Keycloak: the command line"))
+    user = {"username": "carol", "enabled": True, "firstName": "Carol", "lastName": "Test", "email": "carol@example.org"}
+    more = {"groups": ["platform"], "credentials": [{"type": "password", "value": PASSWORD}]}
+    shell.run(f"kcadm.sh create groups -r shop -s name=platform; kcadm.sh create users -r shop -b '{json.dumps(user | more)}'")
+    for cluster in [shell, *(start_department(shell, name, page.block("[[sign_in.people]]")) for name in "ab")]:
+        cluster.run("chancery role bind responder -group platform -all")
+
+    server = json.loads(shell.run("chancery cluster members -output json"))[0]["api_address"]
+    laptop = shell.having(XDG_CONFIG_HOME=f"{shell.folder}/laptop", SPIRE_SERVER_PRIVATE_SOCKET="", BROWSER="true")
+    laptop.run(f"chancery context add prod -server {server} -trustBundle bundle.pem -providerCAFile web.pem -use")
+
+    def login(name: str, command: str, last_context: str) -> None:
+        """Visits Keycloak once."""
+        running = laptop.start(name, f"{command}\nexec tail -f /dev/null")
+        running.logs("code_challenge_method=S256")
+        [address] = re.findall(r"https://\S+", (shell.folder / f"{name}.log").read_text())
+        laptop.run(f"curl -fsS '{sign_in(laptop, address, 'carol')}'")
+        running.logs(f"Signed in to {last_context} as user:corp:carol")
+
+    login("login-parent", "chancery login", "prod")
+    eventually(lambda: laptop.run("chancery context add-departments; test $(chancery context list | grep -c prod) = 3"))
+    login("login-all", page.block("chancery login -allContexts"), "prod.b")
+    assert laptop.run("chancery signin end -allContexts -subject user:carol").count("Ended 1 sign-in.") == 3
+    laptop.fails("chancery cluster status -allContexts", "failed in these contexts: prod, prod.a, prod.b")
+
+
 def sign_in(shell: Shell, address: str, user: str) -> str:
-    """Fills in Keycloak's form as a browser does. Returns the authorization code, without following the redirect."""
+    """Fills in Keycloak's form as a browser does. Returns the redirect, without following it."""
     form = shell.run(f"curl -fsS --cookie-jar cookies '{address}'")
     action = html.unescape(re.findall(r'<form [^>]*action="([^"]+)"', form)[0])
     answer = f"-d username={user} -d password={PASSWORD}"
     redirect = shell.run(f"curl -fsS --cookie cookies {answer} -o /dev/null -w '%{{redirect_url}}' '{action}'")
-    assert redirect.startswith("https://supervisor.example.org/callback?"), f"{user} could not sign in: {redirect!r}"
-    return parse_qs(urlsplit(redirect).query)["code"][0]
+    assert "code=" in redirect, f"{user} could not sign in: {redirect!r}"
+    return redirect
 
 
 def client_of(response: str) -> str:
