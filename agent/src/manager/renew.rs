@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_base::environment::{self, Stopwatch};
-use chancery_client::servers::Backoff;
+use chancery_client::servers::{Backoff, is_of_department};
 use chancery_conditions::catalogue::agent::SVID_REFUSED;
 use chancery_identity::bundle::X509Authority;
 use tokio::sync::watch;
@@ -306,6 +306,17 @@ impl SvidRenewer {
                 }
             }
         };
+        // Only these entries pause, so that other departments do not wait for one quota.
+        if let Some(status) = answer
+            .as_ref()
+            .err()
+            .filter(|status| is_of_department(status))
+        {
+            entries
+                .iter()
+                .for_each(|entry| self.report_refusal(entry, status));
+            return Ok(());
+        }
         let results = answer.map_err(call_failed("requesting SVIDs"))?;
         self.agent.note_known_server();
         self.record_results(entries, results);

@@ -170,7 +170,7 @@ impl fmt::Display for Breach {
                 "the cluster of department {name} may not add downstream servers, because their CAs can sign any SPIFFE ID; at the parent, {update} -allowDownstream`"
             ),
             Rule::SharedHost => {
-                "the agent is a shared host; ask an administrator or a responder of the whole cluster".to_owned()
+                "the agent is a shared host, or this would lift its ban; ask an administrator or a responder of the whole cluster".to_owned()
             }
             Rule::Size => format!("an entry of department {name} may have at most {limit} bytes; use fewer selectors or DNS names"),
             Rule::Swarms => format!("department {name} has reached its limit of {limit} swarms"),

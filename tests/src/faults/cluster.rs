@@ -67,8 +67,8 @@ pub struct Cluster {
     dir: PathBuf,
 }
 
-/// Size of a small disk: more than the free space that a node needs to accept writes.
-pub const SMALL_DISK: &str = "768m";
+/// Size of a small disk: more than the reserve and the free space below which a node warns.
+pub const SMALL_DISK: &str = "1024m";
 
 impl Cluster {
     /// Starts a cluster in `dir` and waits until every node is a voter and ready.

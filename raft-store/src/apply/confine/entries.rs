@@ -6,7 +6,6 @@ use std::rc::Rc;
 use prost::Message as _;
 
 use super::{Confinement, Member, Verdict, outside};
-use crate::apply::agent::token_of_agent;
 use crate::command::{Breach, Rule};
 use crate::directory::SERVER_PATH;
 use crate::model::{Department, Entry, Right};
@@ -40,9 +39,7 @@ impl Confinement {
         member.check_path(Right::Edit, &entry.spiffe_path)?;
         let department = member.editing(&entry.spiffe_path)?;
         // The entries of an evicted agent can still be removed.
-        let is_orphan = member.owner_of(txn, &entry.parent_path)?.is_none()
-            && token_of_agent(&entry.parent_path).is_some();
-        if !is_orphan {
+        if !member.is_evicted(txn, department, &entry.parent_path)? {
             member.check_parent(txn, department, &entry.parent_path)?;
         }
         department.check_dns_names(&entry.dns_names)?;

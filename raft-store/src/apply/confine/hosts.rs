@@ -40,7 +40,7 @@ impl Member {
 
     /// The department of the agent with this path, also before it has attested; empty if it has none. `None`
     /// for an unknown join token.
-    pub(super) fn owner_of(&self, txn: &Txn<'_>, path: &str) -> Verdict<Option<String>> {
+    fn owner_of(&self, txn: &Txn<'_>, path: &str) -> Verdict<Option<String>> {
         let agent = match (txn.agent(path)?, token_of_agent(path)) {
             (Some(agent), _) => agent,
             (None, Some(sha256)) => {
@@ -54,20 +54,32 @@ impl Member {
         Ok(Some(agent.owner(self.local_departments()).to_owned()))
     }
 
-    pub(super) fn check_ban(&self, txn: &Txn<'_>, path: &str) -> Verdict {
+    pub(super) fn check_ban(&self, txn: &Txn<'_>, path: &str, evicts: bool) -> Verdict {
         let agent = txn.agent(path)?.ok_or(Stop::NotFound)?;
         let owner = agent.owner(self.local_departments());
-        let is_shared = agent.department.is_empty()
-            && self
-                .local_departments()
-                .any(|d| d.name != owner && d.shares(path));
-        self.check_object(
-            Right::Revoke,
-            if owner.is_empty() || is_shared {
-                &self.own
-            } else {
-                owner
-            },
+        let is_shared = self
+            .local_departments()
+            .any(|d| d.name != owner && d.shares(path));
+        // An assigned agent could attest again, although the platform may have banned it.
+        let lifts_ban = evicts && agent.is_banned();
+        match agent.department.is_empty() && (owner.is_empty() || is_shared || lifts_ban) {
+            true => self.check_object(Right::Revoke, &self.own),
+            false => self.check_object(Right::Revoke, owner),
+        }
+    }
+
+    /// Whether the parent is an agent that is gone, and may have been the department's.
+    pub(super) fn is_evicted(
+        &self,
+        txn: &Txn<'_>,
+        department: &Department,
+        parent: &str,
+    ) -> Verdict<bool> {
+        let may_be_assigned =
+            !department.policy().agents.is_empty() && parent.starts_with("/spire/agent/");
+        Ok(
+            self.owner_of(txn, parent)?.is_none()
+                || may_be_assigned && txn.agent(parent)?.is_none(),
         )
     }
 

@@ -203,7 +203,8 @@ impl Member {
             // Its changes are checked one by one while it runs.
             Command::ApplySet(c) => self.check_set(&c.set),
             Command::CreateJoinToken(c) => self.check_token(txn, c),
-            Command::BanAgent(c) | Command::DeleteAgent(c) => self.check_ban(txn, &c.path),
+            Command::BanAgent(c) => self.check_ban(txn, &c.path, false),
+            Command::DeleteAgent(c) => self.check_ban(txn, &c.path, true),
             Command::CreateSwarm(_)
             | Command::UpdateSwarm(_)
             | Command::DeleteSwarm(_)

@@ -103,10 +103,12 @@ impl Site {
     pub(super) async fn check_status(&self) -> anyhow::Result<()> {
         for socket in &self.admin_sockets {
             let mut client = ClusterClient::new(connect_admin(socket).await?);
-            let conditions = limited(client.status(StatusRequest {}))
+            let mut conditions = limited(client.status(StatusRequest {}))
                 .await?
                 .into_inner()
                 .conditions;
+            // It says what a full disk has cost, and stays for an hour.
+            conditions.retain(|condition| condition.name != "audit_retention_cut");
             check_empty(socket, &conditions)?;
         }
         for Daemon { socket, .. } in &self.agents {

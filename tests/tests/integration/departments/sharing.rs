@@ -101,8 +101,9 @@ async fn agent_ban_by_editor_works_for_assigned_hosts_and_not_for_shared_ones() 
     )?;
     editor.refused(&format!("agent ban -spiffeID {assigned}"), "shared host")?;
     cluster.ok("department update b -agents /spire/agent")?;
+    editor.ok(&format!("agent ban -spiffeID {assigned}"))?;
     editor
-        .ok(&format!("agent ban -spiffeID {assigned}"))
+        .refused(&format!("agent evict -spiffeID {assigned}"), "lift its ban")
         .map(drop)
 }
 
