@@ -181,9 +181,9 @@ const LEVEL_16: Sample = Sample {
 const LEVEL_17: Sample = Sample {
     archive: "level-17.tar.gz",
     peer: "127.0.0.1:19763",
-    cluster: "CLUSTER17",
-    applied: 17_017,
-    written: 17_171_717,
+    cluster: "b6f21320-2349-4dee-99cf-481385ecf7b5",
+    applied: 29,
+    written: 1_798_594_052,
     ..LEVEL_10
 };
 

@@ -488,6 +488,30 @@ groups:
           summary: "A node refused SVIDs in the last 15 seconds because a department reached its quota of signatures."
           description: "Find the cause of the load, or raise the quota with `chancery department update -maxSignatures`."
           runbook_url: docs/departments.md#limits
+      - alert: ChanceryDepartmentChangesLimited
+        expr: max by (job) (chancery_condition{name="department_changes_limited"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node refused changes in the last minute because a department reached its quota of changes."
+          description: "Find who writes with `chancery audit search -department NAME`, or raise the quota with `chancery department update -maxChanges`."
+          runbook_url: docs/departments.md#limits
+      - alert: ChanceryAdminIdShared
+        expr: max by (job) (chancery_condition{name="admin_id_shared"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A SPIFFE ID of a department has `admin` or `downstream` by one entry. Other entries give the same ID, and so these rights, to other processes."
+          description: "Delete the other entries, or give the rights to an ID outside all departments."
+          runbook_url: docs/departments.md#roles
+      - alert: ChanceryRegistrarExceedsLimits
+        expr: max by (job) (chancery_condition{name="registrar_exceeds_limits"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Resources in Kubernetes declare entries that break the limits of their department."
+          description: "Correct the resources or the department. With `enforce_departments`, the registrar does not write such entries."
+          runbook_url: docs/kubernetes/registrar.md#departments
       - alert: ChanceryDepartmentUnhealthy
         expr: max by (job) (chancery_condition{name="department_unhealthy"}) == 1
         for: 5m
@@ -551,6 +575,14 @@ groups:
         annotations:
           summary: "Audit events were deleted before their time within the last hour, to leave room for the store on the same disk."
           description: "Enlarge the disk, lower `audit.issuance.max_size_mib`, or move `audit.directory` to another disk."
+          runbook_url: docs/audit.md#retention
+      - alert: ChanceryAuditLogTooSmall
+        expr: max by (job) (chancery_condition{name="audit_log_too_small"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Within the last day, a log reached its `max_size_mib` and lost events that were younger than its `max_age`."
+          description: "Find who writes so much with `chancery audit tail`. If the load is normal, raise `max_size_mib`, or export the log and lower `max_age`."
           runbook_url: docs/audit.md#retention
       - alert: ChanceryAuditDiskLow
         expr: max by (job) (chancery_condition{name="audit_disk_low"}) == 1
