@@ -22,15 +22,20 @@ pub async fn department(session: &mut Session<'_, '_>, name: &str) -> Result<Dep
         .await
 }
 
-/// The clusters of the departments that the caller sees.
-pub async fn clusters(session: &mut Session<'_, '_>) -> Result<Vec<ClusterReport>, CliError> {
+/// The departments that the caller sees.
+pub async fn departments(session: &mut Session<'_, '_>) -> Result<Vec<Department>, CliError> {
     let mut client = DepartmentsClient::new(session.channel().await?)
         .max_decoding_message_size(ANSWER_BYTES_MAX);
-    let listed = session
+    Ok(session
         .call(client.list_departments(request(ListDepartmentsRequest {})))
-        .await?;
-    Ok(listed
-        .departments
+        .await?
+        .departments)
+}
+
+/// Their clusters.
+pub async fn clusters(session: &mut Session<'_, '_>) -> Result<Vec<ClusterReport>, CliError> {
+    Ok(departments(session)
+        .await?
         .into_iter()
         .filter_map(|d| d.usage)
         .flat_map(|usage| usage.clusters)

@@ -91,10 +91,15 @@ pub fn response(
     };
     let mut message = department.as_ref().map(record::message);
     if let Some(limits) = message.as_mut().and_then(|message| message.limits.as_mut()) {
-        // Below that level, nobody could change the default.
-        limits
-            .policy
-            .take_if(|_| directory.cluster().feature_level < Policy::FEATURE_LEVEL);
+        let departments = directory.departments();
+        let is_of_older_parent = departments.of_server(path).is_none()
+            && departments
+                .own()
+                .is_some_and(|own| own.limits.policy.is_none());
+        // In both cases, nobody could change the default.
+        limits.policy.take_if(|_| {
+            is_of_older_parent || directory.cluster().feature_level < Policy::FEATURE_LEVEL
+        });
     }
     api::AttachResponse {
         department: message,

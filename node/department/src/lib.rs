@@ -45,8 +45,10 @@ pub fn read_as_every_input(bytes: &[u8]) {
         );
     }
     if let (Ok(own), Ok(message)) = (TrustDomain::parse("example.org"), Department::decode(bytes))
-        && let Ok(department) = record::received(&own, message)
+        && let Ok(mut department) = record::received(&own, message)
     {
+        // This version always sends a policy.
+        department.limits.policy.get_or_insert_default();
         assert_eq!(
             record::received(&own, record::message(&department)),
             Ok(department)

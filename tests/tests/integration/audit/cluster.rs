@@ -62,7 +62,12 @@ async fn export_while_a_node_is_killed_and_gets_a_snapshot_has_each_change_once(
         )?;
         ensure!(own.len() == 1 && own[0]["method"].is_string(), "{own:?}");
     }
-    let (is_intact, page) = verify(cluster.dir(), &[])?;
+    // Until its first checkpoint, a node counts as missing.
+    let signed = || async {
+        Ok(Some(verify(cluster.dir(), &[])?)
+            .filter(|(_, page)| !page.contains("its signed logs are missing")))
+    };
+    let (is_intact, page) = eventually("a checkpoint of each node", LIMIT, signed).await?;
     ensure!(
         is_intact && page.contains("did not record log entries"),
         "{page}"

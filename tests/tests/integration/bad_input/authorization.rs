@@ -11,6 +11,8 @@ use chancery_api::chancery::department::v1 as department;
 use chancery_api::chancery::department::v1::estate_client::EstateClient;
 use chancery_api::chancery::nested::v1::AttachRequest;
 use chancery_api::chancery::nested::v1::nested_client::NestedClient;
+use chancery_api::chancery::returns::v1::returns_client::ReturnsClient;
+use chancery_api::chancery::returns::v1::{GetWindowRequest, ReportMemberRequest};
 use chancery_api::chancery::swarm::v1 as swarm_api;
 use chancery_api::chancery::swarm::v1::minter_client::MinterClient;
 use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
@@ -308,6 +310,23 @@ async fn authorized_caller_reaches_only_its_own_resources() -> anyhow::Result<()
     };
     eventually("the agent's version", Duration::from_secs(30), recorded).await?;
     is(format!("{AGENT}/PostStatus"));
+    // Neither request can name an agent, and only a downstream server becomes a member.
+    let mut returns = ReturnsClient::new(channel.clone());
+    assert_eq!(
+        returns
+            .get_window(GetWindowRequest {})
+            .await?
+            .get_ref()
+            .seconds,
+        0
+    );
+    is("/chancery.returns.v1.Returns/GetWindow".to_owned());
+    let member = ReportMemberRequest {
+        cluster_id: chancery_base::environment::uuid_v4(),
+        node_id: 1,
+    };
+    ensure!(returns.report_member(member).await.is_err());
+    is("/chancery.returns.v1.Returns/ReportMember".to_owned());
     let mut entries = EntryClient::new(channel.clone());
     let request = GetAuthorizedEntriesRequest::default();
     let got = entries.get_authorized_entries(request).await?.into_inner();

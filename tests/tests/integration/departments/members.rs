@@ -189,7 +189,10 @@ async fn editor_reaches_nothing_beyond_its_department() -> anyhow::Result<()> {
     assert_eq!(editor.value("agent count")?["count"], 1);
     let events = editor.run("audit search -output json")?;
     let said = text(&events);
-    ensure!(events.stderr.is_empty(), "{said}");
+    ensure!(
+        events.stderr == b"note: this covers only your departments\n",
+        "{said}"
+    );
     for wanted in [
         "job:editor",
         "workload_x509_svid",

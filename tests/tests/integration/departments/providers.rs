@@ -82,7 +82,7 @@ impl Provider {
             }
             "/token" if form.get("client_secret") == Some(&"published") => {
                 let client = form["client_id"];
-                let mut claims = json!({"iss": url, "aud": client, "sub": "1", "email": "alice@x", "nonce": form["device_code"], "iat": now, "exp": now + 600});
+                let mut claims = json!({"iss": url, "aud": client, "sub": "1", "email": "alice", "nonce": form["device_code"], "iat": now, "exp": now + 600});
                 if client == "many" {
                     (claims["xms_edov"], claims["_claim_names"]) =
                         (true.into(), json!({"groups": "src1"}));
@@ -90,7 +90,7 @@ impl Provider {
                 json!({"id_token": self.keys.sign(claims)?, "access_token": format!("s3cr3t-{client}")})
             }
             "/userinfo" if head.contains("Bearer s3cr3t-thin") => {
-                json!({"sub": "1", "email": "alice@x", "email_verified": true, "groups": ["ops"]})
+                json!({"sub": "1", "email": "alice", "email_verified": true, "groups": ["ops"]})
             }
             "/userinfo" => json!({"sub": "1"}),
             _ => json!({"error": "invalid_request"}),
@@ -149,14 +149,14 @@ async fn login_all_contexts_needs_one_visit_and_names_missed_clusters() -> anyho
 
     laptop.says(
         "login -device -allContexts",
-        "Signed in to test.a as user:thin:alice@x",
+        "Signed in to test.a as user:thin:alice",
     )?;
     assert_eq!(provider.visits.load(Ordering::Relaxed), 2);
     laptop.says(
         "audit search -allContexts -log admin -output json",
         "\"context\":\"test.a\"",
     )?;
-    let ended = laptop.ok("signin end -allContexts -subject user:alice@x")?;
+    let ended = laptop.ok("signin end -allContexts -subject user:alice")?;
     assert_eq!(ended.matches("Ended 1 sign-in").count(), 2, "{ended}");
 
     nested.signal("1", libc::SIGKILL)?;

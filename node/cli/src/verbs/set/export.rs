@@ -1,6 +1,7 @@
 //! `export`.
 
 use chancery_admin_client::error::CliError;
+use chancery_admin_client::estate;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::access::v1::GetCallerRequest;
@@ -118,6 +119,17 @@ async fn default_set(session: &mut Session<'_, '_>) -> Result<String, CliError> 
     let caller = session
         .call(client.get_caller(request(GetCallerRequest {})))
         .await?;
+    let has = |role| {
+        caller
+            .bindings
+            .iter()
+            .any(|b| b.department.is_empty() && b.role == role)
+    };
+    // An editor of all departments has no sets outside them.
+    if has("editor") && !has("administrator") && !caller.is_admin {
+        let first = estate::departments(session).await?.into_iter().next();
+        return Ok(first.map_or_else(|| DEFAULT_SET.to_owned(), |department| department.name));
+    }
     let departments = caller
         .bindings
         .into_iter()
