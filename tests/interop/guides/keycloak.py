@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 import time
+import tomllib
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
@@ -144,6 +145,8 @@ def check_user(page: Page, shell: Shell) -> None:
     shell.fails(changed(mint, "user-token", "web-token"), "the `aud` claim does not contain")
     shell.run(f"chancery swarm revoke assistants -user {alice}")
     shell.fails(mint, "is revoked")
+    shell.run("chancery swarm update assistants -userAudience account")
+    shell.fails(changed(mint, "user-token", "web-token"), "belongs to a program")
 
 
 def check_administrators(page: Page, shell: Shell) -> None:
@@ -154,7 +157,7 @@ def check_administrators(page: Page, shell: Shell) -> None:
     for cluster in [shell, *(start_department(shell, name, page.block("[[sign_in.people]]")) for name in "ab")]:
         cluster.run("chancery role bind responder -group platform -all")
 
-    server = json.loads(shell.run("chancery cluster members -output json"))[0]["api_address"]
+    server = tomllib.loads((shell.folder / "node.toml").read_text())["api"]["address"]
     laptop = shell.having(XDG_CONFIG_HOME=f"{shell.folder}/laptop", SPIRE_SERVER_PRIVATE_SOCKET="", BROWSER="true")
     laptop.run(f"chancery context add prod -server {server} -trustBundle bundle.pem -providerCAFile web.pem -use")
 
