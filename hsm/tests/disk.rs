@@ -42,6 +42,7 @@ impl Site {
 
     fn config(&self, sealed: bool) -> DiskConfig {
         DiskConfig {
+            previous_passphrase_file: None,
             directory: self.keys(),
             passphrase_file: sealed.then(|| self.passphrase_file()),
         }
@@ -442,6 +443,7 @@ async fn open_directory_with_other_users_access_is_refused() {
         (PathBuf::from("/"), 0)
     };
     let config = DiskConfig {
+        previous_passphrase_file: None,
         directory: directory.clone(),
         passphrase_file: None,
     };
@@ -537,4 +539,44 @@ proptest! {
         file.extend(bytes);
         prop_assert!(inspect(&file).is_err());
     }
+}
+
+#[tokio::test]
+async fn open_with_previous_passphrase_seals_keys_again() {
+    let dir = tempfile::tempdir().unwrap();
+    for name in ["old", "new"] {
+        std::fs::write(dir.path().join(name), name.repeat(8)).unwrap();
+        std::fs::set_permissions(
+            dir.path().join(name),
+            std::fs::Permissions::from_mode(0o600),
+        )
+        .unwrap();
+    }
+    let open = |current: &str, previous: Option<&str>| {
+        DiskSigner::open(DiskConfig {
+            directory: dir.path().join("keys"),
+            passphrase_file: Some(dir.path().join(current)),
+            previous_passphrase_file: previous.map(|name| dir.path().join(name)),
+        })
+    };
+    let key = KeyRef {
+        id: KeyId::new([1; 16]),
+        label: "a".into(),
+    };
+    let spec = KeySpec {
+        key: key.clone(),
+        key_type: KeyType::EcP256,
+    };
+    let public = open("old", None)
+        .await
+        .unwrap()
+        .generate(&spec)
+        .await
+        .unwrap();
+    assert!(open("new", None).await.is_err());
+    for previous in ["old", "deleted"] {
+        let signer = open("new", Some(previous)).await.unwrap();
+        assert_eq!(signer.public_key(&key).await.unwrap(), public);
+    }
+    assert!(open("old", None).await.is_err());
 }

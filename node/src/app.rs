@@ -254,7 +254,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     parts.keys.log_in(&parts.cluster, &parts.node)?;
     let parent = parent(&parts)?;
     let upstream = upstream_tasks(&parts, parent.clone())?;
-    spawn_authority_tasks(&parts, upstream.as_ref(), &mut tasks);
+    let driver = spawn_authority_tasks(&parts, upstream.as_ref(), &mut tasks);
     spawn_maintenance_tasks(&parts, &mut tasks);
     spawn_department_tasks(&parts, parent, &mut tasks);
     spawn_kubernetes_tasks(&parts, &mut tasks);
@@ -265,6 +265,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     let api = Api::new(
         &parts,
         upstream,
+        driver,
         attestor_files,
         verifier(&parts, &mut tasks)?,
     );

@@ -33,7 +33,7 @@ pub use self::agent::{
 pub use self::audit::{Actor, RecordCheckpoints};
 pub use self::authority::{
     AbandonKey, AuthorityName, BeginKey, ProveAuthority, RecordAuthority, RecordDownstreamCa,
-    RecordServerSvid,
+    RecordServerSvid, SetSigningRequest,
 };
 pub use self::breach::{Breach, Rule};
 pub use self::department::{
@@ -71,6 +71,7 @@ pub use self::swarm::{
 
 use crate::model::{
     AuditCheckpoint, Authority, AuthorityKind, Binding, ChildHealth, Department, Set,
+    SigningRequest,
 };
 
 /// Identifies a request for ever: a retry with the same id is applied once.
@@ -111,7 +112,7 @@ pub struct Proposal {
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
                 90, 91, 92, 93, 100, 101, 102, 103, 104, 105, 106, 110, \
                 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133, \
-                140, 141, 142, 143"
+                140, 141, 142, 143, 150, 151"
     )]
     pub command: Option<Command>,
 }
@@ -364,6 +365,12 @@ pub enum Command {
     /// Records which node of a downstream cluster an agent is, or that the node was removed.
     #[prost(message, tag = "143")]
     NoteDownstreamMember(NoteDownstreamMember),
+    /// Records that a generated key waits for an offline CA, or cancels that.
+    #[prost(message, tag = "150")]
+    SetSigningRequest(SetSigningRequest),
+    /// Makes the waiting key the prepared X.509 authority.
+    #[prost(message, tag = "151")]
+    CertifyAuthority(RecordAuthority),
 }
 
 impl Proposal {
@@ -464,6 +471,8 @@ impl Command {
             Self::AllowReturns(_) => "allow_returns",
             Self::SetReturnWindow(_) => "set_return_window",
             Self::NoteDownstreamMember(_) => "note_downstream_member",
+            Self::SetSigningRequest(_) => "set_signing_request",
+            Self::CertifyAuthority(_) => "certify_authority",
         }
     }
 
@@ -477,6 +486,8 @@ impl Command {
     /// older member would stop at it.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::SetSigningRequest(_) | Self::CertifyAuthority(_) => SigningRequest::FEATURE_LEVEL,
+            Self::BeginKey(c) if c.slot == SigningRequest::SLOT => SigningRequest::FEATURE_LEVEL,
             _ if self.is_about_returns() => RETURNS_LEVEL,
             _ if self.has_policy_or_user_claim() => crate::model::Policy::FEATURE_LEVEL,
             _ if self.has_access_tokens_or_users() => ACCESS_TOKENS_LEVEL,

@@ -6,6 +6,7 @@
 mod access;
 mod basis;
 mod by_name;
+mod chains;
 mod departments;
 mod entries;
 mod expiry;

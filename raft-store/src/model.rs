@@ -25,7 +25,7 @@ pub use self::agent::{Agent, JoinToken, PendingSvid, TokenUse};
 pub use self::audit::AuditCheckpoint;
 pub use self::authority::{
     Authority, AuthorityKind, AuthorityScope, AuthorityStatus, DownstreamCa, Holder, IssuanceMode,
-    KeyIntent,
+    KeyIntent, SigningRequest,
 };
 pub use self::bundle::{
     BundleAuthority, BundleCertificate, BundleJwtKey, EndpointProfile, FederatedBundle,

@@ -27,6 +27,7 @@ mod replay;
 mod sampled_commands;
 #[cfg(test)]
 mod sampled_departments;
+mod sampled_level_18;
 #[cfg(test)]
 mod sampled_records;
 #[cfg(test)]

@@ -52,6 +52,7 @@ pub(crate) fn selector(kind: &str, value: &str) -> Selector {
 
 pub(crate) fn authority() -> Authority {
     Authority {
+        certified_at: 0,
         id: "0a1b2c".into(),
         kind: AuthorityKind::X509.into(),
         sequence: 9,
@@ -268,6 +269,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         ..cluster.clone()
     };
     let intent = KeyIntent {
+        request: None,
         slot: "jwt".into(),
         epoch: 2,
         node_id: 1,

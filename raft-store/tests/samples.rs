@@ -236,6 +236,7 @@ fn samples() -> Vec<(String, Sample)> {
         .chain(crate::sampled_departments::records())
         .chain(crate::sampled_sets::records())
         .chain(crate::sampled_returns::records())
+        .chain(crate::sampled_level_18::records())
         .chain(single)
         .collect()
 }

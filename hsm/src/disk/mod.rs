@@ -42,6 +42,8 @@ pub struct DiskConfig {
     pub directory: PathBuf,
     /// File with the passphrase that seals the keys; without it they are not sealed.
     pub passphrase_file: Option<PathBuf>,
+    /// File with an earlier passphrase. Keys that only it opens are sealed again.
+    pub previous_passphrase_file: Option<PathBuf>,
 }
 
 /// Keys in files, which are also in memory while the signer is open.
@@ -134,12 +136,30 @@ impl Store {
     fn open(config: &DiskConfig) -> Result<Self, SignerError> {
         let passphrase = config.passphrase_file.as_deref().map(Passphrase::read);
         let mut passphrase = passphrase.transpose()?;
+        let mut previous = None;
         let directory = Directory::open(&config.directory)?;
         let keys = KeyTable::default();
         let mut plain = Vec::new();
         for id in directory.keys()? {
             let file = directory.read(id)?;
-            let (key, sealed) = load(&directory, id, &file, passphrase.as_mut())?;
+            let (key, sealed) = match (
+                load(&directory, id, &file, passphrase.as_mut()),
+                &config.previous_passphrase_file,
+            ) {
+                (
+                    Err(SignerError::KeyFile {
+                        problem: KeyFileProblem::Unsealing,
+                        ..
+                    }),
+                    Some(path),
+                ) => {
+                    if previous.is_none() {
+                        previous = Some(Passphrase::read(path)?);
+                    }
+                    (load(&directory, id, &file, previous.as_mut())?.0, false)
+                }
+                (loaded, _) => loaded?,
+            };
             if !sealed {
                 plain.push(key.reference().clone());
             }
@@ -150,7 +170,7 @@ impl Store {
             for key in plain {
                 let bytes = encode(&*keys.find(&key)?, Some(sealer))?;
                 directory.replace(key.id, &bytes)?;
-                tracing::info!(key = %key, "key file sealed");
+                tracing::info!(target: "chancery::audit", event = "key_sealed", %key, "key file sealed");
             }
         }
         Ok(Self {

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 
 use super::login::{LoginCoordinator, LoginPrevented};
 use super::queue::Lane;
+use super::refresh::{Refreshes, Subject};
 use super::select::TokenInfo;
 use super::token::Token;
 use super::worker::Worker;
@@ -188,6 +189,7 @@ impl Shared {
     fn open(&self, runtime: &Handle) {
         let mut told = String::new();
         let mut has_failed = false;
+        let refreshes = Refreshes::default();
         loop {
             lock(&self.opening).began = Some(environment::instant());
             let opened = Pkcs11Signer::open_blocking(&self.config, self.council.get().cloned());
@@ -212,14 +214,23 @@ impl Shared {
                 told = text;
             }
             has_failed = true;
-            restart_if_lost(&self.config.module, &error);
+            // Without a loaded module, each attempt initialises it.
+            let is_start =
+                matches!(&error, SignerError::Call { call, .. } if call == "C_Initialize");
+            let subject = lost(&error);
+            if subject.is_some_and(|subject| refreshes.begin(subject, environment::instant())) {
+                restart(&self.config.module);
+            }
+            let pause = subject
+                .filter(|_| is_start)
+                .map_or(LOOK_INTERVAL, |subject| refreshes.wait(subject));
             let mut opening = lock(&self.opening);
             opening.began = None;
             opening.error = Some(error);
             if opening.closed {
                 return;
             }
-            let waited = self.changed.wait_timeout(opening, LOOK_INTERVAL);
+            let waited = self.changed.wait_timeout(opening, pause);
             let (opening, _) = waited.unwrap_or_else(PoisonError::into_inner);
             if opening.closed {
                 return;
@@ -243,14 +254,11 @@ impl Shared {
 }
 
 /// Some modules show a token that returned, or its keys, only after they are initialised again.
-fn restart_if_lost(path: &Path, error: &SignerError) {
-    let lost = match error {
-        SignerError::TokenNotFound { .. } => true,
-        SignerError::Call { ckr, .. } => ckr.loss() != Loss::None,
-        _ => false,
-    };
-    if lost {
-        restart(path);
+fn lost(error: &SignerError) -> Option<Subject> {
+    match error {
+        SignerError::TokenNotFound { .. } => Some(Subject::MissingToken),
+        SignerError::Call { ckr, .. } if ckr.loss() != Loss::None => Some(Subject::Device),
+        _ => None,
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use chancery_base::environment;
 use cryptoki::mechanism::{MechanismInfo, MechanismType};
+use cryptoki::object::{Attribute, AttributeType};
 use cryptoki::slot::{Slot, TokenInfo as RawTokenInfo};
 
 use super::Pkcs11Config;
@@ -50,6 +51,8 @@ pub struct KeySeen {
     pub listing: KeyListing,
     /// Type of the key, or why it would be refused.
     pub key_type: Result<KeyType, SignerError>,
+    /// Whether the token would export it under a wrapping key.
+    pub is_wrappable: bool,
 }
 
 /// Checks module and token, logs in, checks every key whose label starts with `prefix`, and signs
@@ -104,7 +107,13 @@ pub fn survey(config: &Pkcs11Config, prefix: &str) -> Result<Survey, SignerError
                 let signed = signing::sign(&session, token.rsa(), &listing.key, found, &input);
                 survey.signature = Some(signed.map(|_| since(began)));
             }
+            let is_wrappable = found.as_ref().is_ok_and(|found| {
+                session
+                    .get_attributes(found.private, &[AttributeType::Extractable])
+                    .is_ok_and(|shown| shown == [Attribute::Extractable(true)])
+            });
             survey.keys.push(KeySeen {
+                is_wrappable,
                 listing,
                 key_type: found.map(|found| found.public.key_type()),
             });

@@ -5,12 +5,12 @@
 //! to one thread. Callers wait no longer than their deadline. A signature is returned only if it
 //! verifies with the key's public key.
 //!
-//! Keys that could leave the token are neither created nor used, and an initialised token is never
-//! initialised again.
+//! By default, keys that could leave the token are neither created nor used. An initialised token is
+//! never initialised again.
 //!
 //! After a loss the signer recovers in steps: a new session, a new login, then finalising and
 //! initialising the module again with no thread inside. A missing token is looked for five times a
-//! second, so it is used again within a second of its return.
+//! second. Restarts of the module become rarer while they do not help.
 
 mod awaited;
 mod bench;
@@ -100,6 +100,8 @@ pub struct Pkcs11Config {
     pub login: bool,
     /// Accepts keys whose `CKA_LOCAL` is not true.
     pub ignore_cka_local: bool,
+    /// Creates and accepts keys that may leave the token under a wrapping key.
+    pub wrappable_keys: bool,
     /// A file with the user PIN, readable by its owner only.
     pub pin_file: PathBuf,
     /// Directory for the record of tried PINs, if it cannot be beside the PIN file.
@@ -127,6 +129,7 @@ impl Pkcs11Config {
             init_parameters: None,
             login: true,
             ignore_cka_local: false,
+            wrappable_keys: false,
             pin_file: pin_file.into(),
             record_dir: None,
             sessions: 4,

@@ -5,7 +5,7 @@
 //! finalised to be initialised again at once, with no thread inside: after some losses, nothing
 //! else makes the token's keys visible again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, CString};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -40,6 +40,8 @@ const LOADING_SECONDS_MAX: u64 = 10;
 pub(super) struct Module {
     context: Pkcs11,
     slots: Slots,
+    /// Slots in which sessions were opened since the last restart.
+    used_slots: Mutex<BTreeSet<cryptoki_sys::CK_SLOT_ID>>,
     /// For `C_Initialize`.
     parameters: Option<&'static CStr>,
     /// Why the last restart failed. Other calls only report that the module is not initialised.
@@ -95,6 +97,10 @@ impl Module {
     /// was tried a moment ago. Must not be called from inside the module.
     pub(super) fn restart(&self, generation: u64) -> RestartOutcome {
         self.gate.exclusively(generation, || {
+            // Yubico's module leaves its session open on the device, which has only 16.
+            for slot in std::mem::take(&mut *lock(&self.used_slots)) {
+                self.slots.close_sessions(slot);
+            }
             if let Err(error) = self.context.clone().finalize() {
                 tracing::debug!(%error, "the module could not be finalised");
             }
@@ -111,6 +117,10 @@ impl Module {
             }
             *start_error = failed;
         })
+    }
+
+    pub(super) fn note_session(&self, slot: Slot) {
+        lock(&self.used_slots).insert(slot.into());
     }
 
     pub(super) fn restarts(&self) -> u64 {
@@ -248,6 +258,7 @@ fn initialise(real: &Path, config: &Pkcs11Config) -> Result<Module, SignerError>
     Ok(Module {
         context,
         slots: Slots::of(real)?,
+        used_slots: Mutex::default(),
         parameters,
         start_error: Mutex::default(),
         gate: Gate::new(width),

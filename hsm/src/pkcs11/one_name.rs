@@ -7,6 +7,8 @@ use crate::signer::{KeyId, KeyRef};
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 /// Digits of a number with 128 bits.
 const NUMBER_LENGTH: usize = 22;
+/// Stored names have the positions in this list.
+const KINDS: [&str; 6] = ["x509", "jwt", "wit", "wag", "access", "csr"];
 /// First word of most labels, and its short form.
 const PRODUCT: (&str, &str) = ("chancery", "c");
 
@@ -15,7 +17,10 @@ const PRODUCT: (&str, &str) = ("chancery", "c");
 /// # Errors
 /// The label is too long or has other characters than a name.
 pub(super) fn name_of(key: &KeyRef, bytes_max: usize) -> Result<String, SignerError> {
-    let name = write(key);
+    let name = Some(write(key))
+        .filter(|name| name.len() <= bytes_max)
+        .or_else(|| pack(key))
+        .unwrap_or_default();
     let is_valid = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'_' | b'-');
     if name.len() <= bytes_max && name.bytes().all(is_valid) && read(&name).as_ref() == Some(key) {
         return Ok(name);
@@ -28,7 +33,7 @@ pub(super) fn name_of(key: &KeyRef, bytes_max: usize) -> Result<String, SignerEr
 
 /// The key that [`name_of`] has named, if any.
 pub(super) fn key_of(name: &str) -> Option<KeyRef> {
-    read(name).filter(|key| write(key) == name)
+    read(name).filter(|key| write(key) == name || pack(key).is_some_and(|packed| packed == name))
 }
 
 /// The id and the words of the label, separated by `_`. Numbers of 128 bits, as in ids of keys and
@@ -46,8 +51,55 @@ fn write(key: &KeyRef) -> String {
     name
 }
 
-/// The reverse of [`write`].
+/// A shorter name for `chancery/CLUSTER/KIND[/node-N]/EPOCH`: the id, `-`, the cluster, and one number for the
+/// rest. It has at most 62 characters.
+fn pack(key: &KeyRef) -> Option<String> {
+    let (cluster, kind, node, epoch) = match key.label.split('/').collect::<Vec<_>>()[..] {
+        [_, cluster, kind, epoch] => (cluster, kind, 0_u64, epoch),
+        [_, cluster, kind, node, epoch] => (
+            cluster,
+            kind,
+            node.strip_prefix("node-")?.parse().ok()?,
+            epoch,
+        ),
+        _ => return None,
+    };
+    let kind = KINDS.iter().position(|known| *known == kind)? as u128;
+    let rest = short(u128::from(node) << 36 | u128::from(epoch.parse::<u32>().ok()?) << 4 | kind);
+    let id = short(u128::from_be_bytes(*key.id.as_bytes()));
+    Some(format!(
+        "{id}-{}{}",
+        short(uuid_number(cluster)?),
+        rest.trim_start_matches('0')
+    ))
+}
+
+fn unpack(name: &str) -> Option<KeyRef> {
+    let (id, rest) = name.split_once('-')?;
+    let (cluster, rest) = rest.split_at_checked(NUMBER_LENGTH)?;
+    let (cluster, rest) = (
+        uuid::Uuid::from_u128(number(cluster)?),
+        number(&format!("{rest:0>NUMBER_LENGTH$}"))?,
+    );
+    let (kind, epoch) = (
+        KINDS.get((rest % 16) as usize)?,
+        rest >> 4 & u128::from(u32::MAX),
+    );
+    let node = match rest >> 36 {
+        0 => String::new(),
+        node => format!("/node-{node}"),
+    };
+    Some(KeyRef {
+        id: KeyId::new(number(id)?.to_be_bytes()),
+        label: format!("{}/{cluster}/{kind}{node}/{epoch}", PRODUCT.0),
+    })
+}
+
+/// The reverse of [`write`] and [`pack`].
 fn read(name: &str) -> Option<KeyRef> {
+    if !name.contains('_') {
+        return unpack(name);
+    }
     let (id, label) = name.split_once('_')?;
     let words: Vec<String> = label
         .split('_')
@@ -145,6 +197,14 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn name_of_any_kind_node_and_epoch_fits(id: [u8; 16], kind in 0..KINDS.len(), node in 1_u64.., epoch: u32) {
+            for node in [String::new(), "/node-3".to_owned(), format!("/node-{node}")] {
+                let key = key(id, &format!("chancery/{}/{}{node}/{epoch}", uuid::Uuid::from_bytes(id), KINDS[kind]));
+                prop_assert_eq!(key_of(&name_of(&key).unwrap()), Some(key));
+            }
+        }
+
         #[test]
         fn key_of_any_name_has_that_name(name in "[0-9A-Za-z]{22}_[0-9A-Za-z_-]{0,40}") {
             if let Some(key) = key_of(&name) {

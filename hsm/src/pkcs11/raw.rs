@@ -5,6 +5,7 @@
 //!   the module forever, which prevents a restart.
 //! - `C_GetTokenInfo`: the crate fails if it cannot parse the token's clock.
 //! - `C_Initialize` with parameters.
+//! - `C_CloseAllSessions`.
 
 // The `cryptoki` crate does not expose its list of functions.
 #![allow(unsafe_code)]
@@ -52,6 +53,7 @@ pub(super) fn initialize_arguments(
 pub(super) struct Slots {
     get: GetSlotList,
     token_info: GetTokenInfo,
+    close_all: sys::CK_C_CloseAllSessions,
     separate: Option<SeparateInstance>,
 }
 
@@ -109,6 +111,7 @@ impl Slots {
             token_info: functions
                 .C_GetTokenInfo
                 .ok_or_else(|| missing("C_GetTokenInfo"))?,
+            close_all: functions.C_CloseAllSessions,
             separate,
         })
     }
@@ -139,6 +142,15 @@ impl Slots {
             info.flags &= !sys::CKF_CLOCK_ON_TOKEN;
             TokenInfo::try_from(info).map_err(SignerError::from_cryptoki)
         })
+    }
+
+    /// Closes the sessions of this process. No thread may be inside the module.
+    pub(super) fn close_sessions(&self, slot: sys::CK_SLOT_ID) {
+        // A separate instance has none of them.
+        if let (Some(close_all), None) = (self.close_all, &self.separate) {
+            // SAFETY: it takes no pointer. The result does not matter, because `C_Finalize` follows.
+            unsafe { close_all(slot) };
+        }
     }
 
     /// Runs `call` while these functions are initialised.

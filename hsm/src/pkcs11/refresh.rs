@@ -1,4 +1,4 @@
-//! Initialises a working module again, because it may have an outdated view of its token.
+//! Decides when a module is initialised again: after a loss, or for a new view of its token.
 //!
 //! tpm2-pkcs11 reads its list of keys only in `C_Initialize`, so it does not show keys of other
 //! processes. A refresh ends the login and interrupts all sessions for a moment. So it is skipped if
@@ -29,6 +29,21 @@ pub(super) enum Subject {
     Key(KeyId),
     /// Creating any key.
     Creation,
+    /// An error of the device. A cloud's module also reports an exceeded quota like that, and a restart uses more of it.
+    Device,
+    /// A module that works, but shows no token.
+    MissingToken,
+}
+
+impl Subject {
+    /// The first and the longest wait. They are shorter if signing has stopped.
+    fn waits(self) -> (Duration, Duration) {
+        match self {
+            Self::Key(_) | Self::Creation => (WAIT_MIN, WAIT_MAX),
+            Self::Device => (PAUSE, Duration::from_secs(30)),
+            Self::MissingToken => (PAUSE, WAIT_MIN),
+        }
+    }
 }
 
 /// Refreshes that have not helped yet.
@@ -55,22 +70,44 @@ pub(super) fn refresh(token: &Token, subject: Subject, generation: u64) -> bool 
     outcome == RestartOutcome::Restarted
 }
 
+/// Restarts the module after a loss in `generation`, if that is due. Must not be called from inside the module.
+pub(super) fn recover(token: &Token, subject: Subject, generation: u64) -> RestartOutcome {
+    let (module, refreshes) = (token.module(), token.refreshes());
+    if !refreshes.wait(subject).is_zero() && module.restarts() == generation {
+        return RestartOutcome::TriedRecently;
+    }
+    let outcome = module.restart(generation);
+    if outcome == RestartOutcome::Restarted {
+        refreshes.begin(subject, environment::instant());
+    }
+    outcome
+}
+
 impl Refreshes {
     /// The call has succeeded, so the next failure may be followed by a refresh at once.
     pub(super) fn forget(&self, subject: Subject) {
         lock(&self.next).remove(&subject);
     }
 
+    /// The time until the next one is due.
+    pub(super) fn wait(&self, subject: Subject) -> Duration {
+        lock(&self.next)
+            .get(&subject)
+            .map_or(Duration::ZERO, |(at, _)| {
+                at.saturating_duration_since(environment::instant())
+            })
+    }
+
     /// Whether a refresh is due. If so, it counts as made.
-    fn begin(&self, subject: Subject, now: Instant) -> bool {
+    pub(super) fn begin(&self, subject: Subject, now: Instant) -> bool {
         let mut next = lock(&self.next);
         // Forget subjects without a recent refresh, so that their wait starts again.
         next.retain(|_, (at, _)| now < *at + WAIT_MAX);
         let wait = match next.get(&subject) {
             Some((at, _)) if now < *at => return false,
-            Some((_, wait)) => WAIT_MAX.min(*wait * 2),
+            Some((_, wait)) => subject.waits().1.min(*wait * 2),
             None if next.len() >= SUBJECTS_MAX => return false,
-            None => WAIT_MIN,
+            None => subject.waits().0,
         };
         next.insert(subject, (now + wait, wait));
         true
@@ -92,5 +129,14 @@ mod tests {
         assert!(refreshes.begin(other, start + Duration::from_secs(1200)));
         refreshes.forget(Subject::Creation);
         assert!(is_due(&1200));
+    }
+
+    #[test]
+    fn begin_after_device_errors_allows_seven_restarts_in_40_s() {
+        let (refreshes, start) = (Refreshes::default(), environment::instant());
+        let due = (0..400).filter(|tenths| {
+            refreshes.begin(Subject::Device, start + Duration::from_millis(100 * tenths))
+        });
+        assert_eq!(due.count(), 7);
     }
 }

@@ -18,6 +18,7 @@ pub(super) struct KeyRules {
     /// The token is used without a login, so its keys cannot be private objects.
     pub(super) without_login: bool,
     pub(super) ignore_cka_local: bool,
+    pub(super) wrappable: bool,
 }
 
 /// How a token names keys.
@@ -135,7 +136,11 @@ fn not_confined(shown: &[Attribute], rules: KeyRules) -> Vec<&'static str> {
     let is_waived = |attribute: &AttributeType| match attribute {
         // Google's library ignores the login: the process's cloud account has access to its keys.
         AttributeType::Private => rules.without_login || rules.naming == Naming::GoogleKms,
-        AttributeType::Local => rules.ignore_cka_local,
+        AttributeType::Local => rules.ignore_cka_local || rules.wrappable,
+        // A key that was unwrapped from a backup has lost its history (PKCS#11 v3.1 §5.18.4).
+        AttributeType::Extractable
+        | AttributeType::NeverExtractable
+        | AttributeType::AlwaysSensitive => rules.wrappable,
         _ => false,
     };
     let wrong = CONFINED
@@ -149,6 +154,7 @@ mod tests {
     use super::*;
 
     const STRICT: KeyRules = KeyRules {
+        wrappable: false,
         naming: Naming::Standard,
         without_login: false,
         ignore_cka_local: false,
@@ -179,5 +185,40 @@ mod tests {
         let mut extractable = good;
         extractable[3] = Attribute::Extractable(true);
         assert_eq!(not_confined(&extractable), ["CKA_EXTRACTABLE is not false"]);
+    }
+
+    #[test]
+    fn not_confined_wrappable_key_must_be_sensitive() {
+        let rules = KeyRules {
+            naming: Naming::Standard,
+            without_login: false,
+            ignore_cka_local: false,
+            wrappable: true,
+        };
+        let restored = |sensitive| {
+            [
+                Attribute::Token(true),
+                Attribute::Private(true),
+                Attribute::Sign(true),
+                Attribute::Extractable(true),
+                Attribute::Sensitive(sensitive),
+            ]
+        };
+        assert!(not_confined(&restored(true), rules).is_empty());
+        assert_eq!(
+            not_confined(&restored(false), rules),
+            ["CKA_SENSITIVE is not true"]
+        );
+        assert_eq!(
+            not_confined(
+                &restored(true),
+                KeyRules {
+                    wrappable: false,
+                    ..rules
+                }
+            )
+            .len(),
+            4
+        );
     }
 }

@@ -1,6 +1,6 @@
 //! The attributes of a new key pair, and which of them are left out if a token refuses the key.
 //!
-//! Every template has `CKA_SENSITIVE = true` and `CKA_EXTRACTABLE = false`.
+//! Every template has `CKA_SENSITIVE = true`. `CKA_EXTRACTABLE` is false, unless keys are wrappable.
 
 use cryptoki::error::RvError;
 use cryptoki::mechanism::Mechanism;
@@ -157,7 +157,7 @@ impl Template {
         private.extend([
             Attribute::Private(!rules.without_login),
             Attribute::Sensitive(true),
-            Attribute::Extractable(false),
+            Attribute::Extractable(rules.wrappable),
             Attribute::Sign(true),
             Attribute::Decrypt(false),
             Attribute::Unwrap(false),
@@ -259,6 +259,7 @@ mod tests {
         };
         for naming in [Naming::Standard, Naming::NetHsm] {
             let rules = KeyRules {
+                wrappable: false,
                 naming,
                 without_login: false,
                 ignore_cka_local: true,

@@ -53,6 +53,7 @@ pub(super) struct Token {
     /// The token is used without a login.
     without_login: AtomicBool,
     ignore_cka_local: bool,
+    wrappable: bool,
     rsa: RsaMechanism,
     refreshes: Refreshes,
     gatekeeper: LoginGuard,
@@ -90,6 +91,7 @@ impl Token {
             pin_file,
             without_login: AtomicBool::new(false),
             ignore_cka_local: config.ignore_cka_local,
+            wrappable: config.wrappable_keys,
             rsa: RsaMechanism::default(),
             refreshes: Refreshes::default(),
             gatekeeper: LoginGuard::new(config, council),
@@ -112,6 +114,7 @@ impl Token {
             naming: Naming::of(&self.info),
             without_login: self.is_without_login(),
             ignore_cka_local: self.ignore_cka_local,
+            wrappable: self.wrappable,
         }
     }
 
@@ -185,6 +188,7 @@ impl Token {
     /// (<https://docs.aws.amazon.com/cloudhsm/latest/userguide/ki-pkcs11-sdk.html>). A token that
     /// is write-protected can still sign.
     fn open_session_in(&self, slot: Slot) -> Result<Session, SignerError> {
+        self.module.note_session(slot);
         let context = self.module.context();
         let session = match context.open_rw_session(slot) {
             Err(CryptokiError::Pkcs11(RvError::TokenWriteProtected, _)) => {
@@ -397,6 +401,7 @@ fn never_reached_the_pin(ckr: Ckr) -> bool {
             | RvError::DeviceError
             | RvError::DeviceMemory
             | RvError::HostMemory
+            | RvError::SessionCount
             | RvError::DeviceRemoved
             | RvError::TokenNotPresent
             | RvError::TokenNotRecognized
@@ -436,5 +441,10 @@ mod tests {
         assert!(never_reached_the_pin(Ckr::new(
             RvError::UserPinNotInitialized
         )));
+    }
+
+    #[test]
+    fn counts_as_attempt_without_free_session_is_false() {
+        assert!(!counts_as_attempt(Ckr::new(RvError::SessionCount), false));
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::gate::{ModuleGuard, RestartOutcome};
 use super::objects::{self, Created, Found};
-use super::refresh::{Subject, refresh};
+use super::refresh::{Subject, recover, refresh};
 use super::signing::{self, SignInput};
 use super::templates;
 use super::token::{Token, discard, of_generation};
@@ -159,7 +159,12 @@ impl Worker {
                     Ok(done) => {
                         // Without a key to test it with, any success must do.
                         let conclusive = || self.signing || token.last_used().is_none();
+                        let was_lost = restarted || !self.condition.is_usable();
                         self.condition.succeeded(conclusive);
+                        if was_lost && self.condition.is_usable() {
+                            token.refreshes().forget(Subject::Device);
+                            token.refreshes().forget(Subject::MissingToken);
+                        }
                         return Ok(done);
                     }
                     Err(error) => {
@@ -179,7 +184,11 @@ impl Worker {
             }
             let may_restart =
                 matches!(remedy, Recovery::NewSession | Recovery::RestartModule) && !restarted;
-            let error = match may_restart.then(|| token.module().restart(generation)) {
+            let subject = match error {
+                SignerError::Call { .. } | SignerError::WrongSignature { .. } => Subject::Device,
+                _ => Subject::MissingToken,
+            };
+            let error = match may_restart.then(|| recover(&token, subject, generation)) {
                 Some(RestartOutcome::Restarted) => {
                     (fresh, restarted) = (true, true);
                     continue;

@@ -5,11 +5,15 @@
 //! endings, headers and text around blocks do not matter, and neither does UTF-16. Blocks in lines
 //! that begin with `#`, `;` or `//` are comments.
 
+mod binary;
+
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use rustls_pki_types::PrivateKeyDer;
 use zeroize::Zeroizing;
+
+pub use self::binary::lowest_first;
 
 const BEGIN: &[u8] = b"-----BEGIN ";
 const END: &[u8] = b"-----END ";
@@ -170,21 +174,41 @@ pub struct PemCertificate {
     pub line: usize,
 }
 
-/// The certificates of a file, in order. Keys, parameters and other blocks are skipped.
+/// The certificates of a file, in order. Keys, parameters and other blocks are skipped. The file may
+/// also be DER or PKCS#7.
 ///
 /// # Errors
 /// A block is damaged, or contains certificates in another format.
 pub fn certificates(file: &[u8]) -> Result<Vec<PemCertificate>, PemError> {
+    let at = |der: &[u8], number, line| PemCertificate {
+        der: der.to_vec(),
+        number,
+        line,
+    };
+    if let Some(found) = binary::certificates(file) {
+        return Ok(found
+            .into_iter()
+            .zip(1..)
+            .map(|(der, number)| at(der, number, 1))
+            .collect());
+    }
     let mut certificates = Vec::new();
     for block in blocks(file)? {
+        // Windows gives PKCS#7 the label of a certificate.
+        if matches!(block.label(), "PKCS7" | "CMS" | "CERTIFICATE")
+            && let Some(found) = binary::pkcs7(&block.decode()?)
+        {
+            certificates.extend(
+                found
+                    .into_iter()
+                    .map(|der| at(der, block.number, block.line)),
+            );
+            continue;
+        }
         let command = match block.label() {
             // RFC 7468 §5.3: an older name.
             "CERTIFICATE" | "X509 CERTIFICATE" => {
-                certificates.push(PemCertificate {
-                    der: block.decode()?.to_vec(),
-                    number: block.number,
-                    line: block.line,
-                });
+                certificates.push(at(&block.decode()?, block.number, block.line));
                 continue;
             }
             "PKCS7" | "CMS" => "openssl pkcs7 -print_certs",

@@ -356,6 +356,7 @@ pub fn cluster_status() -> StatusResponse {
         node_id: node.into(),
     };
     StatusResponse {
+        wrappable_keys: false,
         cluster_id: "c-1".into(),
         trust_domain: "example.org".into(),
         node_id: "2".into(),

@@ -64,6 +64,8 @@ pub struct Plan {
     pub secret: Arc<Zeroizing<Vec<u8>>>,
     /// This node stays a learner until it is promoted by hand.
     pub stay_learner: bool,
+    /// This node cannot use keys that nodes share.
+    pub lacks_token: bool,
 }
 
 /// Identity that this node got.
@@ -475,6 +477,7 @@ fn join_request(plan: &Plan) -> wire::JoinRequest {
         api_address: plan.api_address.clone(),
         version: VERSION.into(),
         stay_learner: plan.stay_learner,
+        lacks_token: plan.lacks_token,
         feature_level: FEATURE_LEVEL,
         ..wire::JoinRequest::default()
     }

@@ -170,6 +170,7 @@ impl Members {
             })
             .collect();
         api::StatusResponse {
+            wrappable_keys: false,
             cluster_id: consensus.cluster_id().to_owned(),
             trust_domain: registry.cluster().trust_domain.clone(),
             node_id: consensus.me().to_string(),

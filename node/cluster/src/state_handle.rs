@@ -129,13 +129,14 @@ impl StateHandle {
     }
 
     /// The earlier of this node's clock and the leader's, in Unix seconds. So one clock that is
-    /// ahead does not expire anybody's identity. One that is far behind does not count.
+    /// ahead does not expire anybody's identity. One that is far from the voters' does not count.
     pub fn earlier_clock(&self) -> i64 {
         let own = self.consensus.clock().now_unix_ms();
         let leader = self.barriers.leader_clock_ms();
         leader
             .map_or(own, |leader| leader.min(own))
             .div_euclid(1000)
+            .min(self.consensus.time_to_come())
             .max(self.consensus.time_passed())
     }
 

@@ -203,6 +203,14 @@ impl Consensus {
             .div_euclid(1000)
     }
 
+    /// A time, in Unix seconds, that no clock has passed which agrees with the voters.
+    pub fn time_to_come(&self) -> i64 {
+        self.agreed_now_ms()
+            .unwrap_or(i64::MAX)
+            .saturating_add_unsigned(AGREE_WITHIN_MS)
+            .div_euclid(1000)
+    }
+
     pub(super) fn are_clocks_tied(&self) -> bool {
         self.inner.voter_time.is_tied()
     }

@@ -113,6 +113,15 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
         if problems.is_empty() {
             problems.extend(upstream_ca::check(settings, &config.trust_domain));
         }
+        let may_found = config.cluster.auto_promote && config.cluster.join_token_file.is_none();
+        let is_per_node = config.issuance.authority_scope
+            == Some(chancery_raft_store::model::AuthorityScope::PerNode);
+        if matches!(settings, chancery_issuance::upstream::Settings::Manual(_))
+            && may_found
+            && (is_per_node || !config.keys.can_share())
+        {
+            problems.push(Problem::new("upstream.authority", "is \"manual\", which needs keys that all nodes share: set keys.backend = \"pkcs11\" and the authority scope \"shared\""));
+        }
         // A member can sign until its authorities expire.
         findings.extend(problems.into_iter().map(|problem| Finding {
             problem,

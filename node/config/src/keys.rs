@@ -35,6 +35,11 @@ impl Keys {
         matches!(self, Self::Pkcs11(_) | Self::Plugin { shared: true, .. })
     }
 
+    /// Whether keys may leave an HSM under a wrapping key.
+    pub fn are_wrappable(&self) -> bool {
+        matches!(self, Self::Pkcs11(token) if token.wrappable_keys)
+    }
+
     /// Whether the keys of expired authorities are deleted automatically.
     pub fn deletes_expired(&self) -> bool {
         match self {
@@ -52,6 +57,8 @@ pub struct DiskKeys {
     pub directory: PathBuf,
     /// File with the passphrase that encrypts them.
     pub passphrase_file: Option<PathBuf>,
+    /// File with the passphrase that it replaces.
+    pub previous_passphrase_file: Option<PathBuf>,
 }
 
 /// Where the PIN of a token is.
@@ -80,6 +87,8 @@ pub struct Pkcs11 {
     pub init_parameters: Option<String>,
     /// Whether keys are accepted whose `CKA_LOCAL` is not true.
     pub ignore_cka_local: bool,
+    /// Whether keys may leave the token under a wrapping key.
+    pub wrappable_keys: bool,
     /// Sessions that sign in parallel.
     pub sessions: u32,
     /// Longest wait for a signature.
@@ -128,7 +137,7 @@ impl TokenName {
 #[rustfmt::skip]
 pub(super) fn read(file: &mut ConfigFile, data_dir: Option<&Path>, plugins: &[PluginConfig]) -> Option<Keys> {
     let backend = file.or("keys.backend", one_of(&["memory", "disk", "pkcs11", "plugin"]), "\"memory\"",
-        "Where the private keys of authorities are: `memory`, in this process, lost when it stops; `disk`, [in files on this machine](keys.md#keys-on-disk); `pkcs11`, in an [HSM](keys.md#hsm), which they never leave; `plugin`, in a [KeyManager plugin](plugins/keys-and-authorities.md#keymanager).");
+        "Where the private keys of authorities are: `memory`, in this process, lost when it stops; `disk`, [in files on this machine](keys.md#keys-on-disk); `pkcs11`, in an [HSM](keys.md#hsm); `plugin`, in a [KeyManager plugin](plugins/keys-and-authorities.md#keymanager).");
     let backend = Switch::new("keys.backend", backend);
     let disk = disk(file, &backend, data_dir);
     let token = token(file, &backend);
@@ -152,6 +161,8 @@ fn disk(file: &mut ConfigFile, backend: &Switch, data_dir: Option<&Path>) -> Opt
         "Directory of the key files, outside `data_dir`. Created with mode 0700 if its parent exists. Only one process can use it at a time, and it must hold nothing else.");
     let passphrase_file = file.optional("keys.disk.passphrase_file", path(), "key files are not encrypted",
         "File with the passphrase that encrypts the key files: 16 to 1024 bytes.");
+    let previous_passphrase_file = file.optional("keys.disk.previous_passphrase_file", path(), "none",
+        "File with the old passphrase, to [change it](keys.md#protection). It is read only if `passphrase_file` does not open a key.");
     if backend.choice != "disk" {
         return None;
     }
@@ -160,7 +171,7 @@ fn disk(file: &mut ConfigFile, backend: &Switch, data_dir: Option<&Path>) -> Opt
         file.report("keys.disk.directory",
             "must be outside data_dir, because data_dir can be copied and deleted and keys must not be");
     }
-    Some(DiskKeys { directory, passphrase_file })
+    Some(DiskKeys { directory, passphrase_file, previous_passphrase_file })
 }
 
 #[rustfmt::skip]
@@ -183,6 +194,8 @@ fn token(file: &mut ConfigFile, backend: &Switch) -> Option<Pkcs11> {
         "Text that the module receives when it is initialised (`pReserved` of `C_Initialize`). [NSS](keys.md#supported-hsms) needs it.");
     let ignore_cka_local = file.or("keys.pkcs11.ignore_cka_local", boolean(), "false",
         "Accepts [keys whose `CKA_LOCAL` is false](keys.md#keys-in-the-token), for tokens that report this for keys that they generated. All other checks of a key stay.");
+    let wrappable_keys = file.or("keys.pkcs11.wrappable_keys", boolean(), "false",
+        "Creates and accepts keys that may leave the HSM under a wrapping key, for [backups](keys.md#backups-of-the-hsm). Must be the same on every node.");
     let sessions = file.or("keys.pkcs11.sessions", integer(1, 64), "4",
         "Number of PKCS#11 sessions that sign in parallel, each on its own thread.");
     let deadline = file.or("keys.pkcs11.deadline", duration(Duration::from_millis(100), MINUTE), "\"5s\"",
@@ -218,8 +231,7 @@ fn token(file: &mut ConfigFile, backend: &Switch) -> Option<Pkcs11> {
         false => None,
     };
     Some(Pkcs11 {
-        module: module?, token: token?, manufacturer: uri.manufacturer, model: uri.model, pin, init_parameters, ignore_cka_local,
-        sessions, deadline, queue, delete_expired_keys,
+        module: module?, token: token?, manufacturer: uri.manufacturer, model: uri.model, pin, init_parameters, ignore_cka_local, wrappable_keys, sessions, deadline, queue, delete_expired_keys,
     })
 }
 

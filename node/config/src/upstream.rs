@@ -17,26 +17,30 @@ use super::{Keys, Problem, Switch};
 /// Reads the section. `keys` is `None` if that section has problems.
 #[rustfmt::skip]
 pub(super) fn read(file: &mut ConfigFile, keys: Option<&Keys>, plugins: &[PluginConfig]) -> Option<Settings> {
-    let authority = file.or("upstream.authority", one_of(&["self", "disk", "pkcs11", "parent", "vault", "plugin"]), "\"self\"",
-        "Upstream CA that signs this cluster's authorities ([nested clusters](nested.md)). `self`: none, each authority is a root. `disk`, `pkcs11`: an existing CA, with its key in a file or in the token of `keys.pkcs11`. `parent`: a parent cluster, Chancery or SPIRE. `vault`: Vault or OpenBao. `plugin`: an [UpstreamAuthority plugin](plugins/keys-and-authorities.md#upstreamauthority). Must be the same on every node.");
+    let authority = file.or("upstream.authority", one_of(&["self", "disk", "pkcs11", "parent", "vault", "plugin", "manual"]), "\"self\"",
+        "Upstream CA that signs this cluster's authorities ([nested clusters](nested.md)). `self`: none, each authority is a root. `disk`, `pkcs11`: an existing CA, with its key in a file or in the token of `keys.pkcs11`. `manual`: an [offline CA](company-pki.md#an-offline-ca). `parent`: a parent cluster, Chancery or SPIRE. `vault`: Vault or OpenBao. `plugin`: an [UpstreamAuthority plugin](plugins/keys-and-authorities.md#upstreamauthority). Must be the same on every node.");
     let authority = Switch::new("upstream.authority", authority);
     let disk = disk(file, &authority);
     let token = token(file, &authority, keys);
     let parent = parent(file, &authority);
     let vault = super::vault::read(file, &authority);
+    let roots = file.optional("upstream.manual.bundle_file_path", path(), "required with `upstream.authority = \"manual\"`",
+        "File with the root certificates of the offline CA, for the trust bundle. Changes need no restart.");
+    let roots = (authority.choice == "manual").then(|| authority.needs(file, "upstream.manual.bundle_file_path", "", roots));
     authority.refuse_unused(file);
     let plugin = authority.selects_plugin(file, plugins, Kind::UpstreamAuthority);
     disk.map(Settings::Disk)
         .or(token.map(Settings::Pkcs11))
         .or(parent.map(Settings::Parent))
         .or(vault.map(Settings::Vault))
+        .or(roots.flatten().map(Settings::Manual))
         .or(plugin.then_some(Settings::Plugin))
 }
 
 #[rustfmt::skip]
 fn disk(file: &mut ConfigFile, authority: &Switch) -> Option<DiskSettings> {
     let certificate = file.optional("upstream.disk.cert_file_path", path(), "required with `upstream.authority = \"disk\"`",
-        "PEM file with the CA's certificate, followed by its intermediates, without the root. All files of `upstream.disk` and `upstream.pkcs11` are read at each use.");
+        "File with the CA's certificate and its intermediates: PEM, DER or PKCS#7. All files of `upstream.disk` and `upstream.pkcs11` are read at each use.");
     let key = file.optional("upstream.disk.key_file_path", path(), "required with `upstream.authority = \"disk\"`",
         "PEM file with the CA's private key.");
     let bundle = file.optional("upstream.disk.bundle_file_path", path(), "the CA's certificate, which must be self-signed",
@@ -52,7 +56,7 @@ fn disk(file: &mut ConfigFile, authority: &Switch) -> Option<DiskSettings> {
 #[rustfmt::skip]
 fn token(file: &mut ConfigFile, authority: &Switch, keys: Option<&Keys>) -> Option<Pkcs11Settings> {
     let certificate = file.optional("upstream.pkcs11.cert_file_path", path(), "required with `upstream.authority = \"pkcs11\"`",
-        "PEM file with the CA's certificate, followed by its intermediates, without the root.");
+        "File with the CA's certificate and its intermediates: PEM, DER or PKCS#7.");
     let key_label = file.optional("upstream.pkcs11.key_label", text(255), "this or `key_id` is required with `upstream.authority = \"pkcs11\"`",
         "`CKA_LABEL` of the CA's private key. Exactly one key must match the label and the ID, as far as they are set.");
     let key_id = file.optional("upstream.pkcs11.key_id", text(510), "this or `key_label` is required with `upstream.authority = \"pkcs11\"`",
@@ -186,6 +190,7 @@ pub(super) fn check_files(settings: &Settings) -> Vec<Problem> {
             files.roots("vault.ca_cert_path", vault.ca_certificates.as_deref());
             files.vault_auth(&vault.auth);
         }
+        Settings::Manual(roots) => files.roots("manual.bundle_file_path", Some(roots)),
         Settings::Plugin => {}
         Settings::Parent(parent) => match &parent.identity {
             // The agent creates the socket, perhaps later.

@@ -43,6 +43,7 @@ pub(super) fn check(settings: &Settings, trust_domain: &TrustDomain) -> Option<P
         }
         // A trial would leave a CA certificate in their records.
         Settings::Vault(_) | Settings::Plugin => return None,
+        Settings::Manual(_) => return None,
         Settings::Parent(parent) => return check_proof(&parent.identity),
     };
     let error = sign_for_nobody(&ca, trust_domain).err()?;

@@ -1,4 +1,4 @@
-//! Set-ups that are allowed, but let one department harm another.
+//! Set-ups that are allowed, but cannot work or let one department harm another.
 
 use chancery_identity::swarm::is_within;
 use chancery_raft_store::Directory;
@@ -75,8 +75,35 @@ fn unguarded(one: &Department, other: &Department) -> Option<String> {
     ))
 }
 
-/// The warning for an entry that gives rights in the whole cluster to an ID that editors can register.
+/// The most important warning for an entry.
 pub fn of_entry(directory: &Directory, entry: &Entry) -> Option<String> {
+    of_rights(directory, entry).or_else(|| of_chain(directory, entry))
+}
+
+/// For an entry that the upstream CA does not allow.
+fn of_chain(directory: &Directory, entry: &Entry) -> Option<String> {
+    if entry.downstream
+        && let Err(why) = directory.check_room_for_ca("a downstream server")
+    {
+        return Some(why);
+    }
+    entry.dns_names.first()?;
+    let why = directory.chain_limits().find_map(|(_, limits)| {
+        entry
+            .dns_names
+            .iter()
+            .find_map(|name| limits.check_dns_name(name))
+    })?;
+    let effect = if why.is_unanimous() {
+        "; its SVIDs leave that name out"
+    } else {
+        ""
+    };
+    Some(format!("{}: {why}{effect}", entry.spiffe_path))
+}
+
+/// For an entry that gives rights in the whole cluster to an ID that editors can register.
+fn of_rights(directory: &Directory, entry: &Entry) -> Option<String> {
     promotion(directory, entry).or_else(|| {
         let department = directory.departments().of_path(&entry.spiffe_path).filter(|_| entry.admin)?;
         Some(format!(

@@ -201,7 +201,10 @@ impl Housekeeping {
             return PRUNING_FAILING.clear(&subject);
         };
         let cause = format!("{failed}: {error}");
-        PRUNING_FAILING.note_for(FAILURE_REPORTED_FOR, &subject, cause);
+        // A lost quorum and a full disk have their own conditions, which end with them.
+        if !matches!(error, PruneError::Write(_)) {
+            PRUNING_FAILING.note_for(FAILURE_REPORTED_FOR, &subject, cause);
+        }
         if let PruneError::Refused(Refusal::LastAuthority) = error {
             tracing::warn!(
                 "Pruning halted; all known CA certificates or all known JWT signing keys have expired"

@@ -218,7 +218,9 @@ pub(crate) fn free_label(label: &str, in_use: &[&str]) -> String {
     while taken.contains(&number) {
         number += 1;
     }
-    format!("{label}#{number}")
+    // The sign selects the short form of the ID. Keys without it keep the long one.
+    let sign = if label.contains("/access/") { "+" } else { "" };
+    format!("{label}#{sign}{number}")
 }
 
 /// 0 if the key was announced while the node had another backend.
@@ -231,7 +233,10 @@ fn number_of(label: &str) -> u32 {
 /// Clusters and nodes get different IDs. SPIRE's `gcp_kms` has room for 16 characters.
 fn plugin_key_id(label: &str) -> String {
     let (owner, _) = label.rsplit_once('/').unwrap_or_default();
-    let kind = owner.split('/').nth(2).unwrap_or("key");
+    let kind = match label.contains("#+") {
+        true => "acc",
+        false => owner.split('/').nth(2).unwrap_or("key"),
+    };
     let owner = hex::encode(&digest(&SHA256, owner.as_bytes()).as_ref()[..4]);
     format!("{kind}-{owner}-{}", number_of(label))
 }
@@ -266,5 +271,18 @@ mod tests {
         ] {
             assert_ne!(plugin_key_id(other), id, "{other}");
         }
+    }
+
+    #[test]
+    fn plugin_key_id_of_every_kind_has_at_most_16_characters() {
+        for kind in chancery_raft_store::model::AuthorityKind::ALL {
+            let label = free_label(
+                &format!("chancery/a/{}/node-1000/99999", kind.as_str()),
+                &["c/1#+1"],
+            );
+            let id = plugin_key_id(&label);
+            assert!(id.len() <= 16 && id.ends_with("-2"), "{id}");
+        }
+        assert!(plugin_key_id("chancery/a/access/7#2").starts_with("access-"));
     }
 }

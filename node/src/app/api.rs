@@ -9,7 +9,7 @@ use chancery_admission::authz::{GateLayer, GateService};
 use chancery_admission::gate::LocalGate;
 use chancery_admission::ratelimit::RateLimits;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
-use chancery_issuance::authority::{ManualRotation, UpstreamTasks};
+use chancery_issuance::authority::{Driver, ManualRotation, UpstreamTasks};
 use chancery_issuance::signing::SvidSigner;
 use chancery_service::SigningQueues;
 use chancery_service::rebalance::Rebalance;
@@ -43,6 +43,7 @@ impl Api {
     pub(super) fn new(
         parts: &Parts,
         upstream: Option<UpstreamTasks>,
+        driver: Driver,
         attestor_files: AttestorFiles,
         verifier: Verifier,
     ) -> Self {
@@ -91,6 +92,7 @@ impl Api {
                 state.clone(),
                 cluster.members.clone(),
                 issuance.ca_keys.clone(),
+                upstream.as_ref().is_some_and(UpstreamTasks::is_offline),
             ),
             upstream_tasks: upstream,
             federation: parts.federation.clone(),
@@ -110,6 +112,8 @@ impl Api {
             audit: audit.clone(),
         };
         let admin = AdminServices {
+            driver,
+            wrappable_keys: config.keys.are_wrappable(),
             state: state.clone(),
             issuer: issuer.clone(),
             ledger: issuance.ledger.clone(),

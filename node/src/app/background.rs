@@ -19,7 +19,7 @@ pub(super) fn spawn_authority_tasks(
     parts: &Parts,
     upstream: Option<&UpstreamTasks>,
     tasks: &mut JoinSet<()>,
-) {
+) -> Driver {
     let Parts {
         cluster, issuance, ..
     } = parts;
@@ -46,7 +46,8 @@ pub(super) fn spawn_authority_tasks(
         new_authorities(&parts.config),
         upstream.cloned(),
     );
-    tasks.spawn(driver.run());
+    tasks.spawn(driver.clone().run());
+    tasks.spawn(driver.clone().keep_request());
     let may_delete = parts.config.keys.deletes_expired();
     tasks.spawn(KeyCleanup::new(state.clone(), issuance.ca_keys.clone(), may_delete).run());
     let (issuer, tls) = (&issuance.issuer, &issuance.tls);
@@ -64,6 +65,7 @@ pub(super) fn spawn_authority_tasks(
         Arc::clone(tls),
     ));
     tasks.spawn(keep_foreign_roots(state.clone(), Arc::clone(tls)));
+    driver
 }
 
 /// Prunes expired records, updates the ledger of SVID holders, renews the quotas of swarms,

@@ -19,6 +19,7 @@ pub(super) fn disk_config(disk: &DiskKeys) -> DiskConfig {
     DiskConfig {
         directory: disk.directory.clone(),
         passphrase_file: disk.passphrase_file.clone(),
+        previous_passphrase_file: disk.previous_passphrase_file.clone(),
     }
 }
 
@@ -91,6 +92,7 @@ pub(super) fn formation_plan(config: &Config) -> anyhow::Result<Plan> {
         api_address: config.api.advertise.to_string(),
         secret: Arc::new(secret),
         stay_learner: !config.cluster.auto_promote,
+        lacks_token: !config.keys.can_share(),
     })
 }
 

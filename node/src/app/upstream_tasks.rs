@@ -45,6 +45,7 @@ pub(super) fn upstream_tasks(
             let plugin = plugin.context("no UpstreamAuthority plugin")?;
             Arc::new(PluginUpstream::new(plugin, trust_domain))
         }
+        Settings::Manual(roots) => Arc::new(ExistingCa::offline(roots, trust_domain, clock)),
         Settings::Disk(settings) => Arc::new(ExistingCa::on_disk(settings, trust_domain, clock)),
         Settings::Pkcs11(settings) => {
             let token = parts.keys.token.as_ref();

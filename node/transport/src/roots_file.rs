@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use chancery_identity::pem::{self, PemError};
-use chancery_identity::pki::Certificate;
+use chancery_identity::pki::{Certificate, defect};
 
 /// Largest file, in bytes.
 const ROOTS_BYTES_MAX: u64 = 4 << 20;
@@ -31,7 +31,7 @@ pub enum RootsFileError {
         /// Line of its beginning, from 1.
         line: usize,
         /// The cause.
-        error: chancery_identity::pki::PkiError,
+        error: String,
     },
     /// It has no certificates.
     #[error("no certificates found in file")]
@@ -134,7 +134,7 @@ fn read(path: &Path) -> Result<Vec<Result<Certificate, RootsFileError>>, RootsFi
         Certificate::parse(&block.der).map_err(|error| RootsFileError::Certificate {
             number: block.number,
             line: block.line,
-            error,
+            error: defect(&block.der).unwrap_or_else(|| error.to_string()),
         })
     };
     Ok(blocks.into_iter().map(parse).collect())

@@ -21,7 +21,7 @@ const RETIRES_REMOVED_LEVEL: u32 = 11;
 
 pub(super) fn begin_key(txn: &mut Txn<'_>, command: &BeginKey) -> Ruling {
     let seen = txn.intent(&command.slot)?.unwrap_or_default();
-    if seen.node_id != 0 || command.epoch != seen.epoch + 1 {
+    if seen.node_id != 0 || seen.request.is_some() || command.epoch != seen.epoch + 1 {
         return Ok(Err(Refusal::Conflict));
     }
     if command.node_id == 0 || command.key_id.len() != 16 {
@@ -37,6 +37,7 @@ pub(super) fn begin_key(txn: &mut Txn<'_>, command: &BeginKey) -> Ruling {
         key_id: command.key_id.clone(),
         key_label: command.key_label.clone(),
         recorded_at: txn.now(),
+        request: None,
     });
     Ok(Ok(Outcome::default()))
 }
@@ -67,6 +68,11 @@ pub(super) fn record(txn: &mut Txn<'_>, command: &RecordAuthority) -> Ruling {
     if intent.node_id == 0 || intent.epoch != draft.epoch || intent.key_id != draft.key_id {
         return Ok(Err(Refusal::Conflict));
     }
+    prepare(txn, draft, intent)
+}
+
+/// Records the prepared authority of a slot, and `intent` as closed.
+pub(super) fn prepare(txn: &mut Txn<'_>, draft: &Authority, intent: KeyIntent) -> Ruling {
     if !scope::accepts_authority(txn, &draft.slot)? {
         return Ok(Err(Refusal::Conflict));
     }
@@ -91,7 +97,7 @@ pub(super) fn record(txn: &mut Txn<'_>, command: &RecordAuthority) -> Ruling {
     authority.set_status(AuthorityStatus::Prepared);
     // The node that generated the key has signed with it, but has no intermediate certificate from
     // it yet.
-    authority.proved_by = if needs_intermediates(txn, authority.kind)? {
+    authority.proved_by = if intent.node_id == 0 || needs_intermediates(txn, authority.kind)? {
         Vec::new()
     } else {
         vec![intent.node_id]

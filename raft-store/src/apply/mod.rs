@@ -26,6 +26,7 @@ mod returns;
 mod revocation;
 mod scope;
 mod set;
+mod signing_request;
 mod swarm;
 mod upstream;
 
@@ -274,6 +275,8 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::AllowReturns(_) => returns::allow(txn),
         Command::SetReturnWindow(c) => returns::set_window(txn, c),
         Command::NoteDownstreamMember(c) => returns::note_member(txn, c),
+        Command::SetSigningRequest(c) => signing_request::set(txn, c),
+        Command::CertifyAuthority(c) => signing_request::certify(txn, c),
     }
 }
 

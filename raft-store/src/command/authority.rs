@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use crate::model::{Authority, DownstreamCa};
+use crate::model::{Authority, DownstreamCa, SigningRequest};
 
 /// See [`super::Command::BeginKey`]: compare-and-set on (slot, epoch).
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -87,4 +87,15 @@ pub struct RecordDownstreamCa {
     /// authority must not be tainted.
     #[prost(message, optional, tag = "1")]
     pub ca: Option<DownstreamCa>,
+}
+
+/// See [`super::Command::SetSigningRequest`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SetSigningRequest {
+    /// Epoch of its key.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// Missing to cancel it.
+    #[prost(message, optional, tag = "2")]
+    pub request: Option<SigningRequest>,
 }

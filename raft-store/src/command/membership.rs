@@ -29,7 +29,7 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 15: sets.
 /// * 16: authorities for access tokens; swarms whose agents act for users.
 /// * 17: agents return with the key of their last SVID.
-pub const FEATURE_LEVEL: u32 = 17;
+pub const FEATURE_LEVEL: u32 = 18;
 
 /// Feature level of access tokens, and of swarms whose agents act for users.
 pub const ACCESS_TOKENS_LEVEL: u32 = 16;

@@ -156,6 +156,10 @@ pub struct Authority {
     /// feature level 5.
     #[prost(bool, tag = "21")]
     pub upstream_tainted: bool,
+    /// Unix second at which an administrator brought its certificate from an offline CA; otherwise 0.
+    /// Since feature level 18.
+    #[prost(int64, tag = "22")]
+    pub certified_at: i64,
 }
 
 impl Authority {
@@ -197,6 +201,27 @@ pub struct KeyIntent {
     /// Unix seconds at which the intent was recorded.
     #[prost(int64, tag = "6")]
     pub recorded_at: i64,
+    /// In [`SigningRequest::SLOT`]: the key exists, and waits for its certificate. Since feature level 18.
+    #[prost(message, optional, tag = "7")]
+    pub request: Option<SigningRequest>,
+}
+
+/// The request for a certificate from an offline CA.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SigningRequest {
+    /// DER of the PKCS#10 request.
+    #[prost(bytes = "vec", tag = "1")]
+    pub csr: Vec<u8>,
+    /// DER of its SubjectPublicKeyInfo.
+    #[prost(bytes = "vec", tag = "2")]
+    pub public_key: Vec<u8>,
+}
+
+impl SigningRequest {
+    /// Its key has a slot of its own, so that authorities can rotate while it waits.
+    pub const SLOT: &str = "csr";
+    /// Feature level of requests.
+    pub const FEATURE_LEVEL: u32 = 18;
 }
 
 impl KeyIntent {

@@ -392,6 +392,19 @@ pub fn bundle(data: &[u8]) {
 /// A PEM file: no line that begins a block is lost, and decoded blocks can be written and read again.
 pub fn pem(data: &[u8]) {
     let _ = (pem_file::certificates(data), pem_file::private_key(data));
+    let chain: Vec<_> = pem_file::certificates(data)
+        .into_iter()
+        .flatten()
+        .take(8)
+        .map(|found| found.der)
+        .collect();
+    let limits = pki::ChainLimits::new(&chain, None);
+    let _ = (
+        limits.describe(),
+        limits.check_svids("example.org", data),
+        chain.iter().find_map(|der| pki::defect(der)),
+    );
+    assert!(limits.check_dns_name("web").is_none() || limits.limits_dns_names());
     let Ok(blocks) = pem_file::blocks(data) else {
         return;
     };
@@ -401,7 +414,8 @@ pub fn pem(data: &[u8]) {
     for (at, block) in blocks.iter().enumerate() {
         assert_eq!(block.number(), at + 1);
         let Ok(der) = block.decode() else { continue };
-        let written = write_pem("CERTIFICATE", &der);
+        // Under this label, PKCS#7 is not unpacked.
+        let written = write_pem("X509 CERTIFICATE", &der);
         let read = pem_file::certificates(written.as_bytes()).expect("a written block can be read");
         assert_eq!(read[0].der, *der);
     }

@@ -457,7 +457,8 @@ pub const FAULTS: &[Fault] = &[
     fault(
         "old-disk",
         "every node loses power, and the disk of the leader or of a follower is put back to an older copy",
-        Some(Tool::Process),
+        // Beside a second fault, a confirmed write may be left on one disk only.
+        None,
         (200, 800),
         |s| {
             let (victim, who) = s.either();

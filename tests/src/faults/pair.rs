@@ -72,6 +72,13 @@ pub(super) fn aim(situation: &mut Situation) -> Box<dyn Injection> {
             // One fault may hide the other.
             conditions: match collide {
                 true => second.conditions(),
+                // A slow network hides a slow disk.
+                false
+                    if faults[0].tool == Some(Tool::Shaper)
+                        && second.conditions().contains(&"disk_slow") =>
+                {
+                    &["disk_slow", "disk_stalled", "member_slow"]
+                }
                 false => [first.conditions(), second.conditions()].concat().leak(),
             },
             are_clocks: !collide && faults[1].tool <= Some(Tool::AgentClock),

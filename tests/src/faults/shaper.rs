@@ -212,12 +212,11 @@ impl Injection for Shaped {
     async fn end(&mut self, cluster: &mut Cluster) -> anyhow::Result<Seen> {
         for node in 0..cluster.nodes.len() {
             let space = Network::name(node);
-            run("ip", &["-n", &space, "link", "set", &device(node), "down"])?;
+            run("ip", &["-n", &space, "link", "delete", &device(node)])?;
         }
         for reader in self.readers.drain(..) {
             reader.abort();
         }
-        // The devices disappear with the last queued packet.
         self.devices = Arc::default();
         let sum = |of: fn(&Counts) -> &AtomicU64| -> u64 {
             self.counts

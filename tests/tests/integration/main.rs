@@ -18,6 +18,7 @@ mod bundles;
 mod ca_plugins;
 mod children;
 mod cluster;
+mod company_pki;
 mod conditions;
 mod confirmed_writes;
 mod custody;

@@ -96,12 +96,12 @@ spec:
             - {name: {{ $endpoint }}, containerPort: {{ $port }}}
             {{- end }}
           # A rollout continues when the new pod accepts writes. A restart would not bring a
-          # quorum back, so the pod may wait for one for a day.
+          # quorum back, nor the certificate of an offline CA, so the pod may wait for a year.
           startupProbe:
             httpGet: {path: "/ready?for=write", port: http}
             periodSeconds: 2
             timeoutSeconds: 2
-            failureThreshold: 43200
+            failureThreshold: 15768000
           # Afterwards it is ready while it issues SVIDs, which it also does without a quorum.
           readinessProbe:
             httpGet: {path: /ready, port: http}

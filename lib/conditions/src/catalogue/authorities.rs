@@ -73,6 +73,26 @@ kinds! {
         meaning: "The trust bundle may lack a root or a key of the upstream CA.",
         remedy: "Correct the file or the plugin that the cause names.",
         runbook: "nested.md#if-a-cluster-loses-its-upstream";
+    CHAIN_UNUSABLE: "chain_unusable", Critical,
+        meaning: "A constraint of an upstream CA makes agents and most verifiers refuse the SVIDs of the active or the prepared authority.",
+        remedy: "Get a CA certificate without that constraint, and rotate the authority. For a path length, `chancery issuance mode direct` may be enough.",
+        runbook: "company-pki.md#what-a-chain-allows";
+    CHAIN_INCOMPATIBLE: "chain_incompatible", Warning,
+        meaning: "Agents and Go accept the SVIDs below an upstream CA, but OpenSSL or Java refuse them.",
+        remedy: "If workloads use that library, get a CA certificate without that constraint, and rotate the authority.",
+        runbook: "company-pki.md#what-a-chain-allows";
+    DNS_NAME_NOT_PERMITTED: "dns_name_not_permitted", Warning,
+        meaning: "An entry has a DNS name that an upstream CA does not permit. If all verifiers would refuse the name, its SVIDs leave it out.",
+        remedy: "Remove the name from the entry, or get a CA certificate that permits it.",
+        runbook: "company-pki.md#what-a-chain-allows";
+    CERTIFICATE_WANTED: "certificate_wanted", Warning,
+        meaning: "The cluster needs its next certificate from the offline CA.",
+        remedy: "Have the CA sign the output of `chancery localauthority x509 request`, then run `chancery localauthority x509 certify`.",
+        runbook: "runbooks/key-ceremony.md#8-a-certificate-from-an-offline-ca";
+    CERTIFICATE_OVERDUE: "certificate_overdue", Critical,
+        meaning: "The cluster has no certificate from the offline CA, or the last one expires soon. Without one it signs no X.509-SVIDs.",
+        remedy: "Have the CA sign the output of `chancery localauthority x509 request`, then run `chancery localauthority x509 certify`.",
+        runbook: "runbooks/key-ceremony.md#8-a-certificate-from-an-offline-ca";
     PARENT_UNREACHABLE: "parent_unreachable", Warning,
         meaning: "A node reaches no server of the parent cluster. The cluster signs until its CA certificate expires.",
         remedy: "Check the parent cluster, the network, and `upstream.parent.servers`.",

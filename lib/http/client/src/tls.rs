@@ -162,7 +162,8 @@ impl ServerCertVerifier for Verifier {
             check_configured(leaf, now)?;
         } else {
             let (store, algorithms) = (&roots.store, self.algorithms.all);
-            verify_server_cert_signed_by_trust_anchor(&parsed, store, chain, now, algorithms)?;
+            verify_server_cert_signed_by_trust_anchor(&parsed, store, chain, now, algorithms)
+                .map_err(|error| with_cause(error, chain, &roots.certificates))?;
         }
         if self.checks_name {
             verify_server_name(&parsed, name)?;
@@ -171,6 +172,38 @@ impl ServerCertVerifier for Verifier {
     }
 
     chancery_base::verify_handshake_signatures!();
+}
+
+/// webpki refuses every certificate below a CA with a directory name constraint, as if it had a wrong name.
+fn with_cause(
+    error: rustls::Error,
+    chain: &[CertificateDer<'_>],
+    roots: &[CertificateDer<'_>],
+) -> rustls::Error {
+    if !format!("{error:?}").contains("NameConstraintViolation") {
+        return error;
+    }
+    let limited = chain.iter().chain(roots).find_map(|der| {
+        let (_, ca) = x509_parser::parse_x509_certificate(der).ok()?;
+        let names = ca.name_constraints().ok()??.value;
+        [&names.permitted_subtrees, &names.excluded_subtrees]
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|subtree| {
+                matches!(
+                    subtree.base,
+                    x509_parser::extensions::GeneralName::DirectoryName(_)
+                )
+            })
+            .then(|| ca.subject().to_string())
+    });
+    limited.map_or(error, |ca| {
+        rustls::Error::General(format!(
+            "CA {ca:?} has a directory name constraint, which is not supported; add the server's own \
+             certificate, or a CA below that one, to the trusted certificates"
+        ))
+    })
 }
 
 /// Checks a server's certificate that is itself trusted. As in Go, its dates and its purpose count,

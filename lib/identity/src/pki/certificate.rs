@@ -215,6 +215,12 @@ impl Certificate {
         &self.subject
     }
 
+    /// The subject, as the DER of a Name.
+    #[must_use]
+    pub fn subject_der(&self) -> &[u8] {
+        &self.raw_subject
+    }
+
     /// First second of its validity, Unix time.
     #[must_use]
     pub fn not_before(&self) -> i64 {

@@ -7,23 +7,27 @@
 use std::net::IpAddr;
 
 use super::certificate::{Certificate, PkiError};
+use super::name::Name;
 use crate::der::{Reader, tag};
 
 /// Subtrees of one certificate at most.
 const SUBTREES_MAX: usize = 1024;
+pub(super) const DIRECTORY: u8 = tag::constructed(4);
 
 /// The name constraints of one certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Constraints {
-    permitted: Subtrees,
-    excluded: Subtrees,
+    pub(super) permitted: Subtrees,
+    pub(super) excluded: Subtrees,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Subtrees {
-    dns: Vec<String>,
+pub(super) struct Subtrees {
+    pub(super) dns: Vec<String>,
     emails: Vec<String>,
-    uris: Vec<String>,
+    pub(super) uris: Vec<String>,
+    /// Go does not compare them.
+    pub(super) directories: Vec<Name>,
     /// Address and mask, of equal length.
     addresses: Vec<(Vec<u8>, Vec<u8>)>,
 }
@@ -89,7 +93,11 @@ impl Constraints {
 
 /// A name must match a permitted constraint, if there are any, and no excluded one. The second
 /// argument of `matches` says whether the constraint is an excluded one.
-fn judge<C>(permitted: &[C], excluded: &[C], matches: impl Fn(&C, bool) -> bool) -> bool {
+pub(super) fn judge<C>(
+    permitted: &[C],
+    excluded: &[C],
+    matches: impl Fn(&C, bool) -> bool,
+) -> bool {
     (permitted.is_empty() || permitted.iter().any(|c| matches(c, false)))
         && !excluded.iter().any(|c| matches(c, true))
 }
@@ -139,6 +147,11 @@ impl Subtrees {
                     is_mask(mask)
                 }
                 IP => false,
+                DIRECTORY => {
+                    out.directories.extend(Name::parse(base.contents));
+                    understood = false;
+                    true
+                }
                 _ => {
                     understood = false;
                     true
@@ -195,7 +208,7 @@ pub(super) fn is_domain(text: &str, constraint: bool) -> bool {
 }
 
 /// Whether a name is equal to the constraint or below it.
-fn is_below(name: &str, constraint: &str) -> bool {
+pub(super) fn is_below(name: &str, constraint: &str) -> bool {
     if constraint.is_empty() {
         return true;
     }
@@ -211,7 +224,7 @@ fn is_below(name: &str, constraint: &str) -> bool {
 }
 
 /// Whether a wildcard name covers an excluded name.
-fn covers_wildcard(name: &str, excluded: &str) -> bool {
+pub(super) fn covers_wildcard(name: &str, excluded: &str) -> bool {
     let Some(parent) = name.strip_prefix("*.") else {
         return false;
     };

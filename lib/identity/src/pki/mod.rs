@@ -16,7 +16,9 @@
 mod certificate;
 mod chain;
 mod constraints;
+mod defect;
 mod key;
+mod limits;
 mod name;
 mod origin;
 mod pss;
@@ -24,7 +26,9 @@ mod uri;
 
 pub use certificate::{CERTIFICATE_BYTES_MAX, Certificate, PkiError, UsageBit};
 pub use chain::{ChainError, chains};
+pub use defect::defect;
 pub use key::{Curve, SubjectKey};
+pub use limits::{ChainLimits, Objection, Verifier};
 pub use name::Name;
 pub use origin::{Origin, origin};
 pub use uri::{Uri, UriError};

@@ -37,6 +37,23 @@ impl Name {
         Ok(Self { attributes })
     }
 
+    /// Whether it begins with `base`, whatever the letter case and spacing (RFC 5280 §7.1).
+    pub(super) fn is_within(&self, base: &Self) -> bool {
+        let folded = |name: &Self| -> Vec<_> {
+            let fold = |value: &str| {
+                value
+                    .split_whitespace()
+                    .map(str::to_ascii_lowercase)
+                    .collect::<Vec<_>>()
+            };
+            name.attributes
+                .iter()
+                .map(|(id, value)| (id.clone(), fold(value)))
+                .collect()
+        };
+        folded(self).starts_with(&folded(base))
+    }
+
     /// All values of an X.520 attribute, given by the last number of its identifier.
     fn all(&self, attribute: u8) -> Vec<String> {
         let values = self.attributes.iter();
@@ -175,7 +192,7 @@ fn escaped(value: &str) -> String {
 }
 
 /// An object identifier in dotted form.
-fn dotted(id: &[u8]) -> String {
+pub(super) fn dotted(id: &[u8]) -> String {
     let mut numbers: Vec<u128> = Vec::new();
     let mut number = 0u128;
     for octet in id {

@@ -329,8 +329,12 @@ fn authority(authority: Authority) -> Named {
     (authority.id, value)
 }
 
-/// A slot has a value while a key is being generated for it.
+/// A slot has a value while its key is being generated, or waits for a certificate.
 fn key_slot(intent: KeyIntent) -> Named {
+    if let Some(request) = &intent.request {
+        let value = json!({"key_label": intent.key_label, "request": fingerprint(&request.csr)});
+        return (intent.slot, value);
+    }
     let value = json!({"key_label": intent.key_label, "node": intent.node_id});
     (
         intent.slot,

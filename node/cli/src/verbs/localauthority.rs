@@ -4,6 +4,7 @@ mod calls;
 pub(super) mod downstream;
 mod holders;
 mod migrate;
+mod offline;
 
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
@@ -25,7 +26,7 @@ pub(crate) enum Kind {
         mut_subcommands = with_examples(&WORDS_X509),
         after_help = "Example:\n  chancery localauthority x509 show"
     )]
-    X509(Verb),
+    X509(X509Verb),
     /// Authorities that sign JWT-SVIDs
     #[command(
         subcommand,
@@ -63,6 +64,21 @@ pub(crate) enum Kind {
     Migrate(Migrate),
 }
 
+/// The verbs of `x509`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum X509Verb {
+    #[command(flatten)]
+    Rotation(Verb),
+    /// Prints the signing request for an offline CA; its key is created in the HSM
+    ///
+    /// The request stays the same until it is certified or cancelled.
+    Request(offline::Request),
+    /// Makes the certificate from an offline CA the prepared authority
+    ///
+    /// It must lead to a root in upstream.manual.bundle_file_path. Roots in the chain are ignored.
+    Certify(offline::Certify),
+}
+
 /// The verbs of each kind.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
@@ -88,6 +104,8 @@ fn with_examples(words: &Words) -> impl Fn(Command) -> Command {
         );
         let examples = match verb.get_name() {
             "show" => format!("Examples:{line}{line} -output json"),
+            "request" => format!("Examples:{line} > next.csr{line} -cancel"),
+            "certify" => format!("Example:{line} -chain chain.p7b"),
             "prepare" => format!("Example:{line}"),
             "revoke" => {
                 format!("Examples:{line} -authorityID 1a2b3c{line} -authorityID 1a2b3c -force")
@@ -167,7 +185,9 @@ impl Kind {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
         let common = match &self {
             Kind::Migrate(verb) => &verb.common,
-            Kind::X509(verb)
+            Kind::X509(X509Verb::Request(verb)) => &verb.common,
+            Kind::X509(X509Verb::Certify(verb)) => &verb.common,
+            Kind::X509(X509Verb::Rotation(verb))
             | Kind::Jwt(verb)
             | Kind::Wit(verb)
             | Kind::Wag(verb)
@@ -179,7 +199,9 @@ impl Kind {
         };
         Session::run(common, host, async |session| match &self {
             Kind::Migrate(verb) => verb.run(session).await,
-            Kind::X509(verb) => calls::x509(verb, session, &WORDS_X509).await,
+            Kind::X509(X509Verb::Request(verb)) => verb.run(session).await,
+            Kind::X509(X509Verb::Certify(verb)) => verb.run(session).await,
+            Kind::X509(X509Verb::Rotation(verb)) => calls::x509(verb, session, &WORDS_X509).await,
             Kind::Jwt(verb) => calls::jwt(verb, session, &WORDS_JWT).await,
             Kind::Wit(verb) => calls::wit(verb, session, &WORDS_WIT).await,
             Kind::Wag(verb) => calls::wag(verb, session, &WORDS_WAG).await,

@@ -230,6 +230,16 @@ impl Bootstrap for Admission {
                 "some members do not support node tokens yet: the upgrade of the cluster is not complete",
             ));
         }
+        if asked.lacks_token {
+            let directory = self.consensus.registry().read();
+            if directory.cluster().authority_scope()
+                == chancery_raft_store::model::AuthorityScope::Shared
+            {
+                directory
+                    .check_room_for_ca("a node without the HSM")
+                    .map_err(Status::failed_precondition)?;
+            }
+        }
         let address = &asked.peer_address;
         let token_sha256 = match &self.pods {
             _ if by_token => NodeToken::sha256(&asked.token),

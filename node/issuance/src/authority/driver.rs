@@ -1,6 +1,7 @@
 //! Carries out the planner's steps on this node.
 
 mod keys;
+mod offline;
 mod report;
 mod unusable;
 
@@ -18,7 +19,9 @@ use chancery_raft_store::command::{
     AuthorityName, BeginKey, Command, PruneAuthorities, RecordServerSvid, Refusal,
     RetireAuthorities,
 };
-use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityScope, AuthorityStatus};
+use chancery_raft_store::model::{
+    Authority, AuthorityKind, AuthorityScope, AuthorityStatus, SigningRequest,
+};
 
 pub(super) use self::keys::jwt_key_id;
 use self::report::{Problem, Report};
@@ -69,6 +72,8 @@ pub struct Driver {
     settings: AuthoritySettings,
     upstream_tasks: Option<UpstreamTasks>,
     unusable_keys: UnusableKeys,
+    /// Held while this node creates a signing request.
+    requesting: std::sync::Arc<tokio::sync::Mutex<()>>,
 }
 
 /// A step failed; it is planned again.
@@ -92,6 +97,8 @@ enum StepError {
     Certificate(#[from] IssueError),
     #[error("no certificate from the upstream CA")]
     UpstreamTasks(#[from] UpstreamTaskError),
+    #[error("verifiers would refuse its SVIDs: {0}")]
+    Unfit(String),
     #[error("its key could not be published upstream")]
     Unpublished(#[from] UpstreamError),
     #[error("its public key cannot be published")]
@@ -116,6 +123,7 @@ impl Driver {
             settings,
             upstream_tasks,
             unusable_keys: UnusableKeys::default(),
+            requesting: std::sync::Arc::default(),
         }
     }
 
@@ -189,10 +197,10 @@ impl Driver {
         }
     }
 
-    /// The upstream CA, if authorities are below one.
+    /// The upstream CA, if this node can call it for new authorities.
     fn upstream_tasks(&self) -> Option<&UpstreamTasks> {
         let upstream_tasks = self.upstream_tasks.as_ref();
-        upstream_tasks.filter(|_| knows_upstreams(&self.state.local()))
+        upstream_tasks.filter(|tasks| !tasks.is_offline() && knows_upstreams(&self.state.local()))
     }
 
     /// Runs a step that calls the upstream CA in the background, unless it is running or failed a
@@ -216,10 +224,13 @@ impl Driver {
                 Ok(()) => driver.act(&step).await,
                 unreached => unreached,
             };
-            // A step from an outdated plan says nothing about the upstream.
-            let error = done
-                .err()
-                .filter(|error| !matches!(error, StepError::Refused(Refusal::Conflict)));
+            // A step from an outdated plan, or a refused order, is no failure of the upstream.
+            let error = done.err().filter(|error| {
+                !matches!(
+                    error,
+                    StepError::Refused(Refusal::Conflict) | StepError::Unfit(_)
+                )
+            });
             upstream_tasks.ended(
                 &step,
                 &slot,
@@ -317,7 +328,9 @@ impl Driver {
             })
             .map(|a| a.id.clone())
             .collect();
+        let offline = self.offline_ca().is_some() && !plan::has_own_roots(authorities.iter());
         let input = PlanInput {
+            offline,
             of_past_epoch,
             me,
             leader: consensus.is_leader(),
@@ -327,7 +340,12 @@ impl Driver {
                 .members
                 .without_token(self.ca_keys.signer().kind().as_str()),
             kinds,
-            upstream: self.upstream_tasks.is_some() && knows_upstreams(&directory),
+            upstream: offline
+                || (self
+                    .upstream_tasks
+                    .as_ref()
+                    .is_some_and(|tasks| !tasks.is_offline())
+                    && knows_upstreams(&directory)),
             upstream_away: self
                 .upstream_tasks
                 .as_ref()
@@ -373,6 +391,9 @@ impl Driver {
                     let why = chancery_base::errors::chain(error);
                     self.ca_keys
                         .set_creation_failed(&intent.slot, intent.epoch, why);
+                }
+                if let Err(StepError::Unfit(_)) = made {
+                    self.abandon(&intent.slot, intent.epoch).await?;
                 }
                 made
             }
@@ -468,7 +489,10 @@ pub(super) fn begin_key(state: &StateHandle, ca_keys: &CaKeys, slot: &str, epoch
         let directory = state.local();
         let authorities = AuthorityKind::ALL.map(|kind| directory.authorities(kind));
         let needed = authorities.iter().flatten();
-        let needed = needed.filter(|a| a.slot == slot && needs_key(a));
+        let needed = needed.filter(|a| {
+            (a.slot == slot || (slot == SigningRequest::SLOT && a.certified_at != 0))
+                && needs_key(a)
+        });
         let last = directory.intent(slot).map(|intent| &*intent.key_label);
         let in_use: Vec<_> = needed.map(|a| &*a.key_label).chain(last).collect();
         key_label = free_label(&key_label, &in_use);

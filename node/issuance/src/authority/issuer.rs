@@ -116,6 +116,9 @@ pub enum IssueFailed {
     /// A department does not allow the SVID.
     #[error("{0}")]
     Department(Breach),
+    /// An upstream CA does not allow the certificate.
+    #[error("{0}")]
+    Chain(String),
     /// A stored ID or server key is invalid.
     #[error("{0}")]
     Invalid(String),
@@ -127,6 +130,7 @@ impl From<IssueFailed> for Status {
     fn from(failed: IssueFailed) -> Self {
         match &failed {
             IssueFailed::Department(breach) => breach_status(breach),
+            IssueFailed::Chain(why) => Self::failed_precondition(why),
             IssueFailed::NoAuthority(_) => Self::unavailable(format!("{failed}; try another node")),
             IssueFailed::NoIntermediate(NotCertified {
                 retry_after: Some(retry_after),
@@ -261,6 +265,10 @@ impl Issuer {
         &self.inner.ca_keys
     }
 
+    pub(super) fn server_svid(&self) -> &ServerSvid {
+        &self.inner.server_svid
+    }
+
     pub(super) fn now(&self) -> i64 {
         self.inner.state.own_clock()
     }
@@ -319,19 +327,26 @@ impl Issuer {
         // The path was validated before it was stored.
         let id = SpiffeId::new(&self.inner.trust_domain, &entry.spiffe_path)
             .map_err(|e| IssueFailed::Invalid(e.to_string()))?;
+        let ttl_seconds = self.confine_entry(
+            entry,
+            ttl_or_default(entry.x509_svid_ttl, self.inner.lifetimes.x509),
+        )?;
+        let ca = self.svid_ca().await?;
+        // After a refusal, SPIRE's agent would withhold the workload's other SVIDs too.
+        let dns_names = entry
+            .dns_names
+            .iter()
+            .filter(|name| ca.forbids(name).is_none())
+            .cloned()
+            .collect();
         let request = CertificateRequest {
-            profile: Profile::Workload {
-                dns_names: entry.dns_names.clone(),
-            },
+            profile: Profile::Workload { dns_names },
             id: &id,
             public_key: key,
             subject: Subject::of_svids(),
-            ttl_seconds: self.confine_entry(
-                entry,
-                ttl_or_default(entry.x509_svid_ttl, self.inner.lifetimes.x509),
-            )?,
+            ttl_seconds,
         };
-        self.sign_certificate(&self.svid_ca().await?, request).await
+        self.sign_certificate(&ca, request).await
     }
 
     async fn sign_certificate(
@@ -386,6 +401,10 @@ impl Issuer {
     pub(crate) async fn mint_x509(&self, mint: Mint<'_>) -> Result<X509Svid, IssueFailed> {
         let ttl = ttl_or_default(mint.ttl, self.inner.lifetimes.x509);
         let ttl_seconds = self.confine(mint.id.path(), &mint.dns_names, ttl)?;
+        let ca = self.svid_ca().await?;
+        if let Some(why) = mint.dns_names.iter().find_map(|name| ca.forbids(name)) {
+            return Err(IssueFailed::Chain(why.to_string()));
+        }
         let subject = if mint.subject.is_empty() {
             Subject::of_svids()
         } else {
@@ -400,7 +419,7 @@ impl Issuer {
             subject,
             ttl_seconds,
         };
-        self.sign_certificate(&self.svid_ca().await?, request).await
+        self.sign_certificate(&ca, request).await
     }
 
     /// Signs a CA certificate for a downstream server. The caller must record it before it returns
@@ -411,6 +430,11 @@ impl Issuer {
         preferred_ttl: i32,
     ) -> Result<X509Svid, IssueFailed> {
         let ca = self.authority_ca()?;
+        if let Some(why) = ca.authority.limits().check_depth(1) {
+            return Err(IssueFailed::Chain(format!(
+                "the upstream CA allows no downstream servers: {why}"
+            )));
+        }
         let request = CertificateRequest {
             profile: Profile::DownstreamCa,
             id: &SpiffeId::of_trust_domain(&self.inner.trust_domain),

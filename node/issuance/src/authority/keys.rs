@@ -19,7 +19,7 @@ pub const LABELS: &str = "chancery/";
 pub enum Owner {
     /// A trusted authority: prepared, active or old.
     Authority(Arc<Authority>),
-    /// A key that is being created.
+    /// A key that is being created, or waits for its certificate.
     Intent,
     /// Nothing: this cluster created it, or an earlier epoch whose keys were adopted. Holds the
     /// revoked authority that used it, if that is still recorded.
@@ -62,7 +62,9 @@ impl Known {
             }
             revoked => revoked.cloned(),
         };
-        let open = |intent: &KeyIntent| intent.node_id != 0 && is_of(&intent.key_id, key);
+        let open = |intent: &KeyIntent| {
+            (intent.node_id != 0 || intent.request.is_some()) && is_of(&intent.key_id, key)
+        };
         if self.intents.iter().any(open) {
             return Owner::Intent;
         }

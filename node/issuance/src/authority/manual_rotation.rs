@@ -90,6 +90,11 @@ pub enum StepFailed {
     /// The keys are in a shared token that this node does not have.
     #[error("nodes share the keys, in a token that this node does not have; ask another node")]
     NoToken,
+    /// Only the offline CA can certify the next authority.
+    #[error(
+        "the upstream CA is offline; use `chancery localauthority x509 request`, then `certify`"
+    )]
+    Offline,
     /// This node would give the authority wrong dates.
     #[error("this node does not create authorities now: {0}; ask another node")]
     Clock(ClockError),
@@ -116,13 +121,20 @@ pub struct ManualRotation {
     state: StateHandle,
     members: Members,
     ca_keys: CaKeys,
+    has_offline_ca: bool,
     actor: Actor,
 }
 
 impl ManualRotation {
     /// Rotates the authorities that concern this node.
-    pub fn new(state: StateHandle, members: Members, ca_keys: CaKeys) -> Self {
+    pub fn new(
+        state: StateHandle,
+        members: Members,
+        ca_keys: CaKeys,
+        has_offline_ca: bool,
+    ) -> Self {
         Self {
+            has_offline_ca,
             state,
             members,
             ca_keys,
@@ -213,6 +225,12 @@ impl ManualRotation {
         until: Instant,
     ) -> Result<Arc<Authority>, StepFailed> {
         let (slot, _) = self.slot_name(kind);
+        if self.has_offline_ca
+            && kind == AuthorityKind::X509
+            && !plan::has_own_roots(self.state.local().authorities_of(kind).map(|a| &**a))
+        {
+            return Err(StepFailed::Offline);
+        }
         if !KeyIntent::is_of_one_node(&slot) && !self.ca_keys.has_token() {
             return Err(StepFailed::NoToken);
         }
@@ -236,6 +254,7 @@ impl ManualRotation {
                 continue;
             }
             let epoch = intent.epoch + 1;
+            self.ca_keys.set_ordered(&slot, epoch);
             match self
                 .write(begin_key(&self.state, &self.ca_keys, &slot, epoch))
                 .await

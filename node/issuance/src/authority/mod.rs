@@ -15,6 +15,7 @@ mod key_cleanup;
 pub mod keys;
 mod logins;
 mod manual_rotation;
+mod needs;
 mod own_bundle;
 mod own_roots;
 pub mod plan;
@@ -24,7 +25,7 @@ mod upstream_bundle;
 mod upstream_sync;
 mod upstream_tasks;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use chancery_hsm::{KeyId, KeyRef, Signer};
@@ -57,6 +58,8 @@ pub struct CaKeys {
     token: bool,
     usable: Arc<RwLock<BTreeSet<String>>>,
     last_creation_failure: Arc<Mutex<Option<CreationFailed>>>,
+    /// By slot: the epoch of the last key that an administrator ordered on this node.
+    ordered: Arc<Mutex<BTreeMap<String, u64>>>,
     became_usable: Arc<Notify>,
     /// Kinds for which a signature has failed since they were last taken.
     failed_kinds: Arc<Mutex<BTreeSet<AuthorityKind>>>,
@@ -80,6 +83,7 @@ impl CaKeys {
             token,
             usable: Arc::default(),
             last_creation_failure: Arc::default(),
+            ordered: Arc::default(),
             became_usable: Arc::default(),
             failed_kinds: Arc::default(),
             intermediates,
@@ -205,6 +209,21 @@ impl CaKeys {
     fn take_failed_kinds(&self) -> BTreeSet<AuthorityKind> {
         let kinds = self.failed_kinds.lock();
         std::mem::take(&mut *kinds.unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn set_ordered(&self, slot: &str, epoch: u64) {
+        self.ordered
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(slot.to_owned(), epoch);
+    }
+
+    fn is_ordered(&self, slot: &str, epoch: u64) -> bool {
+        self.ordered
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(slot)
+            == Some(&epoch)
     }
 
     /// Records why the key for an intent could not be created.

@@ -40,7 +40,7 @@ use chancery_raft_store::model::{
 pub(super) use self::lapse::{Lapse, lapse};
 pub use self::scope_change::{Left, left};
 use self::thresholds::{PRESENT_WITHIN, is_current, patience, provers_seen_within, takes_over_at};
-pub(super) use self::thresholds::{PROVERS_SEEN_WITHIN, learned_at, made_at, notice};
+pub(super) use self::thresholds::{PROVERS_SEEN_WITHIN, learned_at, made_at, notice, request_at};
 pub use self::thresholds::{activate_at, prepare_at};
 
 /// A node that has just started waits this many seconds for the other members' status.
@@ -65,6 +65,8 @@ pub struct PlanInput {
     pub kinds: Vec<AuthorityKind>,
     /// X.509 authorities must be intermediates of an upstream CA.
     pub upstream: bool,
+    /// Only an administrator can bring the next X.509 authority, from an offline CA.
+    pub offline: bool,
     /// This node has failed to reach the upstream CA for a while.
     pub upstream_away: bool,
     /// Ids of X.509 authorities that the parent has on record for an earlier ID of this cluster. It
@@ -199,6 +201,21 @@ pub fn slot(kind: AuthorityKind, own_node: Option<u64>) -> String {
     }
 }
 
+/// Whether a cluster has signed with its own roots so far. It then rotates them until an offline CA has
+/// certified its first authority.
+pub(super) fn has_own_roots<'a>(authorities: impl Iterator<Item = &'a Authority>) -> bool {
+    let (below, own): (Vec<_>, Vec<_>) = authorities
+        .filter(|a| {
+            a.kind() == AuthorityKind::X509
+                && matches!(
+                    a.status(),
+                    AuthorityStatus::Active | AuthorityStatus::Prepared
+                )
+        })
+        .partition(|a| a.has_upstream_root());
+    below.is_empty() && !own.is_empty()
+}
+
 /// Whether a member signs under shared authorities of this kind.
 fn signs_shared(kind: AuthorityKind, id: u64, tokenless: &BTreeSet<u64>) -> bool {
     !kind.signs_tokens() || !tokenless.contains(&id)
@@ -319,6 +336,10 @@ impl<'a> Slot<'a> {
         }
     }
 
+    fn is_offline(&self) -> bool {
+        self.input.offline && self.kind == AuthorityKind::X509
+    }
+
     /// The leader is responsible for shared slots, each node for its own.
     fn in_charge(&self) -> bool {
         self.input.leader || !self.shared
@@ -351,7 +372,10 @@ impl<'a> Slot<'a> {
     /// not match the configured upstream or the upstream's records.
     fn is_unwanted(&self, authority: &Authority) -> bool {
         let below = authority.has_upstream_root();
-        let misplaced = self.kind == AuthorityKind::X509 && below != self.input.upstream;
+        // A node with an older configuration must not discard the result of a ceremony.
+        let misplaced = self.kind == AuthorityKind::X509
+            && below != self.input.upstream
+            && authority.certified_at == 0;
         misplaced || authority.upstream_tainted || self.input.of_past_epoch.contains(&authority.id)
     }
 
@@ -424,6 +448,9 @@ impl<'a> Slot<'a> {
     }
 
     fn making(&self) -> Option<Step> {
+        if self.is_offline() {
+            return self.given_up();
+        }
         let (input, slot) = (self.input, self.name.clone());
         let open = self.intent.filter(|i| i.node_id != 0);
         if let Some(open) = open {
@@ -503,6 +530,7 @@ impl<'a> Slot<'a> {
             return None;
         }
         let (since, missing) = match self.next() {
+            None if self.is_offline() => return None,
             None => (self.active().map_or(0, prepare_at), Missing::Successor),
             Some(next) => {
                 let mut by = self.unproved(next);
@@ -526,6 +554,7 @@ impl<'a> Slot<'a> {
             .last
             .filter(|last| self.in_charge() && self.input.now >= activate_at(last))?;
         let missing = match self.next() {
+            None if self.is_offline() => return None,
             None => Missing::Successor,
             Some(next) => {
                 let by = self.unproved(next);

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use chancery_hsm::Signer;
+use chancery_identity::pki::Objection;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, IssuanceMode};
 
 use super::intermediate::Intermediate;
@@ -41,6 +42,14 @@ impl SigningCa {
             authority_id: held.authority_id().to_owned(),
             key: Key::Intermediate(held),
         }
+    }
+
+    /// Why no verifier would accept an SVID with this DNS name.
+    pub(super) fn forbids(&self, dns_name: &str) -> Option<Objection> {
+        self.authority
+            .limits()
+            .check_dns_name(dns_name)
+            .filter(Objection::is_unanimous)
     }
 
     /// The signer that has the key.

@@ -14,6 +14,7 @@ use chancery_hsm::{KeyRef, Signer};
 use chancery_identity::bundle::{Bundle, JwtAuthority};
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
+use chancery_identity::pki::{ChainLimits, defect};
 use chancery_identity::x509_svid::{Profile, Purpose, VerifyError, read_validity, verify_chain};
 use chancery_raft_store::command::{Command, KeyChanges, SyncUpstream};
 use chancery_raft_store::model::Authority;
@@ -79,6 +80,8 @@ pub(super) enum UpstreamTaskError {
     OtherKey,
     #[error("the upstream's certificate does not lead to a root of its bundle")]
     Chain(#[source] VerifyError),
+    #[error("{0}")]
+    Defect(String),
     #[error("the upstream still signs under a root that it has tainted")]
     Tainted,
     #[error("the upstream's bundle was not recorded")]
@@ -91,7 +94,10 @@ impl UpstreamTaskError {
     fn is_invalid_certificate(&self) -> bool {
         matches!(
             self,
-            Self::OtherKey | Self::Chain(_) | Self::Issue(IssueError::Authority(_))
+            Self::OtherKey
+                | Self::Chain(_)
+                | Self::Defect(_)
+                | Self::Issue(IssueError::Authority(_))
         )
     }
 }
@@ -110,6 +116,23 @@ pub(super) struct Certified {
     pub(super) not_after: i64,
     /// Start of the certificate's validity.
     pub(super) not_before: i64,
+    /// What the whole chain allows.
+    pub(super) limits: ChainLimits,
+    /// Subject of the trial certificate, as DER.
+    pub(super) svid_subject: Vec<u8>,
+    /// Why the trial certificate fails as a TLS client or as a server.
+    pub(super) failed_trial: Option<String>,
+}
+
+impl Certified {
+    pub(super) fn fill(self, authority: &mut Authority) {
+        authority.id = self.id;
+        authority.issued_at = self.not_before;
+        authority.expires_at = self.not_after;
+        authority.certificate = self.certificate;
+        authority.upstream_chain = self.chain;
+        authority.upstream_root = self.root;
+    }
 }
 
 /// The key to certify and its context.
@@ -122,6 +145,25 @@ pub(super) struct KeyToCertify<'a> {
     pub(super) public_key: &'a PublicKey,
     pub(super) subject: Subject,
     pub(super) ttl: i64,
+}
+
+impl KeyToCertify<'_> {
+    /// The signed request, as DER.
+    pub(super) async fn request(&self) -> Result<Vec<u8>, IssueError> {
+        let draw = Draw::new(&**self.state.consensus().clock());
+        let prepared = prepare_request(
+            self.key.clone(),
+            self.public_key,
+            self.trust_domain,
+            self.subject.clone(),
+            &draw,
+        )?;
+        self.composers
+            .request(prepared)
+            .await?
+            .sign(self.signer)
+            .await
+    }
 }
 
 impl UpstreamTasks {
@@ -157,6 +199,11 @@ impl UpstreamTasks {
     /// The upstream CA.
     pub fn upstream(&self) -> &Arc<dyn Upstream> {
         &self.upstream
+    }
+
+    /// Whether an administrator takes requests to the CA.
+    pub fn is_offline(&self) -> bool {
+        self.upstream.kind() == crate::upstream::OFFLINE
     }
 
     fn lost_mut(&self) -> MutexGuard<'_, Option<String>> {
@@ -271,27 +318,20 @@ impl UpstreamTasks {
         &self,
         asked: &KeyToCertify<'_>,
     ) -> Result<Certified, UpstreamTaskError> {
-        let draw = Draw::new(&**asked.state.consensus().clock());
-        let request = prepare_request(
-            asked.key.clone(),
-            asked.public_key,
-            asked.trust_domain,
-            asked.subject.clone(),
-            &draw,
-        )?;
-        let request = asked.composers.request(request).await?;
-        let request = request.sign(asked.signer).await?;
+        let request = asked.request().await?;
         // Without a quorum the certificate could not be recorded, and the upstream counts what it
         // signs.
         let latest = asked.state.ensure_latest().await;
         latest.map_err(|why| UpstreamError::Unusable(why.message().to_owned()))?;
         let minted = self.upstream.mint_ca(&request, asked.ttl).await?;
-        let certified = judge(asked, &minted).await.inspect_err(|error| {
-            if error.is_invalid_certificate() {
-                let why = chancery_base::errors::chain(error);
-                self.upstream.report_invalid(&why);
-            }
-        })?;
+        let certified = judge(asked, &minted, asked.state.own_clock())
+            .await
+            .inspect_err(|error| {
+                if error.is_invalid_certificate() {
+                    let why = chancery_base::errors::chain(error);
+                    self.upstream.report_invalid(&why);
+                }
+            })?;
         self.record_bundle(asked.state, &minted.bundle).await?;
         Ok(certified)
     }
@@ -356,7 +396,11 @@ fn log_distrusted(before: &BTreeMap<String, bool>, after: &BTreeMap<String, bool
 
 /// Signs a test certificate with the new authority and verifies it up to a root. So constraints of
 /// the upstream are detected here and not by a workload.
-async fn judge(asked: &KeyToCertify<'_>, minted: &Minted) -> Result<Certified, UpstreamTaskError> {
+pub(super) async fn judge(
+    asked: &KeyToCertify<'_>,
+    minted: &Minted,
+    now: i64,
+) -> Result<Certified, UpstreamTaskError> {
     let Some((certificate, upstream_tasks)) = minted.chain.split_first() else {
         return Err(UpstreamTaskError::OtherKey);
     };
@@ -367,7 +411,10 @@ async fn judge(asked: &KeyToCertify<'_>, minted: &Minted) -> Result<Certified, U
     }
     // This certificate is never sent to anybody; its key is the authority's own.
     let name = SpiffeId::server(asked.trust_domain);
-    let draw = Draw::new(&**asked.state.consensus().clock());
+    let draw = Draw {
+        now,
+        ..Draw::new(&**asked.state.consensus().clock())
+    };
     let probe = CertificateRequest {
         profile: Profile::Server,
         id: &name,
@@ -387,20 +434,14 @@ async fn judge(asked: &KeyToCertify<'_>, minted: &Minted) -> Result<Certified, U
         .iter()
         .map(|der| CertificateDer::from(der.as_slice()))
         .collect();
-    let leads_to = |root: &[u8]| {
+    let leads_to = |root: &[u8], purpose| {
         let roots = [root.to_vec()];
-        verify_chain(
-            &chain,
-            asked.trust_domain,
-            &roots,
-            Purpose::Either,
-            draw.now,
-        )
+        verify_chain(&chain, asked.trust_domain, &roots, purpose, draw.now)
     };
     let mut refused = VerifyError::UnknownIssuer(asked.trust_domain.clone());
     let mut tainted = false;
     for root in &minted.bundle.x509_authorities {
-        match leads_to(root.der()) {
+        match leads_to(root.der(), Purpose::Either) {
             Ok(_) if root.is_tainted() => tainted = true,
             Ok(_) => {
                 let ends = upstream_tasks
@@ -410,7 +451,18 @@ async fn judge(asked: &KeyToCertify<'_>, minted: &Minted) -> Result<Certified, U
                     .map(|(_, not_after)| not_after)
                     .chain([root.not_after()]);
                 not_after = ends.fold(not_after, i64::min);
+                let failed_trial = [(Purpose::Client, "client"), (Purpose::Server, "server")]
+                    .into_iter()
+                    .find_map(|(purpose, role)| {
+                        Some(format!(
+                            "a trial certificate fails as a TLS {role}: {}",
+                            leads_to(root.der(), purpose).err()?
+                        ))
+                    });
                 return Ok(Certified {
+                    limits: ChainLimits::new(&minted.chain, Some(root.der())),
+                    svid_subject: Subject::of_svids().to_name_der()?,
+                    failed_trial,
                     id,
                     certificate: certificate.clone(),
                     chain: upstream_tasks.to_vec(),
@@ -426,7 +478,19 @@ async fn judge(asked: &KeyToCertify<'_>, minted: &Minted) -> Result<Certified, U
     Err(if tainted {
         UpstreamTaskError::Tainted
     } else {
-        UpstreamTaskError::Chain(refused)
+        let objections =
+            ChainLimits::new(&minted.chain, None).check_svids(asked.trust_domain.as_str(), &[]);
+        minted
+            .chain
+            .iter()
+            .find_map(|der| defect(der))
+            .or_else(|| {
+                objections
+                    .iter()
+                    .find(|o| o.is_of(chancery_identity::pki::Verifier::Go))
+                    .map(ToString::to_string)
+            })
+            .map_or(UpstreamTaskError::Chain(refused), UpstreamTaskError::Defect)
     })
 }
 

@@ -7,6 +7,7 @@ use chancery_hsm::{KeyRef, Signature};
 use chancery_identity::bundle::authority_id;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::PublicKey;
+use chancery_identity::pki::ChainLimits;
 use chancery_identity::x509_svid::{
     CERTIFICATE_BYTES_MAX, Expected, Facts, IssuerFacts, Profile, Serial, assemble_certificate,
     check_composed_tbs, check_envelope, check_tbs, with_additions, with_issuer, with_subject,
@@ -30,6 +31,7 @@ pub struct X509Authority {
     facts: Arc<IssuerFacts>,
     certificate_der: Vec<u8>,
     chain: Vec<Vec<u8>>,
+    limits: ChainLimits,
     key: Arc<SigningKey>,
 }
 
@@ -73,6 +75,7 @@ impl X509Authority {
             id: authority_id(facts.ski()),
             key: Arc::new(SigningKey::new(key, facts.public_key().clone())?),
             facts: Arc::new(facts),
+            limits: ChainLimits::new(&chain, None),
             certificate_der,
             chain,
         })
@@ -100,6 +103,12 @@ impl X509Authority {
     #[must_use]
     pub fn chain(&self) -> &[Vec<u8>] {
         &self.chain
+    }
+
+    /// What that chain allows. The root may allow less.
+    #[must_use]
+    pub fn limits(&self) -> &ChainLimits {
+        &self.limits
     }
 
     /// Its key.

@@ -14,7 +14,7 @@ use chancery_hsm::{KeyId, KeyRef, ReconnectingSigner};
 use chancery_identity::bundle::{self, Bundle, JwtAuthority};
 use chancery_identity::csr::{Csr, CsrError};
 use chancery_identity::id::{SpiffeId, TrustDomain};
-use chancery_identity::pki::{Certificate, ChainError, chains};
+use chancery_identity::pki::{Certificate, ChainError, chains, defect};
 use chancery_identity::x509_svid::{IssuerFacts, Profile, verify_certificate_signature};
 use chancery_transport::roots_file::{RootsFileError, read_chain, read_usable_roots};
 use tokio::sync::{mpsc, watch};
@@ -44,7 +44,8 @@ pub(super) trait CaKey: std::fmt::Debug + Send + Sync {
 pub struct ExistingCa {
     kind: &'static str,
     files: Arc<Files>,
-    key: Box<dyn CaKey>,
+    /// `None` if it is offline.
+    key: Option<Box<dyn CaKey>>,
     clock: Arc<dyn Clock>,
 }
 
@@ -64,7 +65,7 @@ impl ExistingCa {
                 trust_domain,
                 ignored: Mutex::default(),
             }),
-            key: Box::new(KeyFile(settings.key)),
+            key: Some(Box::new(KeyFile(settings.key))),
             clock,
         }
     }
@@ -85,14 +86,63 @@ impl ExistingCa {
                 trust_domain,
                 ignored: Mutex::default(),
             }),
-            key: Box::new(TokenKey::new(token, settings.key_label, settings.key_id)),
+            key: Some(Box::new(TokenKey::new(
+                token,
+                settings.key_label,
+                settings.key_id,
+            ))),
             clock,
         }
     }
 
+    /// An offline CA, of which only the roots are known.
+    #[must_use]
+    pub fn offline(roots: PathBuf, trust_domain: TrustDomain, clock: Arc<dyn Clock>) -> Self {
+        let files = Files {
+            certificate: roots.clone(),
+            bundle: Some(roots),
+            trust_domain,
+            ignored: Mutex::default(),
+        };
+        Self {
+            kind: super::OFFLINE,
+            files: Arc::new(files),
+            key: None,
+            clock,
+        }
+    }
+
+    /// The CA is the first certificate of its file, or else the lowest one of the chain.
     async fn certify(&self, csr: &[u8], ttl: i64) -> Result<Minted, UpstreamError> {
+        let certificates = self.files.look(Files::read).await?.certificates;
+        let sorted = chancery_identity::pem::lowest_first(
+            certificates.iter().map(Certificate::der).collect(),
+        );
+        let lowest = certificates
+            .iter()
+            .position(|c| sorted.first() == Some(&c.der()))
+            .unwrap_or(0);
+        match self.certify_by(0, csr, ttl).await {
+            Err(_) if lowest != 0 => self.certify_by(lowest, csr, ttl).await,
+            minted => minted,
+        }
+    }
+
+    async fn certify_by(
+        &self,
+        position: usize,
+        csr: &[u8],
+        ttl: i64,
+    ) -> Result<Minted, UpstreamError> {
+        let signer = self
+            .key
+            .as_ref()
+            .ok_or_else(|| UpstreamError::Unreachable("it is offline".to_owned()))?;
         let now = self.clock.now_unix_ms().div_euclid(1_000);
-        let ca = self.files.look(move |files| files.read_ca(now)).await?;
+        let ca = self
+            .files
+            .look(move |files| files.read_ca(position, now))
+            .await?;
         let unfit = |e: CsrError| UpstreamError::Unusable(format!("request for a CA: {e}"));
         let csr = Csr::parse(csr).map_err(unfit)?;
         csr.verify_signature().map_err(unfit)?;
@@ -107,7 +157,7 @@ impl ExistingCa {
         let draw = Draw::new(&*self.clock);
         let prepared = prepare_certificate(&ca.authority, request, &draw).map_err(named)?;
         let key = ca.authority.key();
-        let signature = self.key.sign(key, prepared.message()).await?;
+        let signature = signer.sign(key, prepared.message()).await?;
         let issued = prepared.complete(&signature).map_err(|error| match error {
             IssueError::WrongSignature(_) => self.files.refuse(OTHER_KEY),
             error => named(error),
@@ -138,6 +188,10 @@ impl Upstream for ExistingCa {
         within_limit(self.certify(csr, ttl)).await
     }
 
+    async fn configured_roots(&self) -> Result<Bundle, UpstreamError> {
+        within_limit(self.files.look(|files| Ok(files.read()?.bundle))).await
+    }
+
     /// An existing CA has no JWT keys.
     async fn publish_jwt_key(&self, _: &JwtAuthority) -> Result<(), UpstreamError> {
         Ok(())
@@ -150,8 +204,7 @@ impl Upstream for ExistingCa {
     ) -> UpstreamError {
         let (mut told, mut seen) = (None, None);
         loop {
-            let bundle = match within_limit(self.files.look(|files| Ok(files.read()?.bundle))).await
-            {
+            let bundle = match self.configured_roots().await {
                 Ok(bundle) => Some(bundle),
                 Err(error) => return error,
             };
@@ -287,15 +340,30 @@ impl Files {
         *reported = ignored;
     }
 
-    fn read_ca(&self, now: i64) -> Result<Ca, UpstreamError> {
+    fn read_ca(&self, position: usize, now: i64) -> Result<Ca, UpstreamError> {
         let files = self.read()?;
-        let [ca, above @ ..] = &files.certificates[..] else {
+        let Some(ca) = files.certificates.get(position) else {
             return Err(self.refuse("holds no certificate"));
         };
-        let paths = chains(ca, above, &files.roots, now).map_err(|e| self.refuse_chain(&e))?;
+        let paths = chains(ca, &files.certificates, &files.roots, now).map_err(|error| {
+            let roots = files
+                .roots
+                .iter()
+                .filter(|_| error == ChainError::Unhandled);
+            match files
+                .certificates
+                .iter()
+                .chain(roots)
+                .find_map(|c| defect(c.der()))
+            {
+                Some(why) => self.refuse(&format!("cannot be used: {why}")),
+                None => self.refuse_chain(&error),
+            }
+        })?;
         let Some(path) = paths.iter().find(|path| has_room(path)) else {
             return Err(self.refuse(
-                "cannot sign CA certificates: its path length constraint, or that of a CA above it, is too short",
+                "cannot sign CA certificates: its path length constraint, or that of a CA above it, is too short; \
+                 with path length 0, use upstream.authority = \"manual\"",
             ));
         };
         // Clients have the root already.

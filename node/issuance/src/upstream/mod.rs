@@ -26,6 +26,8 @@ use tokio::sync::{mpsc, watch};
 
 pub use existing::ExistingCa;
 
+/// The value of `upstream.authority` for an offline CA.
+pub const OFFLINE: &str = "manual";
 /// Time limit of every call to an upstream.
 pub const CALL_LIMIT: Duration = Duration::from_secs(10);
 /// Metadata key with the id of the calling cluster in calls of SPIRE's methods. SPIRE servers
@@ -46,6 +48,8 @@ pub enum Settings {
     Parent(ParentSettings),
     /// The PKI secrets engine of Vault or OpenBao.
     Vault(vault::VaultSettings),
+    /// An offline CA, with the file of its roots.
+    Manual(PathBuf),
     /// The UpstreamAuthority plugin.
     Plugin,
 }
@@ -196,6 +200,16 @@ pub trait Upstream: Debug + Send + Sync {
     /// # Errors
     /// [`UpstreamError`].
     async fn mint_ca(&self, csr: &[u8], ttl: i64) -> Result<Minted, UpstreamError>;
+
+    /// The roots in its files.
+    ///
+    /// # Errors
+    /// [`UpstreamError`].
+    async fn configured_roots(&self) -> Result<Bundle, UpstreamError> {
+        Err(UpstreamError::Unusable(
+            "the upstream CA has no file with roots".to_owned(),
+        ))
+    }
 
     /// Publishes a JWT key upstream, so that its tokens are trusted there. Does nothing if the
     /// upstream has no JWT keys.

@@ -50,6 +50,7 @@ pub(crate) struct ClusterService {
     pub(crate) this: Arc<dyn SelfStatus>,
     pub(crate) token: Option<Arc<ReconnectingSigner>>,
     pub(crate) finder: MemberFinder,
+    pub(crate) wrappable_keys: bool,
 }
 
 impl ClusterService {
@@ -92,6 +93,11 @@ impl ClusterService {
             seen_at: seen.map_or(0, |seen| seen.seen_at),
             certified_until: certified_until.unwrap_or(0),
             trouble: trouble.unwrap_or_default(),
+            chain_limits: state
+                .local()
+                .chain_limits()
+                .max_by_key(|(a, _)| (a.status(), a.sequence))
+                .map_or_else(Vec::new, |(_, limits)| limits.describe()),
         })
     }
 
@@ -195,6 +201,7 @@ impl Cluster for ClusterService {
         let mut report = self.state.members().survey(&*self.this).await;
         report.scope_left = self.pending_scope_steps();
         report.upstream = self.upstream();
+        report.wrappable_keys = self.wrappable_keys;
         Ok(Response::new(report))
     }
 
@@ -417,6 +424,12 @@ impl Cluster for ClusterService {
         let state = &self.state;
         state.ensure_latest().await?;
         let before = state.local().cluster().issuance_mode();
+        if mode == IssuanceMode::Intermediate && before != mode {
+            state
+                .local()
+                .check_room_for_ca("issuance mode intermediate")
+                .map_err(Status::failed_precondition)?;
+        }
         let command = SetIssuanceMode { mode: mode.into() };
         let outcome = state
             .write(permit.actor(), Command::SetIssuanceMode(command))
@@ -444,6 +457,25 @@ impl Cluster for ClusterService {
         })?;
         if scope == AuthorityScope::Shared {
             self.check_tokens()?;
+            if !self
+                .state
+                .members()
+                .without_token(self.issuer.key_backend().as_str())
+                .is_empty()
+            {
+                self.state
+                    .local()
+                    .check_room_for_ca("a node without the HSM")
+                    .map_err(Status::failed_precondition)?;
+            }
+        } else if self
+            .upstream_tasks
+            .as_ref()
+            .is_some_and(UpstreamTasks::is_offline)
+        {
+            return Err(Status::failed_precondition(
+                "an offline CA certifies one key for all nodes; first change upstream.authority",
+            ));
         }
         let state = &self.state;
         state.ensure_latest().await?;

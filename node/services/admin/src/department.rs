@@ -233,6 +233,11 @@ impl Departments for DepartmentsService {
                 .departments()
                 .get(name)
                 .ok_or_else(|| refused(Refusal::NotFound, name))?;
+            if !department.is_isolated() {
+                directory
+                    .check_room_for_ca("a department that is not isolated")
+                    .map_err(Status::failed_precondition)?;
+            }
             enrol::prepare(&directory, &bundle, department, request.get_ref())
                 .map_err(Status::invalid_argument)?
         };

@@ -267,7 +267,7 @@ fn why_kept(key: &KeyRef, listed: &[KeyListing], known: &Known) -> Option<String
     match known.owner(key) {
         Owner::Orphan(_) => None,
         Owner::Authority(authority) => Some(format!("authority {} uses it", authority.id)),
-        Owner::Intent => Some("it is being generated".into()),
+        Owner::Intent => Some("it is being generated, or waits for its certificate".into()),
         Owner::PastEpoch | Owner::Other => Some("it belongs to another cluster".into()),
     }
 }

@@ -14,6 +14,7 @@ mod kubernetes;
 mod ledger;
 mod migrate;
 mod nested;
+mod offline_ca;
 mod oidc;
 mod region;
 mod returns;

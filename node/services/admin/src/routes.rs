@@ -13,6 +13,7 @@ use chancery_api::chancery::department::v1::estate_server::EstateServer;
 use chancery_api::chancery::federation::v1::federation_server::FederationServer;
 use chancery_api::chancery::inspect::v1::inspect_server::InspectServer;
 use chancery_api::chancery::keys::v1::keys_server::KeysServer;
+use chancery_api::chancery::keys::v1::offline_ca_server::OfflineCaServer;
 use chancery_api::chancery::kubernetes::v1::kubernetes_server::KubernetesServer;
 use chancery_api::chancery::ledger::v1::ledger_server::LedgerServer;
 use chancery_api::chancery::migrate::v1::migration_server::MigrationServer;
@@ -28,7 +29,7 @@ use chancery_cluster::status::SelfStatus;
 use chancery_department::meter::Meter;
 use chancery_hsm::ReconnectingSigner;
 use chancery_inspect::Reports;
-use chancery_issuance::authority::{Issuer, ManualRotation, UpstreamTasks};
+use chancery_issuance::authority::{Driver, Issuer, ManualRotation, UpstreamTasks};
 use chancery_issuance::ledger::Ledger;
 use chancery_service::rebalance::Rebalance;
 use chancery_sign_in::Verifier;
@@ -49,6 +50,7 @@ use crate::kubernetes::KubernetesService;
 use crate::ledger::LedgerService;
 use crate::migrate::MigrationService;
 use crate::nested::{ChildClusters, NestedService};
+use crate::offline_ca::OfflineCaService;
 use crate::oidc::OidcService;
 use crate::region::RegionService;
 use crate::returns::ReturnsService;
@@ -64,6 +66,10 @@ pub struct AdminServices {
     pub ledger: Ledger,
     /// Rotation by administrators.
     pub manual_rotation: ManualRotation,
+    /// Creates authorities.
+    pub driver: Driver,
+    /// `keys.pkcs11.wrappable_keys`.
+    pub wrappable_keys: bool,
     /// The upstream CA, if the cluster has one.
     pub upstream_tasks: Option<UpstreamTasks>,
     /// Fetches the bundles of other trust domains.
@@ -118,6 +124,7 @@ impl AdminServices {
             .with(NestedServer::new(nested.clone()))
             .with(EstateServer::new(nested))
             .with(ClusterServer::new(ClusterService {
+                wrappable_keys: self.wrappable_keys,
                 state: self.state.clone(),
                 issuer: self.issuer.clone(),
                 manual_rotation: self.manual_rotation.clone(),
@@ -183,6 +190,7 @@ impl AdminServices {
                 self.state,
                 self.last_backup,
             )))
+            .with(OfflineCaServer::new(OfflineCaService(self.driver)))
             .with(OidcServer::new(self.oidc))
             .with(KubernetesServer::new(self.kubernetes))
             .with(RegionServer::new(self.region))

@@ -33,6 +33,7 @@ pub(in crate::local_verbs) fn check(verb: &HsmCheck, host: &mut Host<'_>) -> any
     report.key_types(&survey, &configured_types(&config), &tested);
     if survey.login.is_ok() {
         report.keys(&survey);
+        report.line("backup", backup(&token, &survey));
     }
     report.details(&token, &survey, &tested, host.commit);
     host.out(&report.text)?;
@@ -126,6 +127,16 @@ fn use_key(token: Pkcs11Config, key: &str, host: &mut Host<'_>) -> anyhow::Resul
         sign_once(&signer, &key).await
     })?;
     Ok(host.out(&format!("{PUBLIC_KEY}{}\n", hex::encode(public.spki_der)))?)
+}
+
+/// Whether the keys can be backed up.
+fn backup(config: &Pkcs11Config, survey: &Survey) -> String {
+    match (config.wrappable_keys, survey.keys.iter().filter(|key| !key.is_wrappable).count()) {
+(true, 0) => "possible: keys may leave the token under a wrapping key".to_owned(),
+(true, older) => format!("possible under a wrapping key, except for {older} of the keys above; rotate their authorities"),
+(false, _) if survey.token.model.contains("YubiHSM") => "not possible: a YubiHSM exports keys only under a wrapping key; see keys.pkcs11.wrappable_keys".to_owned(),
+(false, _) => "only if the vendor's tool copies keys that are not extractable; otherwise see keys.pkcs11.wrappable_keys".to_owned(),
+}
 }
 
 #[derive(Default)]

@@ -80,6 +80,7 @@ impl Scene {
             line.and_then(|line| line.split('"').nth(1)).map(Into::into)
         };
         let config = DiskConfig {
+            previous_passphrase_file: None,
             directory: value("directory").context("a directory")?,
             passphrase_file: value("passphrase_file"),
         };

@@ -15,6 +15,15 @@ const KEYS_LOST: &str = "chancery hsm keys\nNEW=";
 const COMPROMISED: &str = "OLD=";
 const REVOKED: &str = "chancery localauthority x509 show";
 
+/// Configuration, request, the CA's two alternatives, and the result.
+const OFFLINE: [&str; 5] = [
+    "[upstream]",
+    "chancery localauthority x509 request",
+    "openssl ca",
+    "vault write",
+    "chancery localauthority x509 certify",
+];
+
 struct Ceremony {
     pages: Pages,
     servers: Servers,
@@ -163,5 +172,74 @@ async fn key_ceremony_commands_succeed_in_order() -> anyhow::Result<()> {
         ensure!(swept.contains(wanted), "no {wanted}: {swept}");
     }
     ceremony.signs_everywhere().await?;
+    // The next test and tests/parts/vault run these.
+    for start in OFFLINE {
+        ceremony.pages.block(KEY_CEREMONY, start)?;
+    }
     ceremony.pages.finish()
+}
+
+const OFFLINE_CA: &str = r"
+openssl req -x509 -newkey rsa:2048 -nodes -days 3650 -subj /CN=Company -keyout root.key -out root.pem
+touch index
+printf '%s\n' [ca] default_ca=ca certificate=root.pem private_key=root.key database=index new_certs_dir=. rand_serial=yes \
+    default_md=sha256 policy=names [names] commonName=supplied > ca.cnf";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn offline_ca_request_survives_killed_leader_restore_and_sweep() -> anyhow::Result<()> {
+    let mut ceremony = Ceremony::prepare()?;
+    ceremony.create_token()?;
+    let [config, request, sign, _, certify] =
+        OFFLINE.map(|start| ceremony.pages.block(KEY_CEREMONY, start));
+    let first = ceremony.servers.server(1);
+    let until = async |script: &str| {
+        eventually(script, LIMIT, || async { first.run(script).map(Some) }).await
+    };
+    first.run(OFFLINE_CA)?;
+    for server in ceremony.servers.all() {
+        first.copy("/root/root.pem", &server, "/etc/chancery/roots.pem")?;
+    }
+    ceremony.on_all(&format!(
+        "chmod 644 /etc/chancery/roots.pem; echo '{}' >> /etc/chancery/chancery.toml",
+        config?
+    ))?;
+    ceremony.on_all(
+        "export SPIRE_SERVER_PRIVATE_SOCKET=/run/chancery/api.sock; systemctl start chancery",
+    )?;
+    members(&first, 3, 0).await?;
+    until(&request?).await?;
+    until("(chancery cluster status || true) | grep certificate_overdue").await?;
+
+    for server in ceremony.servers.all() {
+        let status: Value = serde_json::from_slice(
+            &server
+                .output("chancery cluster status -output json")?
+                .stdout,
+        )?;
+        if status["leader"] == status["node_id"] {
+            let leader = chancery_tests::workload::listener(&server.socket()).await?;
+            rustix::process::kill_process(leader, rustix::process::Signal::KILL)?;
+            server.run("systemctl restart chancery")?;
+            break;
+        }
+    }
+    let is_same = "chancery localauthority x509 request | cmp - next.csr";
+    until(is_same).await?;
+
+    first.run("chancery backup save -file /var/backups/waiting")?;
+    ceremony.on_all("systemctl stop chancery; rm -r /var/lib/chancery/*")?;
+    first.run(
+        "chancery backup restore -config /etc/chancery/chancery.toml -file /var/backups/waiting",
+    )?;
+    ceremony.on_all("systemctl start chancery")?;
+    members(&first, 3, 0).await?;
+    until("chancery hsm adopt -yes; chancery hsm keys -sweep -yes").await?;
+    first.run(is_same)?;
+
+    first.run(&sign?)?;
+    first.run(&certify?)?;
+    ceremony.signs_everywhere().await?;
+    first.run("chancery bundle show | cmp - root.pem; chancery x509 mint -spiffeID spiffe://example.org/web -write .")?;
+    first.run("openssl verify -purpose sslclient -CAfile root.pem -untrusted svid.pem svid.pem")?;
+    Ok(())
 }

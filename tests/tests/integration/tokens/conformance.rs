@@ -45,6 +45,12 @@ fn conformance_nss_passes() -> anyhow::Result<()> {
     suite("nss", &settings, ALL)
 }
 
+/// The simulated device has no RSA keys.
+#[test]
+fn conformance_yubihsm_passes() -> anyhow::Result<()> {
+    suite("yubihsm", &[], &[KeyType::EcP256, KeyType::EcP384])
+}
+
 /// The software token of version 3.8 has no EC keys.
 #[test]
 fn conformance_opencryptoki_passes() -> anyhow::Result<()> {
@@ -135,10 +141,11 @@ impl Operator {
 
     fn set_up(&self, settings: &[Setting]) -> anyhow::Result<()> {
         let module = std::env::var("TOKEN_MODULE")?;
+        let label = std::env::var("TOKEN_LABEL")?;
         let mut config = format!(
             "trust_domain = \"example.org\"\ndata_dir = \"@DIR@/data\"\n[api]\naddress = \"127.0.0.1:8081\"\n\
              [keys]\nbackend = \"pkcs11\"\n[keys.pkcs11]\n\
-             uri = \"pkcs11:token=chancery?module-path={module}&pin-source=file:@DIR@/pin\"\n"
+             uri = \"pkcs11:token={label}?module-path={module}&pin-source=file:@DIR@/pin\"\n"
         );
         for (name, lines) in settings {
             let refused = self.init_and_check(&config)?;

@@ -88,6 +88,12 @@ fn summary(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {
     }
     if let Some(upstream) = &status.upstream {
         line("Upstream", upstream_text(upstream, now_unix_s, paint));
+        for (at, limit) in upstream.chain_limits.iter().enumerate() {
+            line(if at == 0 { "Constraints" } else { "" }, limit.clone());
+        }
+    }
+    if status.wrappable_keys {
+        line("Keys", "may leave the HSM under a wrapping key".to_owned());
     }
     line("Outage budget", outage_budget(status));
     text
@@ -95,6 +101,7 @@ fn summary(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {
 
 fn upstream_text(upstream: &Upstream, now_unix_s: i64, paint: Paint) -> String {
     let contact = match (&*upstream.trouble, upstream.seen_at) {
+        ("", _) if upstream.kind == "manual" => "offline".to_owned(),
         ("", 0) => "not heard of yet".to_owned(),
         ("", at) => format!("heard of {}", text::relative(at, now_unix_s)),
         _ => paint.apply(Tone::Bad, "in trouble"),
@@ -376,6 +383,7 @@ All is well.
         let mut sample = cluster_status();
         let mut line = |seen_at, trouble: &str| {
             sample.upstream = Some(Upstream {
+                chain_limits: Vec::new(),
                 kind: "parent".into(),
                 seen_at,
                 certified_until: NOW + 7_200,

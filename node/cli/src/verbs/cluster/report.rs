@@ -34,6 +34,8 @@ pub(super) struct Report<'a> {
     authority_scope: &'a str,
     scope_left: &'a [String],
     upstream: Option<UpstreamReport<'a>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    wrappable_keys: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -50,6 +52,7 @@ struct ConditionReport<'a> {
 
 #[derive(Debug, Serialize)]
 struct UpstreamReport<'a> {
+    chain_limits: &'a [String],
     kind: &'a str,
     seen_at: Option<i64>,
     certified_until: Option<i64>,
@@ -126,7 +129,9 @@ impl<'a> From<&'a StatusResponse> for Report<'a> {
             outage_parts: status.outage_parts.iter().map(PartReport::from).collect(),
             authority_scope: &status.authority_scope,
             scope_left: &status.scope_left,
+            wrappable_keys: status.wrappable_keys,
             upstream: status.upstream.as_ref().map(|upstream| UpstreamReport {
+                chain_limits: &upstream.chain_limits,
                 kind: &upstream.kind,
                 seen_at: Some(upstream.seen_at).filter(|at| *at != 0),
                 certified_until: Some(upstream.certified_until).filter(|at| *at != 0),

@@ -258,6 +258,7 @@ fn owner_text(key: &Key) -> String {
     };
     let owner = match key.owner() {
         Owner::Authority => authority_of(key),
+        Owner::Intent if key.label.contains("/csr/") => "the signing request".into(),
         Owner::Intent => "a key that is being made".into(),
         Owner::Orphan if key.authority_id.is_empty() => "nothing: an orphan".into(),
         Owner::Orphan => format!("nothing: an orphan of {}", authority_of(key)),

@@ -1,6 +1,7 @@
 //! Conditions of authorities that need their own checks, because on an idle node no request fails
 //! to show them.
 
+mod chain;
 mod expired;
 mod partners;
 mod signing;
@@ -25,7 +26,12 @@ const STARTING: Duration = Duration::from_secs(10);
 /// bundle endpoint, if it has one. Never returns.
 pub async fn report_conditions(issuer: Issuer, refresh_hint: Option<Duration>) {
     // Separate loops, because a check of a key may hang.
-    tokio::join!(signing::watch(&issuer), watch_state(&issuer, refresh_hint));
+    tokio::join!(
+        chain::watch(&issuer),
+        chain::watch_entries(&issuer),
+        signing::watch(&issuer),
+        watch_state(&issuer, refresh_hint)
+    );
 }
 
 async fn watch_state(issuer: &Issuer, refresh_hint: Option<Duration>) {

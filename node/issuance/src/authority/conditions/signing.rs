@@ -1,7 +1,8 @@
 //! Checks that this node can sign every kind of credential, also while it receives no requests.
 //!
 //! Each second it looks up one active key in the backend. That needs no signature, which an HSM may
-//! log or charge for. After a signature has failed, it signs with that key until this works again.
+//! log or charge for. Some modules answer from a cache, so it also signs twice a minute. After a
+//! signature has failed, it signs with that key until this works again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -21,6 +22,9 @@ use crate::authority::key_check::KeyError;
 /// A backend hangs if a call has had a session for this long.
 const HANGS_AFTER: Duration = Duration::from_secs(1);
 
+/// One check in this many signs, if the keys are in a PKCS#11 token.
+const SIGNS_EVERY: usize = 30;
+
 /// Never returns.
 pub(super) async fn watch(issuer: &Issuer) {
     let started = issuer.state().consensus().clock().boottime();
@@ -32,7 +36,7 @@ pub(super) async fn watch(issuer: &Issuer) {
         stopped: Lasting::new(&SIGNING_STOPPED, started),
         intermediates: Lasting::new(&INTERMEDIATE_RENEWAL_FAILING, started),
     };
-    for turn in (0..AuthorityKind::ALL.len() * 3).cycle() {
+    for turn in (0..SIGNS_EVERY).cycle() {
         tokio::time::sleep(INTERVAL).await;
         watch.check_keys(turn).await;
         watch.report();
@@ -59,6 +63,9 @@ impl Watch<'_> {
         let signing: Vec<_> = kinds.filter_map(|k| issuer.signing_authority(k)).collect();
         self.failures
             .retain(|kind, _| signing.iter().any(|a| a.kind() == *kind));
+        if turn + 1 == SIGNS_EVERY && issuer.key_backend() == chancery_hsm::BackendKind::Pkcs11 {
+            self.suspects.extend(signing.first().map(|a| a.kind()));
+        }
         for (index, authority) in signing.iter().enumerate() {
             // The backend tests itself while it is unusable. A lookup that succeeds would hide
             // that it cannot sign.

@@ -9,12 +9,13 @@ use chancery_identity::x509_svid::Profile;
 use chancery_raft_store::command::{
     AbandonKey, AuthorityName, Command, ProveAuthority, RecordAuthority, Refusal,
 };
-use chancery_raft_store::model::{Authority, AuthorityKind, KeyIntent};
+use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, KeyIntent};
 
 use super::{Driver, StepError};
 use crate::authority::events::log_prepared;
 use crate::authority::key_check::KeyError;
-use crate::authority::upstream_tasks::{KeyToCertify, UpstreamTasks};
+use crate::authority::needs::Needs;
+use crate::authority::upstream_tasks::{Certified, KeyToCertify, UpstreamTasks};
 use crate::issue::{CertificateRequest, Draw, IssueError, IssuedCertificate, prepare_self_signed};
 
 impl Driver {
@@ -160,7 +161,7 @@ impl Driver {
     }
 
     /// Generates a key, or finds that of an interrupted try, and signs with it once.
-    async fn tested_key(&self, spec: &KeySpec) -> Result<PublicKeyInfo, KeyError> {
+    pub(super) async fn tested_key(&self, spec: &KeySpec) -> Result<PublicKeyInfo, KeyError> {
         let signer = self.ca_keys.signer();
         let public = match signer.generate(spec).await {
             Err(SignerError::AlreadyExists { .. }) => signer.public_key(&spec.key).await?,
@@ -205,24 +206,50 @@ impl Driver {
     ) -> Result<(), StepError> {
         let public_key =
             PublicKey::from_spki_der(&authority.public_key).map_err(IssueError::AuthorityKey)?;
-        let asked = KeyToCertify {
+        let certified = upstream_tasks
+            .certify(&self.to_certify(key, &public_key))
+            .await?;
+        if self.ca_keys.is_ordered(&authority.slot, authority.epoch) {
+            self.check_choice(&certified).map_err(StepError::Unfit)?;
+        }
+        certified.fill(authority);
+        Ok(())
+    }
+
+    pub(super) fn to_certify<'a>(
+        &'a self,
+        key: &'a KeyRef,
+        public_key: &'a PublicKey,
+    ) -> KeyToCertify<'a> {
+        KeyToCertify {
             state: &self.state,
             trust_domain: &self.settings.trust_domain,
             signer: &**self.ca_keys.signer(),
             composers: &self.composers,
             key,
-            public_key: &public_key,
+            public_key,
             subject: self.settings.subject.clone(),
             ttl: self.settings.ttl,
+        }
+    }
+
+    /// Checks a chain that an administrator chose, and returns warnings. If the active chain does not fit
+    /// either, a rotation must stay possible.
+    pub(super) fn check_choice(&self, certified: &Certified) -> Result<Vec<String>, String> {
+        let needs = Needs::of(&self.state, &self.ca_keys, &certified.svid_subject);
+        let (mut refusals, warnings) = needs.check(&certified.limits);
+        if refusals.is_empty() {
+            refusals.extend(certified.failed_trial.clone());
+        }
+        let runs_unfit = || {
+            self.state.local().chain_limits().any(|(a, limits)| {
+                a.status() == AuthorityStatus::Active && !needs.check(&limits).0.is_empty()
+            })
         };
-        let certified = upstream_tasks.certify(&asked).await?;
-        authority.id = certified.id;
-        authority.issued_at = certified.not_before;
-        authority.expires_at = certified.not_after;
-        authority.certificate = certified.certificate;
-        authority.upstream_chain = certified.chain;
-        authority.upstream_root = certified.root;
-        Ok(())
+        match refusals.is_empty() || runs_unfit() {
+            true => Ok([refusals, warnings].concat()),
+            false => Err(refusals.join("; ")),
+        }
     }
 
     /// The self-signed certificate of a new X.509 authority.

@@ -304,6 +304,7 @@ impl Cluster {
         let own = authorities.iter().filter(|a| !token && a.node_id == id);
         let lost = own.filter(|a| !node.keys.contains(&a.key_id));
         PlanInput {
+            offline: false,
             me: id,
             lost: lost.map(|a| a.id.clone()).collect(),
             leader: believes,

@@ -33,6 +33,15 @@ pub fn prepare_at(authority: &Authority) -> i64 {
     authority.expires_at - (life(authority) / 2).min(PREPARE_BEFORE_MAX)
 }
 
+/// From when a successor is wanted from an offline CA, and from when it is overdue.
+pub(in crate::authority) fn request_at(authority: &Authority) -> (i64, i64) {
+    let ahead = (life(authority) / 2).min(90 * DAY);
+    (
+        authority.expires_at - ahead,
+        authority.expires_at - ahead / 3,
+    )
+}
+
 /// From then on the successor must be active.
 pub fn activate_at(authority: &Authority) -> i64 {
     authority.expires_at - (life(authority) / 6).min(ACTIVATE_BEFORE_MAX)
@@ -49,9 +58,10 @@ pub(in crate::authority) fn made_at(authority: &Authority) -> i64 {
         AuthorityKind::Jwt | AuthorityKind::Wit | AuthorityKind::Wag | AuthorityKind::Access => {
             authority.issued_at
         }
-        AuthorityKind::X509 | AuthorityKind::Unspecified => {
-            authority.issued_at.saturating_add(BACKDATE_SECONDS)
-        }
+        AuthorityKind::X509 | AuthorityKind::Unspecified => authority
+            .issued_at
+            .saturating_add(BACKDATE_SECONDS)
+            .max(authority.certified_at),
     }
 }
 
@@ -65,8 +75,14 @@ pub(in crate::authority) fn learned_at(authority: &Authority) -> i64 {
 /// passed unused (it was prepared early, or `ca_ttl` was shortened). Not before agents have it,
 /// unless the active one expires first.
 pub(super) fn takes_over_at(active: &Authority, next: &Authority) -> i64 {
+    // A spare from an offline CA waits until it is needed.
+    let unused_until = if next.certified_at == 0 {
+        prepare_at(next)
+    } else {
+        i64::MAX
+    };
     activate_at(active)
-        .min(prepare_at(next))
+        .min(unused_until)
         .max(learned_at(next))
         .min(active.expires_at)
 }
@@ -184,5 +200,20 @@ mod tests {
         for (now, current) in [(939, false), (940, true), (1_099, true), (1_100, false)] {
             assert_eq!(is_current(&authority, now), current, "{now}");
         }
+    }
+
+    #[test]
+    fn takes_over_at_of_spare_waits_for_the_active_authority() {
+        let active = Authority {
+            expires_at: 365 * DAY,
+            ..Authority::default()
+        };
+        let spare = Authority {
+            expires_at: 366 * DAY,
+            certified_at: DAY,
+            ..Authority::default()
+        };
+        assert_eq!(takes_over_at(&active, &spare), 358 * DAY);
+        assert_eq!(request_at(&active), (275 * DAY, 335 * DAY));
     }
 }

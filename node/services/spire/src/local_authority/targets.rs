@@ -152,6 +152,7 @@ pub(super) fn failed(kind: AuthorityKind, what: &str, error: &StepFailed) -> Sta
         StepFailed::Clock(_) => Status::unavailable(format!("{what}: {error}")),
         StepFailed::Making(_) | StepFailed::NoKey => internal(&error.to_string()),
         StepFailed::NoToken
+        | StepFailed::Offline
         | StepFailed::OthersKey(_)
         | StepFailed::NotProved(_)
         | StepFailed::StillServed(_) => Status::failed_precondition(format!("{what}: {error}")),
@@ -166,7 +167,9 @@ pub(super) fn check_self_signed(
     what: &str,
 ) -> Result<(), Status> {
     let below = |a: &Arc<Authority>| a.has_upstream_root();
-    if kind == AuthorityKind::X509 && slot.active.as_ref().is_some_and(below) {
+    // After a move below an offline CA, the cluster's own roots must be removable.
+    let has_moved = slot.active.iter().any(|a| a.certified_at != 0) && !slot.old.iter().any(below);
+    if kind == AuthorityKind::X509 && slot.active.as_ref().is_some_and(below) && !has_moved {
         return Err(Status::failed_precondition(format!(
             "local authority can't be {what} if there is an upstream authority"
         )));
