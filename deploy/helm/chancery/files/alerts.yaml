@@ -368,6 +368,46 @@ groups:
           summary: "The trust bundle may lack a root or a key of the upstream CA."
           description: "Correct the file or the plugin that the cause names."
           runbook_url: docs/nested.md#if-a-cluster-loses-its-upstream
+      - alert: ChanceryChainUnusable
+        expr: max by (job) (chancery_condition{name="chain_unusable"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "A constraint of an upstream CA makes agents and most verifiers refuse the SVIDs of the active or the prepared authority."
+          description: "Get a CA certificate without that constraint, and rotate the authority. For a path length, `chancery issuance mode direct` may be enough."
+          runbook_url: docs/company-pki.md#what-a-chain-allows
+      - alert: ChanceryChainIncompatible
+        expr: max by (job) (chancery_condition{name="chain_incompatible"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Agents and Go accept the SVIDs below an upstream CA, but OpenSSL or Java refuse them."
+          description: "If workloads use that library, get a CA certificate without that constraint, and rotate the authority."
+          runbook_url: docs/company-pki.md#what-a-chain-allows
+      - alert: ChanceryDnsNameNotPermitted
+        expr: max by (job) (chancery_condition{name="dns_name_not_permitted"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An entry has a DNS name that an upstream CA does not permit. If all verifiers would refuse the name, its SVIDs leave it out."
+          description: "Remove the name from the entry, or get a CA certificate that permits it."
+          runbook_url: docs/company-pki.md#what-a-chain-allows
+      - alert: ChanceryCertificateWanted
+        expr: max by (job) (chancery_condition{name="certificate_wanted"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster needs its next certificate from the offline CA."
+          description: "Have the CA sign the output of `chancery localauthority x509 request`, then run `chancery localauthority x509 certify`."
+          runbook_url: docs/runbooks/key-ceremony.md#8-a-certificate-from-an-offline-ca
+      - alert: ChanceryCertificateOverdue
+        expr: max by (job) (chancery_condition{name="certificate_overdue"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster has no certificate from the offline CA, or the last one expires soon. Without one it signs no X.509-SVIDs."
+          description: "Have the CA sign the output of `chancery localauthority x509 request`, then run `chancery localauthority x509 certify`."
+          runbook_url: docs/runbooks/key-ceremony.md#8-a-certificate-from-an-offline-ca
       - alert: ChanceryParentUnreachable
         expr: max by (job) (chancery_condition{name="parent_unreachable"}) == 1
         for: 5m
