@@ -154,7 +154,9 @@ async fn certify_refuses_what_does_not_fit_and_keeps_a_spare() -> anyhow::Result
         "{spare}"
     );
     company.status_has("chain_incompatible").await?;
-    let joined = company.cluster.add(&["--keys", "memory"]);
+    // Without this file, the next node gets keys in memory.
+    std::fs::remove_file(company.cluster.dir().join("module"))?;
+    let joined = company.cluster.add(&[]);
     ensure!(
         format!("{joined:?}").contains("a node without the HSM"),
         "{joined:?}"

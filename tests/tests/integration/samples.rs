@@ -187,6 +187,17 @@ const LEVEL_17: Sample = Sample {
     ..LEVEL_10
 };
 
+/// Like [`LEVEL_17`], with feature level 18. A signing request needs an HSM, so its stored forms are in
+/// `raft-store/tests/samples`.
+const LEVEL_18: Sample = Sample {
+    archive: "level-18.tar.gz",
+    peer: "127.0.0.1:19773",
+    cluster: "3f3fb72d-3979-4469-9494-fd23b39e8116",
+    applied: 29,
+    written: 1_798_611_576,
+    ..LEVEL_10
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -706,4 +717,11 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn server_run_level_18_data_backup_and_agent_keep_everything() -> anyhow::Result<()> {
+    serves_all(&LEVEL_18).await?;
+    restores_all(&LEVEL_18).await?;
+    agent_keeps_its_identity(&LEVEL_18).await
 }

@@ -55,13 +55,14 @@ const AGENTS: [&str; 13] = [
 const MINTER: &str = "/chancery.swarm.v1.Minter/";
 
 /// Services on the agent port.
-const ON_THE_NETWORK: [&str; 25] = [
+const ON_THE_NETWORK: [&str; 26] = [
     "/chancery.access.v1.",
     "/chancery.department.v1.",
     "/chancery.audit.v1.Audit/",
     "/chancery.cluster.v1.Cluster/",
     "/chancery.federation.v1.Federation/",
     "/chancery.inspect.v1.Inspect/",
+    "/chancery.keys.v1.OfflineCa/",
     "/chancery.ledger.v1.Ledger/",
     "/chancery.migrate.v1.Migration/",
     "/chancery.nested.v1.Nested/",

@@ -236,6 +236,10 @@ async fn suspend_isolated_department_withdraws_its_bundle_from_every_workload() 
             .ok())
     };
     eventually("the suspension", LIMIT, is_stopped).await?;
+    // Otherwise a report from before the suspension could pass for the one after it.
+    let has_confirmed =
+        || async { Ok(report_of(&root, "shop")?.filter(|report| report["suspended"] == true)) };
+    eventually("the report of the suspension", LIMIT, has_confirmed).await?;
     root.ok("department resume shop")?;
     trusts(&at_lab, &[ROOT, SHOP]).await?;
     let has_resumed =
