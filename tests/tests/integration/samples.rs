@@ -701,6 +701,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_15.archive,
                 LEVEL_16.archive,
                 LEVEL_17.archive,
+                LEVEL_18.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,

@@ -366,6 +366,8 @@ async fn every_method_with_empty_request_answers_without_internal_error() -> any
                     || status
                         .message()
                         .starts_with("issuance.jwt_issuer is not set") => {}
+            // This cluster has neither an offline CA nor shared keys.
+            Code::FailedPrecondition if method.contains(".OfflineCa/") => {}
             // The admin socket has no key to sign in with.
             Code::FailedPrecondition if OWN_SIGN_IN.contains(method) => {}
             // The method is not for administrators, or not on this socket.

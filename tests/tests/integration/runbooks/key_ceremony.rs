@@ -238,8 +238,14 @@ async fn offline_ca_request_survives_killed_leader_restore_and_sweep() -> anyhow
 
     first.run(&sign?)?;
     first.run(&certify?)?;
-    ceremony.signs_everywhere().await?;
-    first.run("chancery bundle show | cmp - root.pem; chancery x509 mint -spiffeID spiffe://example.org/web -write .")?;
-    first.run("openssl verify -purpose sslclient -CAfile root.pem -untrusted svid.pem svid.pem")?;
+    let verify = "chancery bundle show | cmp - /etc/chancery/roots.pem
+        chancery x509 mint -spiffeID spiffe://example.org/web -write .
+        openssl verify -purpose sslclient -CAfile /etc/chancery/roots.pem -untrusted svid.pem svid.pem";
+    for server in ceremony.servers.all() {
+        eventually("an SVID below the root", LIMIT, || async {
+            server.run(verify).map(Some)
+        })
+        .await?;
+    }
     Ok(())
 }
