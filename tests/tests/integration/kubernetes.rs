@@ -343,7 +343,7 @@ fn chart_names_existing_metrics_runbooks_and_version() -> anyhow::Result<()> {
         // Anchors leave out punctuation.
         let page = read(page)?
             .to_lowercase()
-            .replace(['\'', ',', '`', ':'], "");
+            .replace(['\'', ',', '`', ':', '.'], "");
         ensure!(
             page.replace(' ', "-").contains(&format!("#-{anchor}")),
             "{link}"
