@@ -26,8 +26,9 @@ use crate::issue::IssueError;
 use crate::upstream::Minted;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after a failed creation, which may have left a key in the token.
+/// Range of the pause after a failed creation, which may have left a key in the token.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
+const RETRY_PAUSE_MAX: Duration = Duration::from_hours(6);
 /// Seconds for which another node may generate the key.
 const PATIENCE: i64 = 90;
 const CERTIFICATES_MAX: usize = 32;
@@ -42,11 +43,13 @@ impl Driver {
     /// Creates the next request when it is due, and reports that. Never returns.
     pub async fn keep_request(self) {
         let (mut failure, mut retry_at) = (String::new(), tokio::time::Instant::now());
+        let mut pause = RETRY_PAUSE;
         loop {
             tokio::time::sleep(INTERVAL).await;
             let wanted = self.offline_ca().and_then(|_| self.wanted());
             if self.state.local().signing_request().is_some() {
                 failure.clear();
+                pause = RETRY_PAUSE;
             } else if self.state.consensus().is_leader() && retry_at <= tokio::time::Instant::now()
             {
                 let done = match wanted {
@@ -60,7 +63,8 @@ impl Driver {
                 };
                 if let Err(error) = done {
                     failure = format!("; the request cannot be created: {}", error.message());
-                    retry_at = tokio::time::Instant::now() + RETRY_PAUSE;
+                    retry_at = tokio::time::Instant::now() + pause;
+                    pause = RETRY_PAUSE_MAX.min(2 * pause);
                 }
             }
             for (kind, is_for_overdue) in
@@ -124,7 +128,11 @@ impl Driver {
                 let epoch = self.intent().epoch + 1;
                 let begin = begin_key(&self.state, &self.ca_keys, SigningRequest::SLOT, epoch);
                 if self.state.write(actor, begin).await?.accepted().is_ok() {
-                    break self.intent();
+                    // Another node takes over if this one stalls.
+                    let intent = self.intent();
+                    if (intent.epoch, intent.node_id) == (epoch, self.state.consensus().me()) {
+                        break intent;
+                    }
                 }
             }
             tokio::time::sleep(INTERVAL / 4).await;
