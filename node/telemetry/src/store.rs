@@ -41,16 +41,20 @@ impl<S: Store> Reader for MeteredStore<S> {
     }
 }
 
-/// Raises a condition if several syncs in a row were slow.
+/// Raises a condition after three slow syncs in a row, or two very slow ones: an election has no more.
 fn note_slow_sync(elapsed: Duration) {
     const SLOW: Duration = Duration::from_millis(100);
-    const IN_A_ROW: u32 = 3;
-    static SLOW_SYNCS: AtomicU32 = AtomicU32::new(0);
+    const VERY_SLOW: Duration = Duration::from_millis(400);
+    const LIMIT: u32 = 6;
+    static SCORE: AtomicU32 = AtomicU32::new(0);
     if elapsed < SLOW {
-        if SLOW_SYNCS.swap(0, Ordering::Relaxed) >= IN_A_ROW {
+        if SCORE.swap(0, Ordering::Relaxed) >= LIMIT {
             DISK_SLOW.clear("");
         }
-    } else if SLOW_SYNCS.fetch_add(1, Ordering::Relaxed) >= IN_A_ROW - 1 {
+        return;
+    }
+    let weight = LIMIT / if elapsed < VERY_SLOW { 3 } else { 2 };
+    if SCORE.fetch_add(weight, Ordering::Relaxed) >= LIMIT - weight {
         let cause = format_args!("a synced write took {} ms", elapsed.as_millis());
         DISK_SLOW.note("", cause);
     }
