@@ -88,7 +88,20 @@ impl Requester {
             rejected.get_or_init(|| results);
             Err(Status::unavailable(error))
         };
-        let answer = self.servers.call(ask_node).await;
+        // An update can explain a rejected SVID later, while the call waits for a node that hangs.
+        let mut snapshots = self.snapshots.clone();
+        let is_outdated = |snapshot: &Option<Arc<Snapshot>>| {
+            rejected.get().is_some()
+                && snapshot
+                    .as_ref()
+                    .is_some_and(|now| !entries.iter().any(|entry| now.has(entry)))
+        };
+        let answer = tokio::select! {
+            answer = self.servers.call(ask_node) => answer,
+            true = async { snapshots.wait_for(is_outdated).await.is_ok() } => {
+                return Ok(entries.iter().map(|_| Err(Failure::EntryChanged)).collect());
+            }
+        };
         match (answer, rejected.into_inner()) {
             (Ok(results), _) => {
                 let accepted = entries.iter().zip(&results).filter(|(_, r)| r.is_ok());

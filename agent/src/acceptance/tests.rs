@@ -257,6 +257,16 @@ async fn request(
     update: Snapshot,
     tokens: &[String],
 ) -> (Result<i64, Failure>, usize) {
+    request_with_update_after(UPDATE_WAIT / 2, snapshot, update, tokens).await
+}
+
+/// A node hangs instead of returning an empty token.
+async fn request_with_update_after(
+    delay: Duration,
+    snapshot: Snapshot,
+    update: Snapshot,
+    tokens: &[String],
+) -> (Result<i64, Failure>, usize) {
     let entries = [Arc::clone(&snapshot.identities["a"].entry)];
     let published = watch::Sender::new(Some(Arc::new(snapshot)));
     // The channels connect at their first use, which never happens.
@@ -270,10 +280,15 @@ async fn request(
     let ask = |_, seen| {
         assert_eq!(seen, 1);
         let token = &tokens[calls.fetch_add(1, Ordering::Relaxed) % tokens.len()];
-        async move { Ok(vec![Ok(token)]) }
+        async move {
+            if token.is_empty() {
+                std::future::pending::<()>().await;
+            }
+            Ok(vec![Ok(token)])
+        }
     };
     let arrives = async {
-        tokio::time::sleep(UPDATE_WAIT / 2).await;
+        tokio::time::sleep(delay).await;
         published.send_replace(Some(Arc::new(update)));
     };
     let call = requester.request(&entries, ask, |rules, token| rules.jwt(token));
@@ -327,4 +342,17 @@ async fn request_node_has_a_newer_entry_asks_no_other_node() {
         matches!(answer, (Err(Failure::EntryChanged), 1)),
         "{answer:?}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_update_arrives_while_a_node_hangs_ends_at_once() {
+    let authority = Authority::new("k");
+    let mut update = authority.snapshot();
+    Arc::make_mut(&mut update.identities.get_mut("a").unwrap().entry).spiffe_id = OTHER.into();
+    let mut tokens = vec![authority.jwt(OTHER, current()); 9];
+    tokens[2].clear();
+    let (began, delay) = (Instant::now(), Duration::from_secs(8));
+    let (answer, _) = request_with_update_after(delay, authority.snapshot(), update, &tokens).await;
+    assert!(matches!(answer, Err(Failure::EntryChanged)), "{answer:?}");
+    assert_eq!(began.elapsed(), delay);
 }

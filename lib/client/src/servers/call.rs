@@ -151,7 +151,19 @@ impl<'a> Call<'a> {
             let Ok(Some((call, answer))) = ended else {
                 let unanswered = self.unanswered.iter();
                 let unanswered: Vec<_> = unanswered.map(|(address, _)| address.clone()).collect();
-                ask_another = lock(&shared.nodes).may_hedge(&unanswered);
+                if shared.pick(&self.asked).is_some() {
+                    ask_another = lock(&shared.nodes).may_hedge(&unanswered);
+                    continue;
+                }
+                // The nodes that failed get their next round while another one hangs.
+                let is_temporary = |last: &Status| outcome_of(last) != Outcome::Answered;
+                ask_another = rounds < ROUNDS
+                    && self.last.as_ref().is_some_and(is_temporary)
+                    && shared.pick(&unanswered).is_some();
+                if ask_another {
+                    rounds += 1;
+                    self.asked = unanswered;
+                }
                 continue;
             };
             let address = call.address();

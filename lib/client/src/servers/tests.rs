@@ -214,3 +214,12 @@ async fn call_when_all_nodes_are_slow_sends_few_second_requests() {
     }
     assert!(sent.load(Relaxed) <= 113, "{sent:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn call_one_node_hangs_and_others_fail_once_asks_them_again() {
+    let electing = || Some(Err(Status::unavailable("no leader")));
+    let results = [electing(), electing(), None, Some(Ok(()))];
+    let (answer, tries_made, took) = tries(&servers(&NODES), RefusalPolicy::Final, &results).await;
+    answer.expect("the second round succeeds");
+    assert_eq!((tries_made, took), (4, HEDGE_DELAY));
+}
