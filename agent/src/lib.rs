@@ -42,7 +42,7 @@ mod http_pages;
 mod lock;
 mod log;
 mod log_fields;
-mod log_spire;
+
 mod manager;
 pub mod parsers;
 mod plugins;

@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use chancery_api::spire::api::types::LogLevel;
 use chancery_base::log_file::LogFile;
+use chancery_spire_log::SpireLines;
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Subscriber};
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -14,7 +15,6 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
 use crate::log_fields::log_fields;
-use crate::log_spire::SpireLines;
 
 /// Format of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
@@ -134,7 +134,10 @@ fn subscriber(
     let lines = lines.with_ansi(has_colours && format == LogFormat::Text);
     let subscriber: Box<dyn Subscriber + Send + Sync> = match format {
         _ if crate::cli::is_spire_agent() => {
-            Box::new(filtered.with(lines.event_format(SpireLines(format))))
+            Box::new(filtered.with(lines.event_format(match format {
+                LogFormat::Text => SpireLines::Text,
+                LogFormat::Json => SpireLines::Json,
+            })))
         }
         LogFormat::Text => Box::new(filtered.with(lines.fmt_fields(log_fields()))),
         LogFormat::Json => Box::new(filtered.with(lines.json().flatten_event(true))),

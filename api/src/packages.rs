@@ -52,6 +52,11 @@ pub mod chancery {
             tonic::include_proto!("chancery.inspect.v1");
         }
     }
+    pub mod invite {
+        pub mod v1 {
+            tonic::include_proto!("chancery.invite.v1");
+        }
+    }
     pub mod keys {
         pub mod v1 {
             tonic::include_proto!("chancery.keys.v1");
@@ -100,6 +105,11 @@ pub mod chancery {
     pub mod set {
         pub mod v1 {
             tonic::include_proto!("chancery.set.v1");
+        }
+    }
+    pub mod settings {
+        pub mod v1 {
+            tonic::include_proto!("chancery.settings.v1");
         }
     }
     pub mod signing {

@@ -28,6 +28,7 @@ mod peer_port;
 mod plugins;
 mod ports;
 mod recovery;
+mod reload;
 mod running;
 mod settings;
 mod signals;
@@ -48,6 +49,7 @@ use chancery_cluster::formation::VERSION;
 use chancery_conditions::catalogue::members::NOT_ISSUING;
 use chancery_conditions::log_upkeep;
 use chancery_server_config::{Config, Problem};
+use chancery_settings::{Load, OwnSettings};
 use chancery_telemetry::{LogLevels, PrometheusHandle};
 use chancery_transport::Limits;
 use futures::FutureExt as _;
@@ -98,12 +100,13 @@ const CONSENSUS_THREADS: usize = 1;
 
 /// Runs a server until SIGTERM or SIGINT, or until it cannot continue. `config` has passed
 /// `check_start`, which returned `warnings`. `commit` is what the program was built from, for the
-/// log.
+/// log. `load` reads the file again for `config reload`.
 ///
 /// # Errors
 /// What keeps the server from starting, or made it stop. The process must then exit non-zero.
 pub fn run(
     config: Config,
+    load: Load,
     warnings: &[Problem],
     commit: Option<&'static str>,
 ) -> anyhow::Result<()> {
@@ -114,6 +117,7 @@ pub fn run(
         config.log_level,
         config.log_format,
         config.log_source_location,
+        config.logs_as_spire,
         log_file.clone(),
         audit.tap(),
     )
@@ -139,6 +143,7 @@ pub fn run(
         .context("cannot start the service runtime")?;
 
     let process = Process {
+        settings: OwnSettings::new(&config, load),
         log,
         log_file: log_file.clone(),
         audit: audit.clone(),
@@ -166,6 +171,7 @@ pub fn run(
 
 /// What the process has before the server starts.
 struct Process {
+    settings: Arc<OwnSettings>,
     log: LogLevels,
     log_file: LogFile,
     audit: Audit,

@@ -26,6 +26,8 @@ use chancery_issuance::authority::Issuer;
 use chancery_issuance::ledger::Ledger;
 use chancery_plugin::Plugins;
 use chancery_raft_store::command::{FEATURE_LEVEL, RETURNS_LEVEL};
+use chancery_server_config::Config;
+use chancery_settings::OwnSettings;
 use chancery_transport::TlsState;
 
 pub use self::agent_port::AgentPort;
@@ -61,6 +63,8 @@ pub struct Health {
     audit: Audit,
     /// `agents.return_within` is set.
     has_returns: bool,
+    refresh_hint: u32,
+    settings: Arc<OwnSettings>,
     impaired: Arc<AtomicBool>,
 }
 
@@ -68,7 +72,8 @@ impl Health {
     /// Reads the health of these parts at each request.
     #[expect(clippy::too_many_arguments, reason = "each is a different component")]
     pub fn new(
-        has_returns: bool,
+        config: &Config,
+        settings: Arc<OwnSettings>,
         state: StateHandle,
         issuer: Issuer,
         tls: Arc<TlsState>,
@@ -87,7 +92,9 @@ impl Health {
             agent_port,
             plugins,
             audit,
-            has_returns,
+            has_returns: config.agents.return_within > 0,
+            refresh_hint: config.web.refresh_hint(),
+            settings,
             impaired: Arc::default(),
         }
     }
@@ -272,6 +279,8 @@ impl SelfStatus for Health {
             feature_level: FEATURE_LEVEL,
             members: consensus.pins(),
             checkpoints: consensus.checkpoints(),
+            settings_digest: self.settings.values().digest(),
+            refresh_hint: self.refresh_hint,
             owes_ledger: self.ledger.has_unrecorded(),
             // The peer port adds what it knows.
             ..wire::NodeStatusResponse::default()

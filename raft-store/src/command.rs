@@ -11,6 +11,7 @@ mod department;
 mod entry;
 mod federation;
 mod housekeeping;
+mod invitation;
 mod issuance;
 mod keys;
 mod ledger;
@@ -32,8 +33,8 @@ pub use self::agent::{
 };
 pub use self::audit::{Actor, RecordCheckpoints};
 pub use self::authority::{
-    AbandonKey, AuthorityName, BeginKey, ProveAuthority, RecordAuthority, RecordDownstreamCa,
-    RecordServerSvid, SetSigningRequest,
+    AbandonKey, AuthorityName, BeginKey, InheritAuthority, ProveAuthority, RecordAuthority,
+    RecordDownstreamCa, RecordServerSvid, SetSigningRequest,
 };
 pub use self::breach::{Breach, Rule};
 pub use self::department::{
@@ -50,6 +51,7 @@ pub use self::housekeeping::{
     EntryFields, EntryUpdate, PruneAgents, PruneAuthorities, PruneEntries, PruneJoinTokens,
     UpdateEntries,
 };
+pub use self::invitation::{CreateInvitation, RedeemInvitation, Redemption, RevokeInvitation};
 pub use self::issuance::{RetireAuthorities, SetAuthorityScope, SetIssuanceMode};
 pub use self::keys::AdoptKeys;
 pub use self::ledger::{HolderNote, NoteHolders, PruneHolders, Renewal, ReportRenewals};
@@ -112,7 +114,7 @@ pub struct Proposal {
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
                 90, 91, 92, 93, 100, 101, 102, 103, 104, 105, 106, 110, \
                 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133, \
-                140, 141, 142, 143, 150, 151"
+                140, 141, 142, 143, 150, 151, 152, 153, 154, 155"
     )]
     pub command: Option<Command>,
 }
@@ -371,6 +373,18 @@ pub enum Command {
     /// Makes the waiting key the prepared X.509 authority.
     #[prost(message, tag = "151")]
     CertifyAuthority(RecordAuthority),
+    /// Creates an invitation.
+    #[prost(message, tag = "152")]
+    CreateInvitation(CreateInvitation),
+    /// Uses an invitation once.
+    #[prost(message, tag = "153")]
+    RedeemInvitation(RedeemInvitation),
+    /// Deletes an invitation, a join token or a node token.
+    #[prost(message, tag = "154")]
+    RevokeInvitation(RevokeInvitation),
+    /// After a restore, a member continues with the authority whose key it has.
+    #[prost(message, tag = "155")]
+    InheritAuthority(InheritAuthority),
 }
 
 impl Proposal {
@@ -471,6 +485,10 @@ impl Command {
             Self::AllowReturns(_) => "allow_returns",
             Self::SetReturnWindow(_) => "set_return_window",
             Self::NoteDownstreamMember(_) => "note_downstream_member",
+            Self::CreateInvitation(_) => "create_invitation",
+            Self::RedeemInvitation(_) => "redeem_invitation",
+            Self::RevokeInvitation(_) => "revoke_invitation",
+            Self::InheritAuthority(_) => "inherit_authority",
             Self::SetSigningRequest(_) => "set_signing_request",
             Self::CertifyAuthority(_) => "certify_authority",
         }
@@ -486,6 +504,10 @@ impl Command {
     /// older member would stop at it.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::CreateInvitation(_) | Self::RedeemInvitation(_) | Self::RevokeInvitation(_) => {
+                crate::model::Invitation::FEATURE_LEVEL
+            }
+            Self::InheritAuthority(_) => InheritAuthority::FEATURE_LEVEL,
             Self::SetSigningRequest(_) | Self::CertifyAuthority(_) => SigningRequest::FEATURE_LEVEL,
             Self::BeginKey(c) if c.slot == SigningRequest::SLOT => SigningRequest::FEATURE_LEVEL,
             _ if self.is_about_returns() => RETURNS_LEVEL,

@@ -12,6 +12,7 @@ mod entries;
 mod expiry;
 mod federation;
 mod holders;
+mod invitations;
 mod ledger;
 mod loading;
 mod owners;
@@ -33,6 +34,7 @@ pub use self::departments::Departments;
 use self::entries::Entries;
 use self::expiry::Expiry;
 pub use self::federation::Federation;
+pub use self::invitations::Pending;
 pub use self::ledger::{Holders, Ledger, StartWithAgents};
 pub(crate) use self::loading::{DirectoryBuilder, LoadedRow};
 pub use self::owners::EntryOwners;
@@ -43,6 +45,7 @@ use crate::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, Child, Cluster, Department, DownstreamCa,
     Entry, JoinToken, KeyIntent, Member, Selector, TokenLogin,
 };
+use crate::model::{Invitation, NodeToken};
 use crate::store::StoreError;
 use crate::view::{Guarded, Lookup, Table, Writes, decode, meta, parent_key};
 
@@ -67,7 +70,10 @@ pub struct Directory {
     intents: BTreeMap<String, KeyIntent>,
     members: BTreeMap<u64, Arc<Member>>,
     removed_members: BTreeMap<u64, Vec<u8>>,
-    node_tokens: BTreeSet<Vec<u8>>,
+    /// Expiry by token digest.
+    node_tokens: BTreeMap<Vec<u8>, i64>,
+    /// By the digest of the secret.
+    invitations: BTreeMap<Vec<u8>, Invitation>,
     /// By row key, which begins with the expiry.
     downstream_cas: BTreeMap<Vec<u8>, Arc<DownstreamCa>>,
     token_logins: BTreeMap<String, TokenLogin>,
@@ -194,9 +200,15 @@ impl Directory {
             }
             Table::NodeTokens => {
                 self.node_tokens.remove(key);
-                if value.is_some() {
-                    self.node_tokens.insert(key.to_vec());
+                if let Some(token) = value_of::<NodeToken>(table, value)? {
+                    self.node_tokens.insert(key.to_vec(), token.expires_at);
                 }
+            }
+            Table::Invitations => {
+                match value_of(table, value)? {
+                    Some(invitation) => self.invitations.insert(key.to_vec(), invitation),
+                    None => self.invitations.remove(key),
+                };
             }
             Table::RemovedMembers => {
                 let id = node_id(key)?;
@@ -498,7 +510,7 @@ impl Directory {
 
     /// Whether there is an unused node token with this digest.
     pub fn has_node_token(&self, sha256: &[u8]) -> bool {
-        self.node_tokens.contains(sha256)
+        self.node_tokens.contains_key(sha256)
     }
 
     /// Id of the removed member with this key, if it is remembered.

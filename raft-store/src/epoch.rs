@@ -30,6 +30,7 @@ use self::numbers::Numbers;
 use self::unrecorded::Unrecorded;
 use crate::apply::fold_digest;
 use crate::codec;
+use crate::command::InheritAuthority;
 use crate::log::key;
 use crate::machine::transfer::{build, cleared, current_column, for_each_row, load};
 use crate::machine::{Registry, StateMachine};
@@ -258,6 +259,7 @@ impl<'a> Conversion<'a> {
             | Table::NodeTokens
             // One that was ended after the backup must not be valid again.
             | Table::SignIns
+            | Table::Invitations
             | Table::RemovedMembers => return Ok(None),
             Table::JoinTokens => {
                 self.join_tokens += 1;
@@ -277,7 +279,7 @@ impl<'a> Conversion<'a> {
             Table::Authorities => {
                 let authority = decode(table, &value)?;
                 self.unrecorded()?.authority(&authority);
-                retired(authority)
+                retired(authority, self.cluster.as_ref().map_or(0, |cluster| cluster.feature_level))
             }
             // The nodes with open logins are gone. Refusals stay: the token may still refuse the
             // PIN.
@@ -433,7 +435,7 @@ fn closed(intent: KeyIntent) -> Option<Vec<u8>> {
 
 /// Retires the authority of a former member. An active authority becomes old and stays trusted; one
 /// that never signed leaves the bundle.
-fn retired(mut authority: Authority) -> Option<Vec<u8>> {
+fn retired(mut authority: Authority, feature_level: u32) -> Option<Vec<u8>> {
     if authority.node_id == 0 {
         return None;
     }
@@ -443,6 +445,8 @@ fn retired(mut authority: Authority) -> Option<Vec<u8>> {
         _ => return None,
     };
     authority.set_status(status);
+    authority.vacant =
+        status == AuthorityStatus::Old && feature_level >= InheritAuthority::FEATURE_LEVEL;
     Some(authority.encode_to_vec())
 }
 

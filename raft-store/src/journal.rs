@@ -321,6 +321,7 @@ impl Scope {
             | Table::Departments
             | Table::Bindings
             | Table::SignIns
+            | Table::Invitations
             | Table::Estate
             | Table::Sets
             | Table::SetMembers

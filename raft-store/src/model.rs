@@ -13,6 +13,7 @@ mod bundle;
 mod cluster;
 mod department;
 mod entry;
+mod invitation;
 mod login;
 mod nested;
 mod policy;
@@ -36,6 +37,7 @@ pub use self::cluster::{
 };
 pub use self::department::{ChildHealth, Department, Estate, Limits};
 pub use self::entry::{Entry, Selector};
+pub use self::invitation::{Invitation, Invited};
 pub use self::login::{LoginAttempt, LoginRefused, TokenLogin};
 pub use self::nested::{BundleBounds, Child, UpstreamSeen};
 pub use self::policy::Policy;

@@ -113,6 +113,8 @@ pub enum Table {
     Sets = 43,
     /// Name of an object's set, by the key of the object's row with the byte of its table.
     SetMembers = 44,
+    /// Digest of the secret → [`crate::model::Invitation`].
+    Invitations = 45,
 }
 
 /// Names of the single rows of [`Table::Meta`].
@@ -140,7 +142,7 @@ impl Table {
 
     /// Table and record key of a row key; `None` if this version does not know the table.
     pub fn of(row_key: &[u8]) -> Option<(Self, &[u8])> {
-        const ALL: [Table; 38] = [
+        const ALL: [Table; 39] = [
             Table::Meta,
             Table::Entries,
             Table::EntrySequence,
@@ -179,6 +181,7 @@ impl Table {
             Table::Estate,
             Table::Sets,
             Table::SetMembers,
+            Table::Invitations,
         ];
         let (tag, key) = row_key.split_first()?;
         ALL.into_iter().find(|t| *t as u8 == *tag).map(|t| (t, key))

@@ -28,6 +28,7 @@ mod sampled_commands;
 #[cfg(test)]
 mod sampled_departments;
 mod sampled_level_18;
+mod sampled_level_19;
 #[cfg(test)]
 mod sampled_records;
 #[cfg(test)]

@@ -47,6 +47,7 @@ fn department() -> Department {
 
 fn sign_in() -> SignIn {
     SignIn {
+        invited_as: None,
         token_sha256: vec![2; 32],
         token_expires_at: 1_800_000_600,
         key_sha256: vec![3; 32],

@@ -237,6 +237,7 @@ fn samples() -> Vec<(String, Sample)> {
         .chain(crate::sampled_sets::records())
         .chain(crate::sampled_returns::records())
         .chain(crate::sampled_level_18::records())
+        .chain(crate::sampled_level_19::records())
         .chain(single)
         .collect()
 }

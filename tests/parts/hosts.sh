@@ -87,7 +87,7 @@ hosts_start() {
             echo "$BASHPID" >"$group/cgroup.procs"
             exec systemd-nspawn --quiet --keep-unit --register=no --directory="$dir/root" --machine="$name" \
                 --hostname="$name.example.org" --network-namespace-path="/run/netns/$space" --resolv-conf=off \
-                --link-journal=no --boot
+                --link-journal=no ${HOSTS_BIND:+"--bind=$HOSTS_BIND"} --boot
         ) >"$dir/console" 2>&1 </dev/null &
         HOSTS_PID[$name]=$!
     done

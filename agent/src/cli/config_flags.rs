@@ -11,6 +11,7 @@ use toml::Value;
 use zeroize::Zeroizing;
 
 use crate::config::{Config, ConfigError, Overrides, spire};
+use crate::workload::SocketFolders;
 
 #[derive(Args)]
 pub(super) struct ConfigFlags {
@@ -126,6 +127,9 @@ impl ConfigFlags {
                 join_token: None,
             },
         };
+        if super::is_spire_agent() && loaded.config.socket_folders == SocketFolders::Closed {
+            loaded.config.socket_folders = SocketFolders::ReportedIfOpen;
+        }
         if self.join_token.is_some() || self.join_token_file.is_some() {
             loaded.join_token = None;
             loaded.config.join_token_file = self.join_token_file.as_deref().map(absolute);

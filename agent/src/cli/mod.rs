@@ -6,6 +6,7 @@ mod config_flags;
 mod exec;
 mod explain;
 mod healthcheck;
+mod join;
 pub(crate) mod migrate;
 mod run;
 mod service;
@@ -44,6 +45,8 @@ struct CommandLine {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Sets this host up with an invitation, and starts the agent
+    Join(join::Join),
     /// Attests to the cluster and serves the Workload API until it is stopped
     Run(run::Run),
     /// Checks a configuration file and this host
@@ -190,6 +193,7 @@ fn two_dashes(word: OsString) -> OsString {
 impl Command {
     async fn run(self) -> anyhow::Result<ExitCode> {
         let result = match self {
+            Self::Join(join) => join.run().await,
             Self::Run(run) => run.run().await,
             Self::Validate(validate) => return validate.run(),
             Self::PrepareSocketDir(prepare) => prepare.run().await,

@@ -1,7 +1,8 @@
 //! Finds the agent's socket for the other commands.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use chancery_base::package::WORKLOAD_SOCKET;
 use chancery_client::workload::{Socket, SocketError as AddressError};
 use clap::Args;
 
@@ -17,7 +18,7 @@ const TEMPLATE_VARIABLE: &str = "SPIRE_AGENT_PUBLIC_SOCKET_TEMPLATE";
 // The flags of the commands that SPIRE's agent has too.
 #[derive(Args)]
 pub(super) struct SocketFlags {
-    /// Socket of the Workload API (default: SPIFFE_ENDPOINT_SOCKET)
+    /// Socket of the Workload API (default: SPIFFE_ENDPOINT_SOCKET, or the package's)
     #[arg(long = "socketPath", value_name = "PATH")]
     socket_path: Option<PathBuf>,
     /// Name that replaces %i in SPIRE_AGENT_PUBLIC_SOCKET_TEMPLATE to give the socket
@@ -56,6 +57,12 @@ pub(super) enum SocketError {
 pub(super) fn find(path: Option<PathBuf>) -> Result<Socket, SocketError> {
     choose(path, super::is_spire_agent(), |name| {
         std::env::var(name).ok()
+    })
+    .or_else(|error| match error {
+        SocketError::Missing if Path::new(WORKLOAD_SOCKET).exists() => {
+            Ok(PathBuf::from(WORKLOAD_SOCKET).into())
+        }
+        error => Err(error),
     })
 }
 

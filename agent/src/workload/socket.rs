@@ -6,6 +6,7 @@ use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use chancery_base::unix_socket::{self, NEW_NAME};
+use chancery_conditions::catalogue::agent::SOCKET_EXPOSED;
 use tokio::net::UnixListener;
 
 use crate::folders;
@@ -20,6 +21,8 @@ pub(crate) enum SocketFolders {
     Closed,
     /// Others may write to them; only their owners are checked.
     MayBeOpen,
+    /// The same, but with a condition. SPIRE accepts such a folder.
+    ReportedIfOpen,
 }
 
 impl SocketFolders {
@@ -31,6 +34,10 @@ impl SocketFolders {
         match make(dir) {
             Err(error) if folders::check_owners(dir).is_ok() => match self {
                 Self::MayBeOpen => Ok(()),
+                Self::ReportedIfOpen => {
+                    SOCKET_EXPOSED.raise("", error);
+                    Ok(())
+                }
                 Self::Closed => Err(io::Error::new(
                     error.kind(),
                     format!(

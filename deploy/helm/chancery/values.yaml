@@ -175,6 +175,8 @@ agent:
   nodeSelector: {kubernetes.io/os: linux}
   tolerations: [{operator: Exists}]
   priorityClassName: system-node-critical
+  # Creates the ResourceQuota without which GKE refuses that class outside kube-system. "auto": only on GKE.
+  priorityClassQuota: auto
   # Two agents cannot share a node, so do not set maxSurge.
   updateStrategy: {type: RollingUpdate}
   serviceAccount: {create: true, name: "", annotations: {}}

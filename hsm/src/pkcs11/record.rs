@@ -171,10 +171,12 @@ impl RecordLocations {
                         kind: error.kind(),
                     };
                     refused = Some(unusable(&path, problem));
-                    // Only an unwritable location is skipped.
+                    // Only an unwritable location is skipped. systemd's folder exists only while the service runs.
                     let elsewhere = matches!(
                         error.kind(),
-                        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem
+                        io::ErrorKind::PermissionDenied
+                            | io::ErrorKind::ReadOnlyFilesystem
+                            | io::ErrorKind::NotFound
                     );
                     if !elsewhere {
                         break;
@@ -196,7 +198,8 @@ impl RecordLocations {
         if rustix::process::geteuid().is_root() {
             // If an administrator's command creates the record, the server that owns the PIN must
             // still be able to use it.
-            let pin = std::fs::metadata(&self.pin_file)?;
+            let pin = std::fs::metadata(&self.pin_file)
+                .or_else(|error| self.fallback.as_ref().ok_or(error)?.metadata())?;
             std::os::unix::fs::fchown(&file, Some(pin.uid()), Some(pin.gid()))?;
             if pin.uid() == 0 && pin.mode() & 0o077 == 0o040 {
                 // The server reads the PIN as a member of this group.

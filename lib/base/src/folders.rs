@@ -78,6 +78,22 @@ pub fn open_above(path: &Path) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
+/// The first parent directory of `path` in which every user can replace the files of others.
+pub fn replaceable_above(path: &Path) -> Option<PathBuf> {
+    let whole = path.canonicalize().ok()?;
+    let is_open = |found: Metadata| {
+        found.is_dir() && found.mode() & (EVERYBODY_WRITES | STICKY) == EVERYBODY_WRITES
+    };
+    // A Kubernetes volume may have this mode and be read-only.
+    let is_writable =
+        |folder: &Path| rustix::fs::access(folder, rustix::fs::Access::WRITE_OK).is_ok();
+    path.ancestors()
+        .skip(1)
+        .chain(whole.ancestors().skip(1))
+        .find(|folder| symlink_metadata(folder).is_ok_and(is_open) && is_writable(folder))
+        .map(Path::to_owned)
+}
+
 /// Whether other programs or users depend on the permissions of a directory: it is sticky like
 /// `/tmp`, a directory of the system, or a home directory. No error may advise to change them.
 pub fn belongs_to_host(dir: &Path) -> bool {

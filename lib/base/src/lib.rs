@@ -32,6 +32,7 @@ pub mod golden;
 mod lock;
 pub mod log_file;
 pub mod own_files;
+pub mod package;
 pub mod printable;
 pub mod process;
 pub mod process_metrics;

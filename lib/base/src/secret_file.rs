@@ -38,6 +38,7 @@ pub struct SecretFile<'a> {
     bytes: RangeInclusive<usize>,
     is_for_root: bool,
     is_pipe_allowed: bool,
+    may_be_open: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,6 +102,7 @@ impl<'a> SecretFile<'a> {
             bytes,
             is_for_root: false,
             is_pipe_allowed: false,
+            may_be_open: false,
         }
     }
 
@@ -144,6 +146,15 @@ impl<'a> SecretFile<'a> {
         self
     }
 
+    /// With `true`, [`SecretFile::read`] accepts any owner and permissions, as SPIRE does.
+    #[must_use]
+    pub fn may_be_open(self, may_be_open: bool) -> Self {
+        Self {
+            may_be_open,
+            ..self
+        }
+    }
+
     /// Reads the secret. Every call reads the file again, because an operator may have corrected
     /// it.
     ///
@@ -151,7 +162,9 @@ impl<'a> SecretFile<'a> {
     /// [`SecretFileError`].
     pub fn read(&self) -> Result<Zeroizing<Vec<u8>>, SecretFileError> {
         let (file, found) = self.open()?;
-        self.check(&found)?;
+        if !self.may_be_open {
+            self.check(&found)?;
+        }
         self.content(file, &found)
     }
 
@@ -178,6 +191,11 @@ impl<'a> SecretFile<'a> {
         Ok((self.content(file, &found)?, self.check(&found).err()))
     }
 
+    /// What is wrong with its owner or mode. The secret is not read.
+    pub fn permission_error(&self) -> Option<SecretFileError> {
+        self.check(&self.open().ok()?.1).err()
+    }
+
     fn error(&self, problem: SecretFileProblem) -> SecretFileError {
         SecretFileError {
             path: self.path.to_owned(),
@@ -193,12 +211,16 @@ impl<'a> SecretFile<'a> {
     }
 
     fn open(&self) -> Result<(File, Metadata), SecretFileError> {
+        // Commands outside the service read what its next start will load. Only root can see that file.
+        let stored = crate::package::stored_credential(self.path).filter(|stored| {
+            std::env::var_os("CREDENTIALS_DIRECTORY").is_none() && stored.exists()
+        });
         // Non-blocking, because opening a pipe would wait for its writer.
         let flags = (OFlags::NONBLOCK | OFlags::CLOEXEC).bits();
         let file = OpenOptions::new()
             .read(true)
             .custom_flags(flags.cast_signed())
-            .open(self.path)
+            .open(stored.as_deref().unwrap_or(self.path))
             .map_err(|error| self.failed(error))?;
         let found = file.metadata().map_err(|error| self.failed(error))?;
         let is_pipe = self.is_pipe_allowed && found.file_type().is_fifo();
@@ -342,7 +364,11 @@ impl fmt::Display for SecretFileError {
                         f,
                         "too open; run `chmod 0600 {path}`, or have it owned by root with mode 0640 or less"
                     ),
-                    ROOT => write!(f, "too open; run `chmod 0640 {path}`"),
+                    ROOT => write!(
+                        f,
+                        "too open; run `chgrp {} {path}` and `chmod 0640 {path}`",
+                        rustix::process::getegid().as_raw()
+                    ),
                     _ => write!(
                         f,
                         "it must be owned by user {user}, which runs this program, with mode 0600 or less, or owned by root \

@@ -19,6 +19,8 @@
 pub mod attest;
 pub mod bundle_change;
 pub mod credentials;
+#[doc(hidden)]
+pub mod node_keys;
 pub mod proxy;
 pub mod seen;
 pub mod servers;

@@ -22,6 +22,14 @@ groups:
         annotations:
           summary: No server reports metrics.
           runbook_url: docs/kubernetes.md#troubleshooting
+      - alert: ChanceryClusterDown
+        expr: group by (job) (max_over_time(chancery_ready[1d])) unless group by (job) (chancery_ready)
+          or group by (job) (ALERTS{alertname='ChanceryClusterDown'}) and max by (job) (up) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: All servers of a cluster have stopped reporting metrics.
+          runbook_url: docs/runbooks/cold-start.md
       - alert: ChanceryBackupOld
         expr: time() - max by (job) (chancery_last_backup_timestamp_seconds) > 172800
         for: 1h
@@ -34,6 +42,14 @@ groups:
 /// The beginning of the agents' group.
 const OTHER_AGENT_ALERTS: &str = "  - name: chancery-agent
     rules:
+      - alert: ChanceryAgentsDown
+        expr: group by (job) (max_over_time(chancery_agent_build_info[1h])) unless group by (job) (chancery_agent_build_info)
+          or group by (job) (ALERTS{alertname='ChanceryAgentsDown'}) and max by (job) (up) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: All agents of a job have stopped reporting metrics.
+          runbook_url: docs/agent.md#outages
       - alert: ChanceryAgentEntriesOld
         expr: time() - (chancery_agent_last_sync_timestamp_seconds > 0) > 600
         for: 5m

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chancery_base::folders;
+use chancery_base::package;
 use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 use tonic::transport::{Endpoint, Uri};
@@ -49,8 +50,18 @@ pub fn socket(socket_path: &Path, instance: &str, host: &Host<'_>) -> Result<Pat
     }
     Ok(from_instance
         .or_else(|| variable(SOCKET_VARIABLE))
-        .unwrap_or_else(|| DEFAULT_SOCKET.to_owned())
+        .unwrap_or_else(|| default_socket(host).to_owned())
         .into())
+}
+
+/// The package's socket if its configuration is there, and no server has SPIRE's.
+fn default_socket(host: &Host<'_>) -> &'static str {
+    let exists = |path| Path::new(path).exists();
+    match !host.is_spire_server && !exists(DEFAULT_SOCKET) && exists("/etc/chancery/chancery.toml")
+    {
+        true => package::ADMIN_SOCKET,
+        false => DEFAULT_SOCKET,
+    }
 }
 
 /// Connects to the server at `socket`.

@@ -27,7 +27,7 @@ pub const CONTEXT_VARIABLE: &str = "CHANCERY_CONTEXT";
 /// The flags that choose a server and the credentials.
 #[derive(Debug, Args)]
 pub struct TargetFlags {
-    /// Path to the server's admin socket; by default SPIRE_SERVER_PRIVATE_SOCKET, or /tmp/spire-server/private/api.sock
+    /// Path to the server's admin socket; by default SPIRE_SERVER_PRIVATE_SOCKET, or /tmp/spire-server/private/api.sock, or the package's
     #[arg(long = "socketPath", value_name = "PATH", help_heading = CONNECTION_FLAGS)]
     socket_path: Option<PathBuf>,
     /// Name that replaces %i in the socket path of the variable SPIRE_SERVER_PRIVATE_SOCKET_TEMPLATE
@@ -35,7 +35,7 @@ pub struct TargetFlags {
     instance: String,
     /// Calls the cluster of this context, instead of the current one or the admin socket
     #[arg(long, value_name = "NAME", help_heading = CONNECTION_FLAGS)]
-    context: Option<String>,
+    pub context: Option<String>,
     /// Calls a cluster over the network: the API addresses of some of its nodes, separated by commas
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', help_heading = CONNECTION_FLAGS)]
     server: Vec<HostPort>,

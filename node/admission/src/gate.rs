@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_attest::signed_here::{own_cas, signed_here};
@@ -32,7 +33,7 @@ use crate::ratelimit::RateLimits;
 pub struct LocalGate {
     state: StateHandle,
     trust_domain: TrustDomain,
-    admin_ids: BTreeSet<SpiffeId>,
+    admin_ids: ArcSwap<BTreeSet<SpiffeId>>,
     limits: RateLimits,
     activator: Activator,
     contacts: Contacts,
@@ -53,11 +54,27 @@ impl LocalGate {
             activator: Activator::start(state.clone()),
             state,
             trust_domain,
-            admin_ids: admin_ids.into_iter().collect(),
+            admin_ids: ArcSwap::from_pointee(admin_ids.into_iter().collect()),
             limits,
             contacts,
             replaced: ReplacedAgents::default(),
         }
+    }
+
+    /// Replaces `admin_ids`, also for open connections.
+    pub fn set_admin_ids(&self, ids: impl IntoIterator<Item = SpiffeId>) {
+        self.admin_ids.store(Arc::new(ids.into_iter().collect()));
+    }
+
+    /// Whether `admin_ids` or an entry makes this ID an administrator.
+    pub fn is_admin_id(&self, id: &SpiffeId) -> bool {
+        self.admin_ids.load().contains(id)
+            || id.is_member_of(&self.trust_domain)
+                && self
+                    .state
+                    .local()
+                    .entries_named(id.path())
+                    .any(|entry| entry.admin)
     }
 
     /// Authorizes by this node's state, without a barrier.
@@ -69,7 +86,7 @@ impl LocalGate {
             caller,
             now,
             trust_domain: &self.trust_domain,
-            admin_ids: &self.admin_ids,
+            admin_ids: &self.admin_ids.load(),
         };
         authorize(method, caller, now, &facts)
     }
@@ -81,7 +98,7 @@ impl LocalGate {
             directory: &self.state.local(),
             caller,
             trust_domain: &self.trust_domain,
-            admin_ids: &self.admin_ids,
+            admin_ids: &self.admin_ids.load(),
         };
         let is_admin = caller
             .id()
@@ -234,7 +251,7 @@ pub fn is_signed_here(state: &StateHandle, trust_domain: &TrustDomain, caller: &
 pub fn is_administrator(state: &StateHandle, caller: &KeyCaller) -> bool {
     let now = state.expiry_clock();
     let directory = state.local();
-    let rights = sign_in_of(&directory, caller, now).map(|s| directory.rights(s.subjects()));
+    let rights = sign_in_of(&directory, caller, now).map(|s| directory.rights_of(s));
     rights.is_some_and(|rights| rights.everywhere(Right::Administer))
 }
 
@@ -394,7 +411,7 @@ impl CallerFacts for Facts<'_> {
         if let Caller::Key(caller) = self.caller {
             let sign_in = sign_in_of(self.directory, caller, self.now)?;
             return Some(Member {
-                rights: self.directory.rights(sign_in.subjects()),
+                rights: self.directory.rights_of(sign_in),
                 sign_in: Some(Arc::clone(sign_in)),
             });
         }

@@ -35,6 +35,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+pub use self::redact::text as redact;
 use chancery_audit_log::write::Log;
 pub use chancery_audit_log::{Event, Events, LogName, fingerprint};
 use chancery_audit_log::{PublicKey, SigningKey, Timestamp, Writer};

@@ -19,7 +19,8 @@ pub(crate) fn value(value: &mut Value) {
     }
 }
 
-pub(crate) fn text(text: &str) -> String {
+/// The text without join tokens, and without the credentials in URLs.
+pub fn text(text: &str) -> String {
     without_credentials(&without_join_tokens(text))
 }
 

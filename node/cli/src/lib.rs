@@ -48,6 +48,7 @@ pub use local_verb::{
     HsmInit, KEY_TYPES, LocalVerb, MigrateConfig, ReceivedBackup, RunLocal, ServerFlags,
 };
 pub use verbs::k8s::{K8sCreateSecret, K8sValidate};
+pub use verbs::setup::{Init, Join, NodeFlags};
 use verbs::{
     agent, backup, bundle, cluster, completion, context, debug, department, entry, explain,
     federation, healthcheck, hsm, issuance, k8s, localauthority, logger, login, man, migrate, mint,
@@ -121,6 +122,16 @@ struct CommandLine {
 enum Noun {
     /// Runs a cluster and an agent on this machine, for learning and tests
     Dev(Dev),
+    /// Sets up the first server of a cluster, and starts it
+    Init(Init),
+    /// Invitations of servers, hosts, departments and administrators
+    #[command(subcommand, after_help = "Example:\n  chancery invite server -count 2")]
+    Invite(verbs::invite::Verb),
+    /// Sets up a further server, or the first of a department, with an invitation
+    Join(Join),
+    /// The settings of all nodes
+    #[command(subcommand, after_help = "Example:\n  chancery config show -changed")]
+    Config(verbs::config::Verb),
     /// Runs the server, or checks its configuration
     #[command(
         subcommand,
@@ -217,7 +228,7 @@ enum Noun {
         after_help = "Example:\n  chancery context add prod -server chancery.example.org:8081 -trustBundle bundle.pem -use"
     )]
     Context(context::Verb),
-    /// Signs in to a cluster with an identity provider
+    /// Signs in to a cluster with an identity provider or an invitation
     Login(login::Login),
     /// Ends your sign-in, and deletes its key
     Logout(login::Logout),
@@ -337,6 +348,10 @@ fn is_spire_server(name: &OsStr) -> bool {
 fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<(), CliError> {
     match noun {
         Noun::Dev(flags) => LocalVerb::Dev(flags).run(host, run_local),
+        Noun::Init(verb) => LocalVerb::Init(verb).run(host, run_local),
+        Noun::Invite(verb) => verb.run(host),
+        Noun::Join(verb) => LocalVerb::Join(verb).run(host, run_local),
+        Noun::Config(verb) => verb.run(host),
         Noun::Server(verb) => LocalVerb::from(verb).run(host, run_local),
         Noun::Run(verb) => LocalVerb::from(verb).run(host, run_local),
         Noun::Validate(verb) => LocalVerb::from(verb).run(host, run_local),

@@ -22,6 +22,10 @@ pub enum LocalVerb {
     ServerRun(ServerFlags),
     /// `server validate`, `validate`
     ServerValidate(ServerFlags),
+    /// `init`
+    Init(crate::Init),
+    /// `join`
+    Join(crate::Join),
     /// `dev`
     Dev(crate::Dev),
     /// `console`
@@ -67,7 +71,7 @@ const DEFAULT_CONFIG: &str = "conf/server/server.conf";
 
 /// Flags of `server run` and `server validate`: the configuration file, and values that replace
 /// those in it.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct ServerFlags {
     /// Configuration file
     #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
@@ -205,6 +209,9 @@ pub struct HsmCheck {
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
+    /// Tries a corrected PIN once, after the token refused one. For a running server, use `hsm retry`
+    #[arg(long = "retryPin")]
+    pub retry_pin: bool,
     /// For the check's own second process: only signs with this key, and prints its public key
     #[arg(long = "useKey", value_name = "ID:LABEL", hide = true)]
     pub use_key: Option<String>,

@@ -228,8 +228,16 @@ fn auto_promotion(input: &PlanInput) -> Option<ChangeMembers> {
         return Some(change);
     }
     let mut promote: Vec<u64> = due(input).map(|(id, _)| id).collect();
-    promote.truncate(VOTERS_MAX.saturating_sub(input.voters.len()));
-    if (input.voters.len() + promote.len()).is_multiple_of(2) {
+    // The change also promotes the founders that wait for the rest of their list. After a restore, that
+    // list can name a node that was replaced.
+    let waiting = input.members.iter().filter(|(id, m)| {
+        m.role == MemberRole::Founding
+            && input.founding.contains(&m.address)
+            && !input.voters.contains(id)
+    });
+    let voters = input.voters.len() + waiting.count();
+    promote.truncate(VOTERS_MAX.saturating_sub(voters));
+    if (voters + promote.len()).is_multiple_of(2) {
         promote.pop();
     }
     (!promote.is_empty()).then(|| ChangeMembers {

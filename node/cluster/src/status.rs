@@ -406,6 +406,14 @@ impl Members {
         })
     }
 
+    /// The latest status of the other members that answer.
+    pub fn statuses(&self) -> BTreeMap<u64, wire::NodeStatusResponse> {
+        self.latest_answers()
+            .into_iter()
+            .map(|(id, seen)| (id, seen.status))
+            .collect()
+    }
+
     /// Other reachable members with holders that the log does not have yet.
     pub fn owing(&self) -> Vec<u64> {
         let mut owing = self.others();

@@ -10,6 +10,8 @@ use chancery_raft_store::identity_record::Pin;
 use prost::Message;
 use zeroize::Zeroizing;
 
+use crate::Consensus;
+
 /// Start of every token, so that one in the wrong place is recognised.
 const PREFIX: &str = "chancery-node-1-";
 /// Bytes of the secret.
@@ -56,6 +58,25 @@ pub enum TokenError {
 }
 
 impl NodeToken {
+    /// A token for the cluster of `consensus`, with its members now.
+    pub fn new(consensus: &Consensus, secret: Zeroizing<Vec<u8>>) -> Self {
+        let members = consensus
+            .pins()
+            .into_iter()
+            .map(|pin| Pin {
+                node_id: pin.node_id,
+                peer_address: pin.peer_address,
+                spki_sha256: pin.spki_sha256,
+            })
+            .collect();
+        Self {
+            cluster_id: consensus.cluster_id().to_owned(),
+            trust_domain: consensus.registry().read().cluster().trust_domain.clone(),
+            secret,
+            members,
+        }
+    }
+
     /// The token as one word.
     pub fn encode(&self) -> Zeroizing<String> {
         let payload = Payload {

@@ -83,6 +83,10 @@ pub struct Config {
     pub health_paths: HealthPaths,
     /// Public HTTPS endpoints: trust bundle and OIDC discovery.
     pub web: Web,
+    /// Whether the log has SPIRE's format.
+    pub logs_as_spire: bool,
+    /// The file.
+    pub written: crate::values::Written,
 }
 
 /// Paths of the health checks: different, and neither is `/metrics`.

@@ -60,3 +60,17 @@ pub(super) fn read(
         settings,
     })
 }
+
+impl crate::Config {
+    /// `upstream.enrolment_file`.
+    pub fn enrolment_file(&self) -> Option<std::path::PathBuf> {
+        Some(
+            self.written
+                .0
+                .get("upstream")?
+                .get("enrolment_file")?
+                .as_str()?
+                .into(),
+        )
+    }
+}

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use chancery_base::folders::belongs_to_host;
 use chancery_base::own_files::{OTHERS, OTHERS_WRITE, can_be_closed, is_volume};
+use chancery_base::package::CREDENTIAL_STORE;
 use chancery_base::secret_file::SecretFile;
 use chancery_base::secrets;
 use rustix::fs::{Access, access};
@@ -149,6 +150,9 @@ fn credential(name: &str, directory: Option<&OsStr>) -> Result<PathBuf, String> 
             "{CREDENTIALS_DIRECTORY} is {}, which is not an absolute path; run the server as a systemd service",
             directory.display()
         )),
+        None if Path::new(CREDENTIAL_STORE).join(name).exists() => {
+            Ok(Path::new(CREDENTIAL_STORE).join(name))
+        }
         None => Err(format!(
             "{CREDENTIALS_DIRECTORY} is not set, so the credential {name:?} is missing: run the server as a systemd service \
              with LoadCredential={name}:FILE, or set keys.pkcs11.pin_file"

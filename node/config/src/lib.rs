@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | `read`, `keys`, `upstream`, … | declare the keys: type, limits, default, description; and rules between them |
 //! | `schema` | the list of all keys |
+//! | `scope`, [`values`] | which keys belong to the cluster; their values, to show, compare and pass on |
 //! | `overrides` | command-line flags that override keys |
 //! | `digest` | whether the file is the one that the deployment expects |
 //! | `checked` | the result that the server uses |
@@ -31,9 +32,11 @@ mod raw;
 mod read;
 mod recovery;
 pub mod schema;
+mod scope;
 mod token;
 mod upstream;
 mod upstream_ca;
+pub mod values;
 mod vault;
 mod web;
 
@@ -237,10 +240,13 @@ impl Config {
             Err(message) => return fail(vec![Problem::new("", message)]),
         };
         overrides.apply(&mut table);
-        let mut file = ConfigFile::new(table);
+        let mut file = ConfigFile::new(table.clone());
         let config = read::config(&mut file);
         match (config, file.finish()) {
-            (Some(config), problems) if problems.is_empty() => Ok(config),
+            (Some(config), problems) if problems.is_empty() => Ok(Self {
+                written: values::Written(table),
+                ..config
+            }),
             (_, problems) => fail(problems),
         }
     }

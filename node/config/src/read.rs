@@ -182,6 +182,8 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
         health,
         health_paths,
         web: web?,
+        logs_as_spire: false,
+        written: Default::default(),
     })
 }
 

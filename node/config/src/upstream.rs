@@ -50,7 +50,7 @@ fn disk(file: &mut ConfigFile, authority: &Switch) -> Option<DiskSettings> {
     }
     let certificate = authority.needs(file, "upstream.disk.cert_file_path", "", certificate);
     let key = authority.needs(file, "upstream.disk.key_file_path", "", key);
-    Some(DiskSettings { certificate: certificate?, key: key?, bundle })
+    Some(DiskSettings { certificate: certificate?, key: key?, bundle, key_may_be_open: false })
 }
 
 #[rustfmt::skip]
@@ -179,7 +179,10 @@ pub(super) fn check_files(settings: &Settings) -> Vec<Problem> {
     match settings {
         Settings::Disk(disk) => {
             files.certificates("disk.cert_file_path", Some(&disk.certificate));
-            files.secret("disk.key_file_path", secrets::private_key(&disk.key));
+            files.secret(
+                "disk.key_file_path",
+                secrets::private_key(&disk.key).may_be_open(disk.key_may_be_open),
+            );
             files.roots("disk.bundle_file_path", disk.bundle.as_deref());
         }
         Settings::Pkcs11(token) => {

@@ -473,6 +473,13 @@ fn is_domain(name: &str) -> bool {
 }
 
 impl Web {
+    /// Refresh hint of the bundle endpoint in seconds; 0 without one.
+    pub fn refresh_hint(&self) -> u32 {
+        self.bundle.as_ref().map_or(0, |endpoint| {
+            u32::try_from(endpoint.refresh_hint.as_secs()).unwrap_or(u32::MAX)
+        })
+    }
+
     /// The certificates of all TCP ports, with the section that each is from.
     fn certificates(&self) -> impl Iterator<Item = (&'static str, &ServingCertificate)> {
         let bundle = self.bundle.as_ref().map(|e| (BUNDLE, &e.certificate));

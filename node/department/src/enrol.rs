@@ -1,7 +1,7 @@
 //! Creates the file and the command of an enrolment.
 
 use chancery_api::chancery::department::v1 as api;
-use chancery_base::environment::{random, uuid_v4};
+use chancery_base::environment::uuid_v4;
 use chancery_identity::bundle::Bundle;
 use chancery_issuance::upstream::parent::Enrolment;
 use chancery_raft_store::Directory;
@@ -24,6 +24,7 @@ pub fn prepare(
     bundle: &Bundle,
     department: &Department,
     request: &api::EnrolDepartmentRequest,
+    secret: &[u8],
 ) -> Result<(Enrolment, EnrolDepartment), String> {
     let ttl = match request.ttl {
         0 => TTL_DEFAULT,
@@ -49,7 +50,7 @@ pub fn prepare(
         parent_trust_domain,
         servers,
         trust_bundle: bundle.to_pem(),
-        token: hex::encode(random::<32>()),
+        token: hex::encode(secret),
         nodes: if request.nodes == 0 {
             NODES_DEFAULT
         } else {

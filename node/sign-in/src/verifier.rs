@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use chancery_base::environment::{Clock, SystemClock};
 use chancery_base::printable;
 use chancery_identity::jws::{TokenError, Unverified};
@@ -15,11 +16,11 @@ use crate::{UnknownGroups, claims, discovery, userinfo};
 
 /// Verifies the tokens of the configured providers. Its clones share the cached keys.
 #[derive(Debug, Clone)]
-pub struct Verifier(Arc<Shared>);
+pub struct Verifier(Arc<ArcSwap<Shared>>);
 
 #[derive(Debug)]
 struct Shared {
-    settings: Settings,
+    settings: Arc<Settings>,
     /// By the name of the provider. Providers with the same issuer and CA file share a cache.
     caches: BTreeMap<String, Arc<KeyCache>>,
 }
@@ -97,12 +98,20 @@ impl Verifier {
             };
             caches.insert(provider.name.clone(), Arc::clone(cache));
         }
-        Ok(Self(Arc::new(Shared { settings, caches })))
+        Ok(Self(Arc::new(ArcSwap::from_pointee(Shared {
+            settings: Arc::new(settings),
+            caches,
+        }))))
     }
 
     /// The settings.
-    pub fn settings(&self) -> &Settings {
-        &self.0.settings
+    pub fn settings(&self) -> Arc<Settings> {
+        Arc::clone(&self.0.load().settings)
+    }
+
+    /// All clones continue with the settings of `new`.
+    pub fn replace(&self, new: &Self) {
+        self.0.store(new.0.load_full());
     }
 
     /// Verifies a token that the holder of the key with the hash `key_sha256` presents. With an access token,
@@ -118,8 +127,9 @@ impl Verifier {
         key_sha256: &[u8; 32],
         now_unix: i64,
     ) -> Result<Verified, VerifyError> {
-        let found = self.settings().provider(provider);
-        let Some((provider, cache)) = found.zip(self.0.caches.get(provider)) else {
+        let shared = self.0.load_full();
+        let found = shared.settings.provider(provider);
+        let Some((provider, cache)) = found.zip(shared.caches.get(provider)) else {
             let name = format!("{:.64}", printable(provider));
             return Err(VerifyError::UnknownProvider(name));
         };
@@ -165,7 +175,7 @@ impl Verifier {
     /// Fetches the keys of all providers, so that [`Self::failures`] is current without sign-ins.
     pub async fn refresh(&self) {
         let mut fetches = JoinSet::new();
-        for cache in self.0.caches.values() {
+        for cache in self.0.load().caches.values() {
             let cache = Arc::clone(cache);
             fetches.spawn(async move { cache.refresh().await });
         }
@@ -174,8 +184,10 @@ impl Verifier {
 
     /// The name of each provider whose last fetch of keys failed, and the cause.
     pub fn failures(&self) -> Vec<(String, String)> {
-        let caches = self.0.caches.iter();
-        caches
+        self.0
+            .load()
+            .caches
+            .iter()
             .filter_map(|(name, cache)| Some((name.clone(), cache.failure()?)))
             .collect()
     }

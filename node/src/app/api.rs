@@ -8,7 +8,10 @@ use chancery_admin_services::{
 use chancery_admission::authz::{GateLayer, GateService};
 use chancery_admission::gate::LocalGate;
 use chancery_admission::ratelimit::RateLimits;
+use chancery_api::chancery::invite::v1::invitations_server::InvitationsServer;
+use chancery_api::chancery::settings::v1::settings_server::SettingsServer;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
+use chancery_invite::InvitationsService;
 use chancery_issuance::authority::{Driver, ManualRotation, UpstreamTasks};
 use chancery_issuance::signing::SvidSigner;
 use chancery_service::SigningQueues;
@@ -63,6 +66,7 @@ impl Api {
             limits.clone(),
             parts.reports.contacts().clone(),
         ));
+        super::reload::allow(parts, Arc::clone(&gate), limits.clone(), verifier.clone());
         let pacing = pacing(config);
         let spire = SpireServices {
             state: state.clone(),
@@ -142,9 +146,19 @@ impl Api {
             region: RegionService::new(config.region.clone(), parts.health.impaired()),
             return_within: config.agents.return_within,
         };
+        let invitations = InvitationsService {
+            state: state.clone(),
+            issuer: issuer.clone(),
+            gate: Arc::clone(&gate),
+            settings: Arc::clone(&parts.settings.own),
+            enrolment_file: config.enrolment_file(),
+            refresh_hint: config.web.refresh_hint(),
+        };
         let health = HealthService::new(issuer.clone(), parts.agent_port.clone());
         let services = admin
             .add_to(swarm.add_to(spire.add_to(Services::default())))
+            .with(InvitationsServer::new(invitations))
+            .with(SettingsServer::new(parts.settings.clone()))
             .with(HealthServer::new(health));
         Self {
             minter: swarm.minter(),

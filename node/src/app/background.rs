@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use chancery_issuance::authority::revoke_of_former_members;
 use chancery_issuance::authority::{
     Driver, KeyCleanup, UpstreamTasks, keep_foreign_roots, keep_intermediates, keep_own_roots,
     keep_server_svid, keep_upstream_bundle, report_conditions,
@@ -48,6 +49,10 @@ pub(super) fn spawn_authority_tasks(
     );
     tasks.spawn(driver.clone().run());
     tasks.spawn(driver.clone().keep_request());
+    tasks.spawn(revoke_of_former_members(
+        state.clone(),
+        issuance.ledger.clone(),
+    ));
     let may_delete = parts.config.keys.deletes_expired();
     tasks.spawn(KeyCleanup::new(state.clone(), issuance.ca_keys.clone(), may_delete).run());
     let (issuer, tls) = (&issuance.issuer, &issuance.tls);
@@ -95,4 +100,7 @@ pub(super) fn spawn_maintenance_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
     ));
     tasks.spawn(parts.health.clone().measure());
     tasks.spawn(parts.reports.clone().run());
+    tasks.spawn(parts.settings.clone().compare());
+    tasks.spawn(Arc::clone(&parts.settings.own).watch_files());
+    tasks.spawn(super::own_files::watch_keys(config.clone()));
 }

@@ -50,20 +50,27 @@ pub(super) fn spawn_department_tasks(
 pub(super) fn verifier(parts: &Parts, tasks: &mut JoinSet<()>) -> anyhow::Result<Verifier> {
     let verifier = Verifier::new(parts.config.sign_in.clone());
     let verifier = verifier.map_err(|why| anyhow::anyhow!("[sign_in]: {why}"))?;
-    let (state, settings) = (parts.cluster.state.clone(), verifier.settings().clone());
+    let (state, watched) = (parts.cluster.state.clone(), verifier.clone());
     tasks.spawn(async move {
-        while end_sign_ins_without_provider(&state, &settings)
-            .await
-            .is_err()
-        {
+        let mut done = None;
+        loop {
+            let settings = watched.settings();
+            if done.as_ref() != Some(&settings)
+                && end_sign_ins_without_provider(&state, &settings)
+                    .await
+                    .is_ok()
+            {
+                done = Some(settings);
+            }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     });
     let watched = verifier.clone();
     tasks.spawn(async move {
-        let mut refresh_at = Instant::now();
-        while !watched.settings().providers.is_empty() {
-            if refresh_at <= Instant::now() || !watched.failures().is_empty() {
+        let (mut refresh_at, mut known) = (Instant::now(), watched.settings());
+        loop {
+            let was_reloaded = std::mem::replace(&mut known, watched.settings()) != known;
+            if was_reloaded || refresh_at <= Instant::now() || !watched.failures().is_empty() {
                 watched.refresh().await;
                 refresh_at = Instant::now() + REFRESH_INTERVAL;
             }
@@ -74,7 +81,7 @@ pub(super) fn verifier(parts: &Parts, tasks: &mut JoinSet<()>) -> anyhow::Result
     Ok(verifier)
 }
 
-/// Runs once after a start. Later sign-ins may be of a provider that other nodes have already.
+/// Runs once after a start or a reload. Later sign-ins may be of a provider that other nodes have already.
 async fn end_sign_ins_without_provider(
     state: &StateHandle,
     settings: &Settings,
@@ -90,7 +97,9 @@ async fn end_sign_ins_without_provider(
         .local()
         .access()
         .sign_ins_after(&[])
-        .filter(|sign_in| !sign_in.ended && !has_provider(&sign_in.subject))
+        .filter(|sign_in| {
+            !sign_in.ended && sign_in.invited_as.is_none() && !has_provider(&sign_in.subject)
+        })
         .map(|sign_in| sign_in.row_key())
         .collect();
     for row_keys in row_keys.chunks(ENDED_AT_ONCE).map(<[_]>::to_vec) {

@@ -2,8 +2,13 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use chancery_base::own_files::{OTHERS_WRITE, close, hand_over, unusable};
+use chancery_base::{folders, secrets};
+use chancery_conditions::catalogue::server::KEYS_EXPOSED;
+use chancery_issuance::upstream::Settings as Upstream;
 use chancery_server_config::{Config, Keys};
 use rustix::process::geteuid;
 
@@ -76,6 +81,49 @@ pub(super) fn check_owner(data_dir: &Path) -> anyhow::Result<()> {
         "{} belongs to {owner}, so this user cannot use it; {remedy}",
         file.display()
     )
+}
+
+/// Keeps `keys_exposed` up to date.
+pub(super) async fn watch_keys(config: Config) {
+    let config = Arc::new(config);
+    loop {
+        let config = Arc::clone(&config);
+        KEYS_EXPOSED.replace(
+            tokio::task::spawn_blocking(move || exposed_keys(&config))
+                .await
+                .unwrap_or_default(),
+        );
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+}
+
+fn exposed_keys(config: &Config) -> Vec<(String, String)> {
+    let replaceable = |path: &Path| {
+        folders::replaceable_above(path).map(|folder| {
+            format!(
+                "every user can replace {}; run `chmod o-w {}`",
+                path.display(),
+                folder.display()
+            )
+        })
+    };
+    let mut found = Vec::new();
+    if let Keys::Disk(disk) = &config.keys {
+        found.push(("keys.disk.directory", replaceable(&disk.directory)));
+    }
+    if let Some(Upstream::Disk(disk)) = &config.upstream {
+        let readable = secrets::private_key(&disk.key)
+            .permission_error()
+            .map(|error| error.to_string());
+        found.push((
+            "upstream.disk.key_file_path",
+            readable.or_else(|| replaceable(&disk.key)),
+        ));
+    }
+    found
+        .into_iter()
+        .filter_map(|(key, cause)| Some((key.to_owned(), cause?)))
+        .collect()
 }
 
 fn is_ours(name: &str) -> bool {

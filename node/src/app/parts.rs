@@ -9,6 +9,7 @@ use chancery_inspect::Reports;
 use chancery_issuance::upstream::Settings as Upstream;
 use chancery_plugin::Plugins;
 use chancery_server_config::Config;
+use chancery_settings::SettingsService;
 use chancery_spire_services::watch::Watches;
 use chancery_web::bundle::BundleSource;
 use chancery_web::federation::{Federation, MemberLink};
@@ -49,6 +50,7 @@ pub(super) struct Parts {
     pub(super) audit_reader: Reader,
     /// What only each node knows, for people.
     pub(super) reports: Reports,
+    pub(super) settings: SettingsService,
 }
 
 impl Parts {
@@ -95,6 +97,11 @@ impl Parts {
             audit_check,
         );
         Self {
+            settings: SettingsService {
+                state: state.clone(),
+                channels: channels.clone(),
+                own: Arc::clone(&process.settings),
+            },
             audit_reader: Reader::new(changes.clone(), state, channels),
             changes,
             meter: Meter::default(),
@@ -118,7 +125,8 @@ impl Parts {
                 own_bundle,
             ),
             health: Health::new(
-                config.agents.return_within > 0,
+                &config,
+                Arc::clone(&process.settings),
                 cluster.state.clone(),
                 issuance.issuer.clone(),
                 Arc::clone(&issuance.tls),

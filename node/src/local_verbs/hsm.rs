@@ -53,7 +53,7 @@ pub(super) fn bench(verb: &HsmBench, host: &mut Host<'_>) -> anyhow::Result<()> 
     Ok(())
 }
 
-fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
+pub(super) fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder
         .enable_all()

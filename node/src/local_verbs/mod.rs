@@ -10,6 +10,7 @@ mod kubernetes;
 mod migrate;
 mod recover;
 mod server;
+mod setup;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +25,8 @@ pub fn run(verb: LocalVerb, host: &mut Host<'_>) -> anyhow::Result<()> {
     match verb {
         LocalVerb::ServerRun(flags) => server::run(flags, host),
         LocalVerb::ServerValidate(flags) => server::validate(flags, host),
+        LocalVerb::Init(verb) => setup::init(&verb, host),
+        LocalVerb::Join(verb) => setup::join(&verb, host),
         LocalVerb::Dev(flags) => chancery_dev::run(&flags, host),
         LocalVerb::Console(verb) => chancery_console::run(verb, host),
         LocalVerb::ClusterInit(verb) => cluster::init(&verb, host),

@@ -1,10 +1,12 @@
 //! `server run` and `server validate`.
 
+use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
 use chancery_admin_client::Host;
+use chancery_issuance::upstream::Settings as Upstream;
 use chancery_server_cli::ServerFlags;
 use chancery_server_config::migrate::SingleNode;
 use chancery_server_config::{Config, ConfigErrors, Overrides, Problem};
@@ -14,19 +16,83 @@ use crate::app;
 
 /// Runs the server until it stops.
 pub(super) fn run(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Result<()> {
+    let (config, warnings) = checked(flags.clone(), host)?;
+    let is_spire_server = host.is_spire_server;
+    let load = move || {
+        Host::with_process(None, |host| {
+            host.is_spire_server = is_spire_server;
+            checked(flags.clone(), host)
+                .map(|(config, _)| config)
+                .map_err(|error| first_lines(&error))
+        })
+    };
+    app::run(config, Box::new(load), &warnings, host.commit)
+}
+
+/// The configuration, if a server can start with it, and warnings.
+fn checked(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Result<(Config, Vec<Problem>)> {
     let file = flags.config.clone();
-    let (config, mut warnings) = match ServerConf::read(&flags, host)? {
+    let (mut config, mut warnings) = match ServerConf::read(&flags, host)? {
         Some(conf) => {
-            let SingleNode { config, warnings } = conf.single_node()?;
+            let SingleNode {
+                mut config,
+                warnings,
+            } = conf.single_node()?;
             create_spire_data_dir(&config)?;
+            serve_ipv6_too(&mut config);
             (config, warnings)
         }
         None => (load(flags, host)?, Vec::new()),
     };
+    follow_program_name(&mut config, host);
     warnings.extend(app::check_start(&config).map_err(|problems| errors(&file, problems))?);
     warnings.extend(config.lifetime_warnings());
     warnings.extend(config.web.warning());
-    app::run(config, &warnings, host.commit)
+    Ok((config, warnings))
+}
+
+/// The further lines of a syntax error quote the file, which may have secrets.
+fn first_lines(error: &anyhow::Error) -> Vec<String> {
+    let first = |text: String| text.lines().next().unwrap_or_default().to_owned();
+    match error.downcast_ref::<ConfigErrors>() {
+        Some(errors) => errors
+            .problems
+            .iter()
+            .map(|problem| first(format!("{}: {problem}", errors.origin)))
+            .collect(),
+        None => vec![first(format!("{error:#}"))],
+    }
+}
+
+fn follow_program_name(config: &mut Config, host: &Host<'_>) {
+    config.logs_as_spire = host.is_spire_server;
+    if let Some(Upstream::Disk(disk)) = &mut config.upstream {
+        disk.key_may_be_open = host.is_spire_server;
+    }
+}
+
+/// In SPIRE, `0.0.0.0` stands for all addresses of both families.
+fn serve_ipv6_too(config: &mut Config) {
+    let is_dual = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only")
+        .is_ok_and(|only| only.trim() == "0")
+        && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok();
+    let addresses = [
+        Some(&mut config.api.address),
+        config.health.as_mut(),
+        config.metrics.as_mut(),
+        config
+            .web
+            .bundle
+            .as_mut()
+            .map(|endpoint| &mut endpoint.address),
+    ];
+    for address in addresses
+        .into_iter()
+        .flatten()
+        .filter(|address| is_dual && address.ip() == Ipv4Addr::UNSPECIFIED)
+    {
+        address.set_ip(Ipv6Addr::UNSPECIFIED.into());
+    }
 }
 
 /// Makes every check that a start makes, so a configuration that validates also starts.
@@ -46,7 +112,8 @@ pub(super) fn validate(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Resul
         host.out("SPIRE server configuration file is valid.\n")?;
         return Ok(());
     }
-    let config = load(flags, host)?;
+    let mut config = load(flags, host)?;
+    follow_program_name(&mut config, host);
     app::check_all(&config).map_err(|problems| errors(&file, problems))?;
     for warning in config
         .lifetime_warnings()
@@ -69,7 +136,7 @@ fn create_spire_data_dir(config: &Config) -> anyhow::Result<()> {
     created.with_context(|| format!("data_dir: cannot create {}", dir.display()))
 }
 
-fn errors(file: &Path, problems: Vec<Problem>) -> ConfigErrors {
+pub(super) fn errors(file: &Path, problems: Vec<Problem>) -> ConfigErrors {
     ConfigErrors {
         origin: file.display().to_string(),
         problems,

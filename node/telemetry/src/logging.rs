@@ -6,6 +6,7 @@
 use std::io::IsTerminal as _;
 
 use chancery_base::log_file::LogFile;
+use chancery_spire_log::SpireLines;
 use serde::Deserialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -37,7 +38,7 @@ pub enum LogFormat {
 pub struct LoggingError(#[source] TryInitError);
 
 /// Starts the log of this process, in `file`. `source_location` adds the
-/// source file and line to each message.
+/// source file and line to each message. `as_spire` selects SPIRE's format.
 ///
 /// # Errors
 /// [`LoggingError`] on a second call.
@@ -45,6 +46,7 @@ pub fn logging(
     level: LogLevel,
     format: LogFormat,
     source_location: bool,
+    as_spire: bool,
     file: LogFile,
     audit: AuditTap,
 ) -> Result<LogLevels, LoggingError> {
@@ -53,7 +55,17 @@ pub fn logging(
     let writer = BoxMakeWriter::new(Sink(file));
     tracing_subscriber::registry()
         .with(levels.filter(audit))
-        .with(lines(format, source_location, colours, writer))
+        .with(match (as_spire, format) {
+            (false, _) => lines(format, source_location, colours, writer),
+            (true, LogFormat::Text) => fmt::layer()
+                .with_writer(writer)
+                .event_format(SpireLines::Text)
+                .boxed(),
+            (true, LogFormat::Json) => fmt::layer()
+                .with_writer(writer)
+                .event_format(SpireLines::Json)
+                .boxed(),
+        })
         .try_init()
         .map_err(LoggingError)?;
     Ok(levels)

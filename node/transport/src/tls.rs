@@ -69,7 +69,7 @@ impl fmt::Debug for ServerIdentity {
 #[derive(Debug)]
 pub struct TlsState {
     trust_domain: TrustDomain,
-    admins: BTreeSet<SpiffeId>,
+    admins: ArcSwap<BTreeSet<SpiffeId>>,
     identity: watch::Sender<Option<ServerIdentity>>,
     node_key: OnceLock<ServerIdentity>,
     roots: ArcSwap<BTreeMap<TrustDomain, Vec<Vec<u8>>>>,
@@ -81,11 +81,16 @@ impl TlsState {
     pub fn new(trust_domain: TrustDomain, admins: impl IntoIterator<Item = SpiffeId>) -> Arc<Self> {
         Arc::new(Self {
             trust_domain,
-            admins: admins.into_iter().collect(),
+            admins: ArcSwap::from_pointee(admins.into_iter().collect()),
             identity: watch::Sender::new(None),
             node_key: OnceLock::new(),
             roots: ArcSwap::default(),
         })
+    }
+
+    /// Replaces the `admins` of [`Self::new`].
+    pub fn set_admins(&self, admins: impl IntoIterator<Item = SpiffeId>) {
+        self.admins.store(Arc::new(admins.into_iter().collect()));
     }
 
     /// The next handshake uses `identity`. With `None` the agent port closes.
@@ -129,8 +134,10 @@ impl TlsState {
 
     /// The other trust domains of administrators, whose roots are needed.
     pub fn foreign_trust_domains(&self) -> BTreeSet<TrustDomain> {
-        let domains = self.admins.iter().map(SpiffeId::trust_domain);
-        domains
+        self.admins
+            .load()
+            .iter()
+            .map(SpiffeId::trust_domain)
             .filter(|domain| *domain != self.trust_domain)
             .collect()
     }
@@ -175,7 +182,7 @@ impl TlsState {
         // chain was verified.
         let claimed = read_svid(leaf).map_err(ClientRefusal::Svid)?.id;
         let trust_domain = claimed.trust_domain();
-        if trust_domain != self.trust_domain && !self.admins.contains(&claimed) {
+        if trust_domain != self.trust_domain && !self.admins.load().contains(&claimed) {
             return Err(ClientRefusal::Foreign(claimed));
         }
         let roots = self.roots.load();

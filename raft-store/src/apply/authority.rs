@@ -5,6 +5,7 @@
 //! restarted node is refused, and after a crash the log still names the key.
 
 use super::{Ruling, bundle, issuance, scope, upstream};
+use crate::command::InheritAuthority;
 use crate::command::{
     AbandonKey, AdoptKeys, AuthorityName, BeginKey, Outcome, ProveAuthority, PruneAuthorities,
     RecordAuthority, Refusal,
@@ -203,6 +204,40 @@ pub(super) fn revoke(txn: &mut Txn<'_>, command: &AuthorityName) -> Ruling {
     authority.set_status(AuthorityStatus::Revoked);
     txn.put_authority(&authority);
     txn.bundle_changed()?;
+    Ok(Ok(Outcome::default()))
+}
+
+/// Makes a vacant authority the first one of a member.
+pub(super) fn inherit(txn: &mut Txn<'_>, command: &InheritAuthority) -> Ruling {
+    let InheritAuthority {
+        authority: name,
+        node_id,
+        slot,
+    } = command;
+    let Some(authority) = txn.authority(name.kind, &name.id)? else {
+        return Ok(Err(Refusal::NotFound));
+    };
+    if !authority.can_be_inherited()
+        || txn.member(*node_id)?.is_none()
+        || txn.intent(slot)?.is_some()
+        || !scope::accepts_authority(txn, slot)?
+        || txn
+            .authorities(name.kind)?
+            .iter()
+            .any(|other| other.node_id == *node_id)
+    {
+        return Ok(Err(Refusal::Conflict));
+    }
+    txn.put_authority(&Authority {
+        status: AuthorityStatus::Active.into(),
+        vacant: false,
+        node_id: *node_id,
+        slot: slot.clone(),
+        epoch: 0,
+        proved_by: Vec::new(),
+        ..authority
+    });
+    txn.changed(ChangeKind::BundleChanged);
     Ok(Ok(Outcome::default()))
 }
 

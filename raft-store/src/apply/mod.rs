@@ -18,6 +18,7 @@ mod downstream;
 mod entry;
 mod estate;
 mod federation;
+mod invitation;
 mod issuance;
 mod ledger;
 mod login;
@@ -188,6 +189,12 @@ fn run(txn: &mut Txn<'_>, principal: Option<&Principal>, command: &Command) -> R
     }
     let ruling = execute(txn, limits, command)?;
     txn.update_sets()?;
+    if matches!(
+        command,
+        Command::Unbind(_) | Command::EndSignIns(_) | Command::ApplySet(_)
+    ) {
+        invitation::remove_unauthorized(txn)?;
+    }
     Ok(ruling)
 }
 
@@ -275,6 +282,10 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::AllowReturns(_) => returns::allow(txn),
         Command::SetReturnWindow(c) => returns::set_window(txn, c),
         Command::NoteDownstreamMember(c) => returns::note_member(txn, c),
+        Command::CreateInvitation(c) => invitation::create(txn, c),
+        Command::RedeemInvitation(c) => invitation::redeem(txn, c),
+        Command::RevokeInvitation(c) => invitation::revoke(txn, c),
+        Command::InheritAuthority(c) => authority::inherit(txn, c),
         Command::SetSigningRequest(c) => signing_request::set(txn, c),
         Command::CertifyAuthority(c) => signing_request::certify(txn, c),
     }

@@ -99,3 +99,22 @@ pub struct SetSigningRequest {
     #[prost(message, optional, tag = "2")]
     pub request: Option<SigningRequest>,
 }
+
+/// See [`super::Command::InheritAuthority`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct InheritAuthority {
+    /// The vacant authority.
+    #[prost(message, required, tag = "1")]
+    pub authority: AuthorityName,
+    /// The member that has signed with its key.
+    #[prost(uint64, tag = "2")]
+    pub node_id: u64,
+    /// That member's slot, which was never used.
+    #[prost(string, tag = "3")]
+    pub slot: String,
+}
+
+impl InheritAuthority {
+    /// Feature level of the command.
+    pub const FEATURE_LEVEL: u32 = 19;
+}

@@ -29,7 +29,9 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 15: sets.
 /// * 16: authorities for access tokens; swarms whose agents act for users.
 /// * 17: agents return with the key of their last SVID.
-pub const FEATURE_LEVEL: u32 = 18;
+/// * 18: signing requests for an offline CA.
+/// * 19: invitations; members inherit authorities after a restore.
+pub const FEATURE_LEVEL: u32 = 19;
 
 /// Feature level of access tokens, and of swarms whose agents act for users.
 pub const ACCESS_TOKENS_LEVEL: u32 = 16;

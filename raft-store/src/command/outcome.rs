@@ -108,6 +108,8 @@ pub enum Refusal {
     ReturnsPaused = 143,
     /// The agent is not known to be a node of a downstream cluster any more.
     ReturnOfFormerMember = 144,
+    /// There are as many invitations as there may be.
+    TooManyInvitations = 150,
 }
 
 /// Result of one item of a batch.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::Directory;
 use crate::command::{Command, Principal, SetAction, SetObject};
 use crate::model::{Agent, Department, Entry, Policy, Right, Rights};
+use crate::model::{Invited, SignIn};
 
 /// A change counts once for each so many bytes of its object, before and after.
 const CHANGE_BYTES: usize = 1 << 10;
@@ -13,7 +14,17 @@ const CHANGE_BYTES: usize = 1 << 10;
 impl Directory {
     /// The rights of a caller with these subjects.
     pub fn rights<'a>(&self, subjects: impl IntoIterator<Item = &'a str>) -> Rights {
-        let mut rights = self.access.rights(subjects);
+        self.widened(self.access.rights(subjects))
+    }
+
+    /// The rights of a sign-in.
+    pub fn rights_of(&self, sign_in: &SignIn) -> Rights {
+        let mut rights = self.access.rights(sign_in.subjects());
+        rights.0.extend(sign_in.invited_as.clone());
+        self.widened(rights)
+    }
+
+    fn widened(&self, mut rights: Rights) -> Rights {
         if let Some(own) = self.departments.own()
             && self.cluster().feature_level >= Policy::FEATURE_LEVEL
             && self.departments.get(&own.name).is_none()
@@ -64,7 +75,7 @@ impl Directory {
         command: &Command,
     ) -> BTreeMap<String, (u32, u32)> {
         let rights = match self.access.sign_in(&principal.sign_in) {
-            Some(sign_in) => self.rights(sign_in.subjects()),
+            Some(sign_in) => self.rights_of(sign_in),
             None => self.rights([principal.spiffe_id.as_str()]),
         };
         let mut changes = BTreeMap::new();
@@ -98,6 +109,16 @@ impl Directory {
                 .iter()
                 .filter_map(|update| Some(SetObject::Entry(update.onto(self.entry(&update.id)?))))
                 .collect(),
+            Command::CreateInvitation(c) => {
+                let object = match c.invitation.kind() {
+                    Invited::Host => SetObject::Entry(Entry {
+                        spiffe_path: c.invitation.name.clone(),
+                        ..Entry::default()
+                    }),
+                    _ => SetObject::Binding(c.invitation.binding()),
+                };
+                vec![object; c.invitation.count as usize]
+            }
             Command::CreateJoinToken(c) => Vec::from_iter(c.alias.clone().map(SetObject::Entry)),
             Command::CreateSwarm(c) | Command::UpdateSwarm(c) => {
                 Vec::from_iter(c.swarm.clone().map(SetObject::Swarm))

@@ -15,7 +15,7 @@ pub struct SignIn {
     /// SHA-256 of the SubjectPublicKeyInfo of the client's key.
     #[prost(bytes = "vec", tag = "3")]
     pub key_sha256: Vec<u8>,
-    /// `user:PROVIDER:NAME` or `job:PROVIDER`.
+    /// `user:PROVIDER:NAME`, `job:PROVIDER` or `invited:NAME`.
     #[prost(string, tag = "4")]
     pub subject: String,
     /// Each as `group:PROVIDER:NAME`.
@@ -36,6 +36,9 @@ pub struct SignIn {
     /// IP address and port of the client.
     #[prost(string, tag = "10")]
     pub address: String,
+    /// The role that its invitation states. Since feature level 19.
+    #[prost(message, optional, tag = "11")]
+    pub invited_as: Option<Binding>,
 }
 
 impl SignIn {

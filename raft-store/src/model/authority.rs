@@ -160,6 +160,10 @@ pub struct Authority {
     /// Since feature level 18.
     #[prost(int64, tag = "22")]
     pub certified_at: i64,
+    /// It signed on one node until a restore or recovery, so a member that has its key may continue with it.
+    /// Since feature level 19.
+    #[prost(bool, tag = "23")]
+    pub vacant: bool,
 }
 
 impl Authority {
@@ -175,6 +179,14 @@ impl Authority {
         self.status() != AuthorityStatus::Revoked
             && !self.has_upstream_root()
             && !matches!(self.kind(), AuthorityKind::Wag | AuthorityKind::Access)
+    }
+
+    /// Whether it is [vacant](Self::vacant), and still trusted.
+    pub fn can_be_inherited(&self) -> bool {
+        self.vacant
+            && self.status() == AuthorityStatus::Old
+            && !self.tainted
+            && !self.upstream_tainted
     }
 }
 

@@ -6,6 +6,8 @@ use prost::Message;
 
 use super::{Lookup, Table, Txn, decode, parent_key};
 use crate::feed::ChangeKind;
+use crate::model::Invitation;
+use crate::model::Invited;
 use crate::model::{
     Agent, Binding, ChildHealth, Department, Entry, Estate, JoinToken, Policy, SignIn,
 };
@@ -35,7 +37,7 @@ impl Txn<'_> {
         self.changed(ChangeKind::DepartmentsChanged);
     }
 
-    /// Removes a department with its role bindings and its unused join tokens.
+    /// Removes a department with its roles, its invitations and its unused join tokens.
     pub fn remove_department(&mut self, name: &str) -> Result<(), StoreError> {
         for binding in self.bindings()? {
             if binding.department == name {
@@ -45,6 +47,25 @@ impl Txn<'_> {
         for token in self.records::<JoinToken>(Table::JoinTokens, &[], usize::MAX / 4)? {
             if token.department == name {
                 self.remove_join_token(&token.sha256);
+            }
+        }
+        for invitation in self.invitations()? {
+            if invitation.department == name
+                || invitation.kind() == Invited::Department && invitation.name == name
+            {
+                self.remove_invitation(&invitation);
+            }
+        }
+        for sign_in in self.records::<SignIn>(Table::SignIns, &[], usize::MAX / 4)? {
+            if sign_in
+                .invited_as
+                .as_ref()
+                .is_some_and(|role| role.department == name)
+            {
+                self.put_sign_in(&SignIn {
+                    ended: true,
+                    ..sign_in
+                });
             }
         }
         self.remove(Table::Departments, name.as_bytes());
@@ -217,5 +238,36 @@ impl Txn<'_> {
             }
         }
         Ok(())
+    }
+}
+
+/// Invitations.
+impl Txn<'_> {
+    /// Invitation by the digest of its secret.
+    pub fn invitation(&self, sha256: &[u8]) -> Result<Option<Invitation>, StoreError> {
+        self.get(Table::Invitations, sha256)
+    }
+
+    /// Every invitation.
+    pub fn invitations(&self) -> Result<Vec<Invitation>, StoreError> {
+        self.records(
+            Table::Invitations,
+            &[],
+            Invitation::OF_DEPARTMENTS_MAX + Invitation::OF_DEPARTMENT_MAX,
+        )
+    }
+
+    /// Inserts or replaces an invitation.
+    pub fn put_invitation(&mut self, invitation: &Invitation) {
+        self.put(Table::Invitations, &invitation.sha256, invitation);
+    }
+
+    /// Removes an invitation, with the unused tokens that it has created.
+    pub fn remove_invitation(&mut self, invitation: &Invitation) {
+        self.remove(Table::Invitations, &invitation.sha256);
+        for sha256 in &invitation.used_for {
+            self.remove_join_token(sha256);
+            self.remove_node_token(sha256);
+        }
     }
 }

@@ -10,6 +10,7 @@ mod departments;
 mod downstream;
 mod entries;
 mod federation;
+mod invitations;
 mod issuance;
 mod ledger;
 mod logins;

@@ -20,6 +20,7 @@ use chancery_server_config::Config;
 use chancery_server_config::migrate::{expand, translate};
 use chancery_service::page::PageRequest;
 use chancery_service::timestamp;
+use chancery_setup::InvitationLine;
 use chancery_spire_services::fuzzing;
 use chancery_template::{Data, OUTPUT_BYTES_MAX, Template};
 use chancery_transport::proxy::{HEADER_BYTES_MAX, Parsed, parse};
@@ -32,6 +33,7 @@ pub const TARGETS: &[super::Target] = &[
     ("console_request", console_request),
     ("join_token", join_token),
     ("node_token", node_token),
+    ("invitation", invitation),
     ("subject", subject),
     ("page_token", page_token),
     ("moment", moment),
@@ -80,6 +82,21 @@ pub fn node_token(data: &[u8]) {
     if let Ok(token) = NodeToken::decode(text) {
         assert!(token.members.iter().all(|m| m.spki_sha256.len() == 32));
         assert!(NodeToken::decode(&token.encode()).is_ok_and(|again| again == token));
+    }
+}
+
+/// An invitation that parses can be written and read back, and pins a key. The input is also tried as the
+/// contents of one with a valid checksum.
+pub fn invitation(data: &[u8]) {
+    let sealed = <InvitationLine as prost::Message>::decode(data)
+        .unwrap_or_default()
+        .to_text();
+    for line in [data, sealed.as_bytes()]
+        .into_iter()
+        .flat_map(InvitationLine::find)
+    {
+        assert!(line.keys.first().is_some_and(|key| key.len() == 32));
+        assert!(InvitationLine::find(line.to_text().as_bytes()).is_ok_and(|again| again == line));
     }
 }
 

@@ -67,8 +67,7 @@ def released_chart() -> None:
         version = run("chancery", "--version").split()[1]
         servers.helm(values | {"image": {"tag": version}}, "--wait --skip-crds", old)
         members, secret = servers.members(), get("-n released secret chancery-server")["data"]
-        reuse = ["helm", "upgrade", "chancery", CHART, "-n", "released", "--reuse-values"]
-        assert "use --reset-then-reuse-values" in failure(lambda: run(*reuse))
+        run("helm", "upgrade", "chancery", CHART, "-n", "released", "--reuse-values", "--dry-run=server")
         check_stuck_rollout(servers)
         servers.helm({})
         assert servers.members() == members and get("-n released secret chancery-server")["data"] == secret

@@ -35,6 +35,7 @@ mod federation_partner;
 mod http_clients;
 mod integrations;
 mod interop;
+mod invitations;
 mod issuance;
 mod join_token_repeat;
 mod key_creation;

@@ -245,6 +245,11 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
 
     members(&one, 3, 0).await?;
     belongs_to_service(&one)?;
+    // `tests/parts/runbooks` also uses the invitations, and replaces a node.
+    one.run(&pages.block(changes, "chancery invite server  ")?)?;
+    one.run(&pages.block(backups, "chancery invite server")?)?;
+    pages.block(changes, "chancery invite server -replaces")?;
+
     // A file that root left there.
     ensure!(rustix::process::geteuid().is_root(), "needs root");
     two.run("systemctl stop chancery; chown 0 /var/lib/chancery/identity")?;

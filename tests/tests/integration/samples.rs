@@ -198,6 +198,16 @@ const LEVEL_18: Sample = Sample {
     ..LEVEL_10
 };
 
+/// Like [`LEVEL_18`], with feature level 19, an invitation, and an invited administrator.
+const LEVEL_19: Sample = Sample {
+    archive: "level-19.tar.gz",
+    peer: "127.0.0.1:19775",
+    cluster: "3303fd28-dad6-4461-887b-96362fbd0c37",
+    applied: 27,
+    written: 1_798_621_474,
+    ..LEVEL_10
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -702,6 +712,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_16.archive,
                 LEVEL_17.archive,
                 LEVEL_18.archive,
+                LEVEL_19.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,
@@ -725,4 +736,18 @@ async fn server_run_level_18_data_backup_and_agent_keep_everything() -> anyhow::
     serves_all(&LEVEL_18).await?;
     restores_all(&LEVEL_18).await?;
     agent_keeps_its_identity(&LEVEL_18).await
+}
+
+#[tokio::test]
+async fn server_run_level_19_data_backup_and_agent_keep_everything() -> anyhow::Result<()> {
+    serves_all(&LEVEL_19).await?;
+    restores_all(&LEVEL_19).await?;
+    agent_keeps_its_identity(&LEVEL_19).await?;
+    let opened = Opened::unpack(&LEVEL_19)?;
+    let (_server, _) = opened.serve().await?;
+    for (verb, name) in [("invite", "later"), ("signin", "invited:alice")] {
+        let listed = opened.cli(&[verb, "list"])?.to_string();
+        ensure!(listed.contains(name), "{listed}");
+    }
+    Ok(())
 }

@@ -96,6 +96,48 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
             ],
         ),
         ("chancery-identity", &[]),
+        (
+            "chancery-setup",
+            &[
+                "chancery-api",
+                "chancery-base",
+                "chancery-client",
+                "chancery-config",
+                "chancery-identity",
+            ],
+        ),
+        ("chancery-spire-log", &["chancery-base"]),
+        (
+            "chancery-invite",
+            &[
+                "chancery-admission",
+                "chancery-api",
+                "chancery-attest",
+                "chancery-base",
+                "chancery-cluster",
+                "chancery-config",
+                "chancery-department",
+                "chancery-grpc-service",
+                "chancery-identity",
+                "chancery-issuance",
+                "chancery-raft-store",
+                "chancery-service",
+                "chancery-settings",
+                "chancery-setup",
+                "chancery-transport",
+            ],
+        ),
+        (
+            "chancery-settings",
+            &[
+                "chancery-admission",
+                "chancery-api",
+                "chancery-cluster",
+                "chancery-conditions",
+                "chancery-grpc-service",
+                "chancery-server-config",
+            ],
+        ),
         ("chancery-cli", &[]),
         ("chancery-template", &["chancery-identity"]),
         ("chancery-http2", &[]),
@@ -149,6 +191,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-telemetry",
             &[
+                "chancery-spire-log",
                 "chancery-api",
                 "chancery-base",
                 "chancery-hsm",
@@ -437,6 +480,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-server-cli",
             &[
+                "chancery-setup",
                 "chancery-admin-client",
                 "chancery-explain",
                 "chancery-manifest",
@@ -498,6 +542,9 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-node",
             &[
+                "chancery-invite",
+                "chancery-settings",
+                "chancery-setup",
                 "chancery-admin-client",
                 "chancery-admin-services",
                 "chancery-admission",
@@ -541,6 +588,8 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-agent",
             &[
+                "chancery-spire-log",
+                "chancery-setup",
                 "chancery-grpc-service",
                 "chancery-explain",
                 "chancery-plugin",
@@ -600,6 +649,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-fuzz",
             &[
+                "chancery-setup",
                 "chancery-agent",
                 "chancery-api",
                 "chancery-attest",

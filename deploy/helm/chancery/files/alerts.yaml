@@ -9,6 +9,14 @@ groups:
         annotations:
           summary: No server reports metrics.
           runbook_url: docs/kubernetes.md#troubleshooting
+      - alert: ChanceryClusterDown
+        expr: group by (job) (max_over_time(chancery_ready[1d])) unless group by (job) (chancery_ready)
+          or group by (job) (ALERTS{alertname='ChanceryClusterDown'}) and max by (job) (up) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: All servers of a cluster have stopped reporting metrics.
+          runbook_url: docs/runbooks/cold-start.md
       - alert: ChanceryBackupOld
         expr: time() - max by (job) (chancery_last_backup_timestamp_seconds) > 172800
         for: 1h
@@ -456,6 +464,14 @@ groups:
           summary: "Downstream servers have published nine tenths of the keys that they may publish. At the limit their JWT authorities cannot rotate."
           description: "Retire downstream clusters that are gone. In the others, raise `issuance.ca_ttl` or let the nodes share authorities."
           runbook_url: docs/nested.md#jwt-keys-of-downstream-servers
+      - alert: ChanceryRootWaitsForPartners
+        expr: max by (job) (chancery_condition{name="root_waits_for_partners"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A new member does not sign until federation partners can have fetched its root."
+          description: "Wait. It signs at once if no other member can."
+          runbook_url: docs/authorities.md#federation-partners
       - alert: ChancerySwarmPrefixOverlap
         expr: max by (job) (chancery_condition{name="swarm_prefix_overlap"}) == 1
         for: 5m
@@ -669,7 +685,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Three synced writes in a row took 100 ms or more each. Writes of the cluster may wait as long."
+          summary: "Three synced writes in a row took 100 ms or more each, or two took 400 ms. Writes of the cluster may wait as long."
           description: "Give the data directory a faster disk, or one that it does not share."
           runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-does-not-answer
       - alert: ChanceryOverloaded
@@ -808,6 +824,22 @@ groups:
           summary: "The members cannot follow `spec.replicas` of the StatefulSet."
           description: "Check the API server and the server's role there."
           runbook_url: docs/kubernetes.md#members-and-volumes
+      - alert: ChancerySettingsDiffer
+        expr: max by (job) (chancery_condition{name="settings_differ"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Members have different values for a setting of the cluster."
+          description: "Compare them with `chancery config show -changed`, correct the files, and run `chancery config reload`."
+          runbook_url: docs/settings.md
+      - alert: ChanceryKeysExposed
+        expr: max by (job) (chancery_condition{name="keys_exposed"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Other users of the machine can read a private key, or replace the folder with it."
+          description: "Correct the permissions that the cause names. Replace a key that others may have read."
+          runbook_url: docs/install.md#ports-and-files-to-protect
       - alert: ChanceryLogBlocked
         expr: max by (job) (chancery_condition{name="log_blocked"}) == 1
         for: 2m
@@ -850,6 +882,14 @@ groups:
           runbook_url: docs/plugins.md#failures
   - name: chancery-agent
     rules:
+      - alert: ChanceryAgentsDown
+        expr: group by (job) (max_over_time(chancery_agent_build_info[1h])) unless group by (job) (chancery_agent_build_info)
+          or group by (job) (ALERTS{alertname='ChanceryAgentsDown'}) and max by (job) (up) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: All agents of a job have stopped reporting metrics.
+          runbook_url: docs/agent.md#outages
       - alert: ChanceryAgentEntriesOld
         expr: time() - (chancery_agent_last_sync_timestamp_seconds > 0) > 600
         for: 5m
@@ -953,6 +993,14 @@ groups:
           summary: "The agent skips a registration entry that it cannot read."
           description: "Correct the entry with `chancery entry update`, or delete it."
           runbook_url: docs/agent.md#what-it-does
+      - alert: ChanceryAgentSocketExposed
+        expr: chancery_agent_condition{name="socket_exposed"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Other users can write to the folder of the agent's socket, and so replace the socket."
+          description: "Run `chmod go-w` on the folder and restart the agent. If you trust those users, set `allow_open_socket_dir = true`."
+          runbook_url: docs/install.md#ports-and-files-to-protect
       - alert: ChanceryAgentRevocationsNotReceived
         expr: chancery_agent_condition{name="revocations_not_received"} == 1
         for: 5m

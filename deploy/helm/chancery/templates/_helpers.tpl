@@ -76,3 +76,15 @@ metadata:
 {{- with (first .).Values.registrar.className }}{{ $spec = merge $spec (dict "className" .) }}{{ end }}
 {{- toJson $spec }}
 {{- end }}
+
+{{/* Takes two maps, and adds the keys of the second that the first lacks. Unlike merge, it keeps false and "". */}}
+{{- define "chancery.addMissing" -}}
+{{- $into := first . }}
+{{- range $key, $value := last . }}
+{{- if not (hasKey $into $key) }}
+{{- $_ := set $into $key $value }}
+{{- else if and (kindIs "map" $value) (kindIs "map" (get $into $key)) }}
+{{- include "chancery.addMissing" (list (get $into $key) $value) }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,6 +1,9 @@
-{{- /* Helm renders templates in reverse alphabetical order, so these errors come first. */}}
-{{- if not (hasKey .Values "csiDriver") }}
-{{- fail "--reuse-values hides the defaults of this chart's new values; use --reset-then-reuse-values" }}
+{{- /* Helm renders templates in reverse alphabetical order, so this one comes first. */}}
+{{- /* --reuse-values hides the defaults of newer values. Only a release's missing marker adds them, because null removes a value too. */}}
+{{- range .Files.Get "files/added-values.yaml" | fromYamlArray }}
+{{- if not (hasKey $.Values.agent .marker) }}
+{{- include "chancery.addMissing" (list $.Values .values) }}
+{{- end }}
 {{- end }}
 {{- $settings := include "chancery.serverSettings" . | fromJson }}
 {{- if and .Values.agent.createNamespace (eq (include "chancery.agentNamespace" .) .Release.Namespace) }}

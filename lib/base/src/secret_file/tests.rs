@@ -71,7 +71,10 @@ fn display_of_permissions_names_file_mode_owner_and_remedy() {
     );
     assert_eq!(
         text(0, 998),
-        "/pin: permissions 0644, owned by user 0: too open; run `chmod 0640 /pin`"
+        format!(
+            "/pin: permissions 0644, owned by user 0: too open; run `chgrp {} /pin` and `chmod 0640 /pin`",
+            rustix::process::getegid().as_raw()
+        )
     );
     assert_eq!(
         text(1, 998),

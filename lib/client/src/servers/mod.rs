@@ -121,6 +121,12 @@ impl Servers {
         })
     }
 
+    /// Uses this TLS configuration from now on.
+    #[doc(hidden)]
+    pub fn set_tls(&self, config: rustls::ClientConfig) {
+        *lock(&self.connections) = self.shared.connections(config);
+    }
+
     /// Sets the client identity and the trusted roots.
     ///
     /// # Errors

@@ -60,4 +60,8 @@ kinds! {
         meaning: "The agent skips a registration entry that it cannot read.",
         remedy: "Correct the entry with `chancery entry update`, or delete it.",
         runbook: "agent.md#what-it-does";
+    SOCKET_EXPOSED: "socket_exposed", Warning,
+        meaning: "Other users can write to the folder of the agent's socket, and so replace the socket.",
+        remedy: "Run `chmod go-w` on the folder and restart the agent. If you trust those users, set `allow_open_socket_dir = true`.",
+        runbook: "install.md#ports-and-files-to-protect";
 }

@@ -117,4 +117,8 @@ kinds! {
         meaning: "Downstream servers have published nine tenths of the keys that they may publish. At the limit their JWT authorities cannot rotate.",
         remedy: "Retire downstream clusters that are gone. In the others, raise `issuance.ca_ttl` or let the nodes share authorities.",
         runbook: "nested.md#jwt-keys-of-downstream-servers";
+    ROOT_WAITS_FOR_PARTNERS: "root_waits_for_partners", Warning,
+        meaning: "A new member does not sign until federation partners can have fetched its root.",
+        remedy: "Wait. It signs at once if no other member can.",
+        runbook: "authorities.md#federation-partners";
 }

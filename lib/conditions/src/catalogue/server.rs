@@ -12,7 +12,7 @@ kinds! {
         runbook: "node-attestation.md#cloned-hosts";
 
     DISK_SLOW: "disk_slow", Warning,
-        meaning: "Three synced writes in a row took 100 ms or more each. Writes of the cluster may wait as long.",
+        meaning: "Three synced writes in a row took 100 ms or more each, or two took 400 ms. Writes of the cluster may wait as long.",
         remedy: "Give the data directory a faster disk, or one that it does not share.",
         runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-does-not-answer";
 
@@ -100,4 +100,12 @@ kinds! {
         meaning: "The members cannot follow `spec.replicas` of the StatefulSet.",
         remedy: "Check the API server and the server's role there.",
         runbook: "kubernetes.md#members-and-volumes";
+    SETTINGS_DIFFER: "settings_differ", Warning,
+        meaning: "Members have different values for a setting of the cluster.",
+        remedy: "Compare them with `chancery config show -changed`, correct the files, and run `chancery config reload`.",
+        runbook: "settings.md";
+    KEYS_EXPOSED: "keys_exposed", Warning,
+        meaning: "Other users of the machine can read a private key, or replace the folder with it.",
+        remedy: "Correct the permissions that the cause names. Replace a key that others may have read.",
+        runbook: "install.md#ports-and-files-to-protect";
 }

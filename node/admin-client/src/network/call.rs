@@ -25,7 +25,8 @@ const BACKUP: &str = "/chancery.backup.v1.Backup/Save";
 const READS: [&str; 6] = ["Get", "List", "Count", "Read", "Check", "Status"];
 
 /// Writes that the API defines as safe to repeat.
-const IDEMPOTENT: [&str; 2] = [
+const IDEMPOTENT: [&str; 3] = [
+    "/chancery.invite.v1.Invitations/Redeem",
     "/chancery.access.v1.SignIns/CreateSignIn",
     "/chancery.access.v1.SignIns/SignOut",
 ];

@@ -143,7 +143,8 @@ async fn handshake(
         .1
         .peer_certificates()
         .and_then(<[_]>::first);
-    let key_sha256 = certificate.and_then(|certificate| trust::key_sha256(certificate).ok());
+    let key_sha256 = certificate
+        .and_then(|certificate| chancery_client::node_keys::key_sha256(certificate).ok());
 
     let (sender, driver) = Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())

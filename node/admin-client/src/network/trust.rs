@@ -7,15 +7,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use aws_lc_rs::digest::{SHA256, digest};
+use chancery_client::node_keys;
 use chancery_client::tls::{self, Trust};
 use chancery_identity::id::TrustDomain;
 use chancery_identity::{bundle, pem};
 use rustls::client::Resumption;
-use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig};
 
 use super::Node;
@@ -24,8 +20,8 @@ use crate::contexts::Context;
 use crate::error::CliError;
 use crate::input;
 
-/// Asks a node for a certificate with its own key, instead of the server SVID.
-const NODE_KEY_PROTOCOL: &[u8] = b"chancery-node-key";
+const UNKNOWN_KEY: &str = "if the cluster was restored or all its nodes were replaced, \
+    run `chancery context add` again with -force, or sign in with a new invitation";
 
 /// The TLS configuration for new connections. It reads the credentials again, so that a command
 /// that runs for long gets a renewed SVID or a new sign-in.
@@ -42,23 +38,14 @@ pub(super) async fn client_config(
     let mut config = tls::client_config(trust, presented.identity.as_ref())
         .map_err(|error| CliError::Message(format!("the client's key cannot be used: {error}")))?;
     if !pins.is_empty() {
-        let verifier = PinnedKeys {
-            keys: pins.iter().map(|node| node.key_sha256.clone()).collect(),
-            algorithms: config.crypto_provider().signature_verification_algorithms,
-        };
-        config
-            .dangerous()
-            .set_certificate_verifier(Arc::new(verifier));
-        config.alpn_protocols.push(NODE_KEY_PROTOCOL.to_vec());
+        node_keys::pin(
+            &mut config,
+            pins.iter().map(|node| node.key_sha256.clone()).collect(),
+            UNKNOWN_KEY,
+        );
     }
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
-}
-
-/// SHA-256 of a certificate's SubjectPublicKeyInfo, in hex.
-pub(super) fn key_sha256(certificate: &CertificateDer<'_>) -> Result<String, rustls::Error> {
-    let key = ParsedCertificate::try_from(certificate)?.subject_public_key_info();
-    Ok(hex::encode(digest(&SHA256, &key)))
 }
 
 /// Why a handshake failed, and what to do.
@@ -124,33 +111,4 @@ fn from_file(path: &Path, trust_domain: Option<TrustDomain>) -> Result<Trust, Cl
             .ok_or_else(|| invalid("does not name one trust domain; pass -serverTrustDomain"))?,
         roots,
     })
-}
-
-/// Accepts a certificate with one of these keys, whatever its names and dates are.
-#[derive(Debug)]
-struct PinnedKeys {
-    keys: Vec<String>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for PinnedKeys {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.keys.contains(&key_sha256(certificate)?) {
-            return Ok(ServerCertVerified::assertion());
-        }
-        Err(rustls::Error::General(
-            "its key is not that of a known node; if the cluster was restored or all its nodes were replaced, \
-             run `chancery context add` again with -force"
-                .to_owned(),
-        ))
-    }
-
-    chancery_base::verify_handshake_signatures!();
 }

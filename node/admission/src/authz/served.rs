@@ -3,7 +3,7 @@
 use chancery_api::METHODS;
 
 /// Path prefixes of the implemented services.
-const SERVICES: [&str; 25] = [
+const SERVICES: [&str; 27] = [
     "/chancery.access.v1.",
     "/chancery.audit.v1.Audit/",
     "/chancery.backup.v1.",
@@ -11,6 +11,7 @@ const SERVICES: [&str; 25] = [
     "/chancery.department.v1.",
     "/chancery.federation.v1.Federation/",
     "/chancery.inspect.v1.Inspect/",
+    "/chancery.invite.v1.",
     "/chancery.keys.v1.",
     "/chancery.ledger.v1.",
     "/chancery.migrate.v1.",
@@ -20,6 +21,7 @@ const SERVICES: [&str; 25] = [
     "/chancery.region.v1.",
     "/chancery.returns.v1.",
     "/chancery.set.v1.",
+    "/chancery.settings.v1.Settings/",
     "/chancery.signing.v1.",
     "/chancery.swarm.v1.AccessTokenAuthority/",
     "/chancery.swarm.v1.Minter/",

@@ -20,6 +20,7 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use chancery_base::environment::Stopwatch;
 use chancery_base::lock;
 use chancery_base::token_bucket::{self, Refused, Reservation};
@@ -38,7 +39,7 @@ type Buckets = token_bucket::Buckets<Source>;
 /// The rate limits of one node. Clones share the buckets.
 #[derive(Clone, Debug)]
 pub struct RateLimits {
-    shared: Arc<Shared>,
+    shared: Arc<ArcSwap<Shared>>,
 }
 
 #[derive(Debug)]
@@ -99,7 +100,7 @@ impl RateLimits {
             (rule, buckets)
         });
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(ArcSwap::from_pointee(Shared {
                 epoch: Instant::now(),
                 attest: limit(Group::Attest, config.attestation),
                 certificates: limit(Group::Certificates, config.signing),
@@ -109,8 +110,14 @@ impl RateLimits {
                 status: limit(Group::PostStatus, true),
                 trust_domain,
                 rules: rules.collect(),
-            }),
+            })),
         }
+    }
+
+    /// Replaces the limits. The new buckets are full.
+    pub fn replace(&self, config: RateLimit) {
+        let new = Self::new(config, self.shared.load().trust_domain.clone());
+        self.shared.store(new.shared.load_full());
     }
 
     /// The limit for one call of `method` (`/package.Service/Method`) by `caller`.
@@ -128,11 +135,12 @@ impl RateLimits {
             tracing::error!(method, "Rate limiting misconfigured; this is a bug");
             Status::internal(format!("rate limiting misconfigured for {method:?}"))
         })?;
+        let shared = self.shared.load_full();
         Ok(Allowance {
-            shared: self.shared.clone(),
+            configured: shared.rule_for(method, caller),
+            shared,
             method,
             rule: row.rule,
-            configured: self.shared.rule_for(method, caller),
             address: caller.address().map(|a| a.ip()),
             deadline,
         })
@@ -151,16 +159,17 @@ impl RateLimits {
         deadline: CallDeadline,
     ) -> Result<bool, Status> {
         let has_own = || table::find(method).is_some_and(|row| row.rule.is_some());
-        if self.shared.rules.is_empty() || has_own() {
+        let shared = self.shared.load_full();
+        if shared.rules.is_empty() || has_own() {
             return Ok(false);
         }
-        let rule = self.shared.rule_for(method, caller);
-        let rule = rule.and_then(|at| self.shared.rules.get(at));
+        let rule = shared.rule_for(method, caller);
+        let rule = rule.and_then(|at| shared.rules.get(at));
         let Some((_, Some(buckets))) = rule else {
             return Ok(false);
         };
         let request = TokenRequest {
-            shared: &self.shared,
+            shared: &shared,
             method,
             refusal: "rejecting request due to rate limiting",
             address: caller.address().map(|a| a.ip()),

@@ -55,7 +55,7 @@ pub(super) fn binding(binding: Binding) -> Named {
 }
 
 pub(super) fn sign_in(sign_in: SignIn) -> Named {
-    let value = json!({
+    let mut value = json!({
         "subject": sign_in.subject,
         "groups": sign_in.groups,
         "token_subject": sign_in.token_subject,
@@ -63,5 +63,8 @@ pub(super) fn sign_in(sign_in: SignIn) -> Named {
         "expires_at": sign_in.expires_at,
         "ended": sign_in.ended,
     });
+    if let Some(role) = sign_in.invited_as.clone() {
+        value["invited_as"] = binding(role).1;
+    }
     (sign_in.id(), value)
 }

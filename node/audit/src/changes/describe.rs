@@ -11,6 +11,7 @@ use chancery_raft_store::model::{
     Cluster, DownstreamCa, EndpointProfile, Entry, FederatedBundle, FederationRelationship,
     JoinToken, KeyIntent, Member, NodeToken, Revocation, Selector, Set, Swarm, TokenLogin,
 };
+use chancery_raft_store::model::{Invitation, Invited};
 use chancery_raft_store::view::Table;
 use prost::Message;
 use serde_json::{Value, json};
@@ -67,6 +68,7 @@ impl Describer {
             Table::Estate => of("estate", row, |found| estate(&self.root, found)),
             Table::Bindings => of("role_binding", row, binding),
             Table::SignIns => of("sign_in", row, sign_in),
+            Table::Invitations => of("invitation", row, invitation),
             Table::Sets => of("set", row, set),
             Table::SetMembers => set_member(row),
             Table::Meta => of("cluster", row, |found| {
@@ -296,6 +298,29 @@ fn join_token(token: JoinToken) -> Named {
     (
         join_token_name(&token.sha256),
         in_department(value, &token.department),
+    )
+}
+
+fn invitation(invitation: Invitation) -> Named {
+    let mut value = json!({
+        "kind": invitation.kind().as_str(),
+        "name": invitation.name,
+        "inviter": invitation.inviter,
+        "expires_at": invitation.expires_at,
+        "count": invitation.count,
+        "uses_left": invitation.uses_left(),
+    });
+    match invitation.kind() {
+        Invited::Server => value["replaces"] = invitation.replaces.into(),
+        Invited::Admin => {
+            value["role"] = invitation.role().as_str().into();
+            value["sign_in_ttl"] = invitation.sign_in_ttl.into();
+        }
+        Invited::Host | Invited::Department => {}
+    }
+    (
+        Invitation::id_of(&invitation.sha256),
+        in_department(value, &invitation.department),
     )
 }
 

@@ -250,7 +250,7 @@ impl Bootstrap for Admission {
             _ if self.plan.peers.contains(address) => Vec::new(),
             _ => {
                 return Err(Status::permission_denied(format!(
-                    "{address} is not in this cluster's list of peers"
+                    "{address} is not in this cluster's list of peers; correct cluster.peers on every node, or let it join with a token (chancery cluster token)"
                 )));
             }
         };

@@ -232,3 +232,22 @@ fn is_settled_membership_differs_from_records_is_false() {
     );
     assert!(!founding(&[1, 2], &[1], &[2], &[2]).is_settled());
 }
+
+#[test]
+fn plan_founding_list_names_a_replaced_node_promotes_its_successor() {
+    let mut input = founding(&[1, 2, 4], &[1], &[2, 4], &[2, 4]);
+    input.members.insert(
+        4,
+        MemberRecord {
+            auto_promote: true,
+            ..wanted(4, Learner).1
+        },
+    );
+    assert_eq!(
+        plan(&input),
+        Some(Step::Change(ChangeMembers {
+            promote: vec![4],
+            ..ChangeMembers::default()
+        }))
+    );
+}

@@ -41,6 +41,7 @@ fn parse_each_authority_returns_its_settings() {
     assert_eq!(
         upstream(disk),
         Some(Settings::Disk(DiskSettings {
+            key_may_be_open: false,
             certificate: "/ca.pem".into(),
             key: "/ca.key".into(),
             bundle: None,

@@ -1,6 +1,7 @@
 //! Carries out the planner's steps on this node.
 
 mod keys;
+mod new_member;
 mod offline;
 mod report;
 mod unusable;
@@ -12,6 +13,7 @@ use chancery_base::environment::{self, Stopwatch, random};
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_cluster::time::ClockError;
+use chancery_conditions::catalogue::authorities::ROOT_WAITS_FOR_PARTNERS;
 use chancery_hsm::{BackendKind, KeyId, KeyRef, KeyType, SignerError};
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::ChangeKind;
@@ -151,7 +153,12 @@ impl Driver {
 
             let mut problems = Vec::new();
             let usable = self.ca_keys.signer().health().usable;
+            let mut waiting = None;
             for step in plan::plan(&input) {
+                if let Some(cause) = self.wait_for_partners(&input, &step) {
+                    waiting = Some(cause);
+                    continue;
+                }
                 if clock_error.is_some_and(|error| waits_for_clock(&step, error)) {
                     continue;
                 }
@@ -176,6 +183,7 @@ impl Driver {
                     break;
                 }
             }
+            ROOT_WAITS_FOR_PARTNERS.set("", waiting);
             report.problems(&problems, self.state.consensus().clock().boottime());
             let interval = if usable && clock_error != Some(ClockError::NotCompared) {
                 INTERVAL
@@ -381,7 +389,10 @@ impl Driver {
 
     async fn act(&self, step: &Step) -> Result<(), StepError> {
         match step {
-            Step::Begin { slot, epoch, .. } => self.begin(slot, *epoch).await,
+            Step::Begin { kind, slot, epoch } => match self.inherit(*kind, slot).await? {
+                true => Ok(()),
+                false => self.begin(slot, *epoch).await,
+            },
             Step::Abandon { slot, epoch } => self.abandon(slot, *epoch).await.map(drop),
             Step::Make { kind, intent } => {
                 let watch = Stopwatch::start();

@@ -14,7 +14,7 @@ pub async fn keep_foreign_roots(state: StateHandle, tls: Arc<TlsState>) {
     // Subscribes before the first read, so that no change is missed.
     let mut feed = state.registry().subscribe();
     loop {
-        take_over(&state.local(), &tls);
+        copy_foreign_roots(&state.local(), &tls);
         change(&mut feed, |kind| {
             matches!(
                 kind,
@@ -26,7 +26,7 @@ pub async fn keep_foreign_roots(state: StateHandle, tls: Arc<TlsState>) {
 }
 
 /// Copies the roots. A trust domain without a bundle has none.
-fn take_over(directory: &Directory, tls: &TlsState) {
+pub fn copy_foreign_roots(directory: &Directory, tls: &TlsState) {
     for trust_domain in tls.foreign_trust_domains() {
         match directory.federation().bundle(trust_domain.as_str()) {
             None => tls.remove_roots(&trust_domain),

@@ -6,6 +6,7 @@ mod tokens;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use chancery_base::environment::Stopwatch;
 use chancery_cluster::state_handle::{StateHandle, breach_status};
 use chancery_conditions::catalogue::authorities::ISSUANCE_FAILING;
@@ -205,7 +206,7 @@ struct Inner {
     state: StateHandle,
     ca_keys: CaKeys,
     composers: Composers,
-    lifetimes: Lifetimes,
+    lifetimes: ArcSwap<Lifetimes>,
     trust_domain: TrustDomain,
     server_svid: ServerSvid,
     x509: Mutex<Option<Arc<X509Authority>>>,
@@ -228,7 +229,7 @@ impl Issuer {
             state,
             ca_keys,
             composers,
-            lifetimes,
+            lifetimes: ArcSwap::from_pointee(lifetimes),
             trust_domain,
             server_svid,
             x509: Mutex::default(),
@@ -329,7 +330,7 @@ impl Issuer {
             .map_err(|e| IssueFailed::Invalid(e.to_string()))?;
         let ttl_seconds = self.confine_entry(
             entry,
-            ttl_or_default(entry.x509_svid_ttl, self.inner.lifetimes.x509),
+            ttl_or_default(entry.x509_svid_ttl, self.inner.lifetimes.load().x509),
         )?;
         let ca = self.svid_ca().await?;
         // After a refusal, SPIRE's agent would withhold the workload's other SVIDs too.
@@ -399,7 +400,7 @@ impl Issuer {
 
     /// Signs the X.509-SVID that an administrator requested.
     pub(crate) async fn mint_x509(&self, mint: Mint<'_>) -> Result<X509Svid, IssueFailed> {
-        let ttl = ttl_or_default(mint.ttl, self.inner.lifetimes.x509);
+        let ttl = ttl_or_default(mint.ttl, self.inner.lifetimes.load().x509);
         let ttl_seconds = self.confine(mint.id.path(), &mint.dns_names, ttl)?;
         let ca = self.svid_ca().await?;
         if let Some(why) = mint.dns_names.iter().find_map(|name| ca.forbids(name)) {
@@ -440,7 +441,7 @@ impl Issuer {
             id: &SpiffeId::of_trust_domain(&self.inner.trust_domain),
             public_key: key,
             subject: ca.authority.downstream_subject()?,
-            ttl_seconds: ttl_or_default(preferred_ttl, self.inner.lifetimes.ca),
+            ttl_seconds: ttl_or_default(preferred_ttl, self.inner.lifetimes.load().ca),
         };
         self.sign_certificate(&ca, request).await
     }
@@ -456,7 +457,7 @@ impl Issuer {
             id,
             public_key: key,
             subject: Subject::of_svids(),
-            ttl_seconds: self.inner.lifetimes.agent,
+            ttl_seconds: self.inner.lifetimes.load().agent,
         };
         self.sign_certificate(&self.svid_ca().await?, request).await
     }
@@ -481,7 +482,7 @@ impl Issuer {
             id: &SpiffeId::server(&self.inner.trust_domain),
             public_key: &key,
             subject: Subject::of_svids(),
-            ttl_seconds: self.inner.lifetimes.server,
+            ttl_seconds: self.inner.lifetimes.load().server,
         };
         let svid = self.sign_certificate(ca, request).await?;
         Ok((svid, Zeroizing::new(pair.serialize_der())))
@@ -546,7 +547,7 @@ impl Issuer {
                 .map(|a| a.expires_at);
             let server_svid = match self.inner.server_svid.has_earlier_root() {
                 // When that root expires, the active authority signs a new one.
-                true => authority.map(|end| end.min(now + self.inner.lifetimes.server)),
+                true => authority.map(|end| end.min(now + self.inner.lifetimes.load().server)),
                 false => self.inner.server_svid.not_after(),
             };
             ends.push(("authority", left(authority)));
@@ -574,6 +575,11 @@ impl Issuer {
             )
         };
         usable.filter(signs).map(|a| a.expires_at).max()
+    }
+
+    /// Replaces the default lifetimes.
+    pub fn set_lifetimes(&self, lifetimes: Lifetimes) {
+        self.inner.lifetimes.store(Arc::new(lifetimes));
     }
 }
 

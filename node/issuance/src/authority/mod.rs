@@ -8,6 +8,7 @@ mod conditions;
 mod driver;
 pub mod events;
 mod foreign_roots;
+mod former_members;
 mod intermediate;
 mod issuer;
 mod key_check;
@@ -39,7 +40,8 @@ use chancery_cluster::state_handle::StateHandle;
 
 pub use conditions::report_conditions;
 pub use driver::{AuthoritySettings, Driver};
-pub use foreign_roots::keep_foreign_roots;
+pub use foreign_roots::{copy_foreign_roots, keep_foreign_roots};
+pub use former_members::revoke_of_former_members;
 pub use intermediate::{Certifier, Intermediate, Intermediates, keep_intermediates};
 pub(crate) use issuer::departments::longest_ttl_of_entry;
 pub use issuer::{IssueFailed, Issuer, Lifetimes, Mint, SignedToken, Term, WagRequest, X509Svid};

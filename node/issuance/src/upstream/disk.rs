@@ -20,14 +20,17 @@ const SCHEMES: [SignatureScheme; 3] = [
 
 /// A PEM file with PKCS#8, SEC 1 or PKCS#1.
 #[derive(Debug)]
-pub(super) struct KeyFile(pub(super) PathBuf);
+pub(super) struct KeyFile {
+    pub(super) path: PathBuf,
+    pub(super) may_be_open: bool,
+}
 
 #[tonic::async_trait]
 impl CaKey for KeyFile {
     async fn sign(&self, _: &SigningKey, message: &[u8]) -> Result<Vec<u8>, UpstreamError> {
-        let (path, message) = (self.0.clone(), message.to_vec());
+        let (path, may_be_open, message) = (self.path.clone(), self.may_be_open, message.to_vec());
         let signed = tokio::task::spawn_blocking(move || {
-            let file = private_key(&path).read();
+            let file = private_key(&path).may_be_open(may_be_open).read();
             let file = file.map_err(|e| UpstreamError::Unusable(e.to_string()))?;
             let der = pem::private_key(&file).map_err(|e| {
                 let why = format!(

@@ -65,7 +65,10 @@ impl ExistingCa {
                 trust_domain,
                 ignored: Mutex::default(),
             }),
-            key: Some(Box::new(KeyFile(settings.key))),
+            key: Some(Box::new(KeyFile {
+                path: settings.key,
+                may_be_open: settings.key_may_be_open,
+            })),
             clock,
         }
     }

@@ -63,6 +63,8 @@ pub struct DiskSettings {
     pub key: PathBuf,
     /// PEM: the roots, unless the certificate is one itself.
     pub bundle: Option<PathBuf>,
+    /// Whether the key is used although other users can read it.
+    pub key_may_be_open: bool,
 }
 
 /// A CA whose key is in a token.

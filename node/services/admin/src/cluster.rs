@@ -5,7 +5,7 @@ use std::sync::Arc;
 use chancery_admission::call::permit;
 use chancery_api::chancery::cluster::v1 as api;
 use chancery_api::chancery::cluster::v1::cluster_server::Cluster;
-use chancery_api::chancery::peer::v1::Pin as WirePin;
+
 use chancery_audit::events;
 use chancery_base::environment::random;
 use chancery_cluster::addresses::MemberFinder;
@@ -23,7 +23,7 @@ use chancery_issuance::authority::plan;
 use chancery_raft_store::command::{
     ChangeMembers, Command, CreateNodeToken, SetAuthorityScope, SetClock, SetIssuanceMode,
 };
-use chancery_raft_store::identity_record::Pin;
+
 use chancery_raft_store::model::{
     AuthorityKind, AuthorityScope, IssuanceMode, NodeToken as TokenRecord,
 };
@@ -246,12 +246,7 @@ impl Cluster for ClusterService {
         let outcome = outcome
             .accepted()
             .map_err(|refusal| status::refused(refusal, &format!("node {replaces}")))?;
-        let token = NodeToken {
-            cluster_id: state.consensus().cluster_id().to_owned(),
-            trust_domain: self.issuer.trust_domain().as_str().to_owned(),
-            secret,
-            members: state.consensus().pins().into_iter().map(peer_key).collect(),
-        };
+        let token = NodeToken::new(state.consensus(), secret);
         events::node_token(
             permit.actor(),
             outcome.expires_at,
@@ -543,13 +538,5 @@ fn key_location(backend: &str) -> &str {
         "disk" => "data directory",
         "plugin" => "KeyManager plugin, without keys.plugin.shared",
         other => other,
-    }
-}
-
-fn peer_key(wire: WirePin) -> Pin {
-    Pin {
-        node_id: wire.node_id,
-        peer_address: wire.peer_address,
-        spki_sha256: wire.spki_sha256,
     }
 }

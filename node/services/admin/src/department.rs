@@ -238,8 +238,14 @@ impl Departments for DepartmentsService {
                     .check_room_for_ca("a department that is not isolated")
                     .map_err(Status::failed_precondition)?;
             }
-            enrol::prepare(&directory, &bundle, department, request.get_ref())
-                .map_err(Status::invalid_argument)?
+            enrol::prepare(
+                &directory,
+                &bundle,
+                department,
+                request.get_ref(),
+                &random::<32>(),
+            )
+            .map_err(Status::invalid_argument)?
         };
         let expires_at = self
             .write(&request, name, Command::EnrolDepartment(command))

@@ -76,6 +76,9 @@ pub fn refused(refusal: Refusal, subject: &str) -> Status {
         Refusal::DepartmentAttached => Status::failed_precondition(format!(
             "{subject} has a cluster of its own; stop its issuance first with `chancery department suspend`"
         )),
+        Refusal::TooManyInvitations => Status::resource_exhausted(
+            "there are too many invitations; revoke some, or wait until they expire",
+        ),
         Refusal::TooManyEnrolled => Status::resource_exhausted(format!(
             "{subject} may have at most {} enrolled nodes; remove those that are gone with `chancery agent evict`",
             Department::ENROLLED_MAX

@@ -20,6 +20,9 @@ const PUBLIC_KEY: &str = "public key: ";
 
 pub(in crate::local_verbs) fn check(verb: &HsmCheck, host: &mut Host<'_>) -> anyhow::Result<()> {
     let (token, config) = configured(&verb.config)?;
+    if verb.retry_pin {
+        chancery_hsm::pkcs11::retry_login(&token, false)?;
+    }
     if let Some(key) = &verb.use_key {
         return use_key(token, key, host);
     }

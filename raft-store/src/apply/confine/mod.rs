@@ -6,6 +6,7 @@
 
 mod entries;
 mod hosts;
+mod invitations;
 mod swarms;
 
 use std::cell::RefCell;
@@ -14,6 +15,7 @@ use std::collections::BTreeMap;
 use super::agent::token_of_agent;
 use super::department::check_server;
 use crate::command::{Breach, Command, CreateJoinToken, Outcome, Principal, Refusal, Rule};
+use crate::model::Invited;
 use crate::model::{Department, Right, Rights};
 use crate::store::StoreError;
 use crate::view::{Table, Txn};
@@ -113,7 +115,10 @@ impl Confinement {
         };
         match command {
             Command::CreateJoinToken(c) => {
-                check_token_ttl(own, c).and_then(|()| check_agents(txn, own, None))
+                check_token_ttl(own, c.ttl.into()).and_then(|()| check_agents(txn, own, None))
+            }
+            Command::CreateInvitation(c) if c.invitation.kind() == Invited::Host => {
+                check_token_ttl(own, c.ttl)
             }
             // An isolated department gets no CA.
             Command::EnrolDepartment(c)
@@ -155,6 +160,11 @@ impl Member {
         for subject in subjects {
             rights.0.extend(txn.bindings_of(subject)?);
         }
+        rights.0.extend(
+            sign_in
+                .filter(|s| s.is_valid(txn.now()))
+                .and_then(|s| s.invited_as),
+        );
         if rights.everywhere(Right::Administer) {
             return Ok(None);
         }
@@ -203,6 +213,8 @@ impl Member {
             // Its changes are checked one by one while it runs.
             Command::ApplySet(c) => self.check_set(&c.set),
             Command::CreateJoinToken(c) => self.check_token(txn, c),
+            Command::CreateInvitation(c) => self.check_new_invitation(c),
+            Command::RevokeInvitation(c) => self.check_revoked_invitation(txn, &c.sha256),
             Command::BanAgent(c) => self.check_ban(txn, &c.path, false),
             Command::DeleteAgent(c) => self.check_ban(txn, &c.path, true),
             Command::CreateSwarm(_)
@@ -253,7 +265,7 @@ impl Member {
             && txn.entries_of_parent(&alias.parent_path, 1)?.is_empty();
         let token = command.token.as_ref().map(|token| &token.sha256);
         allow(is_new && token == token_of_agent(&alias.parent_path).as_ref())?;
-        check_token_ttl(department, command)?;
+        check_token_ttl(department, command.ttl.into())?;
         check_agents(txn, department, Some(department))
     }
 
@@ -307,9 +319,9 @@ fn outside(department: &Department, path: &str) -> Stop {
     Breach::new(Rule::Prefix, &department.name, path, &department.prefix).into()
 }
 
-fn check_token_ttl(department: &Department, command: &CreateJoinToken) -> Verdict {
+fn check_token_ttl(department: &Department, ttl: i64) -> Verdict {
     match department.policy().max_token_ttl {
-        limit @ 1.. if i64::from(command.ttl) > limit.into() => {
+        limit @ 1.. if ttl > limit.into() => {
             Err(Breach::new(Rule::TokenTtl, &department.name, "", limit).into())
         }
         _ => Ok(()),

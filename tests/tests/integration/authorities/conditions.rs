@@ -75,11 +75,25 @@ async fn status_partners_would_learn_a_root_late_is_reported() -> anyhow::Result
     })?;
     let node = cluster.nodes()[0].clone();
     let late = "partners_learn_late";
-    let added = format!("{late} node {}:", cluster.add(&[])?);
-    until_conditions(&node, &[&format!("{late} refresh_hint"), &added]).await?;
+    cluster.add(&[])?;
+    let prepared = cluster.json(&node, &["localauthority", "x509", "prepare"])?;
+    let id = prepared["prepared_authority"]["authority_id"]
+        .as_str()
+        .context("no authority")?;
+    cluster.authority(&node, "x509", "activate", id)?;
+    let rotated = format!("{late} node {}:", node.id);
+    until_conditions(
+        &node,
+        &[
+            &format!("{late} refresh_hint"),
+            &rotated,
+            "root_waits_for_partners",
+        ],
+    )
+    .await?;
     let found = conditions(&node).await?;
     let count = found.iter().filter(|c| c.starts_with(late)).count();
-    ensure!(count == 2, "a founding member is reported: {found:#?}");
+    ensure!(count == 2, "another member is reported: {found:#?}");
     Ok(())
 }
 

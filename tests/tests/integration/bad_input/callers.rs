@@ -20,11 +20,12 @@ use tonic::{Code, Status};
 use super::site::{Site, call, reason, refusal};
 
 /// Methods that need no client certificate.
-const OPEN: [&str; 4] = [
+const OPEN: [&str; 5] = [
     "/spire.api.server.agent.v1.Agent/AttestAgent",
     "/spire.api.server.bundle.v1.Bundle/GetBundle",
     "/chancery.access.v1.SignIns/GetDiscovery",
     "/chancery.region.v1.Region/GetRegion",
+    "/chancery.invite.v1.Invitations/Redeem",
 ];
 
 /// Methods that are about the caller's own sign-in.
@@ -55,7 +56,9 @@ const AGENTS: [&str; 13] = [
 const MINTER: &str = "/chancery.swarm.v1.Minter/";
 
 /// Services on the agent port.
-const ON_THE_NETWORK: [&str; 26] = [
+const ON_THE_NETWORK: [&str; 28] = [
+    "/chancery.invite.v1.",
+    "/chancery.settings.v1.Settings/",
     "/chancery.access.v1.",
     "/chancery.department.v1.",
     "/chancery.audit.v1.Audit/",

@@ -11,6 +11,7 @@
 //! | `browser` | opens a URL |
 //! | `job` | the token of a CI job |
 //! | `claims` | claims from the userinfo endpoint, and `-debug` |
+//! | `invitation` | `-invitation` |
 //! | `all` | `-allContexts` |
 
 mod all;
@@ -19,6 +20,7 @@ mod callback;
 mod claims;
 mod code_flow;
 mod device_flow;
+mod invitation;
 mod job;
 mod oauth;
 
@@ -42,6 +44,17 @@ use self::oauth::OAuth;
 use super::signin::client;
 use crate::flags::seconds;
 
+const NOT_WITH_INVITATION: [&str; 8] = [
+    "provider",
+    "ttl",
+    "device",
+    "token_file",
+    "audience",
+    "all_contexts",
+    "server",
+    "socket_path",
+];
+
 /// A token of an identity provider.
 type Token = Zeroizing<String>;
 
@@ -57,12 +70,19 @@ struct Tokens {
 #[command(after_help = "Examples:\n  \
     chancery login\n  \
     chancery login -context prod -ttl 8h\n  \
+    chancery login -invitation\n  \
     chancery login -device\n  \
     chancery login -server chancery.example.org:8081 -trustBundle bundle.pem -provider deploy -tokenFile token.jwt\n\n\
     With -server and no context, it adds a context with the name of the trust domain. In GitHub Actions it requests \
     the job's token by itself, for -audience.")]
 #[command(mut_arg("all_contexts", |flag| flag.conflicts_with_all(["token_file", "audience"])))]
 pub(crate) struct Login {
+    /// Signs in with the output of `chancery invite admin`, from a prompt or standard input
+    #[arg(long, conflicts_with_all = NOT_WITH_INVITATION)]
+    invitation: bool,
+    /// The same, from this file
+    #[arg(long = "invitationFile", value_name = "FILE", conflicts_with_all = NOT_WITH_INVITATION)]
+    invitation_file: Option<PathBuf>,
     /// Name of the identity provider; required if the cluster has several
     #[arg(long, value_name = "NAME")]
     provider: Option<String>,
@@ -107,6 +127,9 @@ pub(crate) struct Logout {
 
 impl Login {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
+        if self.invitation || self.invitation_file.is_some() {
+            return self.run_invited(host);
+        }
         if self.all_contexts.is_set {
             return self.run_everywhere(host);
         }
@@ -184,17 +207,7 @@ impl Login {
         if self.debug {
             claims::print_bindings(session).await?;
         }
-        if let Some(previous) = previous {
-            network.set_credentials(Credentials::Key(previous));
-            if let Err(error) = sign_out(session).await {
-                let warning = format!(
-                    "the previous sign-in could not be ended: {}",
-                    error.with_causes()
-                );
-                input::warn(&[warning], session.host())?;
-            }
-        }
-        Ok(())
+        end_previous(session, remote, previous).await
     }
 
     /// The provider that is named, or the only one that fits.
@@ -334,6 +347,22 @@ fn unused_name(contexts: &Contexts, trust_domain: &str) -> Result<ContextFiles, 
         )));
     }
     Ok(files)
+}
+
+async fn end_previous(
+    session: &mut Session<'_, '_>,
+    remote: &Remote,
+    key: Option<SignInKey>,
+) -> Result<(), CliError> {
+    let Some(key) = key else { return Ok(()) };
+    remote.network.set_credentials(Credentials::Key(key));
+    let warning = sign_out(session).await.err().map(|error| {
+        format!(
+            "the previous sign-in could not be ended: {}",
+            error.with_causes()
+        )
+    });
+    input::warn(warning.as_slice(), session.host())
 }
 
 async fn sign_out(session: &mut Session<'_, '_>) -> Result<(), CliError> {

@@ -28,7 +28,7 @@ use crate::upstream::Minted;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Range of the pause after a failed creation, which may have left a key in the token.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
-const RETRY_PAUSE_MAX: Duration = Duration::from_hours(6);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(21600);
 /// Seconds for which another node may generate the key.
 const PATIENCE: i64 = 90;
 const CERTIFICATES_MAX: usize = 32;

@@ -65,7 +65,7 @@ type Cached<A> = Mutex<Option<(String, Arc<A>)>>;
 impl Issuer {
     /// Whether this server issues credentials of this kind.
     pub fn issues(&self, kind: AuthorityKind) -> bool {
-        self.inner.lifetimes.kinds.contains(&kind)
+        self.inner.lifetimes.load().kinds.contains(&kind)
     }
 
     /// Signs the JWT-SVID of a workload. `id` is the SPIFFE ID of its registration entry.
@@ -75,7 +75,7 @@ impl Issuer {
         entry: &Entry,
         audience: Vec<String>,
     ) -> Result<SignedToken, IssueFailed> {
-        let term = self.term(entry.jwt_svid_ttl, self.inner.lifetimes.jwt);
+        let term = self.term(entry.jwt_svid_ttl, self.inner.lifetimes.load().jwt);
         self.sign_jwt(id, audience, term, entry.jwt_svid_include_jti)
             .await
     }
@@ -87,7 +87,7 @@ impl Issuer {
         audience: Vec<String>,
         ttl: i32,
     ) -> Result<SignedToken, IssueFailed> {
-        let term = self.term(ttl, self.inner.lifetimes.jwt);
+        let term = self.term(ttl, self.inner.lifetimes.load().jwt);
         self.sign_jwt(id, audience, term, false).await
     }
 
@@ -109,7 +109,7 @@ impl Issuer {
             id,
             audience,
             ttl_seconds: self.confine(id.path(), &[], term.ttl)?,
-            issuer: self.inner.lifetimes.jwt_issuer.clone(),
+            issuer: self.inner.lifetimes.load().jwt_issuer.clone(),
             jwt_id: with_jwt_id.then(environment::random),
         };
         let prepared = prepare_jwt(&authority, request, &self.moment(term))?;
@@ -136,13 +136,13 @@ impl Issuer {
         confirmation: Confirmation,
         ttl: i32,
     ) -> Result<SignedToken, IssueFailed> {
-        let term = self.term(ttl, self.inner.lifetimes.wit);
+        let term = self.term(ttl, self.inner.lifetimes.load().wit);
         let claims = wit_svid::Claims {
             subject: id.clone(),
             confirmation,
             issued_at: term.now,
             expires_at: 0,
-            issuer: self.inner.lifetimes.wit_issuer.clone(),
+            issuer: self.inner.lifetimes.load().wit_issuer.clone(),
             token_id: None,
             swarm: None,
         };

@@ -63,6 +63,7 @@ impl Place {
 
     fn put(&self, ca: &Issuer) -> DiskSettings {
         DiskSettings {
+            key_may_be_open: false,
             certificate: self.write("ca.pem", &ca.pem()),
             key: self.write("ca.key", &ca.key().serialize_pem()),
             bundle: None,

@@ -23,7 +23,7 @@ pub(crate) struct RolesService {
 
 impl RolesService {
     fn subject(&self, text: &str) -> Result<String, Status> {
-        super::subject(&self.trust_domain, self.verifier.settings(), text)
+        super::subject(&self.trust_domain, &self.verifier.settings(), text)
     }
 }
 

@@ -293,7 +293,7 @@ impl SignIns for SignInsService {
         // The provider of an existing sign-in may no longer be configured.
         let whole = super::subject(
             self.issuer.trust_domain(),
-            self.verifier.settings(),
+            &self.verifier.settings(),
             subject,
         )
         .ok();

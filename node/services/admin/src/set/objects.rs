@@ -184,7 +184,7 @@ impl Call<'_> {
         if self.stored(&self.service.state.local(), &row_key).is_none() {
             let own = &self.service.trust_domain;
             binding.subject =
-                access::subject(own, self.service.verifier.settings(), &binding.subject)?;
+                access::subject(own, &self.service.verifier.settings(), &binding.subject)?;
         }
         Ok(SetObject::Binding(binding))
     }

@@ -80,6 +80,8 @@ pub(super) struct Direct {
     /// Key identifiers of the issuers of the entry's last SVID, which is used until there is another.
     svid_issuers: Vec<String>,
     held: watch::Sender<Held>,
+    /// Addresses of the parent's members; empty until it has sent them.
+    members: watch::Sender<Vec<String>>,
     /// The servers refused something: they may not know this agent any more.
     is_doubted: bool,
     doubted_at: Option<Instant>,
@@ -119,6 +121,7 @@ impl Direct {
             svid: None,
             svid_issuers: Vec::new(),
             held: watch::Sender::new(None),
+            members: watch::Sender::default(),
             is_doubted: false,
             doubted_at: None,
             bundle_sequence: 0,
@@ -128,7 +131,11 @@ impl Direct {
 
     /// Keeps the SVIDs current, and reports their authorities. Never returns.
     pub(super) async fn keep(self) {
-        let reports = held::report(Arc::clone(&self.servers), self.held.subscribe());
+        let reports = held::report(
+            Arc::clone(&self.servers),
+            self.held.subscribe(),
+            self.members.clone(),
+        );
         tokio::join!(self.keep_svids(), reports);
     }
 
@@ -179,6 +186,20 @@ impl Direct {
         self.held.send_replace(None);
     }
 
+    /// An enrolment names the parent's servers of its day, which are all replaced in time.
+    fn follow_members(&mut self) {
+        let (Some(agent), Proof::Enrolment(_)) = (&mut self.agent, &self.proof) else {
+            return;
+        };
+        let members = self.members.borrow().clone();
+        if !members.is_empty() && members != agent.members {
+            (agent.members, self.is_unsaved) = (members, true);
+        }
+        if !agent.members.is_empty() {
+            self.servers.set_members(agent.members.clone());
+        }
+    }
+
     /// Continues as the agent of an earlier run.
     fn load_agent(&mut self) -> Result<(), UpstreamError> {
         match self.store.load().map_err(unusable)? {
@@ -192,6 +213,7 @@ impl Direct {
     }
 
     async fn check(&mut self) -> Result<(), UpstreamError> {
+        self.follow_members();
         if self.is_unsaved {
             self.save();
         }

@@ -32,15 +32,19 @@ pub(super) type Held = Option<HeldAuthorities>;
 type Opened = (mpsc::Sender<SubscribeRequest>, Streaming<Update>, Update);
 
 /// Reports each change of `held`, until its sender is dropped. `servers` must authenticate as the
-/// node's agent.
-pub(super) async fn report(servers: Arc<Servers>, mut held: watch::Receiver<Held>) {
+/// node's agent. `members` receives the addresses of the parent's members.
+pub(super) async fn report(
+    servers: Arc<Servers>,
+    mut held: watch::Receiver<Held>,
+    members: watch::Sender<Vec<String>>,
+) {
     let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
     let mut identities = servers.identities();
     while held.wait_for(Option::is_some).await.is_ok() {
         identities.mark_unchanged();
         let began = Instant::now();
         let report_and_pause = async {
-            let ended = report_on_stream(&servers, &mut held).await;
+            let ended = report_on_stream(&servers, &mut held, &members).await;
             let why = ended.message();
             tracing::debug!(why, "the stream of reports to the parent has ended");
             if began.elapsed() > STABLE_STREAM {
@@ -61,12 +65,22 @@ pub(super) async fn report(servers: Arc<Servers>, mut held: watch::Receiver<Held
 }
 
 /// Keeps one stream, and returns why it ended.
-async fn report_on_stream(servers: &Servers, held: &mut watch::Receiver<Held>) -> Status {
+async fn report_on_stream(
+    servers: &Servers,
+    held: &mut watch::Receiver<Held>,
+    members: &watch::Sender<Vec<String>>,
+) -> Status {
     let ((requests, mut updates, first), _) = match servers.open(open).await {
         Ok(opened) => opened,
         Err(status) => return status,
     };
-    let mut feed_index = first.feed_index;
+    let receive = |update: Update| {
+        if !update.nodes.is_empty() {
+            members.send_replace(update.nodes);
+        }
+        update.feed_index
+    };
+    let mut feed_index = receive(first);
     loop {
         let request = SubscribeRequest {
             feed_index,
@@ -79,7 +93,7 @@ async fn report_on_stream(servers: &Servers, held: &mut watch::Receiver<Held>) -
         tokio::select! {
             // Updates are acknowledged, because `entry create -wait` waits for that.
             update = updates.message() => match update {
-                Ok(Some(update)) => feed_index = update.feed_index,
+                Ok(Some(update)) => feed_index = receive(update),
                 Ok(None) => return ended(),
                 Err(status) => return status,
             },

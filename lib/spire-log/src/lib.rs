@@ -1,4 +1,4 @@
-//! Lines of the log as SPIRE's agent writes them, for parsers and alerts that expect this format:
+//! Lines of the log as SPIRE writes them, for parsers and alerts that expect this format:
 //! `time`, `level` and `msg`, then the fields in alphabetical order.
 
 use std::collections::BTreeMap;
@@ -14,9 +14,14 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-use crate::log::LogFormat;
-
-pub(crate) struct SpireLines(pub(crate) LogFormat);
+/// The two formats.
+#[derive(Debug, Clone, Copy)]
+pub enum SpireLines {
+    /// `name=value`.
+    Text,
+    /// One object for each line.
+    Json,
+}
 
 impl<S, N> FormatEvent<S, N> for SpireLines
 where
@@ -32,7 +37,7 @@ where
         let mut fields = Fields::default();
         event.record(&mut fields);
         let level = *event.metadata().level();
-        writeln!(writer, "{}", fields.line(self.0, level, environment::now()))
+        writeln!(writer, "{}", fields.line(*self, level, environment::now()))
     }
 }
 
@@ -41,7 +46,7 @@ struct Fields(BTreeMap<&'static str, Value>);
 
 impl Fields {
     /// `now` is in Unix seconds.
-    fn line(mut self, format: LogFormat, level: Level, now: i64) -> String {
+    fn line(mut self, format: SpireLines, level: Level, now: i64) -> String {
         let time = OffsetDateTime::from_unix_timestamp(now).ok();
         let time = time.and_then(|time| time.format(&Rfc3339).ok());
         let level = match level {
@@ -55,12 +60,12 @@ impl Fields {
             ("msg", message),
         ];
         match format {
-            LogFormat::Text => {
+            SpireLines::Text => {
                 let all = first.into_iter().chain(self.0);
                 let all = all.map(|(name, value)| format!("{name}={}", text(&value)));
                 all.collect::<Vec<_>>().join(" ")
             }
-            LogFormat::Json => {
+            SpireLines::Json => {
                 self.0.extend(first);
                 Value::from_iter(self.0).to_string()
             }
@@ -78,6 +83,11 @@ fn text(value: &Value) -> String {
 }
 
 impl Visit for Fields {
+    fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
+        self.0
+            .insert(field.name(), chancery_base::errors::chain(value).into());
+    }
+
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         self.0.insert(field.name(), format!("{value:?}").into());
     }
@@ -103,7 +113,7 @@ impl Visit for Fields {
 mod tests {
     use super::*;
 
-    fn line(format: LogFormat) -> String {
+    fn line(format: SpireLines) -> String {
         let fields = Fields(BTreeMap::from([
             ("spiffe_id", "spiffe://a/b".into()),
             ("message", "Entry created".into()),
@@ -117,12 +127,12 @@ mod tests {
     #[test]
     fn line_as_text_sorts_fields_and_quotes_where_needed() {
         let expected = r#"time="1970-01-01T00:01:00Z" level=warning msg="Entry created" count=2 entry=a-1 hint="a\"\nb" spiffe_id="spiffe://a/b""#;
-        assert_eq!(line(LogFormat::Text), expected);
+        assert_eq!(line(SpireLines::Text), expected);
     }
 
     #[test]
     fn line_as_json_has_spires_keys() {
         let expected = r#"{"count":2,"entry":"a-1","hint":"a\"\nb","level":"warning","msg":"Entry created","spiffe_id":"spiffe://a/b","time":"1970-01-01T00:01:00Z"}"#;
-        assert_eq!(line(LogFormat::Json), expected);
+        assert_eq!(line(SpireLines::Json), expected);
     }
 }

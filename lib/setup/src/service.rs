@@ -1,0 +1,100 @@
+//! Starts the service where systemd runs, and waits until it serves.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use chancery_base::environment::Stopwatch;
+
+use crate::Machine;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+impl Machine<'_> {
+    /// Enables and starts the service and these timers, or prints how to start the program.
+    ///
+    /// # Errors
+    /// It does not serve at `socket` in time.
+    pub fn start(&mut self, socket: &Path, timers: &[&str]) -> anyhow::Result<()> {
+        let name = self.name();
+        let units = [&[name], timers].concat();
+        if self.is_dry_run() {
+            return Ok(self.say("All checks passed. Nothing was changed.")?);
+        }
+        if !self.is_packaged() {
+            return Ok(self.say(&format!(
+                "Start it with:\n  {name} run -config {}",
+                self.config_file().display()
+            ))?);
+        }
+        if !Path::new("/run/systemd/system").exists() {
+            return Ok(self.say(&format!(
+                "systemd does not run. When it does:\n  systemctl enable --now {}",
+                units.join(" ")
+            ))?);
+        }
+        systemctl(&["daemon-reload"])?;
+        systemctl(&[&["enable"], &units[..]].concat())?;
+        if self.has_written {
+            systemctl(&["stop", name])?;
+        }
+        systemctl(&[&["start", "--no-block"], &units[..]].concat())?;
+        self.say(&format!("Started {}", units.join(" and ")))?;
+        let waited = Stopwatch::start();
+        while !self.wait.is_zero()
+            && let Err(error) = self.check_health(socket, &[])
+        {
+            let has_ended = matches!(
+                systemctl(&["show", "--value", "--property=SubState", name])?.trim(),
+                "failed" | "auto-restart"
+            );
+            if has_ended || waited.elapsed() > self.wait {
+                let log = output(Command::new("journalctl").args([
+                    "--no-pager",
+                    "--output=cat",
+                    "--lines=8",
+                    "--unit",
+                    name,
+                ]));
+                self.say(&log.unwrap_or_default())?;
+                bail!(
+                    "{name} does not serve ({error}); see `journalctl -u {name}`, correct the cause, and repeat this command"
+                );
+            }
+            std::thread::sleep(CHECK_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Runs this program's `healthcheck` with these further flags.
+    ///
+    /// # Errors
+    /// Its message.
+    pub fn check_health(&self, socket: &Path, flags: &[&str]) -> anyhow::Result<()> {
+        output(
+            Command::new(std::env::current_exe()?)
+                .args(["healthcheck", "-socketPath"])
+                .arg(socket)
+                .args(flags),
+        )
+        .map(drop)
+    }
+}
+
+fn systemctl(arguments: &[&str]) -> anyhow::Result<String> {
+    output(Command::new("systemctl").args(arguments))
+        .with_context(|| format!("systemctl {}", arguments.join(" ")))
+}
+
+fn output(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.stdin(Stdio::null()).output()?;
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+            .trim()
+            .trim_start_matches("Error: ")
+    );
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}

@@ -1,0 +1,291 @@
+//! `invite`: creates, lists and revokes invitations.
+
+use chancery_admin_client::error::CliError;
+use chancery_admin_client::host::Host;
+use chancery_admin_client::pages::Pages;
+use chancery_admin_client::session::{Common, Session, request};
+use chancery_admin_client::text;
+use chancery_api::chancery::department::v1::departments_client::DepartmentsClient;
+use chancery_api::chancery::department::v1::{CreateDepartmentRequest, Department, DepartmentName};
+use chancery_api::chancery::invite::v1 as api;
+use chancery_api::chancery::invite::v1::invitations_client::InvitationsClient;
+use chancery_base::printable;
+use chancery_config::HostPort;
+use clap::{Args, Subcommand};
+
+use crate::flags::seconds;
+
+/// The verbs of `invite`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Verb {
+    /// Invites further servers into this cluster
+    #[command(
+        after_help = "Examples:\n  chancery invite server -count 2\n  chancery invite server -replaces 3"
+    )]
+    Server {
+        /// Number of servers
+        #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
+        count: u32,
+        /// ID of the member that the server replaces
+        #[arg(long, value_name = "ID", conflicts_with = "count")]
+        replaces: Option<u64>,
+        #[command(flatten)]
+        new: New,
+    },
+    /// Invites a host with workloads
+    #[command(
+        after_help = "Examples:\n  chancery invite host web-1\n  chancery invite host payments/workers -count 20"
+    )]
+    Host {
+        /// Path of the SPIFFE ID that entries name as their parent
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// Number of hosts, which share the name
+        #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
+        count: u32,
+        #[command(flatten)]
+        new: New,
+    },
+    /// Invites the first server of a department's own cluster; creates the department if it is missing
+    #[command(after_help = "Example:\n  chancery invite department payments")]
+    Department {
+        /// Name of the department
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// Number of its servers that may attach within a day
+        #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=16))]
+        count: u32,
+        #[command(flatten)]
+        new: New,
+    },
+    /// Invites a person to sign in without an identity provider
+    #[command(
+        after_help = "Examples:\n  chancery invite admin alice\n  chancery invite admin bob -role editor -department payments -for 8h"
+    )]
+    Admin {
+        /// Name of the person, for the audit log
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// viewer, auditor, editor, responder or administrator
+        #[arg(long, value_name = "ROLE", default_value = "administrator")]
+        role: String,
+        /// Department in which the role applies; by default all
+        #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        department: Option<String>,
+        /// Lifetime of the sign-in, at most 2160h
+        #[arg(long = "for", value_name = "DURATION", default_value = "168h", value_parser = lifetime)]
+        sign_in_ttl: u32,
+        #[command(flatten)]
+        new: New,
+    },
+    /// Lists the invitations, join tokens and node tokens that can still be used
+    #[command(after_help = "Example:\n  chancery invite list")]
+    List {
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Revokes an invitation, a join token or a node token
+    #[command(after_help = "Example:\n  chancery invite revoke 4f1c9a07d2b35e68")]
+    Revoke {
+        /// Its ID, from `chancery invite list`
+        #[arg(value_name = "ID")]
+        id: String,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct New {
+    /// Lifetime of the invitation, at most 168h
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = lifetime)]
+    ttl: u32,
+    /// Addresses at which the joiner reaches this cluster, separated by commas; by default those of the members
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    address: Vec<HostPort>,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Verb {
+    pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
+        let of = |kind: &str, name, count| api::CreateInvitationRequest {
+            kind: kind.to_owned(),
+            name,
+            count,
+            ..Default::default()
+        };
+        match self {
+            Self::Server {
+                count,
+                replaces,
+                new,
+            } => new.run(
+                api::CreateInvitationRequest {
+                    replaces: replaces.unwrap_or(0),
+                    ..of("server", String::new(), count)
+                },
+                host,
+            ),
+            Self::Host { name, count, new } => new.run(of("host", name, count), host),
+            Self::Department { name, count, new } => new.run(of("department", name, count), host),
+            Self::Admin {
+                name,
+                role,
+                department,
+                sign_in_ttl,
+                new,
+            } => new.run(
+                api::CreateInvitationRequest {
+                    role,
+                    department: department.unwrap_or_default(),
+                    sign_in_ttl,
+                    ..of("admin", name, 1)
+                },
+                host,
+            ),
+            Self::List { common } => {
+                Session::run(&common, host, async |session| list(session).await)
+            }
+            Self::Revoke { id, common } => Session::run(&common, host, async |session| {
+                let mut client = InvitationsClient::new(session.channel().await?);
+                let revoked = session
+                    .call(client.revoke_invitation(request(api::RevokeInvitationRequest { id })))
+                    .await?;
+                session.print("chancery.invite.v1.Invitation", &revoked, || {
+                    Ok(format!("Revoked {}.\n", printable(&revoked.id)))
+                })
+            }),
+        }
+    }
+}
+
+impl New {
+    /// Standard output has only the invitation, so that it can go into a pipe.
+    fn run(
+        self,
+        mut message: api::CreateInvitationRequest,
+        host: &mut Host<'_>,
+    ) -> Result<(), CliError> {
+        (message.ttl, message.addresses) = (
+            self.ttl,
+            self.address.iter().map(ToString::to_string).collect(),
+        );
+        Session::run(&self.common, host, async |session| {
+            if message.kind == "department" {
+                ensure_department(session, &message.name).await?;
+            }
+            let mut client = InvitationsClient::new(session.channel().await?);
+            let created = session
+                .call(client.create_invitation(request(message)))
+                .await?;
+            if let Some(invitation) = created.invitation.as_ref().filter(|_| !session.is_json()) {
+                session.err(&instructions(invitation))?;
+            }
+            session.print(
+                "chancery.invite.v1.CreateInvitationResponse",
+                &created,
+                || Ok(format!("{}\n", printable(&created.text))),
+            )
+        })
+    }
+}
+
+fn lifetime(text: &str) -> Result<u32, String> {
+    Some(seconds(text)?)
+        .filter(|seconds| *seconds > 0)
+        .ok_or_else(|| "must be at least 1s".to_owned())
+}
+
+fn instructions(invitation: &api::Invitation) -> String {
+    let (name, uses) = (&invitation.name, invitation.uses_left as usize);
+    let (whom, command) = match invitation.kind.as_str() {
+        "server" => (text::count(uses, "server", "servers"), "chancery join"),
+        "host" => (
+            format!("{} as {name}", text::count(uses, "host", "hosts")),
+            "chancery-agent join",
+        ),
+        "department" => (format!("the first server of {name}"), "chancery join"),
+        _ => (
+            format!(
+                "{name} as {} of {}",
+                invitation.role,
+                text::or(&invitation.department, "the cluster")
+            ),
+            "chancery login -invitation",
+        ),
+    };
+    format!(
+        "Invitation {} admits {} until {}.\nKeep it secret. Run `{command}` there, and paste it:\n",
+        printable(&invitation.id),
+        printable(&whom),
+        text::date(invitation.expires_at)
+    )
+}
+
+async fn ensure_department(session: &mut Session<'_, '_>, name: &str) -> Result<(), CliError> {
+    let mut client = DepartmentsClient::new(session.channel().await?);
+    match session
+        .call(client.get_department(request(DepartmentName { name: name.into() })))
+        .await
+    {
+        Err(CliError::Refused(status)) if status.code() == tonic::Code::NotFound => {}
+        found => return found.map(drop),
+    }
+    let department = Some(Department {
+        name: name.into(),
+        ..Default::default()
+    });
+    session
+        .call(client.create_department(request(CreateDepartmentRequest { department })))
+        .await?;
+    session.err(&format!(
+        "Created the department {name}; see `chancery department show {name}`.\n"
+    ))
+}
+
+async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
+    let mut client = InvitationsClient::new(session.channel().await?);
+    let (mut all, mut pages) = (api::ListInvitationsResponse::default(), Pages::default());
+    while let Some(page_token) = pages.token() {
+        let page = session
+            .call(client.list_invitations(request(api::ListInvitationsRequest { page_token })))
+            .await?;
+        all.invitations.extend(page.invitations);
+        pages.advance(page.next_page_token)?;
+    }
+    let (now, paint) = (session.now_unix_s(), session.paint());
+    session.print("chancery.invite.v1.ListInvitationsResponse", &all, || {
+        let rows = all.invitations.iter().map(|i| {
+            [
+                &i.id,
+                &i.kind,
+                &i.name,
+                &i.role,
+                &i.department,
+                &i.uses_left.to_string(),
+                &i.inviter,
+                &text::relative(i.expires_at, now),
+            ]
+            .map(|cell| text::or(cell, "-"))
+            .to_vec()
+        });
+        Ok(match all.invitations.is_empty() {
+            true => "There are no unused invitations or tokens.\n".to_owned(),
+            false => text::headed_table(
+                &[
+                    "ID",
+                    "KIND",
+                    "NAME",
+                    "ROLE",
+                    "DEPARTMENT",
+                    "USES LEFT",
+                    "INVITER",
+                    "EXPIRES",
+                ],
+                rows,
+                paint,
+            ),
+        })
+    })
+}

@@ -1,0 +1,60 @@
+//! The flags of `init` and `join`.
+#![allow(missing_docs, reason = "clap would show doc comments in the help")]
+
+use std::path::PathBuf;
+
+use chancery_setup::SetupFlags;
+use clap::Args;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    chancery init -trustDomain example.org\n  \
+    chancery init -trustDomain example.org -hsm 'pkcs11:token=chancery?module-path=/usr/lib/hsm.so'\n\n\
+    It overwrites no file, and can be repeated after a failure.")]
+pub struct Init {
+    /// Name of the trust domain; it cannot be changed later
+    #[arg(long = "trustDomain", value_name = "NAME")]
+    pub trust_domain: String,
+    #[command(flatten)]
+    pub node: NodeFlags,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    chancery join\n  \
+    chancery join -invitationFile /root/invitation -hsm 'pkcs11:token=chancery?module-path=/usr/lib/hsm.so'\n\n\
+    `chancery invite server` or `chancery invite department NAME` prints the invitation. An existing configuration is kept.")]
+pub struct Join {
+    /// File with the invitation; by default a prompt, or standard input
+    #[arg(long = "invitationFile", value_name = "FILE")]
+    pub invitation_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub node: NodeFlags,
+}
+
+#[derive(Debug, Args)]
+pub struct NodeFlags {
+    /// PKCS#11 URI of the token for the CA keys; by default they are in encrypted files
+    #[arg(long, value_name = "URI")]
+    pub hsm: Option<String>,
+    /// File with the token's PIN; by default /etc/credstore/chancery.pin, or a prompt
+    #[arg(long = "pinFile", value_name = "FILE", requires = "hsm")]
+    pub pin_file: Option<PathBuf>,
+    /// Tries a corrected PIN once, after the token refused one
+    #[arg(long = "retryPin")]
+    pub retry_pin: bool,
+    /// For the first server: each server has a token of its own, and so its own root
+    #[arg(long = "perNodeKeys", requires = "hsm")]
+    pub per_node_keys: bool,
+    /// Name or IP address at which others reach this machine; by default its full host name
+    #[arg(long, value_name = "HOST")]
+    pub address: Option<String>,
+    /// Port for agents and administrators. The next one is for servers, and the one after it for metrics
+    #[arg(long, value_name = "PORT", default_value_t = 8081, value_parser = clap::value_parser!(u16).range(1..=65_533))]
+    pub port: u16,
+    /// TOML file with further keys for the new configuration
+    #[arg(long = "extraConfig", value_name = "FILE")]
+    pub extra_config: Option<PathBuf>,
+    #[command(flatten)]
+    pub setup: SetupFlags,
+}

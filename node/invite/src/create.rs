@@ -1,0 +1,199 @@
+//! Checks the request for an invitation, records it, and writes its line.
+
+use chancery_admission::authz::{Permit, Role as AdmittedAs};
+use chancery_api::chancery::invite::v1 as api;
+use chancery_base::environment::random;
+use chancery_config::HostPort;
+use chancery_department::record::check_name;
+use chancery_identity::id::SpiffeId;
+use chancery_issuance::upstream::parent::Enrolment;
+use chancery_raft_store::Command;
+use chancery_raft_store::command::CreateInvitation;
+use chancery_raft_store::model::{Invitation, Invited, Role};
+use chancery_service::status;
+use chancery_setup::InvitationLine;
+use tonic::Status;
+
+use crate::{InvitationsService, sha256};
+
+const HOUR: u32 = 3_600;
+const DAY: u32 = 24 * HOUR;
+const HOSTS_MAX: u32 = 100;
+
+impl InvitationsService {
+    pub(crate) async fn create(
+        &self,
+        permit: &Permit,
+        request: &api::CreateInvitationRequest,
+    ) -> Result<api::CreateInvitationResponse, Status> {
+        self.state.ensure_latest().await?;
+        let (secret, actor) = (random::<32>().to_vec(), permit.actor());
+        let invitation = Invitation {
+            sha256: sha256(&secret),
+            inviter: actor.id.clone(),
+            principal: actor.principal.as_deref().cloned(),
+            ..self.draft(request).map_err(Status::invalid_argument)?
+        };
+        let object = match (invitation.kind(), permit.role()) {
+            (
+                Invited::Server | Invited::Admin,
+                AdmittedAs::AdminByConfig | AdmittedAs::AdminByEntry,
+            ) => {
+                return Err(Status::permission_denied(
+                    "an administrator by admin_ids or by an entry may not add servers or give roles; use the admin socket, or sign in",
+                ));
+            }
+            (Invited::Server, _) => format!("node {}", invitation.replaces),
+            _ => "the department".to_owned(),
+        };
+        let ttl = within("ttl", request.ttl, HOUR, 7 * DAY)
+            .map_err(Status::invalid_argument)?
+            .into();
+        let line = self
+            .line(request, secret)
+            .map_err(Status::invalid_argument)?;
+        self.state
+            .write(
+                actor,
+                Command::CreateInvitation(CreateInvitation { invitation, ttl }),
+            )
+            .await?
+            .accepted()
+            .map_err(|refusal| status::refused(refusal, &object))?;
+        Ok(api::CreateInvitationResponse {
+            invitation: self
+                .state
+                .local()
+                .invitation(&sha256(&line.secret))
+                .map(|stored| self.message(stored)),
+            text: line.to_text(),
+        })
+    }
+
+    fn draft(&self, request: &api::CreateInvitationRequest) -> Result<Invitation, String> {
+        let kind = Invited::from_name(&request.kind)
+            .ok_or("kind must be server, host, department or admin")?;
+        let (default, most) = match kind {
+            Invited::Server if request.replaces == 0 => (1, Enrolment::NODES_MAX),
+            Invited::Server | Invited::Admin => (1, 1),
+            Invited::Host => (1, HOSTS_MAX),
+            Invited::Department => (3, Enrolment::NODES_MAX),
+        };
+        let (name, draft) = (
+            request.name.clone(),
+            Invitation {
+                kind: kind.into(),
+                count: within("count", request.count, default, most)?,
+                ..Invitation::default()
+            },
+        );
+        Ok(match kind {
+            Invited::Server => Invitation {
+                replaces: request.replaces,
+                ..draft
+            },
+            Invited::Host => Invitation {
+                name: self.host_path(&name)?,
+                ..draft
+            },
+            Invited::Department => {
+                check_name(&name)?;
+                Invitation { name, ..draft }
+            }
+            Invited::Admin => {
+                if !(1..=128).contains(&name.len())
+                    || !name
+                        .chars()
+                        .all(|c| c.is_ascii_alphanumeric() || "-._@+".contains(c))
+                {
+                    return Err("the name must be 1 to 128 letters, digits and - . _ @ +".into());
+                }
+                if !request.department.is_empty() {
+                    check_name(&request.department)?;
+                }
+                let role = Role::ALL
+                    .into_iter()
+                    .find(|role| role.as_str() == request.role)
+                    .ok_or(
+                        "the role must be viewer, auditor, editor, responder or administrator",
+                    )?;
+                Invitation {
+                    name,
+                    role: role.into(),
+                    department: request.department.clone(),
+                    sign_in_ttl: within("sign_in_ttl", request.sign_in_ttl, 7 * DAY, 90 * DAY)?
+                        .into(),
+                    ..draft
+                }
+            }
+        })
+    }
+
+    /// In a department's own cluster, a bare name is below the department's prefix.
+    fn host_path(&self, name: &str) -> Result<String, String> {
+        let (trust_domain, directory) = (self.issuer.trust_domain(), self.state.local());
+        let prefix = directory.departments().own().map_or("", |own| &own.prefix);
+        let text = match name {
+            _ if name.starts_with("spiffe://") => name.to_owned(),
+            _ if name.starts_with('/') => format!("spiffe://{}{name}", trust_domain.as_str()),
+            _ => format!("spiffe://{}{prefix}/{name}", trust_domain.as_str()),
+        };
+        SpiffeId::parse(&text)
+            .and_then(|id| {
+                id.require_workload(trust_domain)
+                    .map(|()| id.path().to_owned())
+            })
+            .map_err(|error| format!("invalid name of a host: {error}"))
+    }
+
+    fn line(
+        &self,
+        request: &api::CreateInvitationRequest,
+        secret: Vec<u8>,
+    ) -> Result<InvitationLine, String> {
+        if request.addresses.len() > InvitationLine::NODES_MAX
+            || request
+                .addresses
+                .iter()
+                .any(|a| a.parse::<HostPort>().is_err())
+        {
+            return Err(format!(
+                "addresses must be at most {}, each as HOST:PORT",
+                InvitationLine::NODES_MAX
+            ));
+        }
+        let answering = self.state.members().answering();
+        let directory = self.state.local();
+        let mut members = Vec::from_iter(
+            directory
+                .members()
+                .filter(|m| m.node_id != request.replaces || answering.contains(&m.node_id)),
+        );
+        members.sort_by_key(|member| !answering.contains(&member.node_id));
+        members.truncate(InvitationLine::NODES_MAX);
+        let cluster = directory.cluster();
+        Ok(InvitationLine {
+            kind: request.kind.clone(),
+            cluster_name: directory
+                .departments()
+                .own()
+                .map_or(&cluster.trust_domain, |own| &own.name)
+                .clone(),
+            cluster_id: cluster.id.chars().take(8).collect(),
+            addresses: match request.addresses.is_empty() {
+                true => members.iter().map(|m| m.api_address.clone()).collect(),
+                false => request.addresses.clone(),
+            },
+            keys: members.iter().map(|m| m.spki_sha256.clone()).collect(),
+            secret,
+        })
+    }
+}
+
+fn within(name: &str, value: u32, default: u32, most: u32) -> Result<u32, String> {
+    match value {
+        0 => Ok(default),
+        _ if value <= most => Ok(value),
+        _ => Err(format!("{name} is {value}; it must be at most {most}")),
+    }
+}

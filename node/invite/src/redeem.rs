@@ -1,0 +1,293 @@
+//! Exchanges an invitation for what its joiner needs.
+//!
+//! The joiner's token is derived from the invitation's secret and the joiner's own random bytes. So a
+//! repeat returns the same token, although the cluster stores neither.
+
+use aws_lc_rs::hmac;
+use chancery_api::chancery::department::v1::EnrolDepartmentRequest;
+use chancery_api::chancery::invite::v1::{RedeemRequest, RedeemResponse};
+use chancery_attest::join_token::JoinToken;
+use chancery_base::environment::{random, uuid_v4};
+use chancery_cluster::token::NodeToken;
+use chancery_department::enrol;
+use chancery_identity::id::SpiffeId;
+use chancery_issuance::upstream::parent::Enrolment;
+use chancery_raft_store::command::{
+    CreateJoinToken, CreateNodeToken, CreateSignIn, RedeemInvitation, Redemption,
+};
+use chancery_raft_store::model::{
+    self, AuthorityKind, AuthorityStatus, Entry, Invitation, Invited, SignIn,
+};
+use chancery_raft_store::{Actor, Command, Refusal};
+use chancery_service::status;
+use chancery_transport::{Caller, KeyCaller};
+use tonic::Status;
+use zeroize::Zeroizing;
+
+use crate::{InvitationsService, sha256};
+
+/// One use of an invitation.
+struct Use<'a> {
+    invitation: &'a Invitation,
+    token: Zeroizing<String>,
+    now: i64,
+}
+
+type Prepared = Result<(Redemption, RedeemResponse), Status>;
+
+impl InvitationsService {
+    pub(crate) async fn exchange(
+        &self,
+        actor: &Actor,
+        caller: Option<&Caller>,
+        request: &RedeemRequest,
+    ) -> Result<RedeemResponse, Status> {
+        self.state.ensure_latest().await?;
+        let now = self.state.expiry_clock();
+        let invitation = &self.find(request, now)?;
+        let key = match caller {
+            Some(Caller::Key(key)) if invitation.kind() == Invited::Admin => Some(key),
+            _ => None,
+        };
+        let proof = key.map_or(&request.proof[..], |key| key.key_sha256());
+        if proof.len() != 32 {
+            return Err(Status::invalid_argument("proof must have 32 bytes"));
+        }
+        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &request.token), proof);
+        let token = Zeroizing::new(hex::encode(&derived.as_ref()[..16]));
+        let used_for = sha256(token.as_bytes());
+        let is_repeat = invitation.used_for.contains(&used_for);
+        if !is_repeat && invitation.uses_left() == 0 {
+            return Err(unusable("is used up"));
+        }
+
+        let used = Use {
+            invitation,
+            token: if request.dry_run {
+                hex::encode(random::<16>()).into()
+            } else {
+                token
+            },
+            now,
+        };
+        let (redemption, mut response) = match invitation.kind() {
+            Invited::Server => self.for_server(&used, request.dry_run).await,
+            Invited::Host => self.for_host(&used),
+            Invited::Department => self.for_department(&used, &request.addresses),
+            Invited::Admin => for_person(&used, key),
+        }?;
+        if !is_repeat && !request.dry_run {
+            let actor = Actor {
+                id: format!("invitation:{}", Invitation::id_of(&invitation.sha256)),
+                ..actor.clone()
+            };
+            let command = RedeemInvitation {
+                sha256: invitation.sha256.clone(),
+                used_for,
+                redemption: Some(redemption),
+            };
+            self.state
+                .write(&actor, Command::RedeemInvitation(command))
+                .await?
+                .accepted()
+                .map_err(|refusal| match refusal {
+                    Refusal::TokenUnknown => unusable("is used up"),
+                    Refusal::TokenExpired => unusable("has expired"),
+                    refusal => status::refused(refusal, "what the invitation names"),
+                })?;
+        }
+        if response.trust_domain.is_empty() {
+            response.trust_domain = self.issuer.trust_domain().as_str().to_owned();
+        }
+        Ok(RedeemResponse {
+            invitation: Some(self.message(invitation)),
+            now,
+            ..response
+        })
+    }
+
+    fn find(&self, request: &RedeemRequest, now: i64) -> Result<Invitation, Status> {
+        let invitation = self
+            .state
+            .local()
+            .invitation(&sha256(&request.token))
+            .cloned()
+            .ok_or_else(|| {
+                unusable("has expired, was revoked, or has ended with its inviter's role")
+            })?;
+        // `apply` checks inviters with roles.
+        let is_former_admin = invitation.principal.is_none()
+            && SpiffeId::parse(&invitation.inviter).is_ok_and(|id| !self.gate.is_admin_id(&id));
+        match () {
+            () if invitation.expires_at < now => Err(unusable("has expired")),
+            () if invitation.kind().as_str() != request.kind => Err(unusable("is of another kind")),
+            () if is_former_admin => Err(unusable("has ended with its inviter's role")),
+            () => Ok(invitation),
+        }
+    }
+
+    async fn for_server(&self, used: &Use<'_>, is_dry_run: bool) -> Prepared {
+        let path = self.enrolment_file.clone();
+        let enrolment =
+            tokio::task::spawn_blocking(move || path.as_deref().map(Enrolment::read).transpose())
+                .await
+                .map_err(|error| Status::internal(error.to_string()))?
+                .map_err(Status::unavailable)?
+                .map(|file| {
+                    Enrolment {
+                        token: if is_dry_run {
+                            used.token.to_string()
+                        } else {
+                            file.token
+                        },
+                        ..file
+                    }
+                    .to_json()
+                });
+        let active = self
+            .state
+            .local()
+            .authorities(AuthorityKind::X509)
+            .into_iter()
+            .rfind(|a| a.status() == AuthorityStatus::Active);
+        let hint = self
+            .state
+            .members()
+            .statuses()
+            .values()
+            .map(|status| status.refresh_hint)
+            .fold(self.refresh_hint, u32::max);
+        let response = RedeemResponse {
+            token: NodeToken::new(
+                self.state.consensus(),
+                used.token.as_bytes().to_vec().into(),
+            )
+            .encode()
+            .to_string(),
+            enrolment: enrolment.unwrap_or_default(),
+            settings: self.settings.values().for_joiner().to_string(),
+            has_hsm: active.iter().any(|a| a.backend == "pkcs11"),
+            root_wait_seconds: if active.iter().any(|a| a.node_id != 0 && a.is_in_bundle()) {
+                hint
+            } else {
+                0
+            },
+            shared_key_label: active
+                .filter(|a| a.node_id == 0)
+                .map(|a| a.key_label.clone())
+                .unwrap_or_default(),
+            ..Default::default()
+        };
+        let token = model::NodeToken {
+            sha256: sha256(used.token.as_bytes()),
+            expires_at: 0,
+            auto_promote: true,
+            replaces: used.invitation.replaces,
+        };
+        Ok((
+            Redemption::Server(CreateNodeToken {
+                token: Some(token),
+                ttl: used.ttl().into(),
+            }),
+            response,
+        ))
+    }
+
+    fn for_host(&self, used: &Use<'_>) -> Prepared {
+        let token = JoinToken::parse(self.issuer.trust_domain(), &used.token)
+            .map_err(|error| Status::internal(error.to_string()))?;
+        let command = CreateJoinToken {
+            token: Some(model::JoinToken {
+                sha256: token.sha256().to_vec(),
+                ..Default::default()
+            }),
+            ttl: used.ttl(),
+            alias: Some(Entry {
+                id: uuid_v4(),
+                spiffe_path: used.invitation.name.clone(),
+                parent_path: token.agent_id().path().to_owned(),
+                selectors: vec![token.alias_selector()],
+                ..Entry::default()
+            }),
+            accept_similar_alias: false,
+        };
+        Ok((
+            Redemption::Host(command),
+            RedeemResponse {
+                token: used.token.to_string(),
+                trust_bundle: self.issuer.bundle().to_pem(),
+                ..Default::default()
+            },
+        ))
+    }
+
+    fn for_department(&self, used: &Use<'_>, addresses: &[String]) -> Prepared {
+        let (bundle, directory) = (self.issuer.bundle(), self.state.local());
+        let department = directory
+            .departments()
+            .get(&used.invitation.name)
+            .ok_or_else(|| unusable("names a deleted department"))?;
+        if !department.is_isolated() {
+            directory
+                .check_room_for_ca("a department that is not isolated")
+                .map_err(Status::failed_precondition)?;
+        }
+        let request = EnrolDepartmentRequest {
+            nodes: used.invitation.count,
+            servers: addresses.to_vec(),
+            ..Default::default()
+        };
+        let (enrolment, command) = enrol::prepare(
+            &directory,
+            &bundle,
+            department,
+            &request,
+            used.token.as_bytes(),
+        )
+        .map_err(Status::invalid_argument)?;
+        Ok((
+            Redemption::Department(command),
+            RedeemResponse {
+                enrolment: enrolment.to_json(),
+                trust_domain: enrolment.trust_domain,
+                ..Default::default()
+            },
+        ))
+    }
+}
+
+impl Use<'_> {
+    /// The token expires with the invitation. One second less allows for rounding.
+    fn ttl(&self) -> i32 {
+        i32::try_from(self.invitation.expires_at - self.now - 1)
+            .unwrap_or(i32::MAX)
+            .max(1)
+    }
+}
+
+fn for_person(used: &Use<'_>, key: Option<&KeyCaller>) -> Prepared {
+    let key = key.ok_or_else(|| {
+        Status::failed_precondition("use this invitation with `chancery login -invitation`")
+    })?;
+    let (binding, ttl) = (used.invitation.binding(), used.invitation.sign_in_ttl);
+    let sign_in = SignIn {
+        token_sha256: sha256(used.token.as_bytes()),
+        // Sign-ins are forgotten in the order of this time.
+        token_expires_at: used.invitation.expires_at + ttl,
+        key_sha256: key.key_sha256().to_vec(),
+        subject: binding.subject.clone(),
+        address: key.address().to_string(),
+        invited_as: Some(binding),
+        ..SignIn::default()
+    };
+    Ok((
+        Redemption::Admin(CreateSignIn { sign_in, ttl }),
+        RedeemResponse::default(),
+    ))
+}
+
+fn unusable(why: &str) -> Status {
+    Status::failed_precondition(format!(
+        "the invitation {why}; create another with `chancery invite`"
+    ))
+}

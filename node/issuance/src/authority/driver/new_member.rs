@@ -1,0 +1,76 @@
+//! The first authority of a member that has its own keys.
+
+use chancery_raft_store::command::{AuthorityName, Command, InheritAuthority};
+use chancery_raft_store::model::{AuthorityKind, AuthorityStatus, KeyIntent, MemberRole};
+use chancery_telemetry::rfc3339;
+
+use super::{Driver, StepError};
+use crate::authority::plan::{PlanInput, Step, made_at};
+
+impl Driver {
+    /// Continues with an authority from before a restore, if this node has its key. Returns whether it does.
+    pub(super) async fn inherit(&self, kind: AuthorityKind, slot: &str) -> Result<bool, StepError> {
+        let (node_id, backend) = (self.state.consensus().me(), self.ca_keys.signer().kind());
+        let all = self.state.local().authorities(kind);
+        // A plugin replaces the keys of a slot that has no authority.
+        if !KeyIntent::is_of_one_node(slot)
+            || backend.is_plugin()
+            || self.state.local().intent(slot).is_some()
+            || all.iter().any(|a| a.node_id == node_id)
+        {
+            return Ok(false);
+        }
+        let now = self.state.own_clock();
+        for vacant in all
+            .iter()
+            .rev()
+            .filter(|a| a.can_be_inherited() && a.backend == backend.as_str() && now < a.expires_at)
+        {
+            let Ok((key, public)) = self.ca_keys.find_key(vacant).await else {
+                continue;
+            };
+            if self.ca_keys.try_key(&key, &public).await.is_ok() {
+                let authority = AuthorityName {
+                    kind: kind.into(),
+                    id: vacant.id.clone(),
+                };
+                self.write(Command::InheritAuthority(InheritAuthority {
+                    authority,
+                    node_id,
+                    slot: slot.to_owned(),
+                }))
+                .await?;
+                tracing::info!(local_authority_id = %vacant.id, "continuing with an authority from before the restore");
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Why a step must wait: it activates this member's first authority before federation partners have
+    /// fetched it, although another member can sign.
+    pub(super) fn wait_for_partners(&self, input: &PlanInput, step: &Step) -> Option<String> {
+        let Step::Activate { kind, id } = step else {
+            return None;
+        };
+        let of_kind = || input.authorities.iter().filter(|a| a.kind() == *kind);
+        let next = of_kind().find(|a| a.id == *id && a.node_id == input.me && a.is_in_bundle())?;
+        let signs =
+            |node| of_kind().any(|a| a.node_id == node && a.status() == AuthorityStatus::Active);
+        let others = self.members.statuses();
+        let known_at =
+            made_at(next) + i64::from(others.values().map(|status| status.refresh_hint).max()?);
+        let directory = self.state.local();
+        // No partner has a bundle from before the founding.
+        let is_founder = directory.cluster().past_epochs.is_empty()
+            && directory.member(input.me)?.wanted() == MemberRole::Founding;
+        let waits = input.now < known_at
+            && !is_founder
+            && !signs(input.me)
+            && !signs(0)
+            && others
+                .iter()
+                .any(|(node, status)| status.not_ready.is_empty() && signs(*node));
+        waits.then(|| format!("node {} begins to sign at {}", input.me, rfc3339(known_at)))
+    }
+}

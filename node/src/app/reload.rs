@@ -1,0 +1,35 @@
+//! Passes reloaded settings to the parts that use them.
+
+use std::sync::Arc;
+
+use chancery_admission::gate::LocalGate;
+use chancery_admission::ratelimit::RateLimits;
+use chancery_issuance::authority::copy_foreign_roots;
+use chancery_sign_in::Verifier;
+
+use super::parts::Parts;
+use super::settings::lifetimes;
+
+/// Lets `config reload` change these parts from now on.
+pub(super) fn allow(parts: &Parts, gate: Arc<LocalGate>, limits: RateLimits, verifier: Verifier) {
+    let (state, issuer, tls) = (
+        parts.cluster.state.clone(),
+        parts.issuance.issuer.clone(),
+        Arc::clone(&parts.issuance.tls),
+    );
+    parts.settings.own.on_reload(move |config, changed| {
+        let has_changed = |section| changed.iter().any(|key| key.starts_with(section));
+        // First, because only this can fail.
+        if has_changed("sign_in.") {
+            verifier.replace(&Verifier::new(config.sign_in.clone())?);
+        }
+        if has_changed("ratelimit.") {
+            limits.replace(config.ratelimit.clone());
+        }
+        gate.set_admin_ids(config.admin_ids.clone());
+        tls.set_admins(config.admin_ids.clone());
+        copy_foreign_roots(&state.local(), &tls);
+        issuer.set_lifetimes(lifetimes(config));
+        Ok(())
+    });
+}

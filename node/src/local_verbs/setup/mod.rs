@@ -1,0 +1,188 @@
+//! `init` and `join`. Each checks all that it can before it writes a file or uses the invitation.
+
+mod checks;
+mod draft;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use chancery_admin_client::host::Host;
+use chancery_api::chancery::invite::v1::RedeemResponse;
+use chancery_issuance::upstream::parent::Enrolment;
+use chancery_raft_store::identity_record::IdentityRecord;
+use chancery_server_cli::{Init, Join, NodeFlags};
+use chancery_server_config::{Config, Keys};
+use chancery_setup::{InvitationLine, Joiner, Machine, Program, read_invitation};
+
+use self::draft::Draft;
+use super::server::errors;
+use crate::app;
+
+const ROOTS_IN_FILES: &str = "\nThe CA keys are in encrypted files, and their passphrase is on this machine. Its root user, or a copy \
+    of its disk,\nis enough to sign any identity until you revoke the keys. An HSM prevents such copies: see docs/keys.md.";
+const NEXT_AFTER_FIRST: &str =
+    "\nNext, invite two more servers:\n  chancery invite server -count 2";
+const NEXT: &str = "\nNext, check the cluster and invite a host:\n  chancery cluster status\n  chancery invite host NAME";
+
+pub(super) fn init(verb: &Init, host: &mut Host<'_>) -> anyhow::Result<()> {
+    let machine = &mut Machine::new(Program::Server, &verb.node.setup, host.stdout)?;
+    let offer = RedeemResponse {
+        trust_domain: verb.trust_domain.clone(),
+        ..Default::default()
+    };
+    let draft = Draft::new(machine, &verb.node, &offer)?;
+    let member = membership(&draft.config)?;
+    if member.is_none() {
+        checks::is_unused(machine, &draft.config)?;
+        checks::clock(machine, host.now_unix_s)?;
+        checks::all(machine, &draft, &offer)?;
+    }
+    draft.write(machine)?;
+    if member.is_none() {
+        found(machine)?;
+    }
+    start(machine, &draft.config, NEXT_AFTER_FIRST)
+}
+
+pub(super) fn join(verb: &Join, host: &mut Host<'_>) -> anyhow::Result<()> {
+    let machine = &mut Machine::new(Program::Server, &verb.node.setup, host.stdout)?;
+    let line = read_invitation(verb.invitation_file.as_deref(), host.stdin)?
+        .require(&["server", "department"])?;
+    let path = machine.config_file();
+    // If it is invalid, the draft reports that.
+    if let Ok(config) = Config::load(&path)
+        && let Some(member) = membership(&config)?
+        && (line.kind == "server" || config.enrolment_file().is_none())
+    {
+        ensure!(
+            line.kind == "server" && member.cluster_id.starts_with(&line.cluster_id),
+            "this server is node {} of cluster {}; to leave that for good, stop it and run `chancery cluster rejoin -config {} -yes`",
+            member.node_id,
+            member.cluster_id,
+            path.display()
+        );
+        machine.say(&format!(
+            "This server is node {} of the cluster already.",
+            member.node_id
+        ))?;
+        return start(machine, &config, NEXT);
+    }
+    super::hsm::runtime()?.block_on(redeem(machine, &verb.node, line))
+}
+
+async fn redeem(
+    machine: &mut Machine<'_>,
+    flags: &NodeFlags,
+    line: InvitationLine,
+) -> anyhow::Result<()> {
+    let (is_first, joiner) = (line.kind == "department", Joiner::new(line, machine));
+    let offer = joiner.check().await?;
+    let draft = Draft::new(machine, flags, &offer)?;
+    let (config, is_member) = (&draft.config, membership(&draft.config)?.is_some());
+    if !is_member {
+        if is_first {
+            checks::is_unused(machine, config)?;
+        }
+        checks::all(machine, &draft, &offer)?;
+    }
+    let lacks = |key, name| {
+        format!(
+            "{} needs {key} = {:?}; add it, and try again",
+            machine.config_file().display(),
+            machine.secret(name)
+        )
+    };
+    let token_file = (!is_first)
+        .then(|| {
+            config
+                .cluster
+                .join_token_file
+                .clone()
+                .with_context(|| lacks("cluster.join_token_file", "join-token"))
+        })
+        .transpose()?;
+    let enrolment_file = (!offer.enrolment.is_empty())
+        .then(|| {
+            draft
+                .enrolment_file
+                .clone()
+                .with_context(|| lacks("upstream.enrolment_file", "enrolment"))
+        })
+        .transpose()?;
+    if let Some(Ok(old)) = enrolment_file
+        .as_deref()
+        .filter(|_| is_member)
+        .map(Enrolment::read)
+    {
+        ensure!(
+            offer
+                .invitation
+                .iter()
+                .all(|new| new.name == old.department),
+            "this server belongs to the department {}, and the invitation is for another",
+            old.department
+        );
+    }
+
+    let granted = joiner.redeem(machine).await?;
+    for (path, secret) in [
+        (token_file, granted.token),
+        (enrolment_file, granted.enrolment),
+    ] {
+        if let Some(path) = path {
+            machine.make_room(&path, secret.as_bytes())?;
+            machine.create_secret(&path, secret.as_bytes())?;
+        }
+    }
+    draft.write(machine)?;
+    if is_first && !is_member {
+        found(machine)?;
+    }
+    if granted.root_wait_seconds > 0 && !machine.wait.is_zero() {
+        machine.say(&format!(
+            "This server signs after {} s, when federation partners have its root.",
+            granted.root_wait_seconds
+        ))?;
+        machine.wait += Duration::from_secs(granted.root_wait_seconds.into());
+    }
+    start(
+        machine,
+        config,
+        if is_first && !is_member {
+            NEXT_AFTER_FIRST
+        } else {
+            NEXT
+        },
+    )
+}
+
+fn membership(config: &Config) -> anyhow::Result<Option<IdentityRecord>> {
+    Ok(IdentityRecord::load(&config.data_dir)?.filter(|record| record.node_id != 0))
+}
+
+fn found(machine: &mut Machine<'_>) -> anyhow::Result<()> {
+    if machine.is_dry_run() {
+        return Ok(());
+    }
+    let path = machine.config_file();
+    let mut config = Config::load(&path)?;
+    // The key is there for a later `join`, as after a restore.
+    config.cluster.join_token_file = None;
+    app::check_start(&config).map_err(|problems| errors(&path, problems))?;
+    Ok(machine.say(&format!("Created cluster {}", app::init_cluster(&config)?))?)
+}
+
+fn start(machine: &mut Machine<'_>, config: &Config, next: &str) -> anyhow::Result<()> {
+    let socket = &config.api.admin_socket;
+    machine.start(socket, &["chancery-backup.timer"])?;
+    if matches!(&config.keys, Keys::Disk(disk) if disk.passphrase_file.is_some()) {
+        machine.say(ROOTS_IN_FILES)?;
+    }
+    if machine.is_dry_run() {
+        return Ok(());
+    }
+    if !machine.is_packaged() {
+        machine.say(&format!("\nRun `chancery backup save` daily. Commands find this server after:\n  export SPIRE_SERVER_PRIVATE_SOCKET={}", socket.display()))?;
+    }
+    Ok(machine.say(next)?)
+}

@@ -1,0 +1,132 @@
+//! Invitations. What a joiner gets is created with the rights that the inviter has at that moment.
+
+use std::collections::btree_map::{BTreeMap, Entry};
+
+use super::confine::{Confinement, Stop};
+use super::{Ruling, execute};
+use crate::command::{
+    Command, CreateInvitation, Outcome, RedeemInvitation, Redemption, Refusal, RevokeInvitation,
+};
+use crate::model::{Invitation, Invited};
+use crate::store::StoreError;
+use crate::view::Txn;
+
+pub(super) fn create(txn: &mut Txn<'_>, command: &CreateInvitation) -> Ruling {
+    let mut new = command.invitation.clone();
+    if new.sha256.len() != 32 || command.ttl < 1 || txn.invitation(&new.sha256)?.is_some() {
+        return Ok(Err(Refusal::Malformed));
+    }
+    if !has_its_object(txn, &new)? {
+        return Ok(Err(Refusal::NotFound));
+    }
+    if new.kind() == Invited::Host {
+        new.department = txn
+            .departments()?
+            .into_iter()
+            .find(|d| d.contains(&new.name))
+            .map(|d| d.name)
+            .unwrap_or_default();
+    }
+    new.expires_at = txn.now().saturating_add(command.ttl);
+    if let Some(inviter) = &new.principal
+        && let Some(sign_in) = txn.sign_in(&inviter.sign_in)?
+    {
+        new.expires_at = new.expires_at.min(sign_in.expires_at);
+    }
+    let (mut beside, mut of_departments) = (0, 0);
+    for other in txn.invitations()? {
+        if other.expires_at < txn.now() {
+            txn.remove_invitation(&other);
+        } else {
+            beside += usize::from(other.department == new.department);
+            of_departments += usize::from(!other.department.is_empty());
+        }
+    }
+    if beside >= Invitation::OF_DEPARTMENT_MAX
+        || !new.department.is_empty() && of_departments >= Invitation::OF_DEPARTMENTS_MAX
+    {
+        return Ok(Err(Refusal::TooManyInvitations));
+    }
+    txn.put_invitation(&new);
+    Ok(Ok(Outcome::default()))
+}
+
+/// A repeat by the same joiner succeeds and creates nothing.
+pub(super) fn redeem(txn: &mut Txn<'_>, command: &RedeemInvitation) -> Ruling {
+    let Some(mut invitation) = txn.invitation(&command.sha256)? else {
+        return Ok(Err(Refusal::TokenUnknown));
+    };
+    if invitation.expires_at < txn.now() {
+        return Ok(Err(Refusal::TokenExpired));
+    }
+    if invitation.used_for.contains(&command.used_for) {
+        return Ok(Ok(Outcome::default()));
+    }
+    let granted = match (invitation.kind(), command.redemption.clone()) {
+        _ if invitation.uses_left() == 0 => return Ok(Err(Refusal::TokenUnknown)),
+        (Invited::Server, Some(Redemption::Server(c))) => Command::CreateNodeToken(c),
+        (Invited::Host, Some(Redemption::Host(c))) => Command::CreateJoinToken(c),
+        (Invited::Department, Some(Redemption::Department(c))) => Command::EnrolDepartment(c),
+        (Invited::Admin, Some(Redemption::Admin(c))) => Command::CreateSignIn(c),
+        _ => return Ok(Err(Refusal::Malformed)),
+    };
+    let limits = &mut Confinement::of(txn, invitation.principal.as_ref())?;
+    let verdict = match invitation.kind() {
+        Invited::Admin => limits.check_inviter(&invitation),
+        _ => limits.check(txn, &granted),
+    };
+    if let Err(stop) = verdict {
+        return stop.outcome().map(Ok);
+    }
+    invitation.used_for.push(command.used_for.clone());
+    txn.put_invitation(&invitation);
+    execute(txn, limits, &granted)
+}
+
+pub(super) fn revoke(txn: &mut Txn<'_>, RevokeInvitation { sha256 }: &RevokeInvitation) -> Ruling {
+    if let Some(invitation) = txn.invitation(sha256)? {
+        txn.remove_invitation(&invitation);
+    } else if txn.join_token(sha256)?.is_some() {
+        txn.remove_join_token(sha256);
+    } else if txn.node_token(sha256)?.is_some() {
+        txn.remove_node_token(sha256);
+    } else {
+        return Ok(Err(Refusal::NotFound));
+    }
+    Ok(Ok(Outcome::default()))
+}
+
+/// Removes the invitations whose inviter has lost the role, so that they do not return with it.
+pub(super) fn remove_unauthorized(txn: &mut Txn<'_>) -> Result<(), StoreError> {
+    let mut inviters = BTreeMap::new();
+    for invitation in txn.invitations()? {
+        let Some(inviter) = &invitation.principal else {
+            continue;
+        };
+        let limits = match inviters.entry((inviter.sign_in.clone(), inviter.spiffe_id.clone())) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(Confinement::of(txn, Some(inviter))?),
+        };
+        if let Err(Stop::Breach(_)) = limits.check_inviter(&invitation) {
+            txn.remove_invitation(&invitation);
+        }
+    }
+    Ok(())
+}
+
+/// Whether the member or department exists that it names.
+fn has_its_object(txn: &Txn<'_>, invitation: &Invitation) -> Result<bool, StoreError> {
+    let department = &invitation.department;
+    Ok(match invitation.kind() {
+        Invited::Server => invitation.replaces == 0 || txn.member(invitation.replaces)?.is_some(),
+        Invited::Host => true,
+        Invited::Department => txn.department(&invitation.name)?.is_some(),
+        Invited::Admin => {
+            department.is_empty()
+                || txn.department(department)?.is_some()
+                || txn
+                    .department_with_roles()?
+                    .is_some_and(|own| own.name == *department)
+        }
+    })
+}

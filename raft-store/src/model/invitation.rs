@@ -1,0 +1,113 @@
+//! Invitations of servers, hosts, departments and administrators. Since feature level 19.
+
+use prost::{Enumeration, Message};
+
+use super::{Binding, Role};
+use crate::command::Principal;
+
+/// An invitation. Its secret is not stored. A used one stays until it expires, so that a joiner can repeat its call.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Invitation {
+    /// SHA-256 of the secret.
+    #[prost(bytes = "vec", tag = "1")]
+    pub sha256: Vec<u8>,
+    /// Who may use it.
+    #[prost(enumeration = "Invited", tag = "2")]
+    pub kind: i32,
+    /// Path of a host's SPIFFE ID, or the name of a department or a person.
+    #[prost(string, tag = "3")]
+    pub name: String,
+    /// Unix seconds.
+    #[prost(int64, tag = "4")]
+    pub expires_at: i64,
+    /// Number of uses. That of a department has one use, and this is the number of its servers.
+    #[prost(uint32, tag = "5")]
+    pub count: u32,
+    /// For each use, SHA-256 of the token that it created.
+    #[prost(bytes = "vec", repeated, tag = "6")]
+    pub used_for: Vec<Vec<u8>>,
+    /// Who created it, as audit events name the caller.
+    #[prost(string, tag = "7")]
+    pub inviter: String,
+    /// The inviter, if its rights come from roles.
+    #[prost(message, optional, tag = "8")]
+    pub principal: Option<Principal>,
+    /// The department of the host, or that in which the role applies; empty if there is none.
+    #[prost(string, tag = "9")]
+    pub department: String,
+    /// The member that the server replaces; 0 for none.
+    #[prost(uint64, tag = "10")]
+    pub replaces: u64,
+    /// Role of the person.
+    #[prost(enumeration = "Role", tag = "11")]
+    pub role: i32,
+    /// Lifetime of the person's sign-in in seconds.
+    #[prost(int64, tag = "12")]
+    pub sign_in_ttl: i64,
+}
+
+/// Who may use an invitation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum Invited {
+    /// A further server of this cluster.
+    Server = 0,
+    /// An agent.
+    Host = 1,
+    /// The first server of a department's own cluster.
+    Department = 2,
+    /// A person.
+    Admin = 3,
+}
+
+impl Invited {
+    /// Its name in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Server => "server",
+            Self::Host => "host",
+            Self::Department => "department",
+            Self::Admin => "admin",
+        }
+    }
+
+    /// The kind of this name.
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Server, Self::Host, Self::Department, Self::Admin]
+            .into_iter()
+            .find(|kind| kind.as_str() == name)
+    }
+}
+
+impl Invitation {
+    /// Feature level of invitations.
+    pub const FEATURE_LEVEL: u32 = 19;
+    /// Most invitations of one department, and of none.
+    pub const OF_DEPARTMENT_MAX: usize = 2_000;
+    /// Most invitations of all departments together.
+    pub const OF_DEPARTMENTS_MAX: usize = 10_000;
+
+    /// The ID of the invitation or token with this digest.
+    pub fn id_of(sha256: &[u8]) -> String {
+        hex::encode(sha256.get(..8).unwrap_or(sha256))
+    }
+
+    /// How often it can still be used.
+    pub fn uses_left(&self) -> usize {
+        let uses = if self.kind() == Invited::Department {
+            1
+        } else {
+            self.count as usize
+        };
+        uses.saturating_sub(self.used_for.len())
+    }
+
+    /// The role that an invited person gets.
+    pub fn binding(&self) -> Binding {
+        Binding {
+            subject: format!("invited:{}", self.name),
+            role: self.role,
+            department: self.department.clone(),
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! `init`, `invite`, `join` and `config`, as a user types them. The steps are in `invitations.sh`.
+
+use std::process::Command;
+
+use anyhow::ensure;
+use chancery_tests::cluster::{Ports, bin_dir, root, softhsm_module, text};
+
+fn run(scenario: &str) -> anyhow::Result<()> {
+    let (dir, ports) = (tempfile::tempdir()?, Ports::reserve()?);
+    let output = Command::new("bash")
+        .arg(root().join("tests/tests/integration/invitations.sh"))
+        .arg(scenario)
+        .current_dir(dir.path())
+        .env("BIN", bin_dir()?)
+        .env("PORT", ports.first().to_string())
+        .env("MODULE", softhsm_module()?)
+        .output()?;
+    ensure!(output.status.success(), "{}", text(&output));
+    Ok(())
+}
+
+#[test]
+fn join_servers_host_and_department_get_verified_svids() -> anyhow::Result<()> {
+    run("estate")
+}
+
+#[test]
+fn join_unusable_invitation_is_refused() -> anyhow::Result<()> {
+    run("guards")
+}
+
+#[test]
+fn config_reload_applies_everywhere_or_says_why_not() -> anyhow::Result<()> {
+    run("settings")
+}
+
+#[test]
+fn backup_restore_per_node_hsm_keys_keeps_the_roots() -> anyhow::Result<()> {
+    run("restore")
+}
+
+#[test]
+fn join_own_root_waits_for_partners_and_leaves_with_its_node() -> anyhow::Result<()> {
+    run("roots_of_members")
+}
+
+#[test]
+fn join_department_without_its_first_parent_server_uses_the_later_ones() -> anyhow::Result<()> {
+    run("parent_replaced")
+}
+
+#[test]
+fn run_by_spire_names_accepts_open_files_and_serves_ipv6() -> anyhow::Result<()> {
+    run("spire_names")
+}
