@@ -32,7 +32,8 @@ pub fn pkcs11_config(pkcs11: &Pkcs11, data_dir: &Path) -> Result<Pkcs11Config, P
     config.init_parameters.clone_from(&pkcs11.init_parameters);
     config.ignore_cka_local = pkcs11.ignore_cka_local;
     config.wrappable_keys = pkcs11.wrappable_keys;
-    config.record_dir = Some(data_dir.to_owned());
+    // The record's first place is beside the PIN file, and a process cannot lock one file twice.
+    config.record_dir = (config.pin_file.parent() != Some(data_dir)).then(|| data_dir.to_owned());
     config.sessions = pkcs11.sessions;
     config.queue_max = pkcs11.queue;
     config.deadline = pkcs11.deadline;
