@@ -9,6 +9,8 @@ use chancery_api::chancery::access::v1 as access;
 use chancery_api::chancery::access::v1::sign_ins_client::SignInsClient;
 use chancery_api::chancery::department::v1 as department;
 use chancery_api::chancery::department::v1::estate_client::EstateClient;
+use chancery_api::chancery::invite::v1 as invite;
+use chancery_api::chancery::invite::v1::invitations_client::InvitationsClient;
 use chancery_api::chancery::nested::v1::AttachRequest;
 use chancery_api::chancery::nested::v1::nested_client::NestedClient;
 use chancery_api::chancery::returns::v1::returns_client::ReturnsClient;
@@ -221,6 +223,39 @@ fn csr_with_spiffe_id(id: &str) -> anyhow::Result<Vec<u8>> {
 
 fn has_missed(status: &Status) -> bool {
     status.code() == Code::Unimplemented
+}
+
+/// Checks that the listed ID of an invitation does not pass for its secret.
+async fn invitation_without_secret_is_refused(node: &Running) -> anyhow::Result<()> {
+    let create = invite::CreateInvitationRequest {
+        kind: "host".into(),
+        name: "invited".into(),
+        addresses: vec![node.api()],
+        ..Default::default()
+    };
+    let created = InvitationsClient::new(node.admin().await?)
+        .create_invitation(create)
+        .await?;
+    let id = created.into_inner().invitation.context("no invitation")?.id;
+    let mut caller = InvitationsClient::new(node.anonymous().await?);
+    for token in [Vec::new(), vec![0; 32], id.into_bytes()] {
+        let request = invite::RedeemRequest {
+            token,
+            kind: "host".into(),
+            proof: vec![1; 32],
+            ..Default::default()
+        };
+        let status = caller
+            .redeem(request)
+            .await
+            .err()
+            .context("it was redeemed")?;
+        ensure!(
+            status.message().contains("has expired, was revoked"),
+            "{status:?}"
+        );
+    }
+    Ok(())
 }
 
 /// Checks that the caller on `channel` can do nothing in a swarm of another minter.
@@ -458,6 +493,10 @@ async fn authorized_caller_reaches_only_its_own_resources() -> anyhow::Result<()
     for method in ["Mint", "Renew", "Revoke"] {
         is(format!("/chancery.swarm.v1.Minter/{method}"));
     }
+
+    // proved: the secret of an invitation.
+    invitation_without_secret_is_refused(&node).await?;
+    is("/chancery.invite.v1.Invitations/Redeem".to_owned());
 
     let wanted: BTreeSet<String> = golden()?
         .into_iter()
