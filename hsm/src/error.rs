@@ -415,6 +415,10 @@ impl SignerError {
             Self::InitParameters { .. } => Retry::Reopen,
             Self::Thread { .. } | Self::NoAnswerYet { .. } => Retry::Retry,
             Self::Login(barred) if barred.passes() => Retry::Retry,
+            Self::PinRecord {
+                problem: PinRecordProblem::Held,
+                ..
+            } => Retry::Retry,
             Self::NotFound { .. }
             | Self::Ambiguous { .. }
             | Self::PublicHalfMissing { .. }

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 
 use super::login::{LoginCoordinator, LoginPrevented};
 use super::queue::Lane;
+use super::record::PinRecordProblem;
 use super::refresh::{Refreshes, Subject};
 use super::select::TokenInfo;
 use super::token::Token;
@@ -30,6 +31,8 @@ use crate::signer::{BackendKind, Health, KeyListing, KeyRef, KeySpec, SignatureA
 
 /// After this time without returning, a module is reported as not answering.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
+/// For so long after the start, waiting for the login of another node is no error.
+const OTHER_LOGINS: Duration = Duration::from_secs(30);
 /// How long dropping the signer waits for the thread that opens the token.
 const END_SECONDS_MAX: u64 = 2;
 /// After this time, an ordered login is reported as hanging.
@@ -187,8 +190,8 @@ pub enum RetryOutcome {
 impl Shared {
     /// Tries to open the token until it is open or the signer is dropped.
     fn open(&self, runtime: &Handle) {
-        let mut told = String::new();
-        let mut has_failed = false;
+        let mut told = (false, String::new());
+        let started = environment::instant();
         let refreshes = Refreshes::default();
         loop {
             lock(&self.opening).began = Some(environment::instant());
@@ -203,17 +206,16 @@ impl Shared {
                 }
                 Err(error) => error,
             };
-            let text = error.to_string();
-            // SoftHSM cannot describe a token while another process that shares it logs in.
-            let may_pass =
-                matches!(&error, SignerError::Call { call, .. } if call == "C_GetTokenInfo");
-            if may_pass && !has_failed {
-                tracing::info!(%error, "the token is not ready; trying again");
-            } else if text != told {
-                tracing::error!(%error, "the token cannot be used; trying again");
-                told = text;
+            let waited = environment::instant().saturating_duration_since(started);
+            let report = (is_expected(&error, waited), error.to_string());
+            if report != told {
+                if report.0 {
+                    tracing::info!(%error, "the token is not ready; trying again");
+                } else {
+                    tracing::error!(%error, "the token cannot be used; trying again");
+                }
+                told = report;
             }
-            has_failed = true;
             // Without a loaded module, each attempt initialises it.
             let is_start =
                 matches!(&error, SignerError::Call { call, .. } if call == "C_Initialize");
@@ -251,6 +253,18 @@ impl Shared {
             },
         }
     }
+}
+
+/// Whether `error` is usual when nodes that share a PIN file or a token start together.
+fn is_expected(error: &SignerError, waited: Duration) -> bool {
+    let another_logs_in = match error {
+        // SoftHSM cannot describe a token while another process logs in.
+        SignerError::Call { call, .. } => call == "C_GetTokenInfo",
+        SignerError::PinRecord { problem, .. } => *problem == PinRecordProblem::Held,
+        SignerError::Login(LoginPrevented::UnderWay { .. }) => true,
+        _ => false,
+    };
+    another_logs_in && waited < OTHER_LOGINS
 }
 
 /// Some modules show a token that returned, or its keys, only after they are initialised again.
@@ -337,5 +351,26 @@ impl Signer for ReconnectingSigner {
                 hanging: None,
             },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::Retry;
+
+    #[test]
+    fn is_expected_record_held_by_another_node_only_at_the_start() {
+        let record = |problem| SignerError::PinRecord {
+            path: "pin.tried".into(),
+            problem,
+        };
+        let held = record(PinRecordProblem::Held);
+        assert!(is_expected(&held, Duration::from_secs(3)));
+        assert!(!is_expected(&held, OTHER_LOGINS));
+        assert_eq!(held.retry(), Retry::Retry);
+        let damaged = record(PinRecordProblem::Damaged);
+        assert!(!is_expected(&damaged, Duration::ZERO));
+        assert_eq!(damaged.retry(), Retry::GiveUp);
     }
 }
