@@ -1,11 +1,37 @@
 //! The conditions of the agent. Most are raised where something fails; this adds those that follow
 //! from the snapshot.
 
+use std::time::Duration;
+
 use chancery_base::environment;
 use chancery_conditions::Condition;
 use chancery_conditions::catalogue::agent::SVIDS_MISSING;
 
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Snapshot, Snapshots};
+
+/// How often the agent checks whether it has other conditions to report to its node.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Keeps the conditions that follow from the snapshot up to date, for [`names`]. Never returns.
+pub(crate) async fn keep_current(snapshots: Snapshots) {
+    loop {
+        let snapshot = snapshots.borrow().clone();
+        current(snapshot.as_deref());
+        drop(snapshot);
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// The names of the conditions, the critical ones first.
+pub(crate) fn names() -> Vec<String> {
+    let mut names = Vec::from_iter(
+        chancery_conditions::current()
+            .iter()
+            .map(|found| found.kind.name.to_owned()),
+    );
+    names.dedup();
+    names
+}
 
 /// All conditions now. `snapshot` is `None` before the first sync.
 pub(crate) fn current(snapshot: Option<&Snapshot>) -> Vec<Condition> {

@@ -35,6 +35,7 @@ mod checks;
 pub mod cli;
 mod conditions;
 mod config;
+mod diagnostics;
 mod entry;
 mod files;
 mod generations;

@@ -102,6 +102,11 @@ pub mod chancery {
             tonic::include_proto!("chancery.returns.v1");
         }
     }
+    pub mod rotation {
+        pub mod v1 {
+            tonic::include_proto!("chancery.rotation.v1");
+        }
+    }
     pub mod set {
         pub mod v1 {
             tonic::include_proto!("chancery.set.v1");

@@ -72,6 +72,8 @@ pub(super) enum Debug {
     /// Shows the agent's SVID, its last sync and the number of cached SVIDs
     #[command(after_help = "Example:\n  chancery-agent debug getinfo")]
     Getinfo(Common),
+    /// Writes one archive for a bug report: status, settings, version, metrics and recent log lines
+    Bundle(super::debug_bundle::Flags),
 }
 
 impl Common {
@@ -130,7 +132,10 @@ fn level(name: &str) -> Result<LogLevel, &'static str> {
 
 impl Debug {
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        let Self::Getinfo(common) = self;
+        let common = match self {
+            Self::Getinfo(common) => common,
+            Self::Bundle(flags) => return flags.run().await,
+        };
         let info = common.call(async |c| DebugClient::new(c).get_info(GetInfoRequest {}).await);
         let info = info.await?;
         common.print(&info_text(&info)?, info_json(&info))

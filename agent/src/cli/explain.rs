@@ -4,7 +4,7 @@ use anyhow::{Context as _, bail};
 use chancery_api::chancery::explain::v1::processes_client::ProcessesClient;
 use chancery_api::chancery::explain::v1::{ExplainProcessRequest, Explanation, Finding};
 use chancery_client::workload as client;
-use chancery_explain::{is_secret, shell_word};
+use chancery_explain::{has_identity, is_secret, shell_word};
 use clap::Args;
 use serde_json::{Value, json};
 use tonic::Code;
@@ -27,7 +27,7 @@ pub(super) struct Explain {
     /// The process, by its ID in the agent's PID namespace; by default this command itself
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pid: Option<i32>,
-    /// The identity that you expect; considers only its entries
+    /// The identity that you expect; only its entries are listed as the nearest
     #[arg(long = "spiffeID", value_name = "ID")]
     spiffe_id: Option<String>,
     /// Format of the output: pretty or json
@@ -59,7 +59,7 @@ impl Explain {
             return print(&json_line(as_json(&explanation)));
         }
         print(&chancery_explain::text(&explanation))?;
-        match explanation.matches.is_empty() {
+        match !has_identity(&explanation, self.spiffe_id.as_deref().unwrap_or_default()) {
             true => print(&format!(
                 "\nThe agent knows only its own entries. To search all of them, run:\n  {}\n",
                 self.server_command(&explanation)

@@ -3,6 +3,7 @@
 mod admin;
 mod api;
 mod config_flags;
+mod debug_bundle;
 mod exec;
 mod explain;
 mod healthcheck;

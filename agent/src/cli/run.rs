@@ -25,7 +25,7 @@ use crate::revocations::Revocations;
 use crate::running::Running;
 use crate::telemetry::Endpoints;
 use crate::workload::{self, Workloads, broker};
-use crate::{admin, svid_store};
+use crate::{admin, conditions, diagnostics, svid_store};
 
 /// How long the agent waits for the list of revocations before it serves workloads without it.
 const REVOCATIONS_WAIT: Duration = Duration::from_secs(3);
@@ -45,13 +45,23 @@ impl Run {
     /// # Errors
     /// The agent cannot start, or must end.
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        let loaded = self.flags.load(&self.flags.read()?)?;
+        let text = self.flags.read()?;
+        let loaded = self.flags.load(&text)?;
+        let settings = match self.flags.is_agent_conf(&text) {
+            true => String::new(),
+            false => diagnostics::settings(&text),
+        };
+        drop(text);
         let config = &loaded.config;
         let path = config.log_file.as_deref();
         let (levels, file) =
             log::start(config.log_format, path, config.log_level).context("log_file")?;
         tokio::spawn(log_upkeep::start(file.clone()).context("cannot handle SIGHUP")?);
-        let ended = self.start(loaded, levels).await;
+        let sources = diagnostics::Sources {
+            log: file.clone(),
+            settings,
+        };
+        let ended = self.start(loaded, levels, sources).await;
         match &ended {
             Ok(()) => tracing::info!("Agent stopped gracefully"),
             // Standard error gets it too, which may be lost. Alerts for SPIRE search for this line.
@@ -64,7 +74,12 @@ impl Run {
         ended
     }
 
-    async fn start(self, loaded: Loaded, levels: LogLevels) -> anyhow::Result<()> {
+    async fn start(
+        self,
+        loaded: Loaded,
+        levels: LogLevels,
+        sources: diagnostics::Sources,
+    ) -> anyhow::Result<()> {
         let (flags, config) = (self.flags, loaded.config);
         for warning in &loaded.warnings {
             tracing::warn!("configuration: {warning}");
@@ -91,7 +106,7 @@ impl Run {
         };
         let has_token = token.is_some();
         checks::check(&flags.config, &config, Occasion::Start { has_token })?;
-        serve(config, token, levels).await
+        serve(config, token, levels, sources).await
     }
 }
 
@@ -99,6 +114,7 @@ async fn serve(
     config: Config,
     token: Option<Zeroizing<String>>,
     levels: LogLevels,
+    sources: diagnostics::Sources,
 ) -> anyhow::Result<()> {
     let started = Stopwatch::start();
     let service = ServiceManager::of_process();
@@ -163,8 +179,10 @@ async fn serve(
         endpoints.set_running(running.clone());
         let broker =
             broker.map(|broker| broker.serve(Arc::clone(&workloads), running.agent.clone()));
+        let (state, metrics) = (running.clone(), endpoints.metrics());
+        let _conditions = JoinSet::from_iter([conditions::keep_current(snapshots.clone())]);
         tokio::join!(
-            Arc::clone(&workloads).serve(listener),
+            Arc::clone(&workloads).serve(listener, move || sources.read(&state, &metrics())),
             OptionFuture::from(broker),
             svid_store::run(
                 config.stores.clone(),

@@ -18,6 +18,7 @@ use super::agent::{Agent, ClusterError, SYNC_FAILED, call_failed, code_of, recor
 use super::issuers::Progress;
 use super::registry::{Registry, RegistryBuilder};
 use super::{AgentError, MESSAGE_BYTES_MAX, events, poll};
+use crate::conditions;
 use crate::telemetry::ServerCall;
 
 /// Range of the pause after a failure. Short, so that changes arrive soon after an outage.
@@ -127,6 +128,11 @@ impl RegistryFollower {
         self.apply(&mut builder, first)?;
         // The new node does not know the agent's progress yet.
         self.progress.mark_changed();
+        let mut reported = SubscribeRequest::default();
+        let mut checks = tokio::time::interval_at(
+            Instant::now() + conditions::CHECK_INTERVAL,
+            conditions::CHECK_INTERVAL,
+        );
         loop {
             tokio::select! {
                 update = updates.message() => match update {
@@ -141,9 +147,16 @@ impl RegistryFollower {
                 },
                 changed = self.progress.changed() => {
                     let Progress { feed_index, issuers } = self.progress.borrow_and_update().clone();
-                    let report = SubscribeRequest { feed_index, held: issuers, ..SubscribeRequest::default() };
+                    (reported.feed_index, reported.conditions) = (feed_index, conditions::names());
+                    let report = SubscribeRequest { held: issuers, ..reported.clone() };
                     // The node has closed the stream.
                     if changed.is_err() || requests.send(report).await.is_err() {
+                        return Ok(());
+                    }
+                }
+                _ = checks.tick() => {
+                    let before = std::mem::replace(&mut reported.conditions, conditions::names());
+                    if before != reported.conditions && requests.send(reported.clone()).await.is_err() {
                         return Ok(());
                     }
                 }

@@ -98,6 +98,18 @@ impl Endpoints {
         })
     }
 
+    /// Renders the metrics; nothing without `metrics.address`.
+    pub(crate) fn metrics(&self) -> impl Fn() -> String + use<> {
+        let pages = Arc::clone(&self.pages);
+        move || {
+            pages
+                .metrics
+                .as_ref()
+                .map(|metrics| pages.metrics(metrics))
+                .unwrap_or_default()
+        }
+    }
+
     /// Reports that the agent serves workloads.
     pub(crate) fn set_running(&self, running: Running) {
         self.pages.running.get_or_init(|| running);
@@ -135,7 +147,9 @@ impl Pages {
         let settings = &self.settings;
         let has_health = settings.health_address == Some(address);
         if path == "/metrics" && settings.metrics_address == Some(address) {
-            self.metrics.as_ref().map(|metrics| self.metrics(metrics))
+            self.metrics
+                .as_ref()
+                .map(|metrics| Page::metrics(self.metrics(metrics)))
         } else if has_health && path == settings.ready_path {
             Some(Page::health("agent", self.problem()))
         } else {
@@ -152,7 +166,7 @@ impl Pages {
         }
     }
 
-    fn metrics(&self, metrics: &PrometheusHandle) -> Page {
+    fn metrics(&self, metrics: &PrometheusHandle) -> String {
         spire::set(
             "uptime_in_ms",
             &[],
@@ -177,7 +191,7 @@ impl Pages {
             };
             let _ = write!(page, "# TYPE {name} {kind}\n{name} {value}\n\n");
         }
-        Page::metrics(page)
+        page
     }
 }
 

@@ -1,6 +1,7 @@
-//! Lists the agent's conditions for `chancery-agent healthcheck`.
+//! Lists the agent's conditions for `chancery-agent healthcheck`, and its state for `debug bundle`.
 
 use chancery_api::chancery::cluster::v1::Condition;
+use chancery_api::chancery::inspect::v1::Diagnostics;
 use chancery_api::chancery::workload::v1 as api;
 use chancery_api::chancery::workload::v1::conditions_server::Conditions;
 use chancery_base::{environment, folders};
@@ -12,20 +13,28 @@ use crate::snapshot::Snapshots;
 
 pub(super) struct ConditionsService {
     pub(super) snapshots: Snapshots,
+    pub(super) diagnostics: Box<dyn Fn() -> Diagnostics + Send + Sync>,
 }
 
 #[grpc_service]
 impl Conditions for ConditionsService {
+    async fn get_diagnostics(
+        &self,
+        request: Request<api::GetDiagnosticsRequest>,
+    ) -> Result<Response<Diagnostics>, Status> {
+        match is_operator(&request) {
+            true => Ok(Response::new((self.diagnostics)())),
+            false => Err(Status::permission_denied(
+                "only root and the agent's own user may ask, in the agent's PID namespace; run the command with sudo",
+            )),
+        }
+    }
+
     async fn list_conditions(
         &self,
         request: Request<api::ListConditionsRequest>,
     ) -> Result<Response<api::ListConditionsResponse>, Status> {
-        let connection = request.extensions().get::<Connection>();
-        let caller = connection.and_then(|connection| connection.caller.as_ref());
-        // Every user can connect, and causes name servers, entries and other workloads.
-        let may_see_causes = caller.is_some_and(|caller| {
-            folders::is_own(caller.uid()) && caller.is_in_own_pid_namespace()
-        });
+        let may_see_causes = is_operator(&request);
         let snapshot = self.snapshots.borrow().clone();
         let mut current = crate::conditions::current(snapshot.as_deref());
         if !may_see_causes {
@@ -49,4 +58,13 @@ impl Conditions for ConditionsService {
         let conditions = conditions.collect();
         Ok(Response::new(api::ListConditionsResponse { conditions }))
     }
+}
+
+/// Every user can connect, and causes and log lines name servers, entries and other workloads.
+fn is_operator<T>(request: &Request<T>) -> bool {
+    request
+        .extensions()
+        .get::<Connection>()
+        .and_then(|connection| connection.caller.as_ref())
+        .is_some_and(|caller| folders::is_own(caller.uid()) && caller.is_in_own_pid_namespace())
 }

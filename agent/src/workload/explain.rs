@@ -56,14 +56,14 @@ impl Processes for ProcessesService {
                 })?;
 
         let snapshot = self.0.latest.snapshots().borrow().clone();
-        let mut ranking = Ranking::new(selectors.iter().map(ToString::to_string));
+        let mut ranking =
+            Ranking::new(selectors.iter().map(ToString::to_string)).expecting(spiffe_id);
         if let Some(snapshot) = &snapshot {
-            let identities = snapshot.identities.values();
-            let wanted =
-                identities.filter(|i| spiffe_id.is_empty() || i.entry.spiffe_id == spiffe_id);
             // The entry of a join token names the agent, and matches no process.
-            let wanted =
-                wanted.filter(|i| i.entry.selectors.iter().all(|s| s.kind() != "spiffe_id"));
+            let wanted = snapshot
+                .identities
+                .values()
+                .filter(|i| i.entry.selectors.iter().all(|s| s.kind() != "spiffe_id"));
             wanted.for_each(|identity| ranking.add(candidate(snapshot, identity)));
         }
         let mut explanation = ranking.finish();

@@ -56,6 +56,7 @@ mod workloads;
 use std::sync::Arc;
 
 use chancery_api::chancery::explain::v1::processes_server::ProcessesServer;
+use chancery_api::chancery::inspect::v1::Diagnostics;
 use chancery_api::chancery::workload::v1::conditions_server::ConditionsServer;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
 use tokio::net::UnixListener;
@@ -131,7 +132,11 @@ impl Workloads {
 
     /// Serves the Workload API and SDS, and updates the streams of all services, until the manager
     /// stops publishing snapshots.
-    pub(crate) async fn serve(self: Arc<Self>, listener: UnixListener) {
+    pub(crate) async fn serve(
+        self: Arc<Self>,
+        listener: UnixListener,
+        diagnostics: impl Fn() -> Diagnostics + Send + Sync + 'static,
+    ) {
         let snapshots = self.latest.snapshots();
         let mut routes = Routes::new(Server::new(WorkloadApi(Arc::clone(&self))))
             .add_service(Server::new(ProofTokens(Arc::clone(&self))))
@@ -139,6 +144,7 @@ impl Workloads {
             .add_service(ProcessesServer::new(ProcessesService(Arc::clone(&self))))
             .add_service(ConditionsServer::new(ConditionsService {
                 snapshots: snapshots.clone(),
+                diagnostics: Box::new(diagnostics),
             }))
             .add_service(HealthServer::new(HealthService { snapshots }));
         let mut names = vec!["SpiffeWorkloadAPI", "grpc.health.v1.Health"];

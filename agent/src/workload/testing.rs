@@ -115,7 +115,7 @@ impl Server {
         Self {
             dir,
             published,
-            serving: tokio::spawn(workloads.serve(listener)),
+            serving: tokio::spawn(workloads.serve(listener, Default::default)),
         }
     }
 

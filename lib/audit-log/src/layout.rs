@@ -1,5 +1,6 @@
 //! Where the files of a segment are, and how they are read.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 use crate::bundle::frames;
 use crate::event::{Head, Link};
 use crate::merkle::{Tile, WIDTH};
-use crate::{Checkpoint, LogName, PublicKey, SegmentName, Timestamp};
+use crate::{Checkpoint, LogName, PublicKey, SegmentName, Timestamp, Writer};
 
 /// Largest bundle: 256 events of the largest size.
 const BUNDLE_BYTES_MAX: u64 = WIDTH * (2 + u16::MAX as u64);
@@ -39,6 +40,19 @@ pub fn find_directories(path: &Path) -> io::Result<Vec<PathBuf>> {
     }
     found.sort();
     Ok(found)
+}
+
+/// The nodes that have written one log of an audit directory.
+///
+/// # Errors
+/// A file exists, but cannot be read.
+pub fn writers(directory: &Path, log: LogName) -> io::Result<BTreeSet<Writer>> {
+    let log_dir = directory.join(log.as_str());
+    let mut writers = BTreeSet::new();
+    for name in segments(&log_dir)? {
+        writers.extend(SegmentDir::new(&log_dir, name).key()?.map(|key| key.writer));
+    }
+    Ok(writers)
 }
 
 /// The segments in the folder of a log, oldest first. A missing folder has none.

@@ -21,9 +21,12 @@
 //! | [`mod@write`] | appends events, signs checkpoints, recovers after a crash, deletes old segments |
 //! | [`read`] | searches a log, and merges the logs of several nodes |
 //! | [`verify`] | checks a copy |
+//! | [`archive`] | copies a log, and checks it on arrival |
+//! | [`redact`] | removes secrets from text |
 //!
 //! This crate starts no threads and uses no network. Callers supply the time of events.
 
+pub mod archive;
 mod bundle;
 mod checkpoint;
 mod event;
@@ -32,6 +35,7 @@ mod layout;
 mod merkle;
 mod names;
 pub mod read;
+pub mod redact;
 mod timestamp;
 pub mod verify;
 pub mod write;
@@ -41,7 +45,7 @@ mod tests;
 
 pub use checkpoint::{Checkpoint, PublicKey, SigningKey};
 pub use event::{Event, Events, fingerprint, join_token_name};
-pub use layout::find_directories;
+pub use layout::{find_directories, writers};
 pub use names::{LogName, Origin, SegmentName, Writer};
 pub use timestamp::Timestamp;
 

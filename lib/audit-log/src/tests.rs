@@ -1,5 +1,6 @@
 //! Tests on real files.
 
+mod archive;
 mod extracts;
 mod forgeries;
 mod read;

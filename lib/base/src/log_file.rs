@@ -30,6 +30,8 @@ const WRITE_LIMIT: Duration = Duration::from_millis(100);
 const PIECE_BYTES: usize = 4_096;
 /// Bytes that may wait in memory. Further lines are lost.
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
+/// Bytes of the last lines that stay in memory.
+const RECENT_BYTES: usize = 256 << 10;
 /// The log counts as blocked when lines have waited this long.
 const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 
@@ -56,6 +58,8 @@ struct State {
     lost: usize,
     /// Only the thread for the backlog writes to a regular file.
     distrusts_disk: bool,
+    /// The last whole lines, for a debug bundle.
+    recent: VecDeque<u8>,
 }
 
 #[derive(Debug)]
@@ -92,6 +96,7 @@ impl LogFile {
                 error: None,
                 lost: 0,
                 distrusts_disk: false,
+                recent: VecDeque::new(),
             }),
             backlog_written: Condvar::new(),
         }))
@@ -124,6 +129,7 @@ impl LogFile {
     /// Writes whole lines, or keeps them in memory. [`LogFile::problem`] reports failures.
     pub fn write_lines(&self, lines: &[u8]) {
         let mut state = self.state();
+        state.remember(lines);
         if let Some(backlog) = &mut state.backlog {
             match backlog.bytes.len() + lines.len() <= BACKLOG_BYTES_MAX {
                 true => backlog.bytes.extend(lines),
@@ -157,6 +163,11 @@ impl LogFile {
             }
             Err(error) => drop(state.note(rest, Err(error))),
         }
+    }
+
+    /// The last lines, also those that could not be written.
+    pub fn recent(&self) -> String {
+        String::from_utf8_lossy(self.state().recent.make_contiguous()).into_owned()
     }
 
     /// Why lines do not reach the log now.
@@ -246,6 +257,19 @@ impl State {
         })
     }
 
+    fn remember(&mut self, lines: &[u8]) {
+        if lines.len() > RECENT_BYTES {
+            return;
+        }
+        if let Some(surplus) = (self.recent.len() + lines.len()).checked_sub(RECENT_BYTES) {
+            // A part of a line could have a secret without the text that marks it.
+            let rest = self.recent.range(surplus..).position(|byte| *byte == b'\n');
+            self.recent
+                .drain(..rest.map_or(self.recent.len(), |rest| surplus + rest + 1));
+        }
+        self.recent.extend(lines);
+    }
+
     fn lose(&mut self, lines: &[u8]) {
         let count = lines.iter().filter(|byte| **byte == b'\n').count();
         self.lost = self.lost.saturating_add(count);
@@ -314,6 +338,17 @@ mod tests {
 
     fn read(path: &Path) -> String {
         std::fs::read_to_string(path).unwrap()
+    }
+
+    #[test]
+    fn recent_many_lines_keeps_the_last_whole_ones() {
+        let log = LogFile::open(Path::new("/dev/null")).unwrap();
+        for number in 0..3_000 {
+            log.write_lines(format!("line {number:200}\n").as_bytes());
+        }
+        let recent = log.recent();
+        assert!(recent.starts_with("line ") && recent.ends_with(" 2999\n"));
+        assert!((RECENT_BYTES - 500..=RECENT_BYTES).contains(&recent.len()));
     }
 
     #[test]

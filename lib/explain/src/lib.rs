@@ -7,6 +7,6 @@ mod ranking;
 mod report;
 mod selectors;
 
-pub use self::ranking::{Candidate, Obstacle, Ranking};
+pub use self::ranking::{Candidate, Obstacle, Ranking, has_identity};
 pub use self::report::{shell_word, text};
 pub use self::selectors::{Subject, is_secret, unknown_type, warnings, without_secrets};

@@ -92,6 +92,8 @@ pub struct Ranking {
     selectors: BTreeSet<String>,
     matches: Vec<Candidate>,
     nearest: BTreeMap<Rank, Finding>,
+    /// The SPIFFE ID that the user expects; may be empty.
+    expected: String,
 }
 
 impl Ranking {
@@ -101,7 +103,14 @@ impl Ranking {
             selectors: selectors.into_iter().collect(),
             matches: Vec::new(),
             nearest: BTreeMap::new(),
+            expected: String::new(),
         }
+    }
+
+    /// Only entries with this SPIFFE ID count as near, unless it is empty. All identities of the process are still listed.
+    #[must_use]
+    pub fn expecting(self, expected: String) -> Self {
+        Self { expected, ..self }
     }
 
     /// Compares an entry.
@@ -116,6 +125,9 @@ impl Ranking {
             distance: 0,
             entry_id: candidate.entry_id.clone(),
         };
+        if rank.missing > 0 && !self.expected.is_empty() && candidate.spiffe_id != self.expected {
+            return;
+        }
         if !missing.is_empty() && !self.has_room(&rank) {
             return;
         }
@@ -154,7 +166,12 @@ impl Ranking {
                 ..candidate
             });
         }
-        matches.sort_by(|a, b| a.entry_id.cmp(&b.entry_id));
+        matches
+            .sort_by_cached_key(|found| (found.spiffe_id != self.expected, found.entry_id.clone()));
+        let has_others = !self.expected.is_empty()
+            && matches
+                .first()
+                .is_some_and(|found| found.spiffe_id != self.expected);
         let more = matches.len().saturating_sub(MATCHES_MAX);
         matches.truncate(MATCHES_MAX);
         Explanation {
@@ -162,7 +179,18 @@ impl Ranking {
             selectors: self.selectors.iter().map(|s| without_secrets(s)).collect(),
             matches,
             nearest: self.nearest.into_values().collect(),
-            notes: Vec::from_iter((more > 0).then(|| format!("{more} more entries match."))),
+            notes: [
+                (more > 0).then(|| format!("{more} more entries match.")),
+                has_others.then(|| {
+                    format!(
+                        "The process has other identities, but not {}.",
+                        self.expected
+                    )
+                }),
+            ]
+            .into_iter()
+            .flatten()
+            .collect(),
         }
     }
 
@@ -186,6 +214,15 @@ impl Ranking {
         same.map(|held| (strsim::levenshtein(&cut(held), &cut(wanted)), held.as_str()))
             .min()
     }
+}
+
+/// Whether the process gets the expected identity, or any if `expected` is empty.
+#[must_use]
+pub fn has_identity(explanation: &Explanation, expected: &str) -> bool {
+    explanation
+        .matches
+        .iter()
+        .any(|found| expected.is_empty() || found.spiffe_id == expected)
 }
 
 fn needs(missing: &[&String]) -> String {

@@ -18,6 +18,7 @@ pub mod dev;
 pub mod error;
 pub mod estate;
 pub mod host;
+pub mod host_names;
 pub mod input;
 pub mod network;
 pub mod notices;

@@ -107,6 +107,17 @@ impl<'a> Bar<'a> {
             0 => format!("{what:<26} {done}"),
             _ => bar(what, done as u64, total as u64),
         };
+        self.draw(&line);
+    }
+
+    /// Shows that `done` of `total` slow steps are done.
+    pub fn show_steps(&mut self, what: &str, done: u64, total: u64) {
+        if self.is_terminal {
+            self.draw(&bar(what, done, total));
+        }
+    }
+
+    fn draw(&mut self, line: &str) {
         *self.width = line.len().max(*self.width);
         let line = format!("\r{line:<width$}", width = *self.width);
         let _ = self.stderr.write_all(line.as_bytes());

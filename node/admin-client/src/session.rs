@@ -177,6 +177,11 @@ impl<'h, 'p> Session<'h, 'p> {
         self.target.server()
     }
 
+    /// The flags with which another command calls the same cluster, each after a space.
+    pub fn flags(&self) -> String {
+        crate::Connection::new(self.target.clone()).flags()
+    }
+
     /// The path of the admin socket; `None` over the network.
     pub fn socket(&self) -> Option<&Path> {
         match &self.target {

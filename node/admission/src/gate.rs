@@ -146,7 +146,8 @@ impl Gate for LocalGate {
             activate_serial,
         } = admitted;
         if let Some(agent) = permit.agent() {
-            self.contacts.note(agent.path());
+            self.contacts
+                .note(agent.path(), caller.address().map(|address| address.ip()));
             if let Some(serial) = activate_serial {
                 self.activator.activate(agent, serial);
             }

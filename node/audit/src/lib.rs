@@ -19,7 +19,6 @@ pub mod events;
 mod outages;
 mod protected;
 mod reader;
-mod redact;
 mod refusals;
 mod request;
 mod self_check;
@@ -35,7 +34,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-pub use self::redact::text as redact;
+use chancery_audit_log::redact;
+pub use chancery_audit_log::redact::text as redact;
 use chancery_audit_log::write::Log;
 pub use chancery_audit_log::{Event, Events, LogName, fingerprint};
 use chancery_audit_log::{PublicKey, SigningKey, Timestamp, Writer};

@@ -1,5 +1,7 @@
 //! Serves pages of this node's logs, and fetches those of other members.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +9,7 @@ use chancery_api::chancery::audit::v1 as api;
 use chancery_api::chancery::audit::v1::audit_peer_client::AuditPeerClient;
 use chancery_api::chancery::audit::v1::audit_peer_server::AuditPeer;
 use chancery_api::chancery::audit::v1::read_events_request::Start as WireStart;
+use chancery_audit_log::archive::{self, Wanted};
 use chancery_audit_log::read::{self, Filter, Match, Page, Position, Start};
 use chancery_audit_log::{LogName, SegmentName, Timestamp};
 use chancery_cluster::peer_channels::PeerChannels;
@@ -23,6 +26,7 @@ use crate::{Changes, lock};
 const PAGE_LIMIT: Duration = Duration::from_secs(8);
 /// Pages that this node reads at a time.
 const SCANS_MAX: usize = 4;
+const FORMER_NODES_MAX: usize = 1_000;
 /// Limits of a request.
 const MATCHES_MAX: usize = 16;
 const FIELDS_MAX: usize = 8;
@@ -61,7 +65,22 @@ impl Reader {
         let downstream = directory
             .children()
             .flat_map(|child| &child.audit_checkpoints);
+        let cluster = directory.cluster();
+        let ended_at = |node: u64| {
+            cluster
+                .past_epochs
+                .iter()
+                .find(|past| past.successor > node)
+                .map_or(0, |past| past.ended_at_ms / 1_000)
+        };
         api::GetCheckpointsResponse {
+            cluster_id: cluster.id.clone(),
+            former_nodes: (1..=cluster.last_node_id)
+                .rev()
+                .filter(|node| directory.member(*node).is_none())
+                .take(FORMER_NODES_MAX)
+                .map(|node| (node, ended_at(node)))
+                .collect(),
             node_ids: directory.members().map(|member| member.node_id).collect(),
             checkpoints: of_members(&directory),
             downstream: downstream.map(message).collect(),
@@ -90,8 +109,75 @@ impl Reader {
             let answer = client.read_own_events(request).await;
             answer.map(Response::into_inner).map_err(of_peer)
         };
-        let late = |_| Status::unavailable(format!("no answer within {} s", PAGE_LIMIT.as_secs()));
-        tokio::time::timeout(PAGE_LIMIT, page).await.map_err(late)?
+        in_time(page).await
+    }
+
+    /// A piece of any member's log, for an archive.
+    ///
+    /// # Errors
+    /// As [`Reader::read`].
+    pub async fn piece(&self, request: api::ReadPieceRequest) -> Result<api::Piece, Status> {
+        if request.node_id == self.state.consensus().me() {
+            return in_time(self.own_piece(request)).await;
+        }
+        let (channel, target) = self.channels.to(request.node_id)?;
+        let request = api::ReadOwnPieceRequest {
+            target: Some(target),
+            piece: Some(request),
+        };
+        in_time(AuditPeerClient::new(channel).read_own_piece(request))
+            .await
+            .map(Response::into_inner)
+            .map_err(|status| match status.code() {
+                tonic::Code::Unimplemented => {
+                    Status::failed_precondition("its version is too old for an archive")
+                }
+                _ => of_peer(status),
+            })
+    }
+
+    async fn own_piece(&self, request: api::ReadPieceRequest) -> Result<api::Piece, Status> {
+        let log = log_named(&request.log).map_err(Status::invalid_argument)?;
+        let wanted = Wanted {
+            from: request
+                .from
+                .map(position)
+                .transpose()
+                .map_err(Status::invalid_argument)?,
+            is_extract: request.is_extract,
+        };
+        let piece = self
+            .scan(log, move |directory| archive::piece(directory, log, wanted))
+            .await?;
+        Ok(piece
+            .map(|piece| api::Piece {
+                at: Some(api::Position {
+                    segment: piece.at.segment.to_string(),
+                    index: piece.at.index,
+                }),
+                data: piece.data,
+                checkpoint: Some(api::Checkpoint {
+                    note: piece.checkpoint,
+                    key: piece.key,
+                }),
+                size: piece.size,
+                is_newest: piece.is_newest,
+            })
+            .unwrap_or_default())
+    }
+
+    /// Reads the audit directory on a thread.
+    async fn scan<T: Send + 'static>(
+        &self,
+        log: LogName,
+        read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Status> {
+        let directory = self.audit().inner.settings.directory.clone();
+        let slot = Arc::clone(&self.scans).acquire_owned().await;
+        tokio::task::spawn_blocking(move || (read(&directory), slot).0)
+            .await
+            .map_err(|error| Status::internal(error.to_string()))?
+            .map_err(|error| Status::unavailable(format!("cannot read the {log} log: {error}")))
     }
 
     async fn read_own(
@@ -101,14 +187,12 @@ impl Reader {
         let (log, start, filter) = parse(request).map_err(Status::invalid_argument)?;
         // A change that was just acknowledged must be found.
         self.changes.written().await;
-        let audit = self.audit();
-        let (directory, obstacle) = (audit.inner.settings.directory.clone(), audit.outage(log));
-        let slot = Arc::clone(&self.scans).acquire_owned().await;
-        let scan = move || (read::page(&directory, log, start, &filter), slot).0;
-        let page = tokio::task::spawn_blocking(scan).await;
-        let page = page.map_err(|error| Status::internal(error.to_string()))?;
-        let mut page =
-            page.map_err(|e| Status::unavailable(format!("cannot read the {log} log: {e}")))?;
+        let obstacle = self.audit().outage(log);
+        let mut page = self
+            .scan(log, move |directory| {
+                read::page(directory, log, start, &filter)
+            })
+            .await?;
         page.warnings.extend(obstacle);
         Ok(response(page))
     }
@@ -131,17 +215,28 @@ fn of_peer(status: Status) -> Status {
     }
 }
 
+async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let late = |_| Status::unavailable(format!("no answer within {} s", PAGE_LIMIT.as_secs()));
+    tokio::time::timeout(PAGE_LIMIT, call).await.map_err(late)?
+}
+
+fn log_named(name: &str) -> Result<LogName, &'static str> {
+    LogName::parse(name).ok_or("log must be admin, issuance, refusals or checkpoints")
+}
+
+fn position(api::Position { segment, index }: api::Position) -> Result<Position, &'static str> {
+    let segment = SegmentName::parse(&segment)
+        .filter(|_| index < 1 << 48)
+        .ok_or("position is not that of an earlier page")?;
+    Ok(Position { segment, index })
+}
+
 fn parse(request: api::ReadEventsRequest) -> Result<(LogName, Start, Filter), String> {
-    let log = LogName::parse(&request.log);
-    let log = log.ok_or("log must be admin, issuance, refusals or checkpoints")?;
+    let log = log_named(&request.log)?;
     let start = match request.start {
         None => Start::Oldest,
         Some(WireStart::Last(count)) => Start::Last(count),
-        Some(WireStart::Position(api::Position { segment, index })) => {
-            let segment = SegmentName::parse(&segment).filter(|_| index < 1 << 48);
-            let segment = segment.ok_or("position is not that of an earlier page")?;
-            Start::At(Position { segment, index })
-        }
+        Some(WireStart::Position(at)) => Start::At(position(at)?),
     };
     let fits = |texts: &[String], most| {
         (1..=most).contains(&texts.len()) && texts.iter().all(|text| text.len() <= TEXT_BYTES_MAX)
@@ -202,6 +297,18 @@ impl PeerService {
 
 #[grpc_service]
 impl AuditPeer for PeerService {
+    async fn read_own_piece(
+        &self,
+        request: Request<api::ReadOwnPieceRequest>,
+    ) -> Result<Response<api::Piece>, Status> {
+        self.peers
+            .check(&request, request.get_ref().target.as_ref())?;
+        self.reader
+            .own_piece(request.into_inner().piece.unwrap_or_default())
+            .await
+            .map(Response::new)
+    }
+
     async fn read_own_events(
         &self,
         request: Request<api::ReadOwnEventsRequest>,

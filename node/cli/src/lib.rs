@@ -163,6 +163,9 @@ enum Noun {
         after_help = "Example:\n  chancery token generate -spiffeID spiffe://example.org/node"
     )]
     Token(token::Verb),
+    /// Hosts: agents with their names, addresses and last contact
+    #[command(subcommand, after_help = "Example:\n  chancery host list -offline")]
+    Host(verbs::hosts::Verb),
     /// Attested agents
     // `chancery-agent` is the manual page of another program.
     #[command(
@@ -246,6 +249,8 @@ enum Noun {
         after_help = "Example:\n  chancery oidc export -write /var/www/oidc"
     )]
     Oidc(oidc::Verb),
+    /// Replaces the authorities of all nodes, also after their keys were stolen
+    Rotate(verbs::rotate::Rotate),
     /// The authorities that sign for this trust domain
     #[command(
         subcommand,
@@ -363,6 +368,7 @@ fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<
         Noun::Explain(verb) => verb.run(host),
         Noun::Console(flags) => LocalVerb::Console(flags.resolve(host)?).run(host, run_local),
         Noun::Token(verb) => verb.run(host),
+        Noun::Host(verb) => verb.run(host),
         Noun::Agent(verb) => verb.run(host),
         Noun::Bundle(verb) => verb.run(host),
         Noun::Federation(verb) => verb.run(host),
@@ -379,6 +385,7 @@ fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<
         Noun::Signin(verb) => verb.run(host),
         Noun::K8s(verb) => verb.run(host, run_local),
         Noun::Oidc(verb) => verb.run(host),
+        Noun::Rotate(verb) => verb.run(host),
         Noun::Localauthority(kind) => kind.run(host),
         Noun::Upstreamauthority(verb) => verb.run(host),
         Noun::Logger(verb) => verb.run(host),

@@ -123,8 +123,18 @@ pub(crate) fn or_dash(text: &str) -> Markup {
 }
 
 /// Short values such as selectors.
-pub(crate) fn chips(values: impl IntoIterator<Item = impl Render>) -> Markup {
-    html! { @for value in values { code.chip { (value) } " " } }
+pub(crate) fn chips(values: impl IntoIterator<Item = impl AsRef<str>>) -> Markup {
+    html! { @for value in values { code.chip { (breakable(value.as_ref())) } " " } }
+}
+
+/// Short text stays on one line. Longer text may break after `:` and `/`, and within a word only if that is long.
+pub(crate) fn breakable(text: &str) -> Markup {
+    const WHOLE_MAX: usize = 28;
+    html! {
+        @if text.len() <= WHOLE_MAX { span.whole { (text) } } @else {
+            @for part in text.split_inclusive([':', '/']) { span.whole[part.len() <= WHOLE_MAX] { (part) } wbr; }
+        }
+    }
 }
 
 /// A SPIFFE ID whose trust domain recedes.
@@ -134,7 +144,7 @@ pub(crate) fn spiffe_id(id: &str) -> Markup {
         .and_then(|rest| rest.find('/'))
         .map_or(0, |at| at + "spiffe://".len());
     let (domain, path) = id.split_at(path_at);
-    html! { span.id { span.muted { (domain) } wbr; (path) } }
+    html! { span.id { span.muted { (breakable(domain)) } wbr; (breakable(path)) } }
 }
 
 /// `1,234,567`.
@@ -180,11 +190,24 @@ pub(crate) fn meter(used: u64, quota: u32) -> Markup {
     }
 }
 
-/// A form with one field, `q`.
-pub(crate) fn search(context: &Context<'_>, page: Page, label: &str) -> Markup {
+/// A form with the text `q`. With `filters`, each a value and a label, also `only` for them and `department`.
+pub(crate) fn search(
+    context: &Context<'_>,
+    page: Page,
+    label: &str,
+    filters: &[(&str, &str)],
+) -> Markup {
     html! {
         form.search role="search" action=(context.link(page, &[])) {
-            input #search type="search" name="q" value=(context.query.get("q")) aria-label=(label) placeholder=(label) spellcheck="false" autocomplete="off";
+            input #search type="search" name="q" value=(context.query.get("q")) aria-label=(label) placeholder=(label)
+                spellcheck="false" autocomplete="off";
+            @if !filters.is_empty() {
+                input.short name="department" value=(context.query.get("department")) aria-label="Department" placeholder="Department" spellcheck="false";
+                select name="only" aria-label="Filter" {
+                    option value="" { "All" }
+                    @for (value, label) in filters { option value=(value) selected[*value == context.query.get("only")] { (label) } }
+                }
+            }
             button { "Search" }
         }
     }
@@ -192,7 +215,9 @@ pub(crate) fn search(context: &Context<'_>, page: Page, label: &str) -> Markup {
 
 /// Links to the first page of a search and to the next one.
 pub(crate) fn pager(context: &Context<'_>, page: Page, next_token: &str) -> Markup {
-    let link = |token| context.link(page, &[("q", context.query.get("q")), ("page", token)]);
+    let [text, department, only] =
+        ["q", "department", "only"].map(|name| (name, context.query.get(name)));
+    let link = |token| context.link(page, &[text, department, only, ("page", token)]);
     html! {
         p.pager {
             @if !context.query.get("page").is_empty() { a href=(link("")) { "First page" } }

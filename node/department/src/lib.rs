@@ -5,6 +5,7 @@
 //! | [`record`] | validates departments, and converts them between messages and records |
 //! | [`enrol`] | creates the file and the command of an enrolment |
 //! | [`returns`] | which nodes may return after their SVID has expired |
+//! | [`roots`] | which roots a downstream cluster has confirmed |
 //! | [`sight`] | what a caller with roles may see |
 //! | [`meter`] | the quota of signatures on this node |
 //! | [`estate`] | what a parent sends to a downstream cluster, and what that cluster records of it |
@@ -23,6 +24,7 @@ pub mod meter;
 pub mod observe;
 pub mod record;
 pub mod returns;
+pub mod roots;
 pub mod sight;
 pub mod warnings;
 

@@ -2,16 +2,20 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use chancery_api::chancery::inspect::v1::Contact;
+use chancery_api::chancery::inspect::v1::{Contact, Host};
 use chancery_base::environment::Clock;
+use chancery_conditions::catalogue;
 
 /// An agent that has not called for this long is forgotten.
 const KEPT: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// With more agents, those that are not connected are not noted.
 const AGENTS_MAX: usize = 2_000_000;
+/// Conditions of one agent that are kept. The critical ones come first.
+const CONDITIONS_MAX: usize = 8;
 
 /// The agents that have called this node since its start. Cheap to clone.
 #[derive(Clone)]
@@ -27,6 +31,9 @@ struct Seen {
     /// Seconds since boot.
     at: u64,
     streams: u32,
+    address: Option<IpAddr>,
+    /// One bit for each of [`condition_names`].
+    conditions: u64,
 }
 
 /// An agent counts as connected until this is dropped.
@@ -46,11 +53,12 @@ impl Contacts {
     }
 
     /// Notes a call of the agent with this path.
-    pub fn note(&self, path: &str) {
+    pub fn note(&self, path: &str, address: Option<IpAddr>) {
         let (key, now) = (self.hasher.hash_one(path), self.now());
         let mut agents = self.agents();
         if agents.len() < AGENTS_MAX || agents.contains_key(&key) {
-            agents.entry(key).or_default().at = now;
+            let seen = agents.entry(key).or_default();
+            (seen.at, seen.address) = (now, address);
         }
     }
 
@@ -61,17 +69,30 @@ impl Contacts {
         OpenContact { contacts, key }
     }
 
-    pub(crate) fn of(&self, path: &str, node_id: u64) -> Option<Contact> {
+    /// What this node knows of an agent: its contact, address and conditions.
+    pub(crate) fn of(&self, path: &str, node_id: u64) -> Option<Host> {
         let seen = *self.agents().get(&self.hasher.hash_one(path))?;
         let is_connected = seen.streams > 0;
-        Some(Contact {
-            node_id,
-            age_seconds: if is_connected {
-                0
-            } else {
-                self.now().saturating_sub(seen.at)
-            },
-            is_connected,
+        Some(Host {
+            contact: Some(Contact {
+                node_id,
+                age_seconds: if is_connected {
+                    0
+                } else {
+                    self.now().saturating_sub(seen.at)
+                },
+                is_connected,
+            }),
+            address: seen
+                .address
+                .map(|ip| ip.to_canonical().to_string())
+                .unwrap_or_default(),
+            conditions: condition_names()
+                .take_while(|(bit, _)| *bit <= seen.conditions)
+                .filter(|(bit, _)| seen.conditions & bit != 0)
+                .map(|(_, name)| name.to_owned())
+                .collect(),
+            ..Host::default()
         })
     }
 
@@ -97,6 +118,32 @@ impl Contacts {
     }
 }
 
+impl OpenContact {
+    /// Notes the agent's conditions. Only names of the catalogue are kept, so an agent cannot store text here.
+    pub fn report(&self, conditions: &[String]) {
+        let bit = |wanted: &String| {
+            condition_names()
+                .find(|(_, name)| name == wanted)
+                .map_or(1, |(bit, _)| bit)
+        };
+        let bits = conditions
+            .iter()
+            .take(CONDITIONS_MAX)
+            .fold(0, |bits, name| bits | bit(name));
+        if let Some(seen) = self.contacts.agents().get_mut(&self.key) {
+            seen.conditions = bits;
+        }
+    }
+}
+
+/// With their bits. The first stands for conditions that this version does not know.
+fn condition_names() -> impl Iterator<Item = (u64, &'static str)> {
+    let names = ["unknown"]
+        .into_iter()
+        .chain(catalogue::of_agent().map(|kind| kind.name));
+    (0..u64::BITS).map(|at| 1 << at).zip(names)
+}
+
 impl Drop for OpenContact {
     fn drop(&mut self) {
         let now = self.contacts.now();
@@ -113,15 +160,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn report_keeps_only_names_of_the_catalogue() {
+        let contacts = Contacts::new(Arc::new(ManualClock::at_unix_ms(0)));
+        let stream = contacts.open("/a");
+        for kind in catalogue::of_agent() {
+            stream.report(&[kind.name.to_owned(), "<script>".to_owned()]);
+            assert_eq!(
+                contacts.of("/a", 1).unwrap().conditions,
+                ["unknown", kind.name]
+            );
+        }
+        stream.report(&[]);
+        assert!(contacts.of("/a", 1).unwrap().conditions.is_empty());
+    }
+
+    #[test]
     fn of_agent_ages_only_after_its_last_stream_has_ended() {
         let clock = Arc::new(ManualClock::at_unix_ms(0));
         let contacts = Contacts::new(clock.clone());
         let age = |path| {
             contacts
                 .of(path, 1)
+                .and_then(|host| host.contact)
                 .map(|c| (c.age_seconds, c.is_connected))
         };
-        contacts.note("/polls");
+        contacts.note("/polls", None);
         let (first, second) = (contacts.open("/watches"), contacts.open("/watches"));
         drop(first);
         clock.advance(KEPT * 2);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use chancery_api::chancery::explain::v1::Explanation;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_department::sight::Sight;
-use chancery_explain::{Candidate, Obstacle, Ranking};
+use chancery_explain::{Candidate, Obstacle, Ranking, has_identity};
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Breach, Rule};
 use chancery_raft_store::directory::SERVER_PATH;
@@ -14,6 +14,7 @@ use chancery_raft_store::model::{Agent, Entry, Selector};
 use chancery_raft_store::view::Table;
 
 use crate::Reports;
+use crate::hosts::SILENT_AFTER;
 use crate::search::scan_entries;
 
 /// Entries of other agents that are compared.
@@ -21,8 +22,6 @@ const ELSEWHERE_MAX: usize = 1_000;
 /// Entries that are compared while the state is locked.
 const CHUNK: usize = 256;
 const COLLISIONS_MAX: usize = 5;
-/// Seconds without a call after which an agent is probably down. Stock agents call every 5 s.
-const SILENT_AFTER: u64 = 60;
 
 /// A process on an agent.
 pub struct Process {
@@ -30,7 +29,7 @@ pub struct Process {
     pub agent: Arc<Agent>,
     /// Its selectors.
     pub selectors: BTreeSet<Selector>,
-    /// Only entries with this SPIFFE path are considered.
+    /// Path of the identity that the user expects.
     pub path: Option<String>,
 }
 
@@ -71,7 +70,6 @@ pub async fn explain(
         }
     };
 
-    let mut ranking = Ranking::new(process.selectors.iter().map(text));
     let now = state.earlier_clock();
     let facts = |directory| Facts {
         directory,
@@ -80,9 +78,15 @@ pub async fn explain(
         throttled: &report.throttled_departments,
         now,
     };
+    let expected = process
+        .path
+        .as_ref()
+        .map(|path| facts(state.local()).id(path))
+        .unwrap_or_default();
+    let mut ranking = Ranking::new(process.selectors.iter().map(text)).expecting(expected.clone());
     for (entries, is_own) in [(&own, true), (&elsewhere, false)] {
         for chunk in entries.chunks(CHUNK) {
-            facts(state.local()).rank(chunk, is_own, process.path.as_deref(), &mut ranking);
+            facts(state.local()).rank(chunk, is_own, &mut ranking);
             tokio::task::yield_now().await;
         }
     }
@@ -99,7 +103,7 @@ pub async fn explain(
         ),
         None => {}
     }
-    if explanation.matches.is_empty() {
+    if !has_identity(&explanation, &expected) {
         explanation
             .notes
             .extend(facts.missing_entry(process.path.as_deref()));
@@ -125,19 +129,10 @@ struct Facts<'a> {
 type Found = Option<(Obstacle, String)>;
 
 impl Facts<'_> {
-    fn rank(
-        &self,
-        entries: &[Arc<Entry>],
-        is_own: bool,
-        path: Option<&str>,
-        ranking: &mut Ranking,
-    ) {
+    fn rank(&self, entries: &[Arc<Entry>], is_own: bool, ranking: &mut Ranking) {
         let trust_domain = &self.directory.cluster().trust_domain;
         for entry in entries {
-            if !self.sight.has_path(&entry.spiffe_path)
-                || path.is_some_and(|path| path != entry.spiffe_path)
-                || entry.is_join_token_alias(trust_domain)
-            {
+            if !self.sight.has_path(&entry.spiffe_path) || entry.is_join_token_alias(trust_domain) {
                 continue;
             }
             let entry = self.sight.entry_in(&self.directory, entry);

@@ -3,6 +3,8 @@
 //! | module | what it does |
 //! | --- | --- |
 //! | [`search`] | finds entries and agents by a text |
+//! | [`hosts`] | agents with their contacts, and the filters for them |
+//! | `holder_names` | what people call the holders of SVIDs |
 //! | [`explain`] | why a process on an agent has an identity, or none |
 //! | `contacts` | when each agent last called this node |
 //! | `activity` | this node's rates of the last five minutes |
@@ -13,8 +15,11 @@
 mod activity;
 mod contacts;
 pub mod explain;
+mod holder_names;
+pub mod hosts;
 mod reports;
 pub mod search;
 
 pub use self::contacts::{Contacts, OpenContact};
+pub use self::holder_names::HolderNames;
 pub use self::reports::{PeerService, Reports};

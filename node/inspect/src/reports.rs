@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use chancery_api::chancery::inspect::v1::inspect_peer_client::InspectPeerClient;
 use chancery_api::chancery::inspect::v1::inspect_peer_server::InspectPeer;
-use chancery_api::chancery::inspect::v1::{Contact, GetOwnReportRequest, NodeReport};
+use chancery_api::chancery::inspect::v1::{
+    Contact, Diagnostics, GetOwnReportRequest, Host, NodeReport,
+};
 use chancery_audit::SelfCheck;
 use chancery_base::environment;
 use chancery_cluster::peer_channels::PeerChannels;
@@ -20,10 +22,13 @@ use tonic::{Request, Response, Status};
 
 use crate::Contacts;
 use crate::activity::{Activity, PERIOD};
+use crate::hosts::HOSTS_MAX;
 use crate::search::PAGE_SIZE;
 
 /// A member that takes longer is left out.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
+const DIAGNOSTICS_LIMIT: Duration = Duration::from_secs(10);
+const REPORT_BYTES_MAX: usize = 32 << 20;
 /// Samples between two prunings of the contacts: an hour.
 const PRUNE_EVERY: u64 = 1_800;
 
@@ -36,6 +41,7 @@ pub struct Reports {
     audit_check: SelfCheck,
     contacts: Contacts,
     activity: Arc<Mutex<Activity>>,
+    diagnostics: Arc<dyn Fn() -> Diagnostics + Send + Sync>,
 }
 
 impl Reports {
@@ -45,8 +51,10 @@ impl Reports {
         members: Members,
         channels: PeerChannels,
         audit_check: SelfCheck,
+        diagnostics: impl Fn() -> Diagnostics + Send + Sync + 'static,
     ) -> Self {
         Self {
+            diagnostics: Arc::new(diagnostics),
             contacts: Contacts::new(Arc::clone(state.consensus().clock())),
             state,
             members,
@@ -77,23 +85,61 @@ impl Reports {
 
     /// The reports of the members that answer, by node ID.
     pub async fn of_members(&self, request: &GetOwnReportRequest) -> Vec<NodeReport> {
-        let ask = async |node| {
-            if node == self.state.consensus().me() {
-                return Some(self.own(request));
-            }
-            let (channel, target) = self.channels.to(node).ok()?;
-            let request = GetOwnReportRequest {
-                target: Some(target),
-                ..request.clone()
-            };
-            let mut client = InspectPeerClient::new(channel);
-            let answer = tokio::time::timeout(ASK_LIMIT, client.get_own_report(request)).await;
-            Some(answer.ok()?.ok()?.into_inner())
-        };
+        let ask = async |node| self.of_member(node, request.clone(), ASK_LIMIT).await.ok();
         let reports = join_all(self.members.answering().into_iter().map(ask)).await;
         let mut reports: Vec<_> = reports.into_iter().flatten().collect();
         reports.sort_by_key(|report| report.node_id);
         reports
+    }
+
+    /// A member's part of a debug bundle.
+    ///
+    /// # Errors
+    /// It does not answer, or is too old.
+    pub async fn diagnostics(&self, node: u64) -> Result<Diagnostics, Status> {
+        let request = GetOwnReportRequest {
+            with_diagnostics: true,
+            ..GetOwnReportRequest::default()
+        };
+        let report = self
+            .of_member(node, request, DIAGNOSTICS_LIMIT)
+            .await
+            .map_err(|status| {
+                Status::failed_precondition(format!(
+                    "node {node} does not answer: {}",
+                    status.message()
+                ))
+            })?;
+        report.diagnostics.ok_or_else(|| {
+            Status::failed_precondition(format!("the version of node {node} is too old"))
+        })
+    }
+
+    async fn of_member(
+        &self,
+        node: u64,
+        mut request: GetOwnReportRequest,
+        limit: Duration,
+    ) -> Result<NodeReport, Status> {
+        if node == self.state.consensus().me() {
+            return self.own_on_thread(request).await;
+        }
+        let (channel, target) = self.channels.to(node)?;
+        request.target = Some(target);
+        let mut client =
+            InspectPeerClient::new(channel).max_decoding_message_size(REPORT_BYTES_MAX);
+        let answer = tokio::time::timeout(limit, client.get_own_report(request)).await;
+        Ok(answer
+            .map_err(|_| Status::deadline_exceeded("timed out"))??
+            .into_inner())
+    }
+
+    /// A large report must not delay consensus, whose runtime serves the peers.
+    async fn own_on_thread(&self, request: GetOwnReportRequest) -> Result<NodeReport, Status> {
+        let this = self.clone();
+        tokio::task::spawn_blocking(move || this.own(&request))
+            .await
+            .map_err(|error| Status::internal(error.to_string()))
     }
 
     /// The latest contact of each of these agents with any member, and the departments that any member
@@ -122,11 +168,26 @@ impl Reports {
     fn own(&self, request: &GetOwnReportRequest) -> NodeReport {
         let consensus = self.state.consensus();
         let node_id = consensus.me();
-        let contact = |path: &String| Some((path.clone(), self.contacts.of(path, node_id)?));
+        let contact =
+            |path: &String| Some((path.clone(), self.contacts.of(path, node_id)?.contact?));
         let conditions = chancery_conditions::current().into_iter();
         let throttled = conditions.filter(|found| found.kind.name == DEPARTMENT_THROTTLED.name);
+        let host = |sequence: &u64| {
+            let agent = self.state.local().agent_by_sequence(*sequence).cloned();
+            agent
+                .and_then(|agent| self.contacts.of(&agent.path, node_id))
+                .unwrap_or_default()
+        };
+        let hosts: Vec<Host> = request
+            .host_sequences
+            .iter()
+            .take(HOSTS_MAX)
+            .map(host)
+            .collect();
         let mut report = NodeReport {
             node_id,
+            hosts,
+            diagnostics: request.with_diagnostics.then(|| (self.diagnostics)()),
             contacts: request
                 .agent_paths
                 .iter()
@@ -170,6 +231,9 @@ impl InspectPeer for PeerService {
     ) -> Result<Response<NodeReport>, Status> {
         self.peers
             .check(&request, request.get_ref().target.as_ref())?;
-        Ok(Response::new(self.reports.own(request.get_ref())))
+        self.reports
+            .own_on_thread(request.into_inner())
+            .await
+            .map(Response::new)
     }
 }

@@ -1,8 +1,10 @@
 //! Finds entries and agents by a text. There is no index: a search reads them in order until its page is
 //! full.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use chancery_api::chancery::inspect::v1::Filter;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_department::sight::Sight;
 use chancery_raft_store::Directory;
@@ -64,7 +66,7 @@ impl<'a> Query<'a> {
                     || entry.selectors.iter().any(|s| self.finds_selector(s)))
     }
 
-    fn finds_agent(&self, directory: &Directory, sight: &Sight, agent: &Agent) -> bool {
+    pub(crate) fn finds_agent(&self, directory: &Directory, sight: &Sight, agent: &Agent) -> bool {
         self.finds_path(&agent.path)
             || agent.selectors.iter().any(|s| self.finds_selector(s))
             || name_of(directory, sight, &agent.path).is_some_and(|name| self.finds_path(name))
@@ -76,23 +78,26 @@ pub async fn entries(
     state: &StateHandle,
     sight: &Sight,
     query: &Query<'_>,
+    filter: &Filter,
     after: u64,
 ) -> Vec<Arc<Entry>> {
     let is_found = |directory: &Directory, entry: &Entry| {
         sight.has_path(&entry.spiffe_path)
-            && query.finds_entry(entry)
+            && (entry.admin || !filter.admin) && (entry.downstream || !filter.downstream)
+&& (filter.department.is_empty() || directory.departments().of_path(&entry.spiffe_path).is_some_and(|d| d.name == filter.department))
+&& query.finds_entry(entry)
             // Otherwise searches would reveal an unused join token, one character after the other.
             && query.finds_entry(&sight.entry_in(directory, entry))
     };
     scan_entries(state, after, PAGE_SIZE + 1, is_found).await
 }
 
-/// The same for agents.
-pub async fn agents(
+/// As [`scan_entries`], for agents.
+pub(crate) async fn scan_agents(
     state: &StateHandle,
-    sight: &Sight,
-    query: &Query<'_>,
     mut after: u64,
+    limit: usize,
+    is_wanted: impl Fn(&Directory, &Agent) -> bool,
 ) -> Vec<Arc<Agent>> {
     let mut found = Vec::new();
     loop {
@@ -101,11 +106,10 @@ pub async fn agents(
             let directory = state.local();
             for agent in directory.agents_after(before).take(CHUNK) {
                 after = agent.sequence;
-                if sight.has_agent(&directory, agent) && query.finds_agent(&directory, sight, agent)
-                {
+                if is_wanted(&directory, agent) {
                     found.push(Arc::clone(agent));
                 }
-                if found.len() > PAGE_SIZE {
+                if found.len() == limit {
                     return found;
                 }
             }
@@ -160,18 +164,26 @@ pub fn name_of<'a>(directory: &'a Directory, sight: &Sight, agent_path: &str) ->
     Some(alias.spiffe_path.as_str()).filter(|path| sight.has_path(path))
 }
 
-/// The agent with this path, or the last one whose join token was created for it.
-pub fn agent<'a>(directory: &'a Directory, sight: &Sight, path: &str) -> Option<&'a Arc<Agent>> {
-    let trust_domain = &directory.cluster().trust_domain;
+/// The agent with this path, or else those with this [name](name_of). No agent can choose its own name.
+pub fn agents_named(directory: &Directory, sight: &Sight, path: &str) -> Vec<Arc<Agent>> {
     let seen = |path: &str| {
         directory
             .agent(path)
             .filter(|a| sight.has_agent(directory, a))
+            .cloned()
     };
-    let aliases = directory
+    if let Some(agent) = seen(path) {
+        return vec![agent];
+    }
+    let parents: BTreeSet<_> = directory
         .entries_named(path)
-        .filter(|e| e.is_join_token_alias(trust_domain));
-    seen(path).or_else(|| aliases.filter_map(|alias| seen(&alias.parent_path)).last())
+        .map(|entry| entry.parent_path.as_str())
+        .collect();
+    parents
+        .into_iter()
+        .filter(|parent| name_of(directory, sight, parent) == Some(path))
+        .filter_map(seen)
+        .collect()
 }
 
 #[cfg(test)]

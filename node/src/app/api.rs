@@ -9,10 +9,11 @@ use chancery_admission::authz::{GateLayer, GateService};
 use chancery_admission::gate::LocalGate;
 use chancery_admission::ratelimit::RateLimits;
 use chancery_api::chancery::invite::v1::invitations_server::InvitationsServer;
+use chancery_api::chancery::rotation::v1::rotation_server::RotationServer;
 use chancery_api::chancery::settings::v1::settings_server::SettingsServer;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
 use chancery_invite::InvitationsService;
-use chancery_issuance::authority::{Driver, ManualRotation, UpstreamTasks};
+use chancery_issuance::authority::{Driver, UpstreamTasks};
 use chancery_issuance::signing::SvidSigner;
 use chancery_service::SigningQueues;
 use chancery_service::rebalance::Rebalance;
@@ -92,12 +93,7 @@ impl Api {
             ),
             audit: audit.clone(),
             ledger: issuance.ledger.clone(),
-            manual_rotation: ManualRotation::new(
-                state.clone(),
-                cluster.members.clone(),
-                issuance.ca_keys.clone(),
-                upstream.as_ref().is_some_and(UpstreamTasks::is_offline),
-            ),
+            manual_rotation: parts.rotation.manual.clone(),
             upstream_tasks: upstream,
             federation: parts.federation.clone(),
             watches: parts.watches.clone(),
@@ -159,6 +155,7 @@ impl Api {
             .add_to(swarm.add_to(spire.add_to(Services::default())))
             .with(InvitationsServer::new(invitations))
             .with(SettingsServer::new(parts.settings.clone()))
+            .with(RotationServer::new(parts.rotation.clone()))
             .with(HealthServer::new(health));
         Self {
             minter: swarm.minter(),

@@ -2,12 +2,16 @@
 
 use std::sync::Arc;
 
+use chancery_api::chancery::inspect::v1::Diagnostics;
 use chancery_audit::{Changes, Reader, SelfCheck};
 use chancery_cluster::peer_channels::PeerChannels;
+use chancery_debug_bundle::without_secrets;
 use chancery_department::meter::Meter;
 use chancery_inspect::Reports;
+use chancery_issuance::authority::ManualRotation;
 use chancery_issuance::upstream::Settings as Upstream;
 use chancery_plugin::Plugins;
+use chancery_rotation::RotationService;
 use chancery_server_config::Config;
 use chancery_settings::SettingsService;
 use chancery_spire_services::watch::Watches;
@@ -51,6 +55,7 @@ pub(super) struct Parts {
     /// What only each node knows, for people.
     pub(super) reports: Reports,
     pub(super) settings: SettingsService,
+    pub(super) rotation: RotationService,
 }
 
 impl Parts {
@@ -95,8 +100,22 @@ impl Parts {
             cluster.members.clone(),
             channels.clone(),
             audit_check,
+            diagnostics(&process),
         );
         Self {
+            rotation: RotationService {
+                state: state.clone(),
+                channels: channels.clone(),
+                issuer: issuance.issuer.clone(),
+                manual: ManualRotation::new(
+                    state.clone(),
+                    cluster.members.clone(),
+                    issuance.ca_keys.clone(),
+                    matches!(config.upstream, Some(Upstream::Manual(_))),
+                ),
+                ledger: issuance.ledger.clone(),
+                refresh_hint: config.web.refresh_hint(),
+            },
             settings: SettingsService {
                 state: state.clone(),
                 channels: channels.clone(),
@@ -148,5 +167,21 @@ impl Parts {
             cluster,
             issuance,
         }
+    }
+}
+
+/// This node's part of a debug bundle.
+fn diagnostics(process: &Process) -> impl Fn() -> Diagnostics + use<> {
+    let (metrics, log) = (process.metrics.clone(), process.log_file.clone());
+    let version = format!(
+        "chancery {} {}",
+        env!("CARGO_PKG_VERSION"),
+        process.commit.unwrap_or_default()
+    );
+    move || Diagnostics {
+        version: version.trim_end().to_owned(),
+        metrics: without_secrets(&chancery_telemetry::page(&metrics)),
+        log: without_secrets(&log.recent()),
+        ..Diagnostics::default()
     }
 }

@@ -8,6 +8,7 @@ use chancery_api::chancery::inspect::v1::inspect_peer_server::InspectPeerServer;
 use chancery_api::chancery::peer::v1::agents_server::AgentsServer;
 use chancery_api::chancery::peer::v1::bootstrap_server::BootstrapServer;
 use chancery_api::chancery::peer::v1::custody_server::CustodyServer;
+use chancery_api::chancery::rotation::v1::rotation_peer_server::RotationPeerServer;
 use chancery_api::chancery::settings::v1::settings_peer_server::SettingsPeerServer;
 use chancery_api::chancery::swarm::v1::swarm_peer_server::SwarmPeerServer;
 use chancery_api::chancery::web::v1::web_certificates_server::WebCertificatesServer;
@@ -96,6 +97,10 @@ fn services(parts: &Parts, peers: &PeerServer) -> Services {
         .with(SettingsPeerServer::new(chancery_settings::PeerService {
             peers: peers.clone(),
             own: Arc::clone(&parts.settings.own),
+        }))
+        .with(RotationPeerServer::new(chancery_rotation::PeerService {
+            peers: peers.clone(),
+            rotation: parts.rotation.clone(),
         }))
         .with(InspectPeerServer::new(reports))
         .with(AgentsServer::new(agents).max_encoding_message_size(MESSAGE_BYTES_MAX))

@@ -61,6 +61,11 @@ impl Injection for OldDisk {
         let copied = lab::run("cp", &["-a", &from, &to]);
         node.signal(Signal::CONT)?;
         copied?;
+        // After a slow copy the node must reconnect. Until it acknowledges a later write, the copy lacks nothing.
+        eventually("a write through the node", LIMIT, || async {
+            Ok(cluster.token(self.victim).await.ok())
+        })
+        .await?;
         tokio::time::sleep(self.random.ms(600, 1_500)).await;
         for node in &cluster.nodes {
             node.kill()?;

@@ -1,22 +1,7 @@
 //! `init`, `invite`, `join` and `config`, as a user types them. The steps are in `invitations.sh`.
 
-use std::process::Command;
-
-use anyhow::ensure;
-use chancery_tests::cluster::{Ports, bin_dir, root, softhsm_module, text};
-
 fn run(scenario: &str) -> anyhow::Result<()> {
-    let (dir, ports) = (tempfile::tempdir()?, Ports::reserve()?);
-    let output = Command::new("bash")
-        .arg(root().join("tests/tests/integration/invitations.sh"))
-        .arg(scenario)
-        .current_dir(dir.path())
-        .env("BIN", bin_dir()?)
-        .env("PORT", ports.first().to_string())
-        .env("MODULE", softhsm_module()?)
-        .output()?;
-    ensure!(output.status.success(), "{}", text(&output));
-    Ok(())
+    crate::scenario::run("invitations.sh", scenario)
 }
 
 #[test]

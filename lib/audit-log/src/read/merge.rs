@@ -107,6 +107,13 @@ impl Merge {
             let record = self.streams[number].records.pop_front()?;
             let is_new = self.is_new(&record);
             self.advance(number, Some(record.end()));
+            // An archive has a segment twice if its node has joined again under a new ID.
+            for other in number + 1..self.streams.len() {
+                if self.streams[other].records.front() == Some(&record) {
+                    self.streams[other].records.pop_front();
+                    self.advance(other, Some(record.end()));
+                }
+            }
             if is_new {
                 return Some(record);
             }

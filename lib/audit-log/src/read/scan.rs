@@ -211,6 +211,7 @@ impl Scan<'_> {
                 return Ok(());
             }
             dir.read_bundle(number, &mut bundle)?;
+            self.warn_of_lost(&bundle);
             let may_match = self.matcher.may_match_in(&bundle);
             let unread = frames(&bundle).take(WIDTH as usize);
             for frame in unread.skip((at.index % WIDTH) as usize) {
@@ -262,6 +263,29 @@ impl Scan<'_> {
                 });
             }
             None => self.warn_of_damage(origin.segment),
+        }
+    }
+
+    /// Warns of the periods after `since` in which the node could not write events.
+    fn warn_of_lost(&mut self, bundle: &[u8]) {
+        const LOST: &[u8] = b"events_lost";
+        if self.filter.since.is_none() || memchr::memmem::find(bundle, LOST).is_none() {
+            return;
+        }
+        for frame in frames(bundle) {
+            if let Some(end) = Head::of(frame.event)
+                .filter(|head| head.name == LOST)
+                .and_then(|head| head.time())
+                && Some(end) >= self.filter.since
+                && let Ok(event) = serde_json::from_slice::<serde_json::Value>(frame.event)
+                && event["count"] != 0
+            {
+                let start = event["since"]
+                    .as_str()
+                    .and_then(Timestamp::parse)
+                    .unwrap_or(end);
+                self.warn(format!("events from {start} to {end} could not be written"));
+            }
         }
     }
 

@@ -24,6 +24,10 @@ pub(super) struct Chain {
     pub(super) unsigned: Vec<Origin>,
     /// What the last deletion says about the extracts.
     pub(super) extracts: Option<String>,
+    /// The segment before the oldest one, if there was one.
+    pub(super) before_oldest: Option<SegmentName>,
+    /// What the deletions up to that segment say about the extracts. An archive that began then has those.
+    pub(super) first_extracts: Vec<Option<String>>,
     /// Retention has deleted the segments up to this one.
     pub(super) deleted_through: Option<SegmentName>,
     /// The same, without the deletions of [unknown](super::Kept::is_unknown) nodes.
@@ -64,24 +68,28 @@ impl Run<'_> {
             origins: Vec::new(),
             unsigned: Vec::new(),
             extracts: None,
+            before_oldest: None,
+            first_extracts: Vec::new(),
             deleted_through: None,
             known_deleted_through: None,
             missing: Vec::new(),
         };
         let mut report = LogReport::new(directory, log);
         let mut previous: Option<(Origin, Checked)> = None;
-        let mut before_oldest = None;
         for (number, name) in names.iter().copied().enumerate() {
             let dir = SegmentDir::new(&log_dir, name);
             let next = names.get(number + 1);
             let next = next.map(|next| SegmentDir::new(&log_dir, *next));
             let link = dir.link()?;
-            let checked = self.check_segment(&dir, name, next.as_ref(), &mut chain, &mut report)?;
             let linked = link
                 .as_ref()
                 .and_then(|link| SegmentName::parse(&link.segment));
+            if number == 0 {
+                chain.before_oldest = linked;
+            }
+            let checked = self.check_segment(&dir, name, next.as_ref(), &mut chain, &mut report)?;
             match number.checked_sub(1).map(|before| names[before]) {
-                None => before_oldest = linked,
+                None => {}
                 Some(before) if linked == Some(before) => {
                     if let (Some(link), Some(previous)) = (&link, &previous) {
                         self.check_link(&log_dir, link, previous, checked.as_ref());
@@ -94,7 +102,10 @@ impl Run<'_> {
             }
             previous = checked;
         }
-        if let Some(linked) = before_oldest.filter(|linked| Some(*linked) > chain.deleted_through) {
+        if let Some(linked) = chain
+            .before_oldest
+            .filter(|linked| Some(*linked) > chain.deleted_through)
+        {
             self.segment_is_missing(&log_dir, &mut chain, linked);
         }
         if let Some((_, newest)) = previous.filter(|(_, c)| c.problems.is_empty())
@@ -213,6 +224,9 @@ impl Run<'_> {
                 chain.deleted_through = chain.deleted_through.max(through);
                 if is_known() || chain.known_deleted_through.is_none() {
                     chain.extracts = fields().extracts;
+                    if chain.deleted_through == chain.before_oldest {
+                        chain.first_extracts.push(fields().extracts);
+                    }
                 }
                 if is_known() {
                     chain.known_deleted_through = chain.known_deleted_through.max(through);

@@ -55,7 +55,14 @@ impl Run<'_> {
             self.report.events += count;
             report.events += count;
         }
-        if summary(&hashes) != chain.extracts {
+        let found = summary(&hashes);
+        // An archive needs no extracts of the segments that it has kept.
+        let is_of_archive = Some(oldest) <= chain.deleted_through
+            && match chain.before_oldest {
+                None => found.is_none(),
+                Some(_) => chain.first_extracts.contains(&found),
+            };
+        if found != chain.extracts && !is_of_archive {
             let text = "these are not the extracts that the node signed: one was added, removed or changed";
             self.problem(&folder.0, text.to_owned());
         }

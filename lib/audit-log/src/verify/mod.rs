@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use self::chain::Chain;
 pub use self::kept::Kept;
 use self::segment::Checked;
-use crate::layout::{SegmentDir, segments};
+use crate::layout::writers;
 use crate::read::{Filter, Match, Start, page};
 use crate::{LogName, Timestamp, Writer};
 
@@ -96,7 +96,12 @@ pub fn verify(
     };
     let mut clusters = BTreeSet::new();
     for (dir, log) in logs(directories) {
-        clusters.extend(clusters_of(dir, log).map_err(failed(dir, log))?);
+        clusters.extend(
+            writers(dir, log)
+                .map_err(failed(dir, log))?
+                .into_iter()
+                .map(|writer| writer.cluster),
+        );
     }
     for dir in directories {
         add_kept(dir, &clusters, &mut kept).map_err(failed(dir, LogName::Checkpoints))?;
@@ -120,16 +125,6 @@ pub fn verify(
 fn logs(directories: &[PathBuf]) -> impl Iterator<Item = (&Path, LogName)> {
     let directories = directories.iter().map(PathBuf::as_path);
     directories.flat_map(|dir| LogName::ALL.map(|log| (dir, log)))
-}
-
-fn clusters_of(directory: &Path, log: LogName) -> io::Result<BTreeSet<String>> {
-    let log_dir = directory.join(log.as_str());
-    let mut clusters = BTreeSet::new();
-    for name in segments(&log_dir)? {
-        let key = SegmentDir::new(&log_dir, name).key()?;
-        clusters.extend(key.map(|key| key.writer.cluster));
-    }
-    Ok(clusters)
 }
 
 /// Adds what a directory's `checkpoints` log has about these clusters.

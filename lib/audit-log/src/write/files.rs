@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 
 use crate::layout::SegmentDir;
 
-pub(super) fn create_dir(dir: &Path) -> io::Result<()> {
+pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 /// Creates an empty file in a segment, with the folders in between. Fails with `NotFound` if the
 /// segment was deleted.
-pub(super) fn create(segment: &SegmentDir, path: &Path) -> io::Result<File> {
+pub(crate) fn create(segment: &SegmentDir, path: &Path) -> io::Result<File> {
     let mut options = File::options();
     options.write(true).create(true).truncate(true).mode(0o600);
     match options.open(path) {
@@ -27,14 +27,14 @@ pub(super) fn create(segment: &SegmentDir, path: &Path) -> io::Result<File> {
 }
 
 /// Files of a segment that must reach the disk.
-pub(super) struct Unsynced<'a> {
+pub(crate) struct Unsynced<'a> {
     segment: &'a SegmentDir,
     files: Vec<PathBuf>,
     folders: BTreeSet<PathBuf>,
 }
 
 impl<'a> Unsynced<'a> {
-    pub(super) fn new(segment: &'a SegmentDir) -> Self {
+    pub(crate) fn new(segment: &'a SegmentDir) -> Self {
         Self {
             segment,
             files: Vec::new(),
@@ -43,20 +43,20 @@ impl<'a> Unsynced<'a> {
     }
 
     /// Adds a file that exists. The folders above a new one are synced too.
-    pub(super) fn add(&mut self, path: PathBuf, is_new: bool) {
+    pub(crate) fn add(&mut self, path: PathBuf, is_new: bool) {
         let above = path.ancestors().skip(1);
         let above = above.take_while(|folder| is_new && folder.starts_with(&self.segment.0));
         self.folders.extend(above.map(Path::to_owned));
         self.files.push(path);
     }
 
-    pub(super) fn write(&mut self, path: PathBuf, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&mut self, path: PathBuf, bytes: &[u8]) -> io::Result<()> {
         create(self.segment, &path)?.write_all(bytes)?;
         self.add(path, true);
         Ok(())
     }
 
-    pub(super) fn sync(self) -> io::Result<()> {
+    pub(crate) fn sync(self) -> io::Result<()> {
         for file in &self.files {
             File::open(file)?.sync_data()?;
         }
@@ -64,6 +64,6 @@ impl<'a> Unsynced<'a> {
     }
 }
 
-pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }

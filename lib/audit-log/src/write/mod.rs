@@ -5,7 +5,7 @@
 //! A process never continues a segment of an earlier one.
 
 mod extracts;
-mod files;
+pub(crate) mod files;
 mod recover;
 mod retention;
 mod segment;

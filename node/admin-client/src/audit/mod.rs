@@ -1,7 +1,9 @@
 //! `audit`: search, export and verify the audit logs.
 
+mod archive;
 mod checkpoints;
 mod export;
+mod missing_nodes;
 mod newest;
 mod pretty;
 mod search;
@@ -33,6 +35,8 @@ pub enum Verb {
     Tail(export::Tail),
     /// Prints the events of all nodes as JSON Lines, for a SIEM
     Export(export::Export),
+    /// Copies the signed logs of all nodes into a folder, or adds their new events to it
+    Archive(archive::Flags),
     /// Prints the latest signed checkpoints, to keep them elsewhere
     Checkpoints(checkpoints::Checkpoints),
     /// Checks copies of audit directories; needs no server
@@ -59,6 +63,7 @@ impl Verb {
             Verb::Checkpoints(verb) => {
                 Session::run(&verb.common, host, async |s| verb.run(s).await)
             }
+            Verb::Archive(verb) => Session::run(&verb.common, host, async |s| verb.run(s).await),
             Verb::Verify(verb) => verb.run(host),
         }
     }

@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use chancery_audit_log::LogName;
 use chancery_audit_log::read::{Cursor, Record, Start};
 use clap::Parser;
 use serde_json::Value;
 
 use super::search::Search;
 use super::source::logs_or_default;
-use super::{Reading, pretty};
+use super::{Reading, missing_nodes, pretty};
 use crate::error::CliError;
 use crate::input;
 use crate::session::Session;
@@ -26,8 +27,6 @@ pub struct AuditEvent {
     pub node: u64,
     /// As `audit search -output json` prints it.
     pub fields: Value,
-    /// What happened, in one line.
-    pub summary: String,
 }
 
 #[derive(Parser)]
@@ -75,6 +74,10 @@ pub async fn newest(
             found.extend(records.into_iter().filter(|record| search.shows(record)));
             found.drain(..found.len().saturating_sub(count));
         }
+        // Every member records the changes.
+        if search.logs != [LogName::Admin] {
+            missing_nodes::warn(session, &reading, &filter).await?;
+        }
         Ok::<_, CliError>(())
     };
     if let Ok(read) = tokio::time::timeout(TIME_MAX, read).await {
@@ -93,7 +96,7 @@ fn event(record: &Record) -> AuditEvent {
     AuditEvent {
         time: record.time.seconds(),
         node: record.origin.writer.node,
-        summary: pretty::summary(&fields),
+
         fields,
     }
 }

@@ -10,15 +10,18 @@ use num_bigint::BigUint;
 
 use super::source::{log_name, logs_or_default};
 use super::times::Moment;
-use super::{Place, pretty};
+use super::{Place, missing_nodes, pretty};
 use crate::all_contexts::AllContexts;
 use crate::error::CliError;
 use crate::estate;
+use crate::host_names;
 use crate::input;
 use crate::session::{Session, request};
 
 /// Fields with the SPIFFE ID that an event is about.
 const ID_FIELDS: [&str; 2] = ["id", "spiffe_id"];
+/// Fields with the caller.
+const ACTOR_FIELDS: [&str; 2] = ["actor", "caller"];
 /// Fields with the name of a department, or with one of its SPIFFE IDs.
 const DEPARTMENT_FIELDS: [&str; 4] = ["department", "id", "spiffe_id", "prefix"];
 
@@ -53,7 +56,7 @@ pub struct Search {
     /// ID of a registration entry
     #[arg(long, value_name = "ID", alias = "entryID")]
     entry: Option<String>,
-    /// Who made the call: a SPIFFE ID, user:PROVIDER:NAME, job:NAME, uid:N on the admin socket, registrar, automatic or anonymous
+    /// Who made the call: a SPIFFE ID, the name of a host, user:PROVIDER:NAME, job:NAME, uid:N on the admin socket, registrar, automatic or anonymous
     #[arg(long, value_name = "ACTOR")]
     actor: Option<String>,
     /// Name of the event, such as state_changed or attestation_refused
@@ -79,7 +82,9 @@ pub struct Search {
 
 impl Search {
     pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let filter = self.whole_filter(session).await?;
+        let mut filter = self.whole_filter(session).await?;
+        // Nodes name the periods that they lack only to a search with a start.
+        filter.since.get_or_insert_default();
         let mut reading = self.place.open(session, Cursor::default()).await?;
         let logs = logs_or_default(&self.logs);
         reading.begin(session, logs, Start::Oldest, &filter).await?;
@@ -110,6 +115,7 @@ impl Search {
         } else if count == 0 {
             session.err("No events match.\n")?;
         }
+        missing_nodes::warn(session, &reading, &filter).await?;
         if reading.is_of_server() && !self.all_contexts.is_set {
             self.note_other_clusters(session).await?;
         }
@@ -144,6 +150,16 @@ impl Search {
         session: &mut Session<'_, '_>,
     ) -> Result<Filter, CliError> {
         let mut filter = self.filter(session.now_unix_s())?;
+        if self.place.is_server()
+            && let Some(actors) = filter
+                .matches
+                .iter_mut()
+                .find(|wanted| wanted.fields == ACTOR_FIELDS)
+            && let Some(name) = actors.values.first().filter(|name| may_name_host(name))
+        {
+            let id = host_names::agent_id(session, name).await?;
+            actors.values.extend(id);
+        }
         if let Some(name) = &self.department {
             filter
                 .matches
@@ -200,7 +216,7 @@ impl Search {
             let actor = actor
                 .parse::<u32>()
                 .map_or_else(|_| actor.to_owned(), |uid| format!("uid:{uid}"));
-            matches.push(Match::new(&["actor", "caller"], &actor));
+            matches.push(Match::new(&ACTOR_FIELDS, &actor));
         }
         matches.extend(
             self.event
@@ -219,6 +235,12 @@ impl Search {
             matches,
         })
     }
+}
+
+fn may_name_host(actor: &str) -> bool {
+    actor.starts_with("spiffe://")
+        || !(actor.contains(':')
+            || ["registrar", "automatic", "anonymous", "parent", "local"].contains(&actor))
 }
 
 /// Matches the events that name a department, or a SPIFFE ID below its prefix.

@@ -34,6 +34,10 @@ pub(super) struct Place {
 }
 
 impl Place {
+    pub(super) fn is_server(&self) -> bool {
+        self.dirs.is_empty()
+    }
+
     pub(super) async fn open(
         &self,
         session: &Session<'_, '_>,
@@ -65,7 +69,9 @@ impl std::fmt::Display for Holder {
 /// Events that are being read.
 pub struct Reading {
     client: Option<AuditClient<Channel>>,
-    directories: Vec<PathBuf>,
+    pub(super) directories: Vec<PathBuf>,
+    /// As the server reported them.
+    pub(super) former_nodes: BTreeMap<u64, i64>,
     merge: Merge,
     filter: Filter,
     /// By the number of the stream.
@@ -104,6 +110,7 @@ impl Reading {
             failed: BTreeMap::new(),
             warned: BTreeSet::new(),
             is_quiet: false,
+            former_nodes: BTreeMap::new(),
         }
     }
 
@@ -111,6 +118,23 @@ impl Reading {
     pub fn quiet(self) -> Self {
         let is_quiet = true;
         Self { is_quiet, ..self }
+    }
+
+    /// Another reading of the same logs, without warnings and without the nodes that did not answer.
+    pub(super) fn again(&self) -> Self {
+        Self {
+            failed: self
+                .failed
+                .keys()
+                .map(|holder| (holder.clone(), Stopwatch::start()))
+                .collect(),
+            ..Self::new(
+                self.client.clone(),
+                self.directories.clone(),
+                Cursor::default(),
+            )
+            .quiet()
+        }
     }
 
     /// Whether it reads from a server.
@@ -137,8 +161,9 @@ impl Reading {
         self.filter = filter.clone();
         let holders: Vec<_> = match &mut self.client {
             Some(client) => {
-                let nodes = checkpoints(session, client).await?.node_ids;
-                nodes.into_iter().map(Holder::Node).collect()
+                let cluster = checkpoints(session, client).await?;
+                self.former_nodes = cluster.former_nodes;
+                cluster.node_ids.into_iter().map(Holder::Node).collect()
             }
             None => self
                 .directories

@@ -151,9 +151,10 @@ impl Searcher<'_, '_, '_> {
         let events = self.events(LogName::Issuance, vec![wanted], None).await?;
         let Some(svid) = events.first().cloned() else {
             self.reading.check_answered()?;
+            super::missing_nodes::warn(self.session, &self.reading, &Filter::default()).await?;
             return Err(CliError::Message(format!(
                 "no node has an event for this credential ({name}). Retention has deleted the \
-                 event, another cluster signed it, it is a server's own SVID, or it was changed"
+                 event, a removed node or another cluster signed it, it is a server's own SVID, or it was changed"
             )));
         };
         let mut chain = vec![Link {

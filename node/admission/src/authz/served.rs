@@ -3,7 +3,7 @@
 use chancery_api::METHODS;
 
 /// Path prefixes of the implemented services.
-const SERVICES: [&str; 27] = [
+const SERVICES: [&str; 28] = [
     "/chancery.access.v1.",
     "/chancery.audit.v1.Audit/",
     "/chancery.backup.v1.",
@@ -20,6 +20,7 @@ const SERVICES: [&str; 27] = [
     "/chancery.oidc.v1.",
     "/chancery.region.v1.",
     "/chancery.returns.v1.",
+    "/chancery.rotation.v1.Rotation/",
     "/chancery.set.v1.",
     "/chancery.settings.v1.Settings/",
     "/chancery.signing.v1.",

@@ -1,5 +1,7 @@
 //! `debug`: information about the server.
 
+mod bundle;
+
 use std::fmt::Write as _;
 
 use chancery_admin_client::error::CliError;
@@ -16,6 +18,8 @@ pub(crate) enum Verb {
     /// Prints the server's uptime, its numbers of agents, entries and bundles, and its SVID
     #[command(after_help = "Example:\n  chancery debug getinfo -output json")]
     Getinfo(GetInfo),
+    /// Writes one archive for a bug report: status, settings, versions, metrics and recent log lines of all nodes
+    Bundle(bundle::Flags),
 }
 
 /// `debug`: information about the server.
@@ -27,7 +31,10 @@ pub(crate) struct GetInfo {
 
 impl Verb {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
-        let Verb::Getinfo(verb) = self;
+        let verb = match self {
+            Verb::Getinfo(verb) => verb,
+            Verb::Bundle(verb) => return verb.run(host),
+        };
         Session::run_on_one_node(&verb.common, host, async |session| {
             let mut client = DebugClient::new(session.channel().await?)
                 .max_decoding_message_size(ANSWER_BYTES_MAX);

@@ -17,13 +17,13 @@ use crate::filter;
     chancery explain -agent spiffe://example.org/node -selector unix:uid:1000 -spiffeID spiffe://example.org/web\n\n\
     On the agent's host, `chancery-agent explain -pid N` finds the selectors of a process.")]
 pub(crate) struct Explain {
-    /// SPIFFE ID of the agent, or the one that its join token was created for
+    /// SPIFFE ID of the agent, or its name in `host list`
     #[arg(long, value_name = "ID")]
     agent: String,
     /// A selector of the process, type:value; may be repeated
     #[arg(long, value_name = "SELECTOR", required = true)]
     selector: Vec<String>,
-    /// The identity that you expect; considers only its entries
+    /// The identity that you expect; only its entries are listed as the nearest
     #[arg(long = "spiffeID", value_name = "ID")]
     spiffe_id: Option<String>,
     #[command(flatten)]

@@ -4,11 +4,13 @@ mod calls;
 pub(super) mod downstream;
 mod holders;
 mod migrate;
+mod node;
 mod offline;
 
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::session::{Common, Session};
+use chancery_admin_client::target::Scope;
 use chancery_admin_client::text;
 use chancery_api::spire::api::server::localauthority::v1::AuthorityState;
 use clap::{Args, Command, Subcommand};
@@ -197,7 +199,13 @@ impl Kind {
                 Verb::Revoke(verb) => &verb.one.common,
             },
         };
-        Session::run(common, host, async |session| match &self {
+        let target = match &self {
+            Kind::Migrate(_) | Kind::X509(X509Verb::Request(_) | X509Verb::Certify(_)) => {
+                common.target.resolve(Scope::Cluster, host)?
+            }
+            _ => node::target(common, host)?,
+        };
+        Session::run_at(target, common.output, host, async |session| match &self {
             Kind::Migrate(verb) => verb.run(session).await,
             Kind::X509(X509Verb::Request(verb)) => verb.run(session).await,
             Kind::X509(X509Verb::Certify(verb)) => verb.run(session).await,

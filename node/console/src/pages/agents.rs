@@ -13,6 +13,17 @@ use crate::html::{self, Tone, badge, chips, counted, moment, muted, or_dash, pla
 
 /// In a row of the list.
 const SELECTORS_MAX: usize = 2;
+/// With their labels, and the flags of `host list`.
+const FILTERS: [(&str, &str, &str); 4] = [
+    ("offline", "Offline", " -offline"),
+    ("outdated", "Outdated", " -outdated"),
+    (
+        "expiring",
+        "Locked out within a day",
+        " -lockedOutWithin 24h",
+    ),
+    ("banned", "Banned", " -banned"),
+];
 
 pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
     let request = identities::search_request(context);
@@ -21,19 +32,29 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
         .await?;
     let if_empty = match found.total {
         0 => "No agent has attested yet. `chancery token generate` creates a join token for one.",
+        _ if identities::filter(context).is_some() => "No agent matches the text and the filters.",
         _ => "No agent contains this text in its ID, name or selectors.",
     };
     let body = html! {
-        (html::search(context, Page::Agents, "Agent ID, name or selector"))
+        (html::search(context, Page::Agents, "Agent ID, name or selector", &FILTERS.map(|(name, label, _)| (name, label))))
+        (identities::unfiltered(context, found.is_filtered))
         section { (table(context, &found.agents, if_empty)) }
         (html::pager(context, Page::Agents, &found.next_page_token))
     };
     let summary = counted(found.total, "attested agent", "attested agents");
+    let flag = FILTERS
+        .iter()
+        .find(|filter| filter.0 == context.query.get("only"))
+        .map_or("", |filter| filter.2);
+    let flags = [
+        ("department", context.query.get("department")),
+        ("", context.query.get("q")),
+    ];
     Ok(Content {
         heading: None,
         summary,
         body,
-        commands: vec![context.command("agent list", &[])],
+        commands: vec![context.command(&format!("host list{flag}"), &flags)],
     })
 }
 
@@ -60,9 +81,12 @@ pub(super) async fn one(context: &Context<'_>) -> Result<Content, Problem> {
         )),
         false => explain(context, &id, &selectors).await,
     };
+    let host = details.host.clone().unwrap_or_default();
     let facts = html::facts([
         ("Agent ID", html::spiffe_id(&id)),
         ("Last contact", contact(details, agent, context.now)),
+        ("Address", plain(&host.address)),
+        ("Conditions", chips(&host.conditions)),
         ("Attested by", plain(&agent.attestation_type)),
         (
             "Selectors",
@@ -112,9 +136,14 @@ pub(super) fn table(context: &Context<'_>, agents: &[AgentDetails], if_empty: &s
             text::id(agent.id.as_ref()),
             agent.selectors.len().saturating_sub(SELECTORS_MAX),
         );
+        let host = details.host.clone().unwrap_or_default();
         Some([
             html! { (link(context, &id, name(details, &id))) (html::remark(&agent.attestation_type)) },
-            contact(details, agent, context.now),
+            html! {
+                (contact(details, agent, context.now)) (html::remark(&host.address))
+                @for name in &host.conditions { (badge(Tone::Warning, name)) " " }
+            },
+            html! { span.id { (html::breakable(&agent.agent_version)) } },
             html! { (chips(agent.selectors.iter().take(SELECTORS_MAX).map(text::selector))) @if others > 0 { span.muted.whole { (others) " more" } } },
             or_dash(&details.department),
             moment(agent.x509svid_expires_at, context.now),
@@ -124,6 +153,7 @@ pub(super) fn table(context: &Context<'_>, agents: &[AgentDetails], if_empty: &s
         [
             "Agent",
             "Last contact",
+            "Version",
             "Selectors",
             "Department",
             "#SVID expires",

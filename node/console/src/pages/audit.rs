@@ -1,11 +1,10 @@
 //! The audit logs: search, trace, and each node's verification of its own log.
 
-use chancery_admin_client::{AuditEvent, text};
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use chancery_api::chancery::inspect::v1::{GetAuditChecksRequest, NodeReport};
 use maud::{Markup, html};
 
-use super::{Content, Page};
+use super::{Content, Page, event};
 use crate::context::{Caller, Context, Problem};
 use crate::html::{self, Tone, badge, moment, number, or_dash, plain};
 
@@ -103,18 +102,6 @@ pub(super) async fn events(
     if !context.wants_slow_parts() {
         return html::loading();
     }
-    let row = |event: &AuditEvent| {
-        let credential = event.fields["fingerprint"].as_str();
-        let time = text::rfc3339(event.time);
-        [
-            html! { time datetime=(time) { (time.replace('T', " ").trim_end_matches('Z')) } },
-            plain(event.node),
-            html! {
-                span.id { (event.summary) }
-                @if let Some(credential) = credential { " " a.inline href=(context.link(Page::Trace, &[("credential", credential)])) { "Trace" } }
-            },
-        ]
-    };
     let found = context
         .connection()
         .search_audit(flags, EVENTS_MAX)
@@ -123,7 +110,7 @@ pub(super) async fn events(
     html::or_notice(found.map(|(events, warnings)| {
         html! {
             @for warning in &warnings { (html::notice(Tone::Warning, warning)) }
-            (html::table(["Time", "#Node", "Event"], events.iter().map(row), if_empty))
+            div.events { (html::table(event::HEADINGS, events.iter().map(|one| event::row(context, one)), if_empty)) }
         }
     }))
 }

@@ -28,7 +28,7 @@ pub(super) async fn nodes(context: &Context<'_>) -> Result<Content, Problem> {
     let body = html! {
         (figures(&status, context.now))
         div { @if !status.conditions.is_empty() {
-            (html::section("Conditions", html! { ul.conditions { @for c in &status.conditions { (health::condition("", c, context.now)) } } }))
+            (html::section("Conditions", health::conditions(status.conditions.iter().map(|found| ("", found)), context.now)))
         } }
         (html::section("Nodes", table))
         (html::section("Activity", html::or_notice(charts)))

@@ -10,8 +10,6 @@ use super::{Content, Page, departments, health};
 use crate::context::{Context, Problem};
 use crate::html::{self, Tone, badge, counted, moment, muted, number, or_dash, plain, remark};
 
-const CONDITIONS_MAX: usize = 50;
-
 /// A cluster in the tree.
 #[derive(Clone, Default)]
 pub(super) struct Row {
@@ -39,10 +37,9 @@ pub(super) async fn tree(context: &Context<'_>) -> Content {
     let rows = joined(join_all(contexts.iter().map(answer)).await);
 
     let reports = || rows.iter().map(|row| &row.report);
-    let mut conditions: Vec<_> = reports()
+    let conditions: Vec<_> = reports()
         .flat_map(|report| report.conditions.iter().map(move |c| (name(report), c)))
         .collect();
-    conditions.sort_by_key(|(_, condition)| condition.severity != "critical");
     let problems: Vec<_> = rows
         .iter()
         .filter_map(|row| Some((name(&row.report), row.problem.as_ref()?)))
@@ -56,8 +53,7 @@ pub(super) async fn tree(context: &Context<'_>) -> Content {
         (html::section("Clusters", table(&rows, context.now, "None of your departments has a cluster of its own. Their entries and agents are on the other pages.")))
         (html::section("Conditions", html! {
             @if conditions.is_empty() { (html::empty("No cluster reports a condition.")) }
-            ul.conditions { @for (cluster, condition) in conditions.iter().take(CONDITIONS_MAX) { (health::condition(cluster, condition, context.now)) } }
-            @if conditions.len() > CONDITIONS_MAX { (html::empty(&format!("And {} more.", conditions.len() - CONDITIONS_MAX))) }
+            (health::conditions(conditions.iter().copied(), context.now))
         }))
     };
     let commands = match context.cluster().known_caller() {
@@ -106,6 +102,7 @@ pub(super) fn table(rows: &[Row], now: i64, if_empty: &str) -> Markup {
             or_dash(&report.department),
             match report.nodes {
                 0 => or_dash(""),
+                nodes if report.health == "unknown" => muted(format!("? of {nodes}")),
                 nodes => {
                     html! { span.whole { (report.ready_nodes) (muted(format!(" of {nodes}"))) } }
                 }
@@ -305,11 +302,7 @@ fn totals(rows: &[Row], now: i64) -> Markup {
         .filter(|expiry| expiry.0 != 0)
         .min();
     let (expires_at, expiring) = expiry.unwrap_or_default();
-    let nodes = format!(
-        "{} of {} nodes ready",
-        number(sum(|r| r.ready_nodes.into())),
-        number(sum(|r| r.nodes.into()))
-    );
+    let nodes = nodes(rows);
     html::figures([
         (
             "Estate",
@@ -342,6 +335,24 @@ fn totals(rows: &[Row], now: i64) -> Markup {
             expiring.to_owned(),
         ),
     ])
+}
+
+/// A cluster that does not answer or report has an unknown number of ready nodes.
+fn nodes(rows: &[Row]) -> String {
+    let known = || {
+        rows.iter()
+            .map(|row| &row.report)
+            .filter(|report| report.nodes > 0 && report.health != "unknown")
+    };
+    let sum = |count: fn(&ClusterReport) -> u32| number(known().map(count).map(u64::from).sum());
+    match rows.len() - known().count() {
+        0 => format!(
+            "{} of {} nodes ready",
+            sum(|r| r.ready_nodes),
+            sum(|r| r.nodes)
+        ),
+        silent => format!("{silent} without an answer"),
+    }
 }
 
 fn tone(row: &Row) -> Tone {

@@ -1,5 +1,7 @@
 //! The health of a cluster and its conditions, for the estate and the cluster's own page.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{Condition, Member, StatusRequest, StatusResponse};
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
@@ -9,6 +11,12 @@ use maud::{Markup, html};
 
 use crate::context::{Context, Problem};
 use crate::html::{Tone, badge, moment, prose};
+
+const KINDS_MAX: usize = 50;
+const CAUSES_MAX: usize = 16;
+
+/// The causes of one kind of condition, each with the clusters that report it.
+type Causes<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 pub(super) async fn status(context: &Context<'_>) -> Result<StatusResponse, Problem> {
     context
@@ -73,8 +81,25 @@ pub(super) fn next_expiry(status: &StatusResponse) -> i64 {
         .unwrap_or(0)
 }
 
-/// `cluster` is empty on the cluster's own page.
-pub(super) fn condition(cluster: &str, condition: &Condition, now: i64) -> Markup {
+/// Each kind once, the critical ones first. The name of the cluster is empty on its own page.
+pub(super) fn conditions<'a>(
+    all: impl IntoIterator<Item = (&'a str, &'a Condition)>,
+    now: i64,
+) -> Markup {
+    let mut kinds = BTreeMap::<_, (&Condition, Causes<'_>)>::new();
+    for (cluster, found) in all {
+        let (_, causes) = kinds
+            .entry((found.severity != "critical", &found.name))
+            .or_insert((found, Causes::new()));
+        causes.entry(&found.cause).or_default().insert(cluster);
+    }
+    html! {
+        ul.conditions { @for (first, causes) in kinds.values().take(KINDS_MAX) { (condition(first, causes, now)) } }
+        @if kinds.len() > KINDS_MAX { p.empty { "And " (kinds.len() - KINDS_MAX) " more." } }
+    }
+}
+
+fn condition(condition: &Condition, causes: &Causes<'_>, now: i64) -> Markup {
     // Reports of downstream clusters leave out the remedy.
     let kind = catalogue::of_server().find(|kind| kind.name == condition.name);
     let (remedy, runbook) = match kind {
@@ -85,11 +110,14 @@ pub(super) fn condition(cluster: &str, condition: &Condition, now: i64) -> Marku
         li.condition {
             p {
                 (badge(Tone::of(&condition.severity), &condition.severity)) " "
-                @if !cluster.is_empty() { b { (cluster) } " " }
-                code { (condition.name) }
+                                code { (condition.name) }
                 @if condition.since != 0 { span.muted { " began " (moment(condition.since.min(now - 1), now)) } }
             }
-            p { (prose(&condition.cause)) }
+            @for (cause, clusters) in causes.iter().take(CAUSES_MAX) {
+                @let names = Vec::from_iter(clusters.iter().copied()).join(", ");
+                p { @if !names.is_empty() { b { (names) } ": " } (prose(cause)) }
+            }
+            @if causes.len() > CAUSES_MAX { p.muted { "And " (causes.len() - CAUSES_MAX) " more of this kind." } }
             @if !remedy.is_empty() { p.muted { b { "What to do: " } (prose(remedy)) @if !runbook.is_empty() { " See " code { (runbook) } "." } } }
         }
     }

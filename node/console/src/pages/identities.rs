@@ -2,7 +2,9 @@
 
 use chancery_admin_client::text;
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
-use chancery_api::chancery::inspect::v1::{EntryDetails, GetIdentityRequest, SearchRequest};
+use chancery_api::chancery::inspect::v1::{
+    EntryDetails, Filter, GetIdentityRequest, SearchRequest,
+};
 use chancery_api::spire::api::types::Entry;
 use maud::{Markup, html};
 
@@ -20,12 +22,14 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
         0 => {
             "There are no entries yet. Create one with `chancery entry create`, or many with `chancery apply`."
         }
+        _ if filter(context).is_some() => "No entry matches the text and the filters.",
         _ => {
             "No entry contains this text in its ID, SPIFFE ID, parent, selectors, DNS names or hint."
         }
     };
     let body = html! {
-        (html::search(context, Page::Identities, "SPIFFE ID, parent, selector, DNS name or hint"))
+        (html::search(context, Page::Identities, "SPIFFE ID, parent, selector, DNS name or hint", &[("admin", "Administrators"), ("downstream", "Downstream servers")]))
+        (unfiltered(context, found.is_filtered))
         section { (table(context, &found.entries, if_empty)) }
         (html::pager(context, Page::Identities, &found.next_page_token))
     };
@@ -94,7 +98,28 @@ pub(super) fn search_request(context: &Context<'_>) -> SearchRequest {
     SearchRequest {
         text: context.query.get("q").to_owned(),
         page_token: context.query.get("page").to_owned(),
+        filter: filter(context),
     }
+}
+
+/// `None` if the user has chosen none.
+pub(super) fn filter(context: &Context<'_>) -> Option<Filter> {
+    let only = context.query.get("only");
+    let filter = Filter {
+        department: context.query.get("department").to_owned(),
+        offline: only == "offline",
+        outdated: only == "outdated",
+        locked_out_within: (only == "expiring").then_some(24 * 3_600),
+        banned: only == "banned",
+        admin: only == "admin",
+        downstream: only == "downstream",
+    };
+    (filter != Filter::default()).then_some(filter)
+}
+
+/// Says so if the server has ignored the filters.
+pub(super) fn unfiltered(context: &Context<'_>, is_filtered: bool) -> Markup {
+    html! { @if !is_filtered && filter(context).is_some() { (html::notice(Tone::Warning, "This server is too old for filters, so only the text applies.")) } }
 }
 
 pub(super) fn table(context: &Context<'_>, entries: &[EntryDetails], if_empty: &str) -> Markup {

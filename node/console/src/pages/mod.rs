@@ -6,6 +6,7 @@ mod authorities;
 mod cluster;
 mod departments;
 mod estate;
+mod event;
 mod federation;
 mod health;
 mod identities;

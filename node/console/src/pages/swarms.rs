@@ -62,7 +62,7 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
         false => "No swarm has this text in its name.",
     };
     let body = html! {
-        (html::search(context, Page::Swarms, "Name of a swarm"))
+        (html::search(context, Page::Swarms, "Name of a swarm", &[]))
         section { (html::table(["Swarm", "State", "Live or reserved", "#Lifetime", "#Revocations"], swarms.iter().map(row), if_empty)) }
         (html::pager(context, Page::Swarms, next))
     };

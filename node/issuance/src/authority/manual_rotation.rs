@@ -123,6 +123,8 @@ pub struct ManualRotation {
     ca_keys: CaKeys,
     has_offline_ca: bool,
     actor: Actor,
+    /// Steps wait for the members that were seen within this time.
+    seen_within: Duration,
 }
 
 impl ManualRotation {
@@ -139,6 +141,7 @@ impl ManualRotation {
             members,
             ca_keys,
             actor: Actor::automatic(),
+            seen_within: SEEN_WITHIN,
         }
     }
 
@@ -149,6 +152,15 @@ impl ManualRotation {
         Self {
             actor,
             ..self.clone()
+        }
+    }
+
+    /// The same, but no step waits for a member that is down.
+    #[must_use]
+    pub fn forced(self) -> Self {
+        Self {
+            seen_within: Duration::from_secs(5),
+            ..self
         }
     }
 
@@ -202,7 +214,7 @@ impl ManualRotation {
 
     /// Recently seen members, whose agreement is required.
     fn lately(&self) -> BTreeSet<u64> {
-        let seen = self.members.seen_within(SEEN_WITHIN);
+        let seen = self.members.seen_within(self.seen_within);
         let directory = self.state.local();
         seen.into_iter()
             .filter(|id| directory.member(*id).is_some())

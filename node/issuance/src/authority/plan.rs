@@ -39,9 +39,9 @@ use chancery_raft_store::model::{
 
 pub(super) use self::lapse::{Lapse, lapse};
 pub use self::scope_change::{Left, left};
-use self::thresholds::{PRESENT_WITHIN, is_current, patience, provers_seen_within, takes_over_at};
-pub(super) use self::thresholds::{PROVERS_SEEN_WITHIN, learned_at, made_at, notice, request_at};
-pub use self::thresholds::{activate_at, prepare_at};
+use self::thresholds::{PRESENT_WITHIN, is_current, patience, provers_seen_within};
+pub(super) use self::thresholds::{PROVERS_SEEN_WITHIN, notice, request_at};
+pub use self::thresholds::{activate_at, learned_at, made_at, prepare_at, takes_over_at};
 
 /// A node that has just started waits this many seconds for the other members' status.
 const SETTLED_AFTER: i64 = 5;

@@ -31,6 +31,17 @@ impl Audit for AuditService {
         Ok(notice::within(&sight, response))
     }
 
+    async fn read_piece(
+        &self,
+        request: Request<api::ReadPieceRequest>,
+    ) -> Result<Response<api::Piece>, Status> {
+        permit(&request)?;
+        self.audit_reader
+            .piece(request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
     async fn read_events(
         &self,
         request: Request<api::ReadEventsRequest>,

@@ -14,15 +14,17 @@ use chancery_identity::id::TrustDomain;
 use chancery_identity::selector;
 use chancery_inspect::Reports;
 use chancery_inspect::explain::{Process, explain};
+use chancery_inspect::hosts::{HOSTS_MAX, Hosts};
 use chancery_inspect::search::{self, PAGE_SIZE, Query};
 use chancery_issuance::authority::plan;
+use chancery_raft_store::Directory;
 use chancery_raft_store::directory::EntryOwners;
 use chancery_raft_store::model::{
     Agent, Authority, AuthorityKind, AuthorityStatus, Entry, Selector,
 };
 use chancery_raft_store::view::Table;
 use chancery_service::batch::ResponseBudget;
-use chancery_service::sight;
+use chancery_service::{notice, sight};
 use chancery_spire_services::{agent, entry};
 use tonic::{Request, Response, Status};
 
@@ -35,6 +37,7 @@ pub(crate) struct InspectService {
     pub(crate) state: StateHandle,
     pub(crate) trust_domain: TrustDomain,
     pub(crate) reports: Reports,
+    pub(crate) return_within: u32,
 }
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -62,9 +65,22 @@ impl InspectService {
     }
 
     fn find_agent(&self, sight: &Sight, text: &str) -> Result<Arc<Agent>, Status> {
-        let path = self.path(text)?;
-        let agent = search::agent(&self.state.local(), sight, &path).cloned();
-        agent.ok_or_else(|| {
+        let path = match text.trim() {
+            name if name.starts_with('/') || name.contains(':') || name.is_empty() => {
+                self.path(name)?
+            }
+            name => self.path(&format!("/{name}"))?,
+        };
+        let mut agents = search::agents_named(&self.state.local(), sight, &path);
+        if agents.len() > 1 {
+            let ids = Vec::from_iter(agents.iter().take(5).map(|agent| self.root() + &agent.path));
+            return Err(Status::failed_precondition(format!(
+                "the name {path} is ambiguous: {} agents have it; `chancery host list` shows them. Use an ID: {}",
+                agents.len(),
+                ids.join(", ")
+            )));
+        }
+        agents.pop().ok_or_else(|| {
             Status::not_found(
                 match sight.is_whole() {
  true => "agent not found: it has not attested, or was evicted; `chancery agent list` shows the agents",
@@ -97,22 +113,24 @@ impl InspectService {
             .collect()
     }
 
-    async fn agents(&self, sight: &Sight, agents: &[Arc<Agent>]) -> Vec<api::AgentDetails> {
-        let agents = &agents[..agents.len().min(PAGE_SIZE)];
-        let paths = agents.iter().map(|agent| agent.path.clone()).collect();
-        let contacts = self.reports.of_agents(paths).await.contacts;
-        let (directory, root) = (self.state.local(), self.root());
-        let details = |found: &Arc<Agent>| api::AgentDetails {
+    fn hosts<'a>(&'a self, sight: &'a Sight) -> Hosts<'a> {
+        Hosts {
+            state: &self.state,
+            reports: &self.reports,
+            sight,
+            return_within: self.return_within,
+        }
+    }
+
+    fn agents(&self, hosts: &[(Arc<Agent>, api::Host)]) -> Vec<api::AgentDetails> {
+        let details = |(found, host): &(Arc<Agent>, api::Host)| api::AgentDetails {
             agent: Some(agent::filter::message(&self.trust_domain, found, None)),
-            name: search::name_of(&directory, sight, &found.path)
-                .map_or_else(String::new, |path| format!("{root}{path}")),
-            department: Some(directory.owner_of(found))
-                .filter(|owner| sight.has_department(owner))
-                .unwrap_or_default()
-                .to_owned(),
-            contact: contacts.get(&found.path).copied(),
+            name: host.name.clone(),
+            department: host.department.clone(),
+            contact: host.contact,
+            host: Some(host.clone()),
         };
-        agents.iter().map(details).collect()
+        hosts.iter().take(PAGE_SIZE).map(details).collect()
     }
 
     async fn holdings(
@@ -121,10 +139,14 @@ impl InspectService {
         entries: &[Arc<Entry>],
         agents: &[Arc<Agent>],
     ) -> api::Holdings {
+        let found = self
+            .hosts(sight)
+            .describe(&agents[..agents.len().min(PAGE_SIZE)])
+            .await;
         api::Holdings {
             entries: self.entries(sight, entries),
             entry_count: entries.len() as u64,
-            agents: self.agents(sight, agents).await,
+            agents: self.agents(&found.hosts),
             agent_count: agents.len() as u64,
         }
     }
@@ -156,7 +178,11 @@ fn next_page<T>(sight: &Sight, found: &[T], shown: usize, sequence: fn(&T) -> u6
     })
 }
 
-fn authority(authority: &Authority) -> Option<api::AuthorityDetails> {
+fn authority(directory: &Directory, authority: &Authority) -> Option<api::AuthorityDetails> {
+    let next = directory
+        .authorities_of(authority.kind())
+        .filter(|_| authority.status() == AuthorityStatus::Active)
+        .find(|next| next.slot == authority.slot && next.status() == AuthorityStatus::Prepared);
     let status = match authority.status() {
         AuthorityStatus::Revoked | AuthorityStatus::Unspecified => return None,
         _ if authority.tainted => "tainted",
@@ -169,8 +195,10 @@ fn authority(authority: &Authority) -> Option<api::AuthorityDetails> {
         authority_id: authority.id.clone(),
         status: status.to_owned(),
         issued_at: authority.issued_at,
-        successor_prepared_at: plan::prepare_at(authority),
-        successor_active_at: plan::activate_at(authority),
+        successor_prepared_at: next.map_or(plan::prepare_at(authority), |next| plan::made_at(next)),
+        successor_active_at: next.map_or(plan::activate_at(authority), |next| {
+            plan::takes_over_at(authority, next)
+        }),
         expires_at: authority.expires_at,
         backend: authority.backend.clone(),
         key_type: authority.key_type.clone(),
@@ -190,13 +218,15 @@ impl Inspect for InspectService {
         let after = start(&sight, request.get_ref())?;
         let freshness = state.linearizable().await;
         let query = Query::new(&request.get_ref().text, &self.root());
-        let found = search::entries(state, &sight, &query, after).await;
+        let filter = request.get_ref().filter.clone().unwrap_or_default();
+        let found = search::entries(state, &sight, &query, &filter, after).await;
         let entries = self.entries(&sight, &found[..found.len().min(PAGE_SIZE)]);
         let total = sight.count(&state.local(), Table::Entries) as u64;
         Ok(freshness.mark(Response::new(api::ListEntriesResponse {
             next_page_token: next_page(&sight, &found, entries.len(), |entry| entry.sequence),
             entries,
             total,
+            is_filtered: true,
         })))
     }
 
@@ -208,14 +238,75 @@ impl Inspect for InspectService {
         let after = start(&sight, request.get_ref())?;
         let freshness = state.linearizable().await;
         let query = Query::new(&request.get_ref().text, &self.root());
-        let found = search::agents(state, &sight, &query, after).await;
-        let agents = self.agents(&sight, &found).await;
+        let filter = request.get_ref().filter.clone().unwrap_or_default();
+        let found = self
+            .hosts(&sight)
+            .find(&query, &filter, after, PAGE_SIZE + 1)
+            .await
+            .hosts;
+        let agents = self.agents(&found);
         let total = sight.count(&state.local(), Table::Agents) as u64;
         Ok(freshness.mark(Response::new(api::ListAgentsResponse {
-            next_page_token: next_page(&sight, &found, agents.len(), |agent| agent.sequence),
+            next_page_token: next_page(&sight, &found, agents.len(), |(agent, _)| agent.sequence),
             agents,
             total,
+            is_filtered: true,
         })))
+    }
+
+    async fn list_hosts(
+        &self,
+        request: Request<api::SearchRequest>,
+    ) -> Answer<api::ListHostsResponse> {
+        let sight = self.sight(&request)?;
+        let after = start(&sight, request.get_ref())?;
+        let freshness = self.state.linearizable().await;
+        let query = Query::new(&request.get_ref().text, &self.root());
+        let filter = request.get_ref().filter.clone().unwrap_or_default();
+        let found = self
+            .hosts(&sight)
+            .find(&query, &filter, after, HOSTS_MAX)
+            .await;
+        // The last one of a full page only shows that there are more.
+        let shown = found.hosts.len().min(HOSTS_MAX - 1);
+        let response = api::ListHostsResponse {
+            next_page_token: next_page(&sight, &found.hosts, shown, |(agent, _)| agent.sequence),
+            hosts: found
+                .hosts
+                .into_iter()
+                .take(shown)
+                .map(|(_, host)| host)
+                .collect(),
+            missing_nodes: found.missing_nodes.into_iter().collect(),
+        };
+        Ok(freshness.mark(notice::within(&sight, response)))
+    }
+
+    async fn get_host(&self, request: Request<api::GetAgentRequest>) -> Answer<api::Host> {
+        let sight = self.sight(&request)?;
+        let freshness = self.state.linearizable().await;
+        let agent = self
+            .find_agent(&sight, &request.get_ref().agent_id)
+            .map_err(|status| freshness.mark_error(status))?;
+        let (_, host) = self
+            .hosts(&sight)
+            .describe(&[agent])
+            .await
+            .hosts
+            .pop()
+            .unwrap_or_default();
+        Ok(freshness.mark(Response::new(host)))
+    }
+
+    async fn get_diagnostics(
+        &self,
+        request: Request<api::GetDiagnosticsRequest>,
+    ) -> Answer<api::Diagnostics> {
+        permit(&request)?;
+        self.reports
+            .diagnostics(request.get_ref().node_id)
+            .await
+            .map(Response::new)
     }
 
     async fn get_identity(
@@ -321,7 +412,9 @@ impl Inspect for InspectService {
         let all = AuthorityKind::ALL
             .into_iter()
             .flat_map(|kind| directory.authorities(kind));
-        let authorities = all.filter_map(|found| authority(&found)).collect();
+        let authorities = all
+            .filter_map(|found| authority(&directory, &found))
+            .collect();
         Ok(freshness.mark(Response::new(api::ListAuthoritiesResponse { authorities })))
     }
 

@@ -1,8 +1,6 @@
 //! `chancery.ledger.v1.Ledger`: who still has SVIDs of an authority and would lose them by its
 //! revocation.
 
-mod names;
-
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -13,10 +11,9 @@ use chancery_cluster::state_handle::Freshness;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_grpc_service::grpc_service;
 use chancery_identity::id::TrustDomain;
+use chancery_inspect::HolderNames;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
 use tonic::{Request, Response, Status};
-
-use self::names::HolderNames;
 
 /// Holders of one authority that one response names.
 const NAMES_MAX: usize = 1_000;

@@ -172,6 +172,7 @@ impl AdminServices {
                 state: self.state.clone(),
                 trust_domain: trust_domain.clone(),
                 reports: self.reports.clone(),
+                return_within: self.return_within,
             }))
             .with(LedgerServer::new(LedgerService {
                 state: self.state.clone(),

@@ -56,7 +56,7 @@ const AGENTS: [&str; 13] = [
 const MINTER: &str = "/chancery.swarm.v1.Minter/";
 
 /// Services on the agent port.
-const ON_THE_NETWORK: [&str; 28] = [
+const ON_THE_NETWORK: [&str; 29] = [
     "/chancery.invite.v1.",
     "/chancery.settings.v1.Settings/",
     "/chancery.access.v1.",
@@ -71,6 +71,7 @@ const ON_THE_NETWORK: [&str; 28] = [
     "/chancery.nested.v1.Nested/",
     "/chancery.region.v1.Region/",
     "/chancery.returns.v1.Returns/",
+    "/chancery.rotation.v1.Rotation/",
     "/chancery.set.v1.Sets/",
     "/chancery.signing.v1.Signing/",
     MINTER,

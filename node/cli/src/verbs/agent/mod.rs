@@ -12,8 +12,8 @@ use chancery_admin_client::output::ListJson;
 use chancery_admin_client::pages::Pages;
 use chancery_admin_client::paint::{Paint, Tone};
 use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
-use chancery_admin_client::text;
 use chancery_admin_client::zone::Zone;
+use chancery_admin_client::{host_names, text};
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::agent::v1::{
     BanAgentRequest, CountAgentsRequest, CountAgentsResponse, DeleteAgentRequest, GetAgentRequest,
@@ -117,7 +117,7 @@ pub(crate) struct Matching {
 /// One agent.
 #[derive(Debug, Args)]
 pub(crate) struct One {
-    /// SPIFFE ID of the agent; required
+    /// SPIFFE ID of the agent, or its name in `host list`; required
     #[arg(
         long = "spiffeID",
         value_name = "ID",
@@ -295,16 +295,17 @@ fn is_date(text: &str) -> bool {
 }
 
 impl One {
-    fn id(&self) -> Result<Spiffeid, CliError> {
+    async fn id(&self, session: &mut Session<'_, '_>) -> Result<Spiffeid, CliError> {
         if self.spiffe_id.is_empty() {
             return Err(CliError::Flags("a SPIFFE ID is required"));
         }
-        filter::only_id(&self.spiffe_id)
+        let named = host_names::agent_id(session, &self.spiffe_id).await?;
+        filter::only_id(named.as_ref().unwrap_or(&self.spiffe_id))
     }
 
     async fn show(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let message = GetAgentRequest {
-            id: Some(self.id()?),
+            id: Some(self.id(session).await?),
             output_mask: None,
         };
         let mut client = client(session).await?;
@@ -316,7 +317,7 @@ impl One {
     }
 
     async fn ban(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let id = Some(self.id()?);
+        let id = Some(self.id(session).await?);
         let mut client = client(session).await?;
         let call = client.ban_agent(request(BanAgentRequest { id }));
         session.call(call).await?;
@@ -326,7 +327,7 @@ impl One {
     }
 
     async fn evict(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let id = Some(self.id()?);
+        let id = Some(self.id(session).await?);
         let mut client = client(session).await?;
         let call = client.delete_agent(request(DeleteAgentRequest { id }));
         session.call(call).await?;

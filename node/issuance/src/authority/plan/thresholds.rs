@@ -53,7 +53,7 @@ pub(in crate::authority) fn notice(authority: &Authority) -> i64 {
 }
 
 /// When an authority was created. Certificates are backdated.
-pub(in crate::authority) fn made_at(authority: &Authority) -> i64 {
+pub fn made_at(authority: &Authority) -> i64 {
     match authority.kind() {
         AuthorityKind::Jwt | AuthorityKind::Wit | AuthorityKind::Wag | AuthorityKind::Access => {
             authority.issued_at
@@ -67,14 +67,14 @@ pub(in crate::authority) fn made_at(authority: &Authority) -> i64 {
 
 /// From then on agents can be expected to have an authority: it has been in the trust bundle long
 /// enough.
-pub(in crate::authority) fn learned_at(authority: &Authority) -> i64 {
+pub fn learned_at(authority: &Authority) -> i64 {
     made_at(authority).saturating_add(LEARNING)
 }
 
 /// When `next` takes over from `active`: at SPIRE's threshold, or when half of its own lifetime has
 /// passed unused (it was prepared early, or `ca_ttl` was shortened). Not before agents have it,
 /// unless the active one expires first.
-pub(super) fn takes_over_at(active: &Authority, next: &Authority) -> i64 {
+pub fn takes_over_at(active: &Authority, next: &Authority) -> i64 {
     // A spare from an offline CA waits until it is needed.
     let unused_until = if next.certified_at == 0 {
         prepare_at(next)

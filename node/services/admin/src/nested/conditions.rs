@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::authorities::{DOWNSTREAM_DETACHED, DOWNSTREAM_KEY_LIMIT_NEAR};
+use chancery_department::roots::lacks_root;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{BundleBounds, Child};
 use chancery_telemetry::rfc3339;
 
 use super::ChildClusters;
 use super::child_report::CONTACT_INTERVAL;
-use super::roots::lacks_root;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Time for a downstream cluster to elect a leader and attach again.

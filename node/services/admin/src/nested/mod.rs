@@ -12,7 +12,6 @@ mod child_report;
 pub(super) mod children;
 mod conditions;
 pub(super) mod estate;
-mod roots;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -187,6 +187,7 @@ impl Subscription {
                 request = self.requests.message() => match request {
                     Ok(Some(request)) => {
                         self.watcher().record_acknowledged(request.feed_index);
+                        self.stream.contact.report(&request.conditions);
                         if let Some(held) = request.held {
                             self.reporting.holds(held.key_ids);
                         }

@@ -137,7 +137,7 @@ impl Watches {
         Some(OpenStream {
             watches: self.clone(),
             watcher,
-            _contact: self.contacts.open(agent_path),
+            contact: self.contacts.open(agent_path),
         })
     }
 
@@ -236,7 +236,7 @@ impl Watches {
 pub(super) struct OpenStream {
     watches: Watches,
     pub(super) watcher: Arc<Watcher>,
-    _contact: OpenContact,
+    pub(super) contact: OpenContact,
 }
 
 impl Drop for OpenStream {

@@ -8,7 +8,7 @@ use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Child};
 
 /// Insertion sequence of the newest root with one of these IDs; 0 if the bundle has none of them.
-pub(super) fn newest_root(directory: &Directory, ids: &[String]) -> u64 {
+pub fn newest_root(directory: &Directory, ids: &[String]) -> u64 {
     let own = directory.authorities_of(AuthorityKind::X509);
     let own = own
         .filter(|a| a.is_in_bundle())
@@ -23,15 +23,20 @@ pub(super) fn newest_root(directory: &Directory, ids: &[String]) -> u64 {
 }
 
 /// Whether a cluster has not confirmed the root of every active authority.
-pub(super) fn lacks_root(directory: &Directory, child: &Child) -> bool {
-    let lacks = |authority: &Authority| match child.newest_root {
+pub fn lacks_root(directory: &Directory, child: &Child) -> bool {
+    directory
+        .authorities_of(AuthorityKind::X509)
+        .any(|a| a.status() == AuthorityStatus::Active && lacks_root_of(directory, child, a))
+}
+
+/// Whether a cluster has not confirmed the root of this X.509 authority.
+pub fn lacks_root_of(directory: &Directory, child: &Child, authority: &Authority) -> bool {
+    match child.newest_root {
         // Older versions report no roots.
         0 => child.last_seen <= authority.issued_at + BACKDATE_SECONDS,
         newest if authority.has_upstream_root() => {
             newest < newest_root(directory, std::slice::from_ref(&authority.upstream_root))
         }
         newest => newest < authority.sequence,
-    };
-    let mut authorities = directory.authorities_of(AuthorityKind::X509);
-    authorities.any(|a| a.status() == AuthorityStatus::Active && lacks(a))
+    }
 }

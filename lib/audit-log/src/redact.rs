@@ -4,13 +4,14 @@
 //! parent before the token is used. URLs may have a password, or a signature in their query.
 
 use aws_lc_rs::digest::{SHA256, digest};
-use chancery_audit_log::join_token_name;
 use serde_json::Value;
+
+use crate::join_token_name;
 
 const JOIN_TOKEN_PATH: &str = "/join_token/";
 
 /// Redacts every string of a value.
-pub(crate) fn value(value: &mut Value) {
+pub fn value(value: &mut Value) {
     match value {
         Value::String(string) => *string = text(string),
         Value::Array(items) => items.iter_mut().for_each(self::value),
@@ -25,7 +26,7 @@ pub fn text(text: &str) -> String {
 }
 
 /// What events have in place of this join token.
-pub(crate) fn join_token(token: &str) -> String {
+pub fn join_token(token: &str) -> String {
     join_token_name(digest(&SHA256, token.as_bytes()).as_ref())
 }
 

@@ -4,18 +4,20 @@
 use std::collections::BTreeMap;
 
 use chancery_department::sight::Sight;
-use chancery_inspect::search;
 use chancery_raft_store::Directory;
 
+use crate::search;
+
 /// Finds the names of holders in one state.
-pub(super) struct HolderNames<'a> {
+pub struct HolderNames<'a> {
     directory: &'a Directory,
     /// Downstream clusters, and the agents through which their nodes get SVIDs, by path.
     downstream: BTreeMap<String, String>,
 }
 
 impl<'a> HolderNames<'a> {
-    pub(super) fn new(directory: &'a Directory) -> Self {
+    /// Looks up the downstream clusters.
+    pub fn new(directory: &'a Directory) -> Self {
         let mut downstream = BTreeMap::new();
         for child in directory.children() {
             let name = match directory.departments().of_server(&child.path) {
@@ -39,7 +41,7 @@ impl<'a> HolderNames<'a> {
 
     /// The name of the holder with this path: its downstream cluster, the `-spiffeID` of its join
     /// token, or its own SPIFFE ID.
-    pub(super) fn of(&self, path: &str) -> String {
+    pub fn of(&self, path: &str) -> String {
         if let Some(name) = self.downstream.get(path) {
             return name.clone();
         }

@@ -1,0 +1,152 @@
+//! The copy of one segment. Only events that extend it to a signed root hash change its checkpoint.
+
+use std::fs;
+use std::io;
+use std::path::PathBuf;
+
+use chancery_base::replace_file;
+
+use crate::bundle::frames;
+use crate::layout::{SegmentDir, if_found};
+use crate::merkle::{Tree, WIDTH, leaf_hash};
+use crate::write::files::Unsynced;
+use crate::{Checkpoint, PublicKey};
+
+#[derive(Clone)]
+pub(super) struct SegmentCopy {
+    pub(super) dir: SegmentDir,
+    pub(super) key: PublicKey,
+    /// Of the events that its checkpoint covers.
+    pub(super) tree: Tree,
+    /// Those of them after the last full bundle.
+    bundle: Vec<u8>,
+}
+
+impl SegmentCopy {
+    pub(super) fn empty(dir: SegmentDir, key: PublicKey) -> Self {
+        Self {
+            dir,
+            key,
+            tree: Tree::default(),
+            bundle: Vec::new(),
+        }
+    }
+
+    pub(super) fn open(dir: &SegmentDir) -> io::Result<Self> {
+        let damaged = || {
+            io::Error::other(format!(
+                "{} is damaged; run `chancery audit verify`",
+                dir.0.display()
+            ))
+        };
+        let mut copy = Self::empty(dir.clone(), dir.key()?.ok_or_else(damaged)?);
+        let Some(checkpoint) = dir.checkpoint()? else {
+            return Ok(copy);
+        };
+        let checkpoint = checkpoint.ok_or_else(damaged)?;
+        for number in 0..checkpoint.size.div_ceil(WIDTH) {
+            // A longer version may be torn by a crash.
+            let width = WIDTH.min(checkpoint.size - number * WIDTH);
+            let bundle = dir
+                .read_partial_bundle(number, width)?
+                .ok_or_else(damaged)?;
+            for frame in frames(&bundle) {
+                copy.push(frame.event, None)?;
+            }
+        }
+        (copy.tree.root() == checkpoint.root)
+            .then_some(copy)
+            .ok_or_else(damaged)
+    }
+
+    /// Whether the segment's key has signed this copy together with the first of these events.
+    pub(super) fn is_extended(&self, events: &[u8], checkpoint: &Checkpoint) -> bool {
+        let mut tree = self.tree.clone();
+        for (event, _) in lines(events).zip(self.tree.size()..checkpoint.size) {
+            tree.push(leaf_hash(event));
+        }
+        (tree.size(), tree.root()) == (checkpoint.size, checkpoint.root)
+            && checkpoint.is_signed_by(&self.key)
+    }
+
+    /// Writes events up to the index `size`, and the checkpoint last.
+    pub(super) fn extend(
+        &mut self,
+        events: &[u8],
+        checkpoint: Option<&Checkpoint>,
+        size: u64,
+    ) -> io::Result<()> {
+        let (dir, outdated) = (self.dir.clone(), self.partial_files());
+        let (mut files, mut events) = (Unsynced::new(&dir), lines(events));
+        for (_, event) in
+            (self.tree.size()..checkpoint.map_or(0, |signed| signed.size)).zip(&mut events)
+        {
+            self.push(event, Some(&mut files))?;
+        }
+        let current = self.partial_files();
+        for (path, bytes) in current.iter().filter(|file| !outdated.contains(file)) {
+            files.write(path.clone(), bytes)?;
+        }
+        // Readers prefer this file to the partial bundle.
+        if_found(fs::remove_file(
+            dir.bundle_path(self.tree.size() / WIDTH, WIDTH),
+        ))?;
+        if self.tree.size() < size {
+            let mut unsigned = self.clone();
+            for (_, event) in (self.tree.size()..size).zip(events) {
+                unsigned.push(event, Some(&mut files))?;
+            }
+            files.write(dir.bundle_path(size / WIDTH, WIDTH), &unsigned.bundle)?;
+        }
+        files.sync()?;
+        if let Some(checkpoint) = checkpoint {
+            replace_file(&dir.checkpoint_path(), checkpoint.to_string().as_bytes())?;
+        }
+        for (path, _) in outdated.iter().filter(|file| !current.contains(file)) {
+            // Files that stay only take space.
+            let _ = fs::remove_file(path);
+            let _ = path.parent().map(fs::remove_dir);
+        }
+        Ok(())
+    }
+
+    /// Adds an event, and writes the bundle and the tiles that it completes.
+    fn push(&mut self, event: &[u8], files: Option<&mut Unsynced<'_>>) -> io::Result<()> {
+        let length =
+            u16::try_from(event.len()).map_err(|_| io::Error::other("an event is too long"))?;
+        self.bundle.extend(length.to_be_bytes());
+        self.bundle.extend(event);
+        let tiles = self.tree.push(leaf_hash(event));
+        let Some(lowest) = tiles.first() else {
+            return Ok(());
+        };
+        if let Some(files) = files {
+            files.write(self.dir.bundle_path(lowest.number, WIDTH), &self.bundle)?;
+            for tile in &tiles {
+                files.write(self.dir.tile_path(tile), tile.hashes.as_flattened())?;
+            }
+        }
+        self.bundle.clear();
+        Ok(())
+    }
+
+    fn partial_files(&self) -> Vec<(PathBuf, Vec<u8>)> {
+        let size = self.tree.size();
+        let bundle = (!self.bundle.is_empty()).then(|| {
+            (
+                self.dir.bundle_path(size / WIDTH, size % WIDTH),
+                self.bundle.clone(),
+            )
+        });
+        self.tree
+            .partial_tiles()
+            .iter()
+            .map(|tile| (self.dir.tile_path(tile), tile.hashes.concat()))
+            .chain(bundle)
+            .collect()
+    }
+}
+
+pub(super) fn lines(events: &[u8]) -> impl Iterator<Item = &[u8]> {
+    events.split_inclusive(|byte| *byte == b'\n')
+}

@@ -1,0 +1,93 @@
+//! The archive that `debug bundle` writes for a bug report.
+//!
+//! The process that has a text passes it through [`without_secrets`], once, before it leaves that process.
+
+mod secrets;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use chancery_base::{NewFile, environment};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+pub use self::secrets::{json_without_secrets, without_secrets};
+
+/// The files of a bundle.
+#[derive(Default)]
+pub struct Bundle {
+    files: Vec<(String, String)>,
+    missing: Vec<String>,
+}
+
+impl Bundle {
+    /// Adds a file, unless it is empty. The text must be without secrets.
+    pub fn add(&mut self, name: &str, text: String) {
+        if !text.is_empty() {
+            self.files.push((name.to_owned(), text));
+        }
+    }
+
+    /// Notes why a part is missing.
+    pub fn lacks(&mut self, part: &str, reason: &str) {
+        self.missing.push(format!(
+            "the bundle lacks {part}: {}",
+            without_secrets(reason)
+        ));
+    }
+
+    /// What is missing, one line each. The file `missing.txt` has the same.
+    pub fn missing(&self) -> &[String] {
+        &self.missing
+    }
+
+    /// Writes a compressed tar file that only its owner can read: `path`, or a new one in the current folder.
+    /// Returns its path.
+    ///
+    /// # Errors
+    /// It cannot be written. The error has the path.
+    pub fn write(mut self, program: &str, path: Option<&Path>) -> io::Result<PathBuf> {
+        let now = environment::now().unsigned_abs();
+        let folder = format!("{program}-debug-{now}");
+        let path = path.map_or_else(|| format!("{folder}.tar.gz").into(), Path::to_owned);
+        self.add(
+            "missing.txt",
+            self.missing
+                .iter()
+                .map(|line| format!("{line}\n"))
+                .collect(),
+        );
+        let write = || {
+            // The rename would replace a device or a link, such as /dev/stdout.
+            if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+                return Err(io::Error::other("it is not a regular file"));
+            }
+            let mut tar = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
+            for (name, text) in &self.files {
+                let mut header = tar::Header::new_gnu();
+                header.set_size(text.len() as u64);
+                header.set_mode(0o600);
+                header.set_uid(0);
+                header.set_gid(0);
+                header.set_mtime(now);
+                tar.append_data(&mut header, format!("{folder}/{name}"), text.as_bytes())?;
+            }
+            NewFile::beside(&path, 0o600)?.finish(&tar.into_inner()?.finish()?, &path)
+        };
+        write().map_err(|error| {
+            io::Error::new(
+                error.kind(),
+                format!("cannot write {}: {error}", path.display()),
+            )
+        })?;
+        Ok(path)
+    }
+}
+
+/// What the commands print at the end.
+pub fn summary(path: &Path) -> String {
+    format!(
+        "Wrote {}\nIt names your hosts, identities and addresses. Read it before you share it.\n",
+        path.display()
+    )
+}

@@ -1,0 +1,213 @@
+//! `audit archive`.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::fs::{DirBuilder, File, TryLockError};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use chancery_api::chancery::audit::v1 as api;
+use chancery_api::chancery::audit::v1::audit_client::AuditClient;
+use chancery_audit_log::archive::{Archive, Copied, Piece, Wanted};
+use chancery_audit_log::read::Position;
+use chancery_audit_log::{LogName, SegmentName, Writer};
+use chancery_base::printable;
+use clap::Args;
+use serde_json::json;
+use tonic::Code;
+
+use super::source::checkpoints;
+use crate::channel::Channel;
+use crate::error::CliError;
+use crate::session::{ANSWER_BYTES_MAX, Common, Session, request};
+use crate::{input, text};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// `audit archive`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    chancery audit archive /srv/audit -follow\n  \
+    chancery audit search -dir /srv/audit -spiffeID spiffe://example.org/web\n  \
+    chancery audit verify /srv/audit\n\n\
+    The exit code is 1 if a node did not answer, or if events were lost since the last run.")]
+pub struct Flags {
+    /// The folder of the archive; it is created if it is missing
+    #[arg(value_name = "DIR")]
+    dir: PathBuf,
+    /// Keeps running and copies new events; waits for servers that restart
+    #[arg(long)]
+    follow: bool,
+    #[command(flatten)]
+    pub(super) common: Common,
+}
+
+/// The open copies.
+type Archives = BTreeMap<(Writer, LogName), Archive>;
+
+/// One pass over all members.
+#[derive(Default)]
+struct Pass {
+    events: u64,
+    problems: Vec<String>,
+}
+
+impl Flags {
+    pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        let mut client =
+            AuditClient::new(session.channel().await?).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let _lock = self.lock()?;
+        let mut archives = Archives::new();
+        let Pass {
+            events,
+            mut problems,
+        } = self.pass(session, &mut client, &mut archives).await?;
+        input::warn(&problems, session.host())?;
+        session.print_struct(&json!({"events": events, "problems": problems}), || {
+            format!(
+                "Copied {} to {}\n",
+                text::count(events as usize, "new event", "new events"),
+                self.dir.display()
+            )
+        })?;
+        if !self.follow {
+            return problems
+                .is_empty()
+                .then_some(())
+                .ok_or(CliError::Batch("the archive is incomplete"));
+        }
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let now = match self.pass(session, &mut client, &mut archives).await {
+                Ok(pass) => pass.problems,
+                Err(error) => vec![format!("{}; trying again", error.with_causes())],
+            };
+            input::warn(
+                &Vec::from_iter(now.iter().filter(|new| !problems.contains(new)).cloned()),
+                session.host(),
+            )?;
+            problems = now;
+        }
+    }
+
+    fn lock(&self) -> Result<File, CliError> {
+        let failed = |source| CliError::Write {
+            path: self.dir.clone(),
+            source,
+        };
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.dir)
+            .map_err(failed)?;
+        let file = File::options()
+            .append(true)
+            .create(true)
+            .open(self.dir.join("lock"))
+            .map_err(failed)?;
+        match file.try_lock() {
+            Ok(()) => Ok(file),
+            Err(TryLockError::WouldBlock) => Err(failed(io::Error::other(
+                "another `chancery audit archive` is using it",
+            ))),
+            Err(TryLockError::Error(error)) => Err(failed(error)),
+        }
+    }
+
+    async fn pass(
+        &self,
+        session: &mut Session<'_, '_>,
+        client: &mut AuditClient<Channel>,
+        archives: &mut Archives,
+    ) -> Result<Pass, CliError> {
+        let cluster = checkpoints(session, client).await?;
+        archives.retain(|(writer, _), _| cluster.node_ids.contains(&writer.node));
+        let (mut pass, mut bytes) = (Pass::default(), 0);
+        // The checkpoints first, so that none is ahead of the copy of its log.
+        for log in LogName::ALL.into_iter().rev() {
+            for node in &cluster.node_ids {
+                let silent = format!("node {node} did not answer: ");
+                if pass
+                    .problems
+                    .iter()
+                    .any(|problem| problem.starts_with(&silent))
+                {
+                    continue;
+                }
+                let writer = Writer::parse(&format!("chancery/{}/node-{node}", cluster.cluster_id))
+                    .ok_or(CliError::Flags(
+                        "this server is too old for an archive; upgrade it",
+                    ))?;
+                let archive = match archives.entry((writer.clone(), log)) {
+                    Entry::Occupied(open) => Ok(open.into_mut()),
+                    Entry::Vacant(new) => {
+                        Archive::open(&self.dir, &writer, log).map(|archive| new.insert(archive))
+                    }
+                };
+                let mut copied = Copied::default();
+                let fetch = async |wanted| {
+                    let answer = session
+                        .call(client.read_piece(request(message(*node, log, wanted))))
+                        .await
+                        .map_err(io::Error::other)?;
+                    bytes += answer.data.len();
+                    session.host().bar().show("KiB copied", bytes >> 10, 0);
+                    piece(answer)
+                };
+                let result = async { archive?.update(&mut copied, fetch).await }.await;
+                let placed = |text: &str| format!("node {node}, {log} log: {}", printable(text));
+                pass.events += copied.events;
+                pass.problems
+                    .extend(copied.gaps.iter().map(|gap| placed(gap)));
+                match result.map_err(io::Error::downcast::<CliError>) {
+                    Ok(()) => {}
+                    Err(Ok(CliError::Refused(status)))
+                        if !matches!(
+                            status.code(),
+                            Code::PermissionDenied | Code::Unauthenticated
+                        ) =>
+                    {
+                        pass.problems.push(silent + &printable(status.message()));
+                    }
+                    Err(Ok(error)) => return Err(error),
+                    Err(Err(error)) => pass
+                        .problems
+                        .push(placed(&format!("cannot extend the archive: {error}"))),
+                }
+            }
+        }
+        session.host().bar().erase();
+        Ok(pass)
+    }
+}
+
+fn message(node_id: u64, log: LogName, wanted: Wanted) -> api::ReadPieceRequest {
+    api::ReadPieceRequest {
+        node_id,
+        log: log.to_string(),
+        from: wanted.from.map(|from| api::Position {
+            segment: from.segment.to_string(),
+            index: from.index,
+        }),
+        is_extract: wanted.is_extract,
+    }
+}
+
+fn piece(answer: api::Piece) -> io::Result<Option<Piece>> {
+    let Some(api::Position { segment, index }) = answer.at else {
+        return Ok(None);
+    };
+    let segment = SegmentName::parse(&segment)
+        .ok_or_else(|| io::Error::other("the node's answer is malformed"))?;
+    let api::Checkpoint { note, key } = answer.checkpoint.unwrap_or_default();
+    Ok(Some(Piece {
+        at: Position { segment, index },
+        data: answer.data,
+        key,
+        checkpoint: note,
+        size: answer.size,
+        is_newest: answer.is_newest,
+    }))
+}

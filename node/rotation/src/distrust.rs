@@ -1,0 +1,160 @@
+//! Taints and revokes compromised authorities, and reports which of them are still trusted.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chancery_inspect::HolderNames;
+use chancery_raft_store::model::Authority;
+use chancery_raft_store::model::AuthorityStatus::{Old, Revoked};
+use chancery_telemetry::rfc3339;
+use tokio::time::Instant;
+
+use crate::{Pass, Stage, list};
+
+/// Time for the members to replace their server SVIDs, and to apply a revocation.
+const MEMBERS_LIMIT: Duration = Duration::from_secs(1);
+
+impl Pass<'_> {
+    pub(crate) async fn distrust(&mut self) {
+        let manual = self.service.manual(self.actor, self.request.force);
+        let (tainted, untainted): (Vec<_>, Vec<_>) = self
+            .replaced(&[Old])
+            .into_iter()
+            .filter(|a| !a.has_upstream_root())
+            .partition(|a| a.tainted);
+        for authority in untainted {
+            match manual.taint(&authority).await {
+                Ok(()) => {
+                    self.did("tainted", &authority.id, authority.node_id);
+                    self.waits(
+                        Stage::Replacing,
+                        "holders may not have new SVIDs yet".to_owned(),
+                    );
+                }
+                Err(error) => self.waits(
+                    Stage::Replacing,
+                    format!("cannot taint {}: {error}", authority.id),
+                ),
+            }
+        }
+        let unused = self.without_holders(tainted).await;
+        let until = Instant::now() + MEMBERS_LIMIT;
+        for authority in unused {
+            match manual.revoke(&authority, until).await {
+                Ok(()) => self.did("revoked", &authority.id, authority.node_id),
+                Err(error) => self.waits(
+                    Stage::Replacing,
+                    format!("cannot revoke {}: {error}", authority.id),
+                ),
+            }
+        }
+        self.check_upstream();
+        if self.stage == Stage::Done {
+            self.check_members().await;
+        }
+    }
+
+    /// Those that can be revoked now. Reports the holders of the others.
+    async fn without_holders(&mut self, mut tainted: Vec<Arc<Authority>>) -> Vec<Arc<Authority>> {
+        if tainted.is_empty() || self.request.ignore_holders {
+            return tainted;
+        }
+        let state = &self.service.state;
+        let survey = self.service.ledger.survey(state.members(), self.kind).await;
+        let now = state.earlier_clock();
+        let directory = state.local();
+        let (mut paths, mut has_unknown, mut until) = (BTreeSet::new(), false, 0);
+        tainted.retain(|authority| {
+            let mut holders = survey.holders(&directory, authority, now);
+            // A banned agent cannot renew, and may be the thief's.
+            holders
+                .named
+                .retain(|path, _| !directory.agent(path).is_some_and(|agent| agent.is_banned()));
+            let is_unused = holders.is_none() && survey.unheard.is_empty();
+            has_unknown |= holders.unnamed || holders.others > 0;
+            until = holders.until.max(until);
+            paths.extend(holders.named.into_keys());
+            is_unused
+        });
+        let (names, until) = (HolderNames::new(&directory), rfc3339(until));
+        self.progress.holders = paths.len() as u64;
+        if !paths.is_empty() {
+            let names = list(paths.iter().map(|path| names.of(path)));
+            self.waits(
+                Stage::Replacing,
+                format!("these hold credentials of the old key, until {until} at most: {names}"),
+            );
+        }
+        if has_unknown {
+            self.waits(Stage::Replacing, format!("holders that are not recorded may have credentials of the old key until {until}"));
+        }
+        for node in &survey.unheard {
+            self.waits(
+                Stage::Replacing,
+                format!("node {node} has not reported its holders"),
+            );
+        }
+        tainted
+    }
+
+    /// What verifiers accept because of the upstream CA, whatever this cluster has revoked.
+    fn check_upstream(&mut self) {
+        let state = &self.service.state;
+        let (now, mut valid_until) = (state.earlier_clock(), None);
+        let has = |id: &str| {
+            state
+                .local()
+                .federation()
+                .authorities()
+                .any(|found| found.id == id)
+        };
+        for authority in self
+            .replaced(&[Old, Revoked])
+            .iter()
+            .filter(|a| now < a.expires_at)
+        {
+            if authority.has_upstream_root() && has(&authority.upstream_root) {
+                valid_until = valid_until.max(Some(authority.expires_at));
+            } else if authority.status() == Revoked && has(&authority.id) {
+                self.waits(
+                    Stage::Replacing,
+                    format!(
+                        "the upstream CA still publishes {}; taint and revoke it there",
+                        authority.id
+                    ),
+                );
+            }
+        }
+        if let Some(until) = valid_until {
+            self.waits(Stage::Blocked, format!(
+                "the upstream CA has certified the old key until {}, and this cluster cannot end that. \
+                 Run `chancery rotate -compromised` in the topmost cluster; below another CA, replace its root and \
+                 use `chancery upstreamauthority`",
+                rfc3339(until)
+            ));
+        }
+    }
+
+    /// A member that has not applied the revocations still serves the old bundle.
+    async fn check_members(&mut self) {
+        let state = &self.service.state;
+        let holds = state
+            .members()
+            .applied_everywhere(
+                state.registry().applied_index(),
+                MEMBERS_LIMIT,
+                state.stale_limit(),
+            )
+            .await;
+        for node in holds.missing {
+            let line = format!(
+                "node {node} has not confirmed the revocation; agents that reach only it still trust the old key"
+            );
+            match self.request.force {
+                true => self.progress.missing.push(line),
+                false => self.waits(Stage::Replacing, line),
+            }
+        }
+    }
+}

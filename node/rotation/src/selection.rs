@@ -1,0 +1,92 @@
+//! Selects the authorities to replace.
+//!
+//! The state cannot show whether an authority was created before or after a theft. So a plan selects all that exist,
+//! and its ID has the last insertion sequence, by which a later run selects the same ones.
+
+use chancery_api::chancery::rotation::v1 as api;
+use chancery_raft_store::model::{AuthorityKind, AuthorityStatus, Cluster};
+use tonic::Status;
+
+use crate::RotationService;
+
+pub(crate) fn plan(
+    service: &RotationService,
+    request: &api::GetPlanRequest,
+) -> Result<api::Plan, Status> {
+    // A disabled kind signs nothing, but its stolen key is still trusted.
+    let kinds = Vec::from_iter(
+        AuthorityKind::ALL
+            .into_iter()
+            .filter(|kind| request.compromised || service.issuer.issues(*kind)),
+    );
+    let directory = service.state.local();
+    let last = last_sequence(directory.cluster(), &request.resume).ok_or_else(|| {
+        Status::invalid_argument(
+            "-resume is not the ID of a rotation of this cluster; leave it out to begin a new one",
+        )
+    })?;
+    if directory
+        .authorities_of(AuthorityKind::X509)
+        .next()
+        .is_none()
+    {
+        return Err(Status::unavailable("server is initializing"));
+    }
+    let replaced = |kind: AuthorityKind| api::Replaced {
+        kind: kind.as_str().to_owned(),
+        authority_ids: directory
+            .authorities_of(kind)
+            .filter(|a| {
+                a.sequence <= last && (request.compromised || a.status() == AuthorityStatus::Active)
+            })
+            .map(|a| a.id.clone())
+            .collect(),
+    };
+    Ok(api::Plan {
+        id: id(directory.cluster(), last),
+        kinds: kinds
+            .into_iter()
+            .filter(|kind| directory.authorities_of(*kind).next().is_some())
+            .map(replaced)
+            .collect(),
+        refresh_hint: service.refresh_hint,
+    })
+}
+
+/// The digits at the end detect a mistyped sequence, which would leave stolen keys out.
+fn id(cluster: &Cluster, sequence: u64) -> String {
+    format!("{:.8}-{sequence}-{:02}", cluster.id, 97 - sequence % 97)
+}
+
+fn last_sequence(cluster: &Cluster, resume: &str) -> Option<u64> {
+    if resume.is_empty() {
+        return Some(cluster.last_sequence);
+    }
+    let sequence = resume.rsplit('-').nth(1)?.parse().ok()?;
+    (sequence <= cluster.last_sequence && id(cluster, sequence) == resume).then_some(sequence)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_sequence_foreign_mistyped_or_future_id_is_refused() {
+        let cluster = Cluster {
+            id: "0123abcd-ef".into(),
+            last_sequence: 60,
+            ..Cluster::default()
+        };
+        assert_eq!(last_sequence(&cluster, ""), Some(60));
+        assert_eq!(last_sequence(&cluster, "0123abcd-57-40"), Some(57));
+        for wrong in [
+            "9123abcd-57-40",
+            "0123abcd-5-40",
+            "0123abcd-57",
+            "é",
+            &id(&cluster, 61),
+        ] {
+            assert_eq!(last_sequence(&cluster, wrong), None, "{wrong}");
+        }
+    }
+}

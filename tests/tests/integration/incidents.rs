@@ -1,0 +1,30 @@
+//! `host`, `audit archive`, `debug bundle` and `rotate`, as a user types them. The steps are in `incidents.sh`.
+
+fn run(scenario: &str) -> anyhow::Result<()> {
+    crate::scenario::run("incidents.sh", scenario)
+}
+
+#[test]
+fn host_list_names_select_one_host_within_the_role() -> anyhow::Result<()> {
+    run("hosts")
+}
+
+#[test]
+fn audit_archive_removed_node_keeps_its_events() -> anyhow::Result<()> {
+    run("archive")
+}
+
+#[test]
+fn debug_bundle_planted_secrets_are_absent() -> anyhow::Result<()> {
+    run("bundles")
+}
+
+#[test]
+fn rotate_missing_node_and_holder_fails_until_forced() -> anyhow::Result<()> {
+    run("missing")
+}
+
+#[test]
+fn rotate_nested_names_the_upstream_and_the_missing_department() -> anyhow::Result<()> {
+    run("nested")
+}

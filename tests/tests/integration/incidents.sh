@@ -1,0 +1,147 @@
+# shellcheck shell=bash
+# The scenarios of incidents.rs.
+# shellcheck disable=SC2119 # The flags of first are optional.
+set -u
+# shellcheck source=tests/tests/integration/scenario.sh
+. "$(dirname "$0")/scenario.sh"
+
+lacks() { "${@:2}" >out 2>&1 && ! grep -E -- "$1" out; }
+# Runs the command that the last one has printed in its last line.
+as_printed() { local words; read -ra words < <(tail -n 1 out); "${words[@]}" "$@"; }
+accepted() { openssl verify -CAfile <(at 1 bundle show) -untrusted "$1" "$1"; }
+crash() { kill -9 "${PID[$1]}"; stop "$1"; }
+
+hosts() {
+    first
+    at 1 invite server | set_up 2 join
+    start 2
+    at 1 department create shop
+    host 1 web-1 ''
+    mkdir shop
+    host 1 shop/till ''
+    for n in 1 2; do eventually prints '^shop/till +online +shop +127.0.0.1 +chancery-' at "$n" host list; done
+    prints '"name":"web-1","id":"spiffe:' at 1 host list web -output json
+    prints "Identity +: $S/web" at 1 host show web-1
+    for filter in -offline -outdated -banned; do prints 'No hosts match' at 1 host list "$filter"; done
+    lacks web-1 at 1 host list -department shop
+    prints "id=$S/web" at 1 audit search -actor web-1
+    prints 'has other identities' at 1 explain -agent web-1 -selector "unix:uid:$UID" -spiffeID "$S/db"
+    prints "$S/web  .entry" chancery-agent explain -socketPath web-1/public/api.sock -spiffeID "$S/db"
+
+    at 1 invite admin bob -role editor -department shop | as bob login -invitation
+    lacks web-1 as bob host list
+    refuses 'not found' as bob host show web-1
+    refuses . as bob agent ban -spiffeID "$S/web-1"
+    refuses PermissionDenied as bob audit archive bobs
+    refuses PermissionDenied as bob debug bundle
+    refuses PermissionDenied as bob rotate
+    as bob agent ban -spiffeID shop/till
+    prints '^shop/till +banned' at 1 host list -banned
+
+    # The nodes forget the contacts of this host. Another one gets its name.
+    stop web-1; stop 2; stop 1; start 1
+    eventually prints '^web-1 +offline' at 1 host list -offline
+    grep -q 'node 2 does not answer' out
+    prints '^web-1' at 1 host list -lockedOutWithin 1000h
+    lacks web-1 at 1 host list -lockedOutWithin 24h
+    at 1 invite host web-1 | chancery-agent join -dir twin
+    chancery-agent run -config twin/agent.toml -logFile /dev/full & PID[twin]=$!
+    eventually prints '^web-1 +online.* log_' at 1 host list
+    for verb in ban evict show; do refuses ambiguous at 1 agent "$verb" -spiffeID web-1; done
+    refuses ambiguous at 1 host show "$S/web-1"
+}
+
+archive() {
+    first; two_more
+    eventually verifies 3 payroll
+    chancery audit archive copy -follow -socketPath 1/admin.sock >follow.log 2>&1 & PID[follow]=$!
+    eventually prints "id=$S/payroll" chancery audit search -dir copy -spiffeID "$S/payroll"
+    refuses 'is using it' at 1 audit archive copy
+    crash follow
+    eventually prints /node-3/ at 1 audit checkpoints
+    cp out kept
+    eventually at 2 audit archive copy
+    crash 3
+    refuses 'node 3 did not answer' at 2 audit archive copy
+    eventually at 1 cluster remove 3 -allowEven
+    eventually prints 'events of node 3 from .* until .* are missing' at 1 audit search -spiffeID "$S/payroll"
+    lacks 'node 3' at 1 audit search -until 2020-01-01
+    refuses 'events of node 3' at 1 audit trace svid/svid.pem
+
+    at 1 audit checkpoints >>kept
+    at 1 audit archive copy
+    prints '^OK' chancery audit verify copy -checkpoints kept
+    prints 'on node 3' chancery audit trace svid/svid.pem -dir copy
+    prints 'node 3.* this copy lacks' chancery audit search -dir copy/*/node-1 -event none
+    cp -r copy twice
+    [ "$(chancery audit search -dir copy -dir twice -spiffeID "$S/payroll" | wc -l)" = 1 ]
+}
+
+bundles() {
+    echo 'log_level = "debug"' >>extra
+    first
+    at 1 invite server | tee invitation | set_up 2 join
+    start 2
+    at 1 invite host web-1 | chancery-agent join -dir web-1
+    printf '%s\n' '[metrics]' "address = '127.0.0.1:$PORT'" '[[plugins]]' 'type = "WorkloadAttestor"' 'name = "own"' 'enabled = false' \
+        'plugin_cmd = "/bin/true"' 'plugin_args = ["planted"]' 'plugin_data = "key = 1 # planted"' >>web-1/agent.toml
+    chancery-agent run -config web-1/agent.toml -logLevel debug >web-1.log 2>&1 & PID[web]=$!
+    token=$(at 1 token generate -spiffeID "$S/later" | cut -d ' ' -f 2)
+    jwt=$(at 1 jwt mint -spiffeID "$S/web" -audience db)
+    at 1 entry create -parentID "$S/web-1" -spiffeID "$S/web" -selector "unix:uid:$UID" -hint "$jwt"
+    at 1 entry create -parentID "$S/web-1" -spiffeID "$S/db" -selector docker:env:PASSWORD=planted
+    at 1 federation create -trustDomain other.org -bundleEndpointProfile https_web -bundleEndpointURL "https://127.0.0.1:$((PORT + 1))/?key=planted"
+    refuses NotFound at 2 agent show -spiffeID "$S/spire/agent/join_token/$token"
+    eventually chancery-agent api fetch x509 -socketPath web-1/public/api.sock -write web-1
+    printf '%s\n' planted "$token" "${jwt##*.}" "$(<invitation)" "$(<1/chancery.keys-passphrase)" "$(sed -n 2p web-1/svid.0.key)" >secrets
+    grep -q "$token" 2.log
+
+    at 1 debug bundle -file servers.tar.gz
+    chancery-agent debug bundle -socketPath web-1/public/api.sock -file agent.tar.gz
+    for name in servers agent; do mkdir "$name"; tar -xzf "$name.tar.gz" -C "$name" --strip-components 1; done
+    refuses '^0' grep -cFf secrets <(find servers agent -type f -exec cat {} +)
+    for file in servers/{status.json,settings.json,versions.txt,node-{1,2}/{log,metrics}.txt} agent/{{status,settings}.json,{versions,log,metrics}.txt}; do test -s "$file"; done
+    grep -qi 'agent not found' servers/node-2/log.txt
+    crash 2
+    prints 'lacks the metrics and the log of node 2' at 1 debug bundle
+}
+
+missing() {
+    first; two_more
+    at 1 invite admin alice | as alice login -invitation
+    eventually verifies 3 payroll
+    spare=$(at 2 localauthority x509 prepare | awk '/Authority ID/ { print $3 }')
+    crash 3
+    refuses 'cannot reach' as alice localauthority x509 prepare -server "127.0.0.1:$((PORT + 9))"
+    eventually prints "$spare" at 1 rotate -compromised -dryRun
+    refuses 'not the ID' at 1 rotate -compromised -resume 1-2-3
+    eventually refuses 'node 3: it does not answer' at 1 rotate -compromised -wait 8s
+    grep -q 'still trusted' out
+    id=$(grep -om1 -- '-resume [^ ]*' out | cut -d ' ' -f 2)
+
+    start 3
+    eventually refuses "x509: these hold .*$S/payroll" as alice rotate -compromised -resume "$id" -wait 3s
+    accepted svid/svid.pem
+    XDG_CONFIG_HOME="$PWD/alice" as_printed -wait 1s
+    refuses . accepted svid/svid.pem
+    lacks "$spare" at 1 localauthority x509 show
+    roots 1 3
+    prints 'authority .* by invited:alice' at 1 audit search -log admin -actor invited:alice
+    lacks prepared at 2 rotate -compromised -resume "$id"
+}
+
+nested() {
+    first
+    at 1 invite department shop | set_up 2 join
+    start 2
+    refuses 'upstream CA has certified the old key' at 2 rotate -compromised
+    grep -q '^jwt: done' out
+    stop 2
+    eventually refuses 'not confirmed by department shop' at 1 rotate -kind x509 -wait 5s
+    as_printed -output json | grep '"done":true'
+    roots 1 2
+    start 2
+    eventually roots 2 2
+}
+
+"$1"

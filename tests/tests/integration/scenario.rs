@@ -1,0 +1,20 @@
+//! Runs a function of a shell script that types commands as a user would.
+
+use std::process::Command;
+
+use anyhow::ensure;
+use chancery_tests::cluster::{Ports, bin_dir, root, softhsm_module, text};
+
+pub(crate) fn run(script: &str, scenario: &str) -> anyhow::Result<()> {
+    let (dir, ports) = (tempfile::tempdir()?, Ports::reserve()?);
+    let output = Command::new("bash")
+        .arg(root().join("tests/tests/integration").join(script))
+        .arg(scenario)
+        .current_dir(dir.path())
+        .env("BIN", bin_dir()?)
+        .env("PORT", ports.first().to_string())
+        .env("MODULE", softhsm_module()?)
+        .output()?;
+    ensure!(output.status.success(), "{}", text(&output));
+    Ok(())
+}
