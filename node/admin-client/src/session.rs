@@ -1,6 +1,7 @@
 //! The connection between one verb and the server: common flags, calls with a deadline, and output
 //! in the chosen format.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::Path;
 use std::pin::Pin;
@@ -57,6 +58,8 @@ pub struct Session<'h, 'p> {
     target: Target,
     /// Messages from the trailers of the last response.
     notices: Vec<String>,
+    /// The notes that were printed. Each appears once, however many calls a verb makes.
+    notes: BTreeSet<String>,
 }
 
 impl<'h, 'p> Session<'h, 'p> {
@@ -120,6 +123,7 @@ impl<'h, 'p> Session<'h, 'p> {
             format,
             target,
             notices: Vec::new(),
+            notes: BTreeSet::new(),
         }
     }
 
@@ -160,7 +164,11 @@ impl<'h, 'p> Session<'h, 'p> {
     fn notice(&mut self, metadata: &MetadataMap) -> Result<(), CliError> {
         let notices = notices::of(metadata);
         if notices != self.notices {
-            let text: String = notices.iter().map(|line| format!("{line}\n")).collect();
+            let text: String = notices
+                .iter()
+                .filter(|&line| !line.starts_with("note: ") || self.notes.insert(line.clone()))
+                .map(|line| format!("{line}\n"))
+                .collect();
             self.err(&text)?;
             self.notices = notices;
         }

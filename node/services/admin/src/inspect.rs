@@ -222,12 +222,13 @@ impl Inspect for InspectService {
         let found = search::entries(state, &sight, &query, &filter, after).await;
         let entries = self.entries(&sight, &found[..found.len().min(PAGE_SIZE)]);
         let total = sight.count(&state.local(), Table::Entries) as u64;
-        Ok(freshness.mark(Response::new(api::ListEntriesResponse {
+        let response = api::ListEntriesResponse {
             next_page_token: next_page(&sight, &found, entries.len(), |entry| entry.sequence),
             entries,
             total,
             is_filtered: true,
-        })))
+        };
+        Ok(freshness.mark(notice::within(&sight, response)))
     }
 
     async fn list_agents(
@@ -246,12 +247,13 @@ impl Inspect for InspectService {
             .hosts;
         let agents = self.agents(&found);
         let total = sight.count(&state.local(), Table::Agents) as u64;
-        Ok(freshness.mark(Response::new(api::ListAgentsResponse {
+        let response = api::ListAgentsResponse {
             next_page_token: next_page(&sight, &found, agents.len(), |(agent, _)| agent.sequence),
             agents,
             total,
             is_filtered: true,
-        })))
+        };
+        Ok(freshness.mark(notice::within(&sight, response)))
     }
 
     async fn list_hosts(
@@ -330,9 +332,8 @@ impl Inspect for InspectService {
                 .filter(|agent| sight.has_agent(&directory, agent));
             (entries, seen.cloned().collect())
         };
-        Ok(freshness.mark(Response::new(
-            self.holdings(&sight, &entries, &agents).await,
-        )))
+        let holdings = self.holdings(&sight, &entries, &agents).await;
+        Ok(freshness.mark(notice::within(&sight, holdings)))
     }
 
     async fn get_agent(&self, request: Request<api::GetAgentRequest>) -> Answer<api::Holdings> {
@@ -342,9 +343,8 @@ impl Inspect for InspectService {
         let agent = agent.map_err(|status| freshness.mark_error(status))?;
         let mut entries = self.state.local().authorized_entries(&agent.path);
         entries.retain(|entry| sight.has_path(&entry.spiffe_path));
-        Ok(freshness.mark(Response::new(
-            self.holdings(&sight, &entries, &[agent]).await,
-        )))
+        let holdings = self.holdings(&sight, &entries, &[agent]).await;
+        Ok(freshness.mark(notice::within(&sight, holdings)))
     }
 
     async fn get_explanation(

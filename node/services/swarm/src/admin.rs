@@ -15,7 +15,7 @@ use chancery_raft_store::Actor;
 use chancery_raft_store::command::SetSwarm;
 use chancery_raft_store::model::Swarm;
 use chancery_raft_store::{Command, Refusal};
-use chancery_service::{sight, status};
+use chancery_service::{notice, sight, status};
 use chancery_web::Document;
 use tonic::{Request, Response, Status};
 
@@ -172,9 +172,10 @@ impl Swarms for SwarmsService {
             .all()
             .filter(|swarm| sight.has_path(&swarm.prefix));
         let swarms = swarms.map(|swarm| self.message(swarm));
-        Ok(freshness.mark(Response::new(api::ListSwarmsResponse {
+        let response = api::ListSwarmsResponse {
             swarms: swarms.collect(),
-        })))
+        };
+        Ok(freshness.mark(notice::within(&sight, response)))
     }
 
     async fn get_swarm(

@@ -223,7 +223,9 @@ async fn plan_with_foreign_parent_counts_no_agents() -> anyhow::Result<()> {
         let path = file(&cluster, &format!("set: a\nentries:\n  - {item}\n"))?;
         let plan = text(&viewer.run(&format!("plan {path}"))?);
         ensure!(plan.contains("1 agent") == counts, "{plan}");
+        assert_eq!(plan.matches("only your departments").count(), 1, "{plan}");
     }
+    viewer.says("swarm list", "only your departments")?;
     Ok(())
 }
 

@@ -15,7 +15,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_department::sight::Sight;
 use chancery_grpc_service::grpc_service;
 use chancery_identity::id::TrustDomain;
-use chancery_service::sight;
+use chancery_service::{notice, sight};
 use chancery_sign_in::Verifier;
 use chancery_swarm_services::SwarmsService;
 use chancery_web::federation::Federation;
@@ -85,7 +85,7 @@ impl Sets for SetsService {
             .take(SETS_PER_PAGE)
             .map(|set| set.name.clone())
             .collect();
-        Ok(freshness.mark(Response::new(api::ListSetsResponse { names })))
+        Ok(freshness.mark(notice::within(&sight, api::ListSetsResponse { names })))
     }
 
     async fn list_objects(
@@ -104,7 +104,8 @@ impl Sets for SetsService {
     ) -> Answer<api::GetDifferencesResponse> {
         let call = self.call(&request, Some(&request.get_ref().set))?;
         let freshness = self.state.linearizable().await;
-        Ok(freshness.mark(Response::new(call.differences(request.into_inner()).await?)))
+        let response = call.differences(request.into_inner()).await?;
+        Ok(freshness.mark(notice::within(&call.sight, response)))
     }
 
     async fn check_changes(
