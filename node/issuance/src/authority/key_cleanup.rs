@@ -65,12 +65,12 @@ impl KeyCleanup {
             true => INTERVAL_TOKEN_RETRY,
             false => Duration::ZERO,
         };
-        let mut logged = None;
+        let (mut logged, mut has_warned) = (None, false);
         loop {
             let removed = |kind: &ChangeKind| matches!(kind, ChangeKind::AuthorityRemoved(_));
             // A timeout is a reason for a pass, too.
             let _ = tokio::time::timeout(pause, change(&mut feed, removed)).await;
-            let (count, is_complete) = self.pass(limit).await;
+            let (count, is_complete) = self.pass(limit, &mut has_warned).await;
             if let Some(count) = count {
                 self.report(count, limit, &mut logged);
             }
@@ -83,8 +83,8 @@ impl KeyCleanup {
     }
 
     /// Deletes what is due. Returns the number of keys that are left, if they could be listed, and
-    /// whether nothing remains to be deleted.
-    async fn pass(&self, limit: usize) -> (Option<usize>, bool) {
+    /// whether nothing remains to be deleted. `has_warned` is about the keys of another cluster in a token.
+    async fn pass(&self, limit: usize, has_warned: &mut bool) -> (Option<usize>, bool) {
         let signer = self.ca_keys.signer();
         // `keys_unusable` reports a backend that does not work.
         if !signer.health().usable {
@@ -105,6 +105,9 @@ impl KeyCleanup {
         // Clusters may share a token, but not a directory.
         if !policy.is_token {
             KEYS_OF_ANOTHER_CLUSTER.set("", other_cluster(&listed, &self.state.local()));
+        } else if !*has_warned && let Some(warning) = founded_beside(&listed, &self.state.local()) {
+            tracing::warn!("{warning}");
+            *has_warned = true;
         }
         let due = || policy.due(&listed, &self.state.local());
         if !self.may_delete || due().is_empty() {
@@ -182,21 +185,39 @@ impl Policy {
     }
 }
 
-/// Describes keys beside which a single server has founded its cluster. A restored cluster is left out: it
-/// does not know the epochs after its backup.
+/// The cause of `keys_of_another_cluster`.
 fn other_cluster(listed: &[KeyListing], directory: &Directory) -> Option<String> {
+    Some(format!(
+        "the key directory has CA keys of cluster {}, but the data directory is that of cluster {}",
+        other_cluster_id(listed, directory)?,
+        directory.cluster().id
+    ))
+}
+
+/// The warning for a token, until the server restarts. A key does not show whether its cluster still
+/// runs, so this is no condition.
+fn founded_beside(listed: &[KeyListing], directory: &Directory) -> Option<String> {
+    let other = other_cluster_id(listed, directory)?;
+    directory.members().all(|member| member.boot <= 1).then(|| {
+        format!(
+            "this server has founded the new cluster {}, and its HSM has the CA keys {LABELS}{other}/* of another \
+             cluster; if it belongs to that cluster, stop it and mount its data directory",
+            directory.cluster().id
+        )
+    })
+}
+
+/// The cluster beside whose keys a single server has founded its own. A restored cluster is left out: it
+/// does not know the epochs after its backup.
+fn other_cluster_id<'a>(listed: &'a [KeyListing], directory: &Directory) -> Option<&'a str> {
     let own = directory.cluster();
     if directory.members().count() != 1 || !own.past_epochs.is_empty() {
         return None;
     }
-    let mut clusters = listed
+    listed
         .iter()
-        .filter_map(|found| cluster_of(&found.key.label));
-    let other = clusters.find(|id| *id != own.id)?;
-    Some(format!(
-        "the key directory has CA keys of cluster {other}, but the data directory is that of cluster {}",
-        own.id
-    ))
+        .filter_map(|found| cluster_of(&found.key.label))
+        .find(|id| *id != own.id)
 }
 
 fn is_nearly_full(count: usize, limit: usize) -> bool {

@@ -224,3 +224,16 @@ fn is_responsible_in_a_token_is_the_owner_or_the_leader() {
         assert_eq!(found, expected, "{slot} on node {me}");
     }
 }
+
+#[tokio::test]
+async fn founded_beside_keys_of_another_cluster_names_them() {
+    let mut node = Node::founded();
+    node.rotate().await;
+    let listed = node.signer.list(LABELS).await.unwrap();
+    assert_eq!(founded_beside(&listed, &node.directory), None);
+
+    node.generate(&[200; 16], "chancery/other/x509/1").await;
+    let listed = node.signer.list(LABELS).await.unwrap();
+    let warning = founded_beside(&listed, &node.directory).unwrap();
+    assert!(warning.contains("chancery/other/*"), "{warning}");
+}
