@@ -211,7 +211,8 @@ impl Consensus {
             .div_euclid(1000)
     }
 
-    pub(super) fn are_clocks_tied(&self) -> bool {
+    /// Whether the voters' clocks differ, and it cannot be decided which are right.
+    pub fn are_clocks_tied(&self) -> bool {
         self.inner.voter_time.is_tied()
     }
 

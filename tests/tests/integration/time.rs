@@ -304,8 +304,19 @@ async fn two_voters_with_different_clocks_follow_the_steady_one_or_report_a_tie(
     clocks.set(right, 48 * HOUR_MS)?;
     let tie = cluster.condition(right, "clocks_tied").await?;
     ensure!(tie["severity"] == "critical", "{tie}");
-    cluster.token(right).await?;
+    let (token, trust) = (cluster.token(right).await?, cluster.trust()?);
     ensure!(cluster_ahead_ms(&cluster, right)? < 5_000);
+    cluster.condition(wrong, "clocks_tied").await?;
+    eventually("a refused join token", LIMIT, || async {
+        let attested = Agent::attest(&wrong.api, &trust, &token, None).await;
+        let error = attested.err().context("the token was accepted")?;
+        let is_refused = error.downcast_ref::<tonic::Status>().is_some_and(|status| {
+            status.code() == Code::Unavailable && status.message().contains("expiry of join tokens")
+        });
+        ensure!(is_refused, "{error:#}");
+        Ok(Some(()))
+    })
+    .await?;
 
     for node in [right, wrong] {
         clocks.set(node, 0)?;

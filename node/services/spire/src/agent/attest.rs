@@ -20,6 +20,7 @@ use chancery_attest::join_token::{self, JoinToken};
 use chancery_attest::{Attestation, Challenger, Node, PAYLOAD_BYTES_MAX, RESPONSE_BYTES_MAX};
 use chancery_client::attest::last_svid;
 use chancery_cluster::state_handle::StateHandle;
+use chancery_cluster::time::ClockError;
 use chancery_identity::csr::Csr;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::signing::Holder;
@@ -424,6 +425,13 @@ async fn verify_join_token(
     trust_domain: &TrustDomain,
     params: &AttestationParams,
 ) -> Result<Attestation, Status> {
+    // The cluster's time stands still during a tie, so an expired token would be accepted.
+    if state.consensus().are_clocks_tied() {
+        return Err(Status::unavailable(format!(
+            "the expiry of join tokens cannot be checked, because {}",
+            ClockError::Tied
+        )));
+    }
     // No node creates tokens of another form.
     let parse =
         |text: &str| JoinToken::parse(trust_domain, text).map_err(|_| status::token_unknown());
