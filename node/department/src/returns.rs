@@ -1,9 +1,12 @@
 //! Which nodes of downstream clusters may return after their SVID has expired.
 
+use std::time::Duration;
+
 use chancery_api::chancery::department::v1::Membership;
+use chancery_base::duration::format_duration;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::NoteDownstreamMember;
-use chancery_raft_store::model::DownstreamMember;
+use chancery_raft_store::model::{AuthorityKind, AuthorityStatus, DownstreamMember};
 
 /// Seconds for the nodes of a new enrolment.
 pub(crate) const WINDOW_DEFAULT: u32 = 7 * 86_400;
@@ -21,6 +24,23 @@ pub fn check_window(seconds: u32) -> Result<u32, String> {
             WINDOW_MAX / 3_600
         )),
     }
+}
+
+/// Warns if this cluster's own roots rotate too fast for a window, in seconds. The next root enters the
+/// bundle when half of the active one's lifetime is left.
+pub fn window_warning(directory: &Directory, seconds: u32) -> Option<String> {
+    let needed = 2 * i64::from(seconds);
+    directory
+        .authorities_of(AuthorityKind::X509)
+        .filter(|root| root.status() == AuthorityStatus::Active && !root.has_upstream_root())
+        .any(|root| root.expires_at - root.issued_at < needed)
+        .then(|| {
+            format!(
+                "a node may return for {} after an outage, but by then it may know no valid root; set issuance.ca_ttl \
+                 of this cluster to at least twice that time, or pass a shorter -returnWithin",
+                format_duration(Duration::from_secs(seconds.into()))
+            )
+        })
 }
 
 /// Whether any enrolled node has a window.

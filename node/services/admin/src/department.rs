@@ -8,7 +8,7 @@ use chancery_api::chancery::department::v1::departments_server::Departments;
 use chancery_base::environment::random;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_department::meter::Meter;
-use chancery_department::{enrol, health, observe, record, warnings};
+use chancery_department::{enrol, health, observe, record, returns, warnings};
 use chancery_grpc_service::grpc_service;
 use chancery_issuance::authority::Issuer;
 use chancery_raft_store::command::{DepartmentName, UpdateDepartment};
@@ -247,15 +247,19 @@ impl Departments for DepartmentsService {
             )
             .map_err(Status::invalid_argument)?
         };
+        let warning = command
+            .return_within
+            .and_then(|seconds| returns::window_warning(&self.state.local(), seconds));
         let expires_at = self
             .write(&request, name, Command::EnrolDepartment(command))
             .await?;
-        Ok(Response::new(api::EnrolDepartmentResponse {
+        let response = Response::new(api::EnrolDepartmentResponse {
             file: enrolment.to_json(),
             nodes: enrolment.nodes,
             trust_domain: enrolment.trust_domain,
             expires_at,
-        }))
+        });
+        Ok(notice::warn(response, warning))
     }
 }
 

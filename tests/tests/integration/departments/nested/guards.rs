@@ -8,7 +8,10 @@ async fn own_cluster_has_lesser_roles_and_adds_cas_only_with_permission() -> any
     let (root, issuer) = (root()?, Issuer::start()?);
     let file = root.dir().join("a.json");
     root.ok("department create a")?;
-    root.ok(&format!("department enrol a -write {}", file.display()))?;
+    root.says(
+        &format!("department enrol a -write {}", file.display()),
+        "may know no valid root",
+    )?;
     // What the state has of the tokens does not work as one.
     let entries = root.value("entry show")?;
     let parent = entries["entries"][0]["parent_id"]["path"]
