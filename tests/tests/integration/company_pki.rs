@@ -7,6 +7,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::ensure;
+use chancery_api::spire::api::server::svid::v1::NewDownstreamX509caRequest;
+use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
+use chancery_tests::agent::{Agent, key_and_csr};
 use chancery_tests::cluster::{Cluster, Options, bin_dir, eventually, text};
 use chancery_tests::host::Host;
 
@@ -86,6 +89,26 @@ impl Company {
                 .is_err_and(|e| e.to_string().contains(reason)),
             "{script}: {result:?}"
         );
+        Ok(())
+    }
+
+    /// Registers a downstream server, and requests its first CA certificate.
+    async fn request_downstream_ca(&self) -> anyhow::Result<()> {
+        let (cluster, node) = (&self.cluster, &self.cluster.nodes()[0]);
+        let (trust, token) = (cluster.trust_of(node)?, cluster.token(node).await?);
+        let agent = Agent::attest(&node.api, &trust, &token, None).await?;
+        let mut entry = cluster.entry(agent.path(), "/below");
+        entry.downstream = true;
+        cluster.create(node, vec![entry]).await?;
+        let svid = agent.round(&node.api).await?.remove(0);
+        let channel = Agent { svid, ..agent }.connect(&node.api).await?;
+        let request = NewDownstreamX509caRequest {
+            csr: key_and_csr()?.1,
+            preferred_ttl: 0,
+        };
+        SvidClient::new(channel)
+            .new_downstream_x509ca(request)
+            .await?;
         Ok(())
     }
 }
@@ -205,11 +228,18 @@ async fn upstream_ca_for_servers_only_refuses_prepare_but_renews() -> anyhow::Re
     let pack = "openssl crl2pkcs7 -nocrl -certfile root.pem -certfile issuing.pem -outform der -out chain.p7b";
     let company = Company::start(
         &format!(
-            "ca root; ca issuing root; {pack}; openssl x509 -in root.pem -outform der -out root.cer"
+            "ca root '' -addext basicConstraints=critical,CA:TRUE,pathlen:2; ca issuing root; \
+             {pack}; openssl x509 -in root.pem -outform der -out root.cer"
         ),
         "\n[issuance]\nca_ttl = '60s'\n[upstream]\nauthority = 'disk'\n\
          disk = { cert_file_path = 'DIR/chain.p7b', key_file_path = 'DIR/issuing.key', bundle_file_path = 'DIR/root.cer' }\n",
     )?;
+    // The issuing CA and the authority use up the root's path length.
+    let refused = company.request_downstream_ca().await;
+    ensure!(
+        format!("{refused:?}").contains("path length constraint 2"),
+        "{refused:?}"
+    );
     company.run(
         "ca issuing root -addext extendedKeyUsage=serverAuth; cat root.pem issuing.pem > chain.p7b",
     )?;

@@ -31,6 +31,15 @@ pub(super) async fn sign(
     // The call was authorized by this entry; it may have been deleted since.
     let entry_id = {
         let directory = service.state.local();
+        // A server that has a CA certificate here may renew it; `chain_unusable` reports that case.
+        if !directory
+            .downstream_cas()
+            .any(|ca| ca.caller_path == caller.path())
+        {
+            directory
+                .check_room_for_ca("a downstream server")
+                .map_err(Status::failed_precondition)?;
+        }
         let entry = directory.downstream_entry(caller.path());
         entry.ok_or_else(changed_while_signing)?.id.clone()
     };
