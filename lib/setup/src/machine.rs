@@ -2,14 +2,17 @@
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_base::duration::parse_duration;
 use chancery_base::{NewFile, package};
 use clap::Args;
+
+use crate::service::output;
 
 #[allow(missing_docs, reason = "clap would show a doc comment in the help")]
 #[derive(Debug, Args)]
@@ -153,12 +156,24 @@ impl<'a> Machine<'a> {
 
     /// Creates a file that everybody can read, unless it exists.
     pub fn create(&mut self, path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
-        self.write(path, bytes, 0o644)
+        self.write(path, bytes, 0o644, None)
+    }
+
+    /// Creates a file that only its owner and the service can read, unless it exists.
+    pub fn create_for_service(&mut self, path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
+        if !self.is_packaged() {
+            return self.write(path, bytes, 0o600, None);
+        }
+        let user = self.name();
+        let group = output(Command::new("id").args(["-g", user]))
+            .and_then(|id| Ok(id.trim().parse::<u32>()?))
+            .with_context(|| format!("cannot find the user {user}; install the package again"))?;
+        self.write(path, bytes, 0o640, Some(group))
     }
 
     /// Creates a file that only its owner can read, unless it exists.
     pub fn create_secret(&mut self, path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
-        self.write(&self.stored(path), bytes, 0o600)
+        self.write(&self.stored(path), bytes, 0o600, None)
     }
 
     /// Renames the token or bundle of an earlier invitation, unless the file has these bytes.
@@ -194,27 +209,37 @@ impl<'a> Machine<'a> {
             .map_or_else(|| of_package.into(), |dir| dir.join(in_dir))
     }
 
-    fn write(&mut self, path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
+    fn write(
+        &mut self,
+        path: &Path,
+        bytes: &[u8],
+        mode: u32,
+        group: Option<u32>,
+    ) -> anyhow::Result<()> {
         if path.symlink_metadata().is_ok() {
             return Ok(());
         }
         if self.is_dry_run {
             return Ok(self.say(&format!("Would write {}", path.display()))?);
         }
-        write_new(path, bytes, mode).with_context(|| format!("cannot write {}", path.display()))?;
+        write_new(path, bytes, mode, group)
+            .with_context(|| format!("cannot write {}", path.display()))?;
         self.has_written = true;
         Ok(self.say(&format!("Wrote {}", path.display()))?)
     }
 }
 
 /// The file is complete or missing after a crash. A link fails where a rename would overwrite.
-fn write_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+fn write_new(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> io::Result<()> {
     let folder = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     DirBuilder::new()
         .recursive(true)
         .mode(0o755)
         .create(folder)?;
     let new = NewFile::beside(path, mode)?;
+    if group.is_some() {
+        fchown(new.file(), None, group)?;
+    }
     new.file().write_all(bytes)?;
     // The service must read its configuration, whatever the umask is.
     new.file().set_permissions(Permissions::from_mode(mode))?;

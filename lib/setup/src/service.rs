@@ -17,6 +17,19 @@ impl Machine<'_> {
     /// # Errors
     /// It does not serve at `socket` in time.
     pub fn start(&mut self, socket: &Path, timers: &[&str]) -> anyhow::Result<()> {
+        self.start_until(socket, timers, || false)
+    }
+
+    /// The same, but the wait also ends when `needs_operator` returns true.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_until(
+        &mut self,
+        socket: &Path,
+        timers: &[&str],
+        needs_operator: impl Fn() -> bool,
+    ) -> anyhow::Result<()> {
         let name = self.name();
         let units = [&[name], timers].concat();
         if self.is_dry_run() {
@@ -44,6 +57,7 @@ impl Machine<'_> {
         let waited = Stopwatch::start();
         while !self.wait.is_zero()
             && let Err(error) = self.check_health(socket, &[])
+            && !needs_operator()
         {
             let has_ended = matches!(
                 systemctl(&["show", "--value", "--property=SubState", name])?.trim(),
@@ -87,7 +101,7 @@ fn systemctl(arguments: &[&str]) -> anyhow::Result<String> {
         .with_context(|| format!("systemctl {}", arguments.join(" ")))
 }
 
-fn output(command: &mut Command) -> anyhow::Result<String> {
+pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
     let output = command.stdin(Stdio::null()).output()?;
     ensure!(
         output.status.success(),

@@ -11,6 +11,7 @@ estate() {
     echo "admin_ids = ['$S/boss']" >>extra
     first
     sed -i /admin_ids/d extra
+    test "$(stat -c %a 1/chancery.toml)" = 600
     at 1 bundle show | openssl x509 -noout -checkend $((360 * 86400))
     prints Keeping set_up 1 init -trustDomain example.org
     refuses 'for the trust domain' set_up 1 init -trustDomain other.org
@@ -133,7 +134,7 @@ restore() {
     echo 'a PIN for tests' >pin
     uri="pkcs11:token=ca?module-path=$MODULE"
     token() { export SOFTHSM2_CONF="$PWD/hsm-$1.conf"; }
-    for n in 1 2 3; do
+    for n in 1 2 3 4; do
         mkdir "hsm-$n"; echo "directories.tokendir = $PWD/hsm-$n" >"hsm-$n.conf"; token "$n"
         softhsm2-util --init-token --free --label ca --pin "$(cat pin)" --so-pin "$(cat pin)"
     done
@@ -142,6 +143,16 @@ restore() {
         for n in 2 3; do token "$n"; set_up "$n" join "$@" <servers; start "$n"; done
         eventually has_voters 1
     }
+    token 4
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 900 -keyout root.key -out root.pem \
+        -subj /CN=Root -addext keyUsage=critical,keyCertSign,cRLSign
+    echo "upstream = { authority = 'manual', manual.bundle_file_path = '$PWD/root.pem' }" >>extra
+    prints 'x509 request' set_up 4 init -trustDomain example.org -hsm "$uri" -pinFile pin
+    sed -i /upstream/d extra
+    launch 4
+    eventually prints 'x509 request' set_up 4 init -trustDomain example.org
+    stop 4
+
     token 1
     refuses pinFile set_up 1 init -trustDomain example.org -hsm "$uri" </dev/null
     refuses token set_up 1 init -trustDomain example.org -hsm "${uri/=ca/=other}" -pinFile pin

@@ -45,6 +45,8 @@ pub(super) struct Draft {
     pub(super) pin: Option<Zeroizing<Vec<u8>>>,
     pub(super) retry_pin: bool,
     ca_files: Vec<(PathBuf, String)>,
+    /// The keys from `-extraConfig` may be secrets.
+    has_extra_config: bool,
 }
 
 impl Draft {
@@ -117,6 +119,7 @@ impl Draft {
             config,
             enrolment_file,
             ca_files,
+            has_extra_config: flags.extra_config.is_some(),
         })
     }
 
@@ -138,8 +141,11 @@ impl Draft {
                 Zeroizing::new(hex::encode(environment::random::<32>())).as_bytes(),
             )?;
         }
-        let file = commented(&self.table);
-        machine.create(&machine.config_file(), file.as_bytes())
+        let (path, file) = (machine.config_file(), commented(&self.table));
+        match self.has_extra_config {
+            true => machine.create_for_service(&path, file.as_bytes()),
+            false => machine.create(&path, file.as_bytes()),
+        }
     }
 }
 

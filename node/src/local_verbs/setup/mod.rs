@@ -3,11 +3,15 @@
 mod checks;
 mod draft;
 
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_admin_client::host::Host;
 use chancery_api::chancery::invite::v1::RedeemResponse;
+use chancery_conditions::catalogue::authorities::CERTIFICATE_OVERDUE;
+use chancery_issuance::upstream::Settings as Upstream;
 use chancery_issuance::upstream::parent::Enrolment;
 use chancery_raft_store::identity_record::IdentityRecord;
 use chancery_server_cli::{Init, Join, NodeFlags};
@@ -23,6 +27,8 @@ const ROOTS_IN_FILES: &str = "\nThe CA keys are in encrypted files, and their pa
 const NEXT_AFTER_FIRST: &str =
     "\nNext, invite two more servers:\n  chancery invite server -count 2";
 const NEXT: &str = "\nNext, check the cluster and invite a host:\n  chancery cluster status\n  chancery invite host NAME";
+const NEXT_OFFLINE: &str = "\nNext, get a certificate from your offline CA. The cluster cannot sign without one:\n  \
+    chancery localauthority x509 request > next.csr\n  chancery localauthority x509 certify -chain FILE";
 
 pub(super) fn init(verb: &Init, host: &mut Host<'_>) -> anyhow::Result<()> {
     let machine = &mut Machine::new(Program::Server, &verb.node.setup, host.stdout)?;
@@ -41,7 +47,11 @@ pub(super) fn init(verb: &Init, host: &mut Host<'_>) -> anyhow::Result<()> {
     if member.is_none() {
         found(machine)?;
     }
-    start(machine, &draft.config, NEXT_AFTER_FIRST)
+    let next = match member.is_none() && has_offline_ca(&draft.config) {
+        true => NEXT_OFFLINE,
+        false => NEXT_AFTER_FIRST,
+    };
+    start(machine, &draft.config, next)
 }
 
 pub(super) fn join(verb: &Join, host: &mut Host<'_>) -> anyhow::Result<()> {
@@ -174,7 +184,8 @@ fn found(machine: &mut Machine<'_>) -> anyhow::Result<()> {
 
 fn start(machine: &mut Machine<'_>, config: &Config, next: &str) -> anyhow::Result<()> {
     let socket = &config.api.admin_socket;
-    machine.start(socket, &["chancery-backup.timer"])?;
+    let needs_certificate = || has_offline_ca(config) && is_certificate_overdue(socket);
+    machine.start_until(socket, &["chancery-backup.timer"], needs_certificate)?;
     if matches!(&config.keys, Keys::Disk(disk) if disk.passphrase_file.is_some()) {
         machine.say(ROOTS_IN_FILES)?;
     }
@@ -184,5 +195,26 @@ fn start(machine: &mut Machine<'_>, config: &Config, next: &str) -> anyhow::Resu
     if !machine.is_packaged() {
         machine.say(&format!("\nRun `chancery backup save` daily. Commands find this server after:\n  export SPIRE_SERVER_PRIVATE_SOCKET={}", socket.display()))?;
     }
-    Ok(machine.say(next)?)
+    Ok(machine.say(match needs_certificate() {
+        true => NEXT_OFFLINE,
+        false => next,
+    })?)
+}
+
+fn has_offline_ca(config: &Config) -> bool {
+    matches!(config.upstream, Some(Upstream::Manual(_)))
+}
+
+/// Whether a running server waits for its offline CA. Without a certificate, `healthcheck` never succeeds.
+fn is_certificate_overdue(socket: &Path) -> bool {
+    std::env::current_exe()
+        .and_then(|program| {
+            Command::new(program)
+                .args(["cluster", "status", "-socketPath"])
+                .arg(socket)
+                .output()
+        })
+        .is_ok_and(|status| {
+            String::from_utf8_lossy(&status.stdout).contains(CERTIFICATE_OVERDUE.name)
+        })
 }
