@@ -119,6 +119,13 @@ async fn certify_refuses_what_does_not_fit_and_keeps_a_spare() -> anyhow::Result
     company
         .prints("chancery localauthority x509 request", "REQUEST")
         .await?;
+    company.run("chancery localauthority x509 request > first.csr; chancery localauthority x509 request -cancel")?;
+    company
+        .prints(
+            "chancery localauthority x509 request > second.csr; cmp -s first.csr second.csr || echo another request",
+            "another request",
+        )
+        .await?;
     company.refuses("BY=stranger sign", "bundle_file_path")?;
     company.refuses("sign -sha1", "SHA-1")?;
     company.refuses(
@@ -170,6 +177,13 @@ async fn certify_refuses_what_does_not_fit_and_keeps_a_spare() -> anyhow::Result
         )
         .await?;
     company.status_has("dns_name_not_permitted").await?;
+    company.run(&create.replace("example.org/a ", "example.org/b "))?;
+    company
+        .prints(
+            &format!("{fetch}; verify svid.0.pem; verify svid.1.pem"),
+            "svid.1.pem: OK",
+        )
+        .await?;
 
     let spare = company.run("DAYS=800 sign -addext 'nameConstraints=permitted;URI:org'")?;
     ensure!(

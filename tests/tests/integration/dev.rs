@@ -100,7 +100,11 @@ async fn departments_issue_svids_below_the_root() -> anyhow::Result<()> {
     let home = Home::new()?;
     let mut run = home.dev("-nodes 1 -departments 2 -keys disk -output json")?;
     let root = run.json().await?;
+    let listed = home
+        .shell(&root, "chancery department list -output json")
+        .await?;
     for (at, name) in ["a", "b"].into_iter().enumerate() {
+        ensure!(listed.contains(&format!("/department/{name}")), "{listed}");
         let script = format!(
             "chancery-agent api fetch x509 -timeout 30s -write . && \
              openssl verify -CAfile {} -untrusted svid.0.pem svid.0.pem",

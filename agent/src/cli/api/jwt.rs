@@ -1,7 +1,7 @@
 //! `api fetch jwt` and `api validate jwt`.
 
 use anyhow::{bail, ensure};
-use chancery_api::workload::{JwtsvidRequest, ValidateJwtsvidRequest};
+use chancery_api::workload::{Jwtsvid, JwtsvidRequest, ValidateJwtsvidRequest};
 use chancery_client::workload::ClientError;
 use clap::Args;
 use prost_types::value::Kind;
@@ -35,23 +35,13 @@ impl Fetch {
         };
         let svids = self.common.within(client.jwt_svids(request)).await?.svids;
         if self.common.is_json() {
-            let svid = |svid: &chancery_api::workload::Jwtsvid| json!({"hint": svid.hint, "spiffe_id": svid.spiffe_id, "svid": svid.svid});
+            let svid = |svid: &Jwtsvid| json!({"hint": svid.hint, "spiffe_id": svid.spiffe_id, "svid": svid.svid});
             let svids: Vec<_> = svids.iter().map(svid).collect();
             return print(&json_line(
                 json!([{"svids": svids}, {"bundles": bundles::json(&keys)}]),
             ));
         }
-        let mut text = String::new();
-        for svid in &svids {
-            text.push_str(&format!("token({}):\n\t{}\n", svid.spiffe_id, svid.svid));
-            if !svid.hint.is_empty() {
-                text.push_str(&format!(
-                    "hint({}):\n\t{}\n",
-                    svid.spiffe_id,
-                    chancery_base::printable(&svid.hint)
-                ));
-            }
-        }
+        let mut text: String = svids.iter().map(text_of).collect();
         text.extend(keys.iter().map(|(id, jwks)| bundles::jwks(id, jwks)));
         print(&text)
     }
@@ -99,6 +89,16 @@ impl Validate {
     }
 }
 
+/// A token and its hint, for a terminal.
+fn text_of(svid: &Jwtsvid) -> String {
+    let mut text = format!("token({}):\n\t{}\n", svid.spiffe_id, svid.svid);
+    if !svid.hint.is_empty() {
+        let hint = chancery_base::printable(&svid.hint);
+        text.push_str(&format!("hint({}):\n\t{hint}\n", svid.spiffe_id));
+    }
+    text
+}
+
 /// Converts a protobuf value to JSON. Its numbers are floats; whole ones become integers.
 fn json_of(kind: Option<Kind>) -> Value {
     /// Larger floats cannot represent every integer.
@@ -121,6 +121,15 @@ fn json_of(kind: Option<Kind>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn text_of_hint_with_escape_sequence_is_escaped() {
+        let text = text_of(&Jwtsvid {
+            hint: "\x1b[2J".into(),
+            ..Jwtsvid::default()
+        });
+        assert!(text.ends_with("\t\\u{1b}[2J\n"), "{text:?}");
+    }
 
     #[test]
     fn json_of_a_timestamp_is_an_integer() {

@@ -300,3 +300,19 @@ async fn get_all_with_one_refused_token_fails_although_another_is_cached() {
     let status = get(&entries).await.expect_err("is refused");
     assert_eq!(status.code(), tonic::Code::Unimplemented);
 }
+
+#[tokio::test]
+async fn cache_valid_with_host_clock_behind_expires_by_age() {
+    let (entry, bundle) = entry(Host::default().entry("a", &["unix:uid:1"], ""));
+    let key = CacheKey::new(&entry, audience(&["x"]));
+    let issued_at = environment::now() + 3_600;
+    let token = JwtSvid::new(&jwt("a"), issued_at, issued_at + 10).expect("is valid");
+    let mut cache = Cache {
+        max: 1,
+        ..Cache::default()
+    };
+    cache.insert(key.clone(), token);
+    // As if it had arrived when the host booted.
+    cache.valid(&key, &bundle).expect("is new").received = Duration::ZERO;
+    assert!(cache.valid(&key, &bundle).is_none());
+}
