@@ -16,7 +16,7 @@ class ToolClient:
 
     async def call_with_certificate(self, agent: Agent, path: str) -> tuple[int, str]:
         """Mutual TLS: the connection proves the identity, so agents cannot share one."""
-        context = tls.client_context(self._source.roots, self._server_id, agent.svid)
+        context = tls.client_context(self._source.roots, self._server_id, agent.svid, locks=self._source.locks)
         async with self._session.get(self._origin + path, ssl=context, headers={"Connection": "close"}) as response:
             return response.status, (await response.text()).strip()
 
@@ -24,7 +24,7 @@ class ToolClient:
         """WIT-SVID and proof token: the request proves the identity, so all agents share the connections."""
         if self._roots != self._source.roots:
             self._roots = self._source.roots
-            self._shared_tls = tls.client_context(self._roots, self._server_id)
+            self._shared_tls = tls.client_context(self._roots, self._server_id, locks=self._source.locks)
         url = self._origin + path
         async with self._session.get(url, ssl=self._shared_tls, headers=agent.headers(url)) as response:
             return response.status, (await response.text()).strip()

@@ -7,6 +7,7 @@ library's copy of the Workload API, and it works with any version of protobuf.
 """
 
 import argparse
+import re
 import subprocess
 import sys
 import tempfile
@@ -17,11 +18,11 @@ from google.protobuf.descriptor_pb2 import DescriptorProto, EnumDescriptorProto,
 HERE = Path(__file__).resolve().parent
 PROTOS = HERE.parents[1] / "api/proto"
 PACKAGE = "chancery_sdk"
-SOURCES = ["chancery/swarm/v1/swarm.proto", "workloadapi.proto"]
+SOURCES = ["chancery/lock/v1/lock.proto", "chancery/swarm/v1/swarm.proto", "chancery/workload/v1/workload.proto", "workloadapi.proto"]
 # With all types of their fields.
 MESSAGES = [
     *("MintRequest", "MintResponse", "RenewRequest", "RevokeRequest", "RevokeResponse"),
-    *("WatchRevocationsRequest", "WatchRevocationsResponse"),
+    *("WatchRevocationsRequest", "WatchRevocationsResponse", "WatchLocksRequest", "WatchLocksResponse"),
     *("X509SVIDRequest", "X509SVIDResponse", "WITBundlesRequest", "WITBundlesResponse"),
 ]
 HEADER = "# Written by sdk/python/generate.py from api/proto. Do not edit.\n"
@@ -65,7 +66,7 @@ def select(sources: FileDescriptorSet) -> FileDescriptorProto:
             for field in message.field:
                 field.ClearField("json_name")
                 if field.type_name:
-                    relative = field.type_name.removeprefix(".chancery.swarm.v1").removeprefix(".")
+                    relative = re.sub(r"^\.(chancery\.\w+\.v1\.)?", "", field.type_name)
                     field.type_name = f".{PACKAGE}.{relative}"
                     if (outer := relative.partition(".")[0]) not in wanted:
                         wanted.append(outer)

@@ -24,6 +24,7 @@ from .errors import (
     UnsupportedError,
     VerificationError,
 )
+from .locks import Locks
 from .minter import Minter
 from .revocations import Revocations
 from .wit import WitVerifier
@@ -43,6 +44,7 @@ __all__ = [
     "InvalidTokenError",
     "Kind",
     "LimitReachedError",
+    "Locks",
     "MintOptions",
     "Minter",
     "PermissionDeniedError",

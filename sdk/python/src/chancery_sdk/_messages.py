@@ -36,36 +36,44 @@ DESCRIPTOR = _POOL.AddSerializedFile(
     b'ery_sdk.Revocation\x12\x0f\n\x07current\x18\x02 '
     b'\x01(\x08\x12-\n\x0bwithdrawals\x18\x03 \x03(\x0b2\x18.chanc'
     b'ery_sdk.Withdrawal\x12\r\n\x05stale\x18\x04 \x01('
-    b'\x08\x12\x15\n\rissuer_prefix\x18\x05 \x01(\t"\x11\n\x0fX509'
-    b'SVIDRequest"\xd0\x01\n\x10X509SVIDResponse'
-    b'\x12%\n\x05svids\x18\x01 \x03(\x0b2\x16.chancery_sdk.X'
-    b'509SVID\x12\x0b\n\x03crl\x18\x02 \x03(\x0c\x12O\n\x11federate'
-    b'd_bundles\x18\x03 \x03(\x0b24.chancery_sdk.X'
-    b'509SVIDResponse.FederatedBundles'
-    b'Entry\x1a7\n\x15FederatedBundlesEntry\x12\x0b'
-    b'\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x028\x01"\x13'
-    b'\n\x11WITBundlesRequest"\x84\x01\n\x12WITBundl'
-    b'esResponse\x12>\n\x07bundles\x18\x01 \x03(\x0b2-.ch'
-    b'ancery_sdk.WITBundlesResponse.Bu'
-    b'ndlesEntry\x1a.\n\x0cBundlesEntry\x12\x0b\n\x03ke'
-    b'y\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x028\x01"!\n\x05Pr'
-    b'oof\x12\x0b\n\x03wit\x18\x01 \x01(\t\x12\x0b\n\x03wpt\x18\x02 \x01(\t"\x17\n'
-    b'\x05Names\x12\x0e\n\x06values\x18\x01 \x03(\t"\x93\x01\n\x08Ident'
-    b'ity\x12\x11\n\tspiffe_id\x18\x01 \x01(\t\x12\x12\n\nx509_c'
-    b'hain\x18\x02 \x03(\x0c\x12\x0b\n\x03jwt\x18\x03 \x01(\t\x12\x0b\n\x03wit\x18\x04'
-    b' \x01(\t\x12\x0b\n\x03wag\x18\x05 \x01(\t\x12\x12\n\nexpires_at\x18'
-    b'\x06 \x01(\x03\x12\x0f\n\x07ends_at\x18\x07 \x01(\x03\x12\x14\n\x0caccess'
-    b'_token\x18\x08 \x01(\t";\n\nRevocation\x12\n\n\x02id'
-    b'\x18\x01 \x01(\t\x12\x12\n\nrevoked_at\x18\x02 \x01(\x03\x12\r\n\x05un'
-    b'til\x18\x03 \x01(\x03"=\n\nWithdrawal\x12\n\n\x02id\x18\x01 '
-    b'\x01(\t\x12\x14\n\x0cwithdrawn_at\x18\x02 \x01(\x03\x12\r\n\x05unt'
-    b'il\x18\x03 \x01(\x03"e\n\x08X509SVID\x12\x11\n\tspiffe_i'
-    b'd\x18\x01 \x01(\t\x12\x11\n\tx509_svid\x18\x02 \x01(\x0c\x12\x15\n\rx5'
-    b'09_svid_key\x18\x03 \x01(\x0c\x12\x0e\n\x06bundle\x18\x04 \x01('
-    b'\x0c\x12\x0c\n\x04hint\x18\x05 \x01(\t*f\n\x04Kind\x12\x14\n\x10KIND_'
-    b'UNSPECIFIED\x10\x00\x12\r\n\tKIND_X509\x10\x01\x12\x0c\n\x08'
-    b'KIND_JWT\x10\x02\x12\x0c\n\x08KIND_WIT\x10\x03\x12\x0c\n\x08KIND'
-    b'_WAG\x10\x04\x12\x0f\n\x0bKIND_ACCESS\x10\x05b\x06proto3'
+    b'\x08\x12\x15\n\rissuer_prefix\x18\x05 \x01(\t"\x13\n\x11Watc'
+    b'hLocksRequest"M\n\x12WatchLocksRespo'
+    b'nse\x12)\n\x07changes\x18\x01 \x01(\x0b2\x18.chancery_'
+    b'sdk.RefusedIds\x12\x0c\n\x04more\x18\x02 \x01(\x08"\x11\n\x0f'
+    b'X509SVIDRequest"\xd0\x01\n\x10X509SVIDResp'
+    b'onse\x12%\n\x05svids\x18\x01 \x03(\x0b2\x16.chancery_s'
+    b'dk.X509SVID\x12\x0b\n\x03crl\x18\x02 \x03(\x0c\x12O\n\x11fede'
+    b'rated_bundles\x18\x03 \x03(\x0b24.chancery_s'
+    b'dk.X509SVIDResponse.FederatedBun'
+    b'dlesEntry\x1a7\n\x15FederatedBundlesEnt'
+    b'ry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02'
+    b'8\x01"\x13\n\x11WITBundlesRequest"\x84\x01\n\x12WITB'
+    b'undlesResponse\x12>\n\x07bundles\x18\x01 \x03(\x0b2'
+    b'-.chancery_sdk.WITBundlesRespons'
+    b'e.BundlesEntry\x1a.\n\x0cBundlesEntry\x12\x0b'
+    b'\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x028\x01"!'
+    b'\n\x05Proof\x12\x0b\n\x03wit\x18\x01 \x01(\t\x12\x0b\n\x03wpt\x18\x02 \x01('
+    b'\t"\x17\n\x05Names\x12\x0e\n\x06values\x18\x01 \x03(\t"\x93\x01\n\x08I'
+    b'dentity\x12\x11\n\tspiffe_id\x18\x01 \x01(\t\x12\x12\n\nx5'
+    b'09_chain\x18\x02 \x03(\x0c\x12\x0b\n\x03jwt\x18\x03 \x01(\t\x12\x0b\n\x03w'
+    b'it\x18\x04 \x01(\t\x12\x0b\n\x03wag\x18\x05 \x01(\t\x12\x12\n\nexpires'
+    b'_at\x18\x06 \x01(\x03\x12\x0f\n\x07ends_at\x18\x07 \x01(\x03\x12\x14\n\x0cac'
+    b'cess_token\x18\x08 \x01(\t";\n\nRevocation\x12\n'
+    b'\n\x02id\x18\x01 \x01(\t\x12\x12\n\nrevoked_at\x18\x02 \x01(\x03\x12\r'
+    b'\n\x05until\x18\x03 \x01(\x03"=\n\nWithdrawal\x12\n\n\x02i'
+    b'd\x18\x01 \x01(\t\x12\x14\n\x0cwithdrawn_at\x18\x02 \x01(\x03\x12\r\n'
+    b'\x05until\x18\x03 \x01(\x03"\x95\x01\n\nRefusedIds\x12A\n\ri'
+    b'ssued_before\x18\x01 \x03(\x0b2*.chancery_sd'
+    b'k.RefusedIds.IssuedBeforeEntry\x12\x0f'
+    b'\n\x07removed\x18\x02 \x03(\t\x1a3\n\x11IssuedBeforeE'
+    b'ntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03'
+    b':\x028\x01"e\n\x08X509SVID\x12\x11\n\tspiffe_id\x18\x01 '
+    b'\x01(\t\x12\x11\n\tx509_svid\x18\x02 \x01(\x0c\x12\x15\n\rx509_s'
+    b'vid_key\x18\x03 \x01(\x0c\x12\x0e\n\x06bundle\x18\x04 \x01(\x0c\x12\x0c\n'
+    b'\x04hint\x18\x05 \x01(\t*f\n\x04Kind\x12\x14\n\x10KIND_UNSP'
+    b'ECIFIED\x10\x00\x12\r\n\tKIND_X509\x10\x01\x12\x0c\n\x08KIND'
+    b'_JWT\x10\x02\x12\x0c\n\x08KIND_WIT\x10\x03\x12\x0c\n\x08KIND_WAG'
+    b'\x10\x04\x12\x0f\n\x0bKIND_ACCESS\x10\x05b\x06proto3'
 )
 
 KIND_UNSPECIFIED = 0
@@ -81,6 +89,8 @@ RevokeRequest = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name
 RevokeResponse = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["RevokeResponse"])
 WatchRevocationsRequest = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["WatchRevocationsRequest"])
 WatchRevocationsResponse = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["WatchRevocationsResponse"])
+WatchLocksRequest = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["WatchLocksRequest"])
+WatchLocksResponse = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["WatchLocksResponse"])
 X509SVIDRequest = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["X509SVIDRequest"])
 X509SVIDResponse = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["X509SVIDResponse"])
 WITBundlesRequest = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["WITBundlesRequest"])
@@ -90,4 +100,5 @@ Names = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["Names"
 Identity = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["Identity"])
 Revocation = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["Revocation"])
 Withdrawal = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["Withdrawal"])
+RefusedIds = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["RefusedIds"])
 X509SVID = message_factory.GetMessageClass(DESCRIPTOR.message_types_by_name["X509SVID"])

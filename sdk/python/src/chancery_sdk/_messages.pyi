@@ -126,6 +126,18 @@ class WatchRevocationsResponse(_message.Message):
     issuer_prefix: str
     def __init__(self, revocations: _Optional[_Iterable[_Union[Revocation, _Mapping]]] = ..., current: _Optional[bool] = ..., withdrawals: _Optional[_Iterable[_Union[Withdrawal, _Mapping]]] = ..., stale: _Optional[bool] = ..., issuer_prefix: _Optional[str] = ...) -> None: ...
 
+class WatchLocksRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class WatchLocksResponse(_message.Message):
+    __slots__ = ("changes", "more")
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    changes: RefusedIds
+    more: bool
+    def __init__(self, changes: _Optional[_Union[RefusedIds, _Mapping]] = ..., more: _Optional[bool] = ...) -> None: ...
+
 class X509SVIDRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
@@ -217,6 +229,21 @@ class Withdrawal(_message.Message):
     withdrawn_at: int
     until: int
     def __init__(self, id: _Optional[str] = ..., withdrawn_at: _Optional[int] = ..., until: _Optional[int] = ...) -> None: ...
+
+class RefusedIds(_message.Message):
+    __slots__ = ("issued_before", "removed")
+    class IssuedBeforeEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    ISSUED_BEFORE_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_FIELD_NUMBER: _ClassVar[int]
+    issued_before: _containers.ScalarMap[str, int]
+    removed: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, issued_before: _Optional[_Mapping[str, int]] = ..., removed: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class X509SVID(_message.Message):
     __slots__ = ("spiffe_id", "x509_svid", "x509_svid_key", "bundle", "hint")

@@ -69,10 +69,14 @@ class Watcher(ABC, Generic[Response]):
     def _on_disconnect(self) -> None:
         """Runs when the stream has ended."""
 
+    def _on_error(self, error: Exception) -> float | None:
+        """Runs when the stream has failed. If it handles the error, it returns the seconds until the next attempt."""
+        return None
+
     async def _follow(self, path: str) -> None:
         pause = _FIRST_PAUSE_SECONDS
         while True:
-            problem = "the stream ended"
+            problem, retry_after = "the stream ended", None
             try:
                 with closing(await Connection.open_unix(path)) as connection:
                     stream = connection.stream(self._method, self._request, self._response_type, [("workload.spiffe.io", "true")])
@@ -81,13 +85,13 @@ class Watcher(ABC, Generic[Response]):
                             self._apply(message)
                             pause = _FIRST_PAUSE_SECONDS
             except Exception as error:  # noqa: BLE001 - The task must outlast a bad message or a failed callback.
-                problem = str(error)
+                problem, retry_after = str(error), self._on_error(error)
             finally:
                 self._on_disconnect()
-            if problem != self._problem or pause == _FIRST_PAUSE_SECONDS:
+            if retry_after is None and (problem != self._problem or pause == _FIRST_PAUSE_SECONDS):
                 _log.warning("%s: %s; trying again", self._method, problem)
             self._problem = problem
-            await asyncio.sleep(pause)
+            await asyncio.sleep(retry_after or pause)
             pause = min(2 * pause, _MAX_PAUSE_SECONDS)
 
 

@@ -1,4 +1,4 @@
-"""Verifies the OAuth access tokens of a swarm (RFC 9068 §4), and follows its revocations."""
+"""Verifies the OAuth access tokens of a swarm (RFC 9068 §4), and follows its revocations and the locks."""
 
 import logging
 import os
@@ -15,6 +15,7 @@ from ._issuer_keys import IssuerKeys
 from ._jwt import ALGORITHMS, PARSE_ERRORS, token_type
 from ._options import string_list
 from .errors import CannotVerifyError, ConfigurationError, InsufficientScopeError, InvalidTokenError, RevokedError, UnavailableError
+from .locks import Locks
 from .revocations import Revocations
 
 _MAX_TOKEN_BYTES = 32 << 10
@@ -47,7 +48,7 @@ class Caller:
 
 
 class AccessTokenVerifier:
-    """Accepts the tokens that one swarm has issued for one resource, unless their agent is revoked.
+    """Accepts the tokens that one swarm has issued for one resource, unless their agent is revoked or locked.
 
     `issuer` is `<jwt_issuer>/oauth/<swarm>`. `resource` is the URL of this server, as in the swarm's template. The
     verifier starts to follow revocations with `async with`, or else with the first token. `ca_file` replaces
@@ -73,6 +74,7 @@ class AccessTokenVerifier:
         self._issuer_prefix = f"{parts[1]}/swarms/"
         self._keys = IssuerKeys(f"{issuer}/keys", ca_file)
         self._revocations = Revocations(socket=socket, max_silence=max_silence)
+        self._locks = Locks(socket=socket)
         self._ready_by: float | None = None
         self._has_logged_mismatch = False
 
@@ -92,6 +94,7 @@ class AccessTokenVerifier:
     async def close(self) -> None:
         self._ready_by = None
         await self._revocations.close()
+        await self._locks.close()
         await self._keys.close()
 
     async def verify(self, token: str) -> Caller:
@@ -104,6 +107,10 @@ class AccessTokenVerifier:
         if (wait := (self._ready_by or 0) - time.monotonic()) > 0:
             with suppress(UnavailableError):
                 await self._revocations.wait_ready(wait)
+        # Until revocations arrive, every token is refused, and this process may lack the identity to watch locks.
+        if self._revocations.is_current():
+            await self._locks.wait_briefly()
+        self._locks.check(caller.spiffe_id, caller.claims["iat"])
         self._check_revocations(caller)
         return caller
 

@@ -58,7 +58,7 @@ class InvalidTokenError(VerificationError):
 
 
 class RevokedError(InvalidTokenError):
-    """The agent, an ancestor, its task, its user or its swarm is revoked."""
+    """The agent, an ancestor, its task, its user or its swarm is revoked. Or the SPIFFE ID is locked or was rekeyed."""
 
 
 class InsufficientScopeError(VerificationError):

@@ -11,6 +11,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from .errors import RevokedError
+from .locks import Locks
+
 
 @dataclass(frozen=True)
 class Svid:
@@ -20,8 +23,11 @@ class Svid:
     key: PrivateKeyTypes = field(repr=False)
 
 
-def client_context(roots: bytes, server_id: str, svid: Svid | None = None) -> ssl.SSLContext:
-    """Returns a context that connects only to `server_id`. `roots` is the bundle of its trust domain, in DER."""
+def client_context(roots: bytes, server_id: str, svid: Svid | None = None, *, locks: Locks | None = None) -> ssl.SSLContext:
+    """Returns a context that connects only to `server_id`. `roots` is the bundle of its trust domain, in DER.
+
+    With `locks` the handshake fails if the server is locked, or its certificate was issued before a rekey.
+    """
     context = _context(ssl.PROTOCOL_TLS_CLIENT, roots, svid)
     context.check_hostname = False  # OpenSSL still verifies the chain.
 
@@ -29,27 +35,28 @@ def client_context(roots: bytes, server_id: str, svid: Svid | None = None) -> ss
         if found != server_id:
             raise ssl.SSLCertVerificationError(1, f"the server is {found!r}, not {server_id!r}")
 
-    _check_after_handshake(context, check)
+    _check_after_handshake(context, check, locks)
     return context
 
 
-def server_context(roots: bytes, svid: Svid, accept: Callable[[str], bool] | None = None) -> ssl.SSLContext:
+def server_context(roots: bytes, svid: Svid, accept: Callable[[str], bool] | None = None, *, locks: Locks | None = None) -> ssl.SSLContext:
     """Returns a context that admits only clients for whose SPIFFE ID `accept` returns true.
 
     Without `accept` it verifies a client's certificate if there is one, and the application must authorize each request.
+    With `locks` the handshake fails if the client is locked, or its certificate was issued before a rekey.
     """
     if inspect.iscoroutinefunction(accept):
         raise TypeError("`accept` runs during the handshake, and cannot be async")
     context = _context(ssl.PROTOCOL_TLS_SERVER, roots, svid)
     context.verify_mode = ssl.CERT_REQUIRED if accept else ssl.CERT_OPTIONAL
     context.num_tickets = 0  # A resumed session would skip the check against the newest roots.
-    if accept:
 
-        def check(found: str | None) -> None:
-            if found is None or inspect.isawaitable(verdict := accept(found)) or not verdict:
-                raise ssl.SSLCertVerificationError(1, f"the client {found!r} is not accepted")
+    def check(found: str | None) -> None:
+        if accept and (found is None or inspect.isawaitable(verdict := accept(found)) or not verdict):
+            raise ssl.SSLCertVerificationError(1, f"the client {found!r} is not accepted")
 
-        _check_after_handshake(context, check)
+    if accept or locks:
+        _check_after_handshake(context, check, locks)
     return context
 
 
@@ -78,14 +85,23 @@ def _context(protocol: int, roots: bytes, svid: Svid | None) -> ssl.SSLContext:
     return context
 
 
-def _check_after_handshake(context: ssl.SSLContext, check: Callable[[str | None], None]) -> None:
-    """Makes each connection of the context call `check` with its peer's SPIFFE ID before it transfers data."""
+def _check_after_handshake(context: ssl.SSLContext, check: Callable[[str | None], None], locks: Locks | None) -> None:
+    """Makes each connection of the context check the locks and call `check` with its peer's SPIFFE ID before it transfers data."""
+
+    def check_peer(certificate: x509.Certificate | None) -> None:
+        found = spiffe_id(certificate) if certificate else None
+        if locks and certificate and found:
+            try:
+                locks.check_certificate(found, certificate)
+            except RevokedError as error:
+                raise ssl.SSLCertVerificationError(1, str(error)) from error
+        check(found)
 
     def with_check(base: Any) -> Any:
         def do_handshake(self: Any, *args: Any, **kwargs: Any) -> None:
             base.do_handshake(self, *args, **kwargs)
             der = self.getpeercert(binary_form=True)
-            check(spiffe_id(x509.load_der_x509_certificate(der)) if der else None)
+            check_peer(x509.load_der_x509_certificate(der) if der else None)
             self.has_checked_peer = True
 
         def after_handshake(name: str) -> Any:

@@ -10,8 +10,8 @@ import jwt
 from . import _messages
 from ._jwt import ALGORITHMS, PARSE_ERRORS, parse_keys, token_type
 from ._proofs import token_hash
-from ._workload_api import Watcher
 from .errors import InvalidTokenError
+from .locks import WatcherWithLocks
 
 # Five minutes, and one for a client whose clock is ahead.
 _MAX_PROOF_SECONDS = 360
@@ -19,11 +19,12 @@ _MAX_SEEN_PROOFS = 1_000_000
 _SWEEP_SECONDS = 10
 
 
-class WitVerifier(Watcher[_messages.WITBundlesResponse]):
+class WitVerifier(WatcherWithLocks[_messages.WITBundlesResponse]):
     """Accepts callers of one trust domain, and with `issuer` only those with this `iss` claim.
 
-    Inside `async with` it gets the keys from the Workload API; otherwise call `set_keys`. It does not check revocations:
-    use `Revocations`. It remembers proofs in memory, so each replica of a server accepts a proof once.
+    Inside `async with` it gets the keys and the locks from the Workload API. Otherwise call `set_keys`; it then checks no
+    locks. It does not check revocations: use `Revocations`. It remembers proofs in memory, so each replica of a server
+    accepts a proof once.
     """
 
     def __init__(self, trust_domain: str, issuer: str | None = None, *, socket: str | None = None) -> None:
@@ -42,7 +43,7 @@ class WitVerifier(Watcher[_messages.WITBundlesResponse]):
     def verify(self, header: Callable[[str], Sequence[str]], url: str) -> dict[str, Any]:
         """Returns the WIT's claims for a request to `url`, which has no query. `header` returns a header's values.
 
-        Raises `InvalidTokenError`.
+        Raises `InvalidTokenError`, or its subclass `RevokedError` for a locked or rekeyed ID.
         """
         wits, authorizations = header("Workload-Identity-Token"), header("Authorization")
         _require(len(wits) == len(authorizations) == 1, "send one Workload-Identity-Token header and one Authorization header")
@@ -64,12 +65,13 @@ class WitVerifier(Watcher[_messages.WITBundlesResponse]):
         _require(txn_hashes in ([], [claims.get("tth")]), "invalid proof: tth is not the hash of the Txn-Token")
         _require(not claims.get("oth"), "invalid proof: oth names tokens that this server does not know")
         _require(bool(claims["jti"]), "invalid proof: jti is missing")
+        self.locks.check(wit["sub"], wit.get("iat"))
         self._use_once(token_hash(f"{wit['sub']} {claims['jti']}"), int(claims["exp"]))
         return wit
 
     def _apply(self, message: _messages.WITBundlesResponse) -> None:
         self.set_keys(message.bundles.get(self._trust_domain_id, '{"keys": []}'))
-        self._ready.set()
+        self._set_ready()
 
     def _verify_wit(self, token: str) -> tuple[dict[str, Any], jwt.PyJWK]:
         """Returns the claims and the caller's key."""

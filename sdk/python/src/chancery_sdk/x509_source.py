@@ -6,14 +6,15 @@ from collections.abc import Callable
 from cryptography.hazmat.primitives.serialization import load_der_private_key
 
 from . import _messages, tls
-from ._workload_api import Watcher
 from .errors import ConfigurationError
+from .locks import WatcherWithLocks
 
 
-class X509Source(Watcher[_messages.X509SVIDResponse]):
+class X509Source(WatcherWithLocks[_messages.X509SVIDResponse]):
     """Keeps the current X.509-SVID and the roots of its trust domain. Use it with `async with`.
 
-    `spiffe_id` chooses one of the identities of this process. The default is its first.
+    `spiffe_id` chooses one of the identities of this process. The default is its first. Its TLS contexts refuse locked
+    and rekeyed peers.
     """
 
     def __init__(self, spiffe_id: str | None = None, *, socket: str | None = None) -> None:
@@ -41,17 +42,17 @@ class X509Source(Watcher[_messages.X509SVIDResponse]):
 
     def client_context(self, server_id: str) -> ssl.SSLContext:
         """Returns a context for mutual TLS with `server_id`. It keeps the present SVID, so get one for each connection."""
-        return tls.client_context(self.roots, server_id, self.svid)
+        return tls.client_context(self.roots, server_id, self.svid, locks=self.locks)
 
     def server_context(self, accept: Callable[[str], bool] | None = None) -> ssl.SSLContext:
         """Returns a context as `tls.server_context` does. Each handshake uses the newest SVID and roots."""
         svid = self.svid
-        current = listener = tls.server_context(self.roots, svid, accept)
+        current = listener = tls.server_context(self.roots, svid, accept, locks=self.locks)
 
         def choose(connection: ssl.SSLObject | ssl.SSLSocket, _name: str | None, _listener: object) -> None:
             nonlocal svid, current
             if svid is not self.svid:
-                svid, current = self.svid, tls.server_context(self.roots, self.svid, accept)
+                svid, current = self.svid, tls.server_context(self.roots, self.svid, accept, locks=self.locks)
             connection.context = current
 
         listener.sni_callback = choose
@@ -68,7 +69,7 @@ class X509Source(Watcher[_messages.X509SVIDResponse]):
                 key = load_der_private_key(svid.x509_svid_key, None)
                 self._current = (svid.spiffe_id, tls.Svid(split_der(svid.x509_svid), key), svid.bundle)
                 self._spiffe_id = svid.spiffe_id
-                self._ready.set()
+                self._set_ready()
                 return
         self._problem = f"the agent has no SVID {self._spiffe_id} for this process; create a registration entry"
 

@@ -160,6 +160,21 @@ async def test_revoke_user_refuses_the_agents_of_all_tasks(tool, minter, http, p
         await minter.mint("three", user_token=bob)
 
 
+async def test_lock_id_refuses_its_token_until_unlock(tool, minter, http, cluster):
+    agent, sibling = await minter.mint("locked", 2)
+    token = await agent.access_token(tool.url)
+    assert await status(http, tool, token) == 404
+    cluster.cli("lock", "-spiffeID", agent.spiffe_id, "-reason", "test")
+    try:
+        await wait_for_status(http, tool, token, 401)
+        refusal = await http.get(tool.url, headers={"Authorization": f"Bearer {token}"})
+        assert f"{agent.spiffe_id} is locked" in refusal.json()["error_description"]
+        assert await status(http, tool, await sibling.access_token(tool.url)) == 404
+    finally:
+        cluster.cli("unlock", "-spiffeID", agent.spiffe_id)
+    await wait_for_status(http, tool, token, 404)
+
+
 async def test_token_verifier_in_the_sdk_accepts_only_access_tokens(tool, minter):
     [agent] = await minter.mint("sdk")
     settings = AuthSettings(issuer_url=tool.issuer, resource_server_url=tool.url, validate_token_resource=True)

@@ -36,11 +36,13 @@ def token(header=None, **changes):
 
 @pytest.fixture
 async def verifier(monkeypatch):
-    """A verifier with a current, empty list of revocations. It opens no connection."""
+    """A verifier with a current, empty list of revocations and no locks. It opens no connection."""
     verifier = AccessTokenVerifier(ISSUER, RESOURCE, max_silence=600)
     monkeypatch.setattr(verifier._keys, "_download", lambda: JWKS)
     monkeypatch.setattr(verifier._revocations, "start", lambda: None)
     verifier._revocations._apply(_messages.WatchRevocationsResponse(current=True, issuer_prefix="https://issuer.test/swarms/"))
+    monkeypatch.setattr(verifier._locks, "start", lambda: None)
+    verifier._locks._apply(_messages.WatchLocksResponse())
     async with verifier:
         yield verifier
 
