@@ -16,6 +16,7 @@
 //! | `manager` | follows the registry, renews SVIDs and publishes snapshots |
 //! | `snapshot` | what the manager publishes, and which SVIDs workloads want |
 //! | `revocations` | follows the revoked identities of swarms |
+//! | `locks` | the locked and rekeyed SPIFFE IDs, and their file |
 //! | `workload` | workload attestation, the Workload API, SDS, and the APIs for delegates and brokers |
 //! | `svid_store` | writes SVIDs to files, Kubernetes Secrets or Vault |
 //! | `admin`, `telemetry`, `running` | the Debug and Logger APIs, metrics and health, and what they show |
@@ -41,6 +42,7 @@ mod files;
 mod generations;
 mod http_pages;
 mod lock;
+mod locks;
 mod log;
 mod log_fields;
 

@@ -72,6 +72,11 @@ pub mod chancery {
             tonic::include_proto!("chancery.ledger.v1");
         }
     }
+    pub mod lock {
+        pub mod v1 {
+            tonic::include_proto!("chancery.lock.v1");
+        }
+    }
     pub mod migrate {
         pub mod v1 {
             tonic::include_proto!("chancery.migrate.v1");

@@ -15,6 +15,7 @@ mod invitation;
 mod issuance;
 mod keys;
 mod ledger;
+mod lock;
 mod login;
 mod membership;
 mod nested;
@@ -55,6 +56,7 @@ pub use self::invitation::{CreateInvitation, RedeemInvitation, Redemption, Revok
 pub use self::issuance::{RetireAuthorities, SetAuthorityScope, SetIssuanceMode};
 pub use self::keys::AdoptKeys;
 pub use self::ledger::{HolderNote, NoteHolders, PruneHolders, Renewal, ReportRenewals};
+pub use self::lock::{ChangeLocks, LiftLocks, LockChange, SetLocks};
 pub use self::login::{ClaimLogin, LoginEnd, SettleLogin};
 pub use self::membership::{
     ACCESS_TOKENS_LEVEL, AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken,
@@ -114,7 +116,7 @@ pub struct Proposal {
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
                 90, 91, 92, 93, 100, 101, 102, 103, 104, 105, 106, 110, \
                 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133, \
-                140, 141, 142, 143, 150, 151, 152, 153, 154, 155"
+                140, 141, 142, 143, 150, 151, 152, 153, 154, 155, 160, 161, 162"
     )]
     pub command: Option<Command>,
 }
@@ -385,6 +387,15 @@ pub enum Command {
     /// After a restore, a member continues with the authority whose key it has.
     #[prost(message, tag = "155")]
     InheritAuthority(InheritAuthority),
+    /// Locks a host, a SPIFFE ID or a person, or rekeys SPIFFE IDs.
+    #[prost(message, tag = "160")]
+    SetLocks(SetLocks),
+    /// Lifts all locks of a target, or none.
+    #[prost(message, tag = "161")]
+    LiftLocks(LiftLocks),
+    /// Advances rekeys, removes locks that have ended, or takes over those of the parent.
+    #[prost(message, tag = "162")]
+    ChangeLocks(ChangeLocks),
 }
 
 impl Proposal {
@@ -489,6 +500,9 @@ impl Command {
             Self::RedeemInvitation(_) => "redeem_invitation",
             Self::RevokeInvitation(_) => "revoke_invitation",
             Self::InheritAuthority(_) => "inherit_authority",
+            Self::SetLocks(_) => "set_locks",
+            Self::LiftLocks(_) => "lift_locks",
+            Self::ChangeLocks(_) => "change_locks",
             Self::SetSigningRequest(_) => "set_signing_request",
             Self::CertifyAuthority(_) => "certify_authority",
         }
@@ -506,6 +520,9 @@ impl Command {
         match self {
             Self::CreateInvitation(_) | Self::RedeemInvitation(_) | Self::RevokeInvitation(_) => {
                 crate::model::Invitation::FEATURE_LEVEL
+            }
+            Self::SetLocks(_) | Self::LiftLocks(_) | Self::ChangeLocks(_) => {
+                crate::model::Lock::FEATURE_LEVEL
             }
             Self::InheritAuthority(_) => InheritAuthority::FEATURE_LEVEL,
             Self::SetSigningRequest(_) | Self::CertifyAuthority(_) => SigningRequest::FEATURE_LEVEL,

@@ -15,6 +15,7 @@ mod holders;
 mod invitations;
 mod ledger;
 mod loading;
+mod locks;
 mod owners;
 mod sets;
 mod sharing;
@@ -37,6 +38,7 @@ pub use self::federation::Federation;
 pub use self::invitations::Pending;
 pub use self::ledger::{Holders, Ledger, StartWithAgents};
 pub(crate) use self::loading::{DirectoryBuilder, LoadedRow};
+pub use self::locks::Locks;
 pub use self::owners::EntryOwners;
 pub use self::sets::Sets;
 pub use self::swarms::Swarms;
@@ -85,6 +87,7 @@ pub struct Directory {
     departments: Departments,
     access: Access,
     sets: Sets,
+    locks: Locks,
     digest: Vec<u8>,
     /// All rows that nearly every command reads, in their stored form; see [`is_hot`].
     hot: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -260,6 +263,10 @@ impl Directory {
             }
             Table::Bindings | Table::SignIns => self.access.absorb(table, key, value)?,
             Table::Sets | Table::SetMembers => self.sets.absorb(table, key, value)?,
+            Table::Locks => {
+                self.entries.changes.note(LookupKey::Locks);
+                self.locks.absorb(key, value)?;
+            }
             // Indexes that only `apply` reads.
             Table::RevocationPath | Table::RevocationMinter => {}
             // Either in `hot`, or in `LEFT_OUT`.
@@ -299,6 +306,7 @@ impl Directory {
             Lookup::Row(Table::Holders, key) => !self.ledger.has(key),
             Lookup::Row(Table::SetMembers, key) => self.sets.of(key).is_none(),
             Lookup::Any(Table::DeletedEntries) => self.deleted_entries.is_empty(),
+            Lookup::Any(Table::Locks) => self.locks.is_empty(),
             Lookup::Any(Table::Departments) => self.departments.all().next().is_none(),
             Lookup::Similar(entry) => !self.entries.may_have_similar(entry),
             Lookup::EntryWithin(prefix) => self.entry_within(prefix).is_none(),
@@ -569,13 +577,19 @@ impl Directory {
         self.authorized(agent_path, |_| ())
     }
 
-    /// The same, with the basis of the answer. While [the basis holds](Self::still_holds), the
-    /// answer stays the same.
+    /// The entries that the agent receives: the same, without those of locked SPIFFE IDs.
+    pub fn served_entries(&self, agent_path: &str) -> Vec<Arc<Entry>> {
+        self.without_locked(self.authorized_entries(agent_path))
+    }
+
+    /// [`Self::served_entries`] with the basis of the answer. While [the basis holds](Self::still_holds),
+    /// the answer stays the same.
     pub fn authorized_entries_with_basis(&self, agent_path: &str) -> (Vec<Arc<Entry>>, Basis) {
         let changes = &self.entries.changes;
         let mut basis = changes.basis();
         let found = self.authorized(agent_path, |name| changes.add(&mut basis, name));
-        (found, basis)
+        changes.add(&mut basis, LookupKey::Locks);
+        (self.without_locked(found), basis)
     }
 
     /// Whether nothing has changed that an answer depends on. `false` may be wrong, `true` is not.
@@ -657,12 +671,14 @@ impl Directory {
         above
     }
 
-    /// The entry `id`, if the agent with this path is authorized for it.
+    /// The entry `id`, if the agent with this path is authorized for it, and its SPIFFE ID is not locked.
     ///
     /// Walks from the entry up to a root, so the cost depends on the depth of the entry and not on
     /// the number of the agent's entries.
     pub fn authorized_entry(&self, agent_path: &str, id: &str) -> Option<Arc<Entry>> {
-        let entry = self.entry(id).filter(|e| e.parent_path != SERVER_PATH)?;
+        let entry = self
+            .entry(id)
+            .filter(|e| e.parent_path != SERVER_PATH && !self.is_locked(&e.spiffe_path))?;
         // Most entries are direct children of their agent and need no search.
         if entry.parent_path == agent_path {
             return Some(Arc::clone(entry));

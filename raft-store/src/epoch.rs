@@ -318,6 +318,7 @@ impl<'a> Conversion<'a> {
             | Table::Estate
             | Table::Sets
             | Table::SetMembers
+            | Table::Locks
             | Table::Revocations => None,
         };
         if let Some(rewritten) = &rewritten {

@@ -72,6 +72,8 @@ pub enum ChangeKind {
     SwarmRemoved,
     /// A department or the estate changed.
     DepartmentsChanged,
+    /// A lock or a rekey began, advanced or ended.
+    LocksChanged,
     /// A snapshot replaced the state: everything must be read again.
     StateReplaced,
 }

@@ -322,6 +322,7 @@ impl Scope {
             | Table::Bindings
             | Table::SignIns
             | Table::Invitations
+            | Table::Locks
             | Table::Estate
             | Table::Sets
             | Table::SetMembers

@@ -14,6 +14,7 @@ mod cluster;
 mod department;
 mod entry;
 mod invitation;
+mod lock;
 mod login;
 mod nested;
 mod policy;
@@ -38,6 +39,7 @@ pub use self::cluster::{
 pub use self::department::{ChildHealth, Department, Estate, Limits};
 pub use self::entry::{Entry, Selector};
 pub use self::invitation::{Invitation, Invited};
+pub use self::lock::{Lock, LockKind, LockOwner};
 pub use self::login::{LoginAttempt, LoginRefused, TokenLogin};
 pub use self::nested::{BundleBounds, Child, UpstreamSeen};
 pub use self::policy::Policy;

@@ -7,6 +7,7 @@
 mod department;
 mod federation;
 mod ledger;
+mod lock;
 mod login;
 mod memory;
 mod nested;
@@ -115,6 +116,8 @@ pub enum Table {
     SetMembers = 44,
     /// Digest of the secret → [`crate::model::Invitation`].
     Invitations = 45,
+    /// [`crate::model::Lock`] by kind, target and owner. Since feature level 20.
+    Locks = 46,
 }
 
 /// Names of the single rows of [`Table::Meta`].
@@ -142,7 +145,7 @@ impl Table {
 
     /// Table and record key of a row key; `None` if this version does not know the table.
     pub fn of(row_key: &[u8]) -> Option<(Self, &[u8])> {
-        const ALL: [Table; 39] = [
+        const ALL: [Table; 40] = [
             Table::Meta,
             Table::Entries,
             Table::EntrySequence,
@@ -182,6 +185,7 @@ impl Table {
             Table::Sets,
             Table::SetMembers,
             Table::Invitations,
+            Table::Locks,
         ];
         let (tag, key) = row_key.split_first()?;
         ALL.into_iter().find(|t| *t as u8 == *tag).map(|t| (t, key))

@@ -29,6 +29,7 @@ mod sampled_commands;
 mod sampled_departments;
 mod sampled_level_18;
 mod sampled_level_19;
+mod sampled_level_20;
 #[cfg(test)]
 mod sampled_records;
 #[cfg(test)]

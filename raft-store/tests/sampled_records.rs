@@ -212,6 +212,7 @@ fn actor() -> Actor {
 
 pub(crate) fn records() -> Vec<(String, Sample)> {
     let agent = Agent {
+        locked: false,
         member: None,
         return_key: Vec::new(),
         return_within: None,

@@ -146,6 +146,7 @@ async fn serve(
         demand.clone(),
         manager.requester(),
         revocations.clone(),
+        manager.locks(),
         move || agent.svid().id,
         settings,
     );

@@ -225,7 +225,7 @@ fn limits(file: &mut ConfigFile) -> Limits {
             create_proof_token: file.or("limits.calls_per_second.create_proof_token", rate(), "0",
                 "The same limit for this method."),
             watch_revocations: file.or("limits.calls_per_second.watch_revocations", rate(), "0",
-                "The same limit for this method."),
+                "The same limit for watching revocations, and for watching locks."),
             stream_secrets: file.or("limits.calls_per_second.stream_secrets", rate(), "0",
                 "The same limit for this method."),
             fetch_secrets: file.or("limits.calls_per_second.fetch_secrets", rate(), "0",

@@ -15,12 +15,13 @@ use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_base::environment::{self, Stopwatch};
 use chancery_client::attest as protocol;
+use chancery_client::locks::is_host_locked;
 use chancery_client::proxy::Proxy;
 use chancery_client::servers::{self, Backoff, Servers};
 use chancery_client::state::{State, Store};
 use chancery_client::tls::{Credential as _, Trust, is_stranger};
 use chancery_client::{credentials, wire};
-use chancery_conditions::catalogue::agent::{CLUSTER_CALL_FAILING, HOST_CLOCK_WRONG};
+use chancery_conditions::catalogue::agent::{CLUSTER_CALL_FAILING, HOST_CLOCK_WRONG, HOST_LOCKED};
 use rustls::sign::CertifiedKey;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -37,6 +38,7 @@ use crate::attest::{self, AttestError, UnknownServers, Used};
 use crate::config::Config;
 use crate::folders;
 use crate::lock::{self, Lock};
+use crate::locks::Locks;
 use crate::plugins::{AgentPlugins, OwnCredential};
 use crate::refusals::denial_reason;
 use crate::snapshot::Snapshots;
@@ -115,6 +117,7 @@ pub(super) struct Agent {
     /// Seconds after the expiry of its SVID in which the agent may return, as a server last said.
     return_window: AtomicU32,
     pub(super) last_sync: LastSync,
+    pub(super) locks: Locks,
     _lock: Lock,
 }
 
@@ -177,6 +180,7 @@ impl Agent {
             cluster_generation: AtomicU64::new(0),
             return_window: AtomicU32::new(0),
             last_sync: LastSync::default(),
+            locks: Locks::open(&config.data_dir),
             _lock: lock,
             token,
             config,
@@ -489,6 +493,11 @@ impl Agent {
             ClusterError::Call(_, status) if is_stranger(&status) => {
                 self.handle_unknown_servers().await
             }
+            ClusterError::Call(_, status) if is_host_locked(&status) => {
+                let cause = "this host is locked; the agent serves no SVIDs until it is unlocked";
+                HOST_LOCKED.raise("", cause);
+                Ok(())
+            }
             ClusterError::Call(_, ref status) if denial_reason(status).is_some() => {
                 self.handle_refusal(&error).await
             }
@@ -507,7 +516,7 @@ impl Agent {
         let Err(status) = self.post_status().await else {
             return Ok(());
         };
-        let Some(reason) = denial_reason(&status) else {
+        let Some(reason) = denial_reason(&status).filter(|_| !is_host_locked(&status)) else {
             return Ok(());
         };
         if state.reattestable && reason != Reason::AgentBanned {

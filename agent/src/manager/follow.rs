@@ -7,8 +7,9 @@ use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{SubscribeRequest, Update};
 use chancery_base::environment;
 use chancery_client::bundle_change::ReceivedBundles;
+use chancery_client::locks::is_host_locked;
 use chancery_client::servers::{Address, Backoff, is_from_server};
-use chancery_conditions::catalogue::agent::ENTRY_INVALID;
+use chancery_conditions::catalogue::agent::{ENTRY_INVALID, HOST_LOCKED};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -75,7 +76,11 @@ impl RegistryFollower {
                 && status.code() == Code::Unimplemented
             {
                 tracing::info!("the server does not push changes; polling it");
+                self.agent.locks.update(true, Default::default());
                 ended = self.poll_until(began + POLL_PERIOD).await;
+            } else if matches!(&ended, Err(ClusterError::Call(_, status)) if is_host_locked(status))
+            {
+                self.withdraw();
             } else if ended.is_err() && self.registry.borrow().is_none() {
                 // Without a quorum nodes do not stream changes, but they return what they have.
                 ended = self.poll().await;
@@ -115,6 +120,7 @@ impl RegistryFollower {
         }
         let (stream, address) = opened?;
         self.agent.note_known_server();
+        HOST_LOCKED.clear("");
         tracing::debug!(%address, "watching the registry");
         let Stream {
             requests,
@@ -169,6 +175,7 @@ impl RegistryFollower {
     async fn open(&self) -> Result<(Stream, Address), Status> {
         let begin = SubscribeRequest {
             accepts_bundle_changes: true,
+            accepts_locks: true,
             ..self.resume.clone()
         };
         let opened = self.agent.servers().open(|channel| {
@@ -197,7 +204,8 @@ impl RegistryFollower {
         builder: &mut RegistryBuilder,
         mut part: Update,
     ) -> Result<(), ClusterError> {
-        let (more, feed_index) = (part.more, part.feed_index);
+        let (more, feed_index, anew) = (part.more, part.feed_index, part.anew);
+        let refused_ids = part.refused_ids.take().unwrap_or_default();
         let holds = std::mem::take(&mut part.holds);
         let nodes = std::mem::take(&mut part.nodes);
         if !nodes.is_empty() {
@@ -212,6 +220,7 @@ impl RegistryFollower {
             return Err(ClusterError::Response(why));
         }
         if !more {
+            self.agent.locks.update(anew, refused_ids);
             let registry = builder.finish(feed_index, &self.agent.config().trust_domain);
             let registry = registry.map_err(ClusterError::Response)?;
             let own = registry.bundle.trust_domain.as_str();
@@ -228,7 +237,25 @@ impl RegistryFollower {
         Ok(())
     }
 
-    fn publish(&self, registry: Registry) -> Result<(), AgentError> {
+    /// Takes all identities from the workloads of a locked host. They keep the bundles.
+    fn withdraw(&mut self) {
+        self.resume.holds.clear();
+        let known = self.registry.borrow().clone();
+        if let Some(known) = known.filter(|known| !known.entries.is_empty()) {
+            tracing::warn!("this host is locked; withdrawing all SVIDs");
+            self.registry.send_replace(Some(Arc::new(Registry {
+                entries: Default::default(),
+                ..Registry::clone(&known)
+            })));
+        }
+    }
+
+    fn publish(&self, mut registry: Registry) -> Result<(), AgentError> {
+        // A node without a quorum may not know a lock that this agent has.
+        let locks = self.agent.locks.current();
+        registry
+            .entries
+            .retain(|_, entry| !locks.is_locked(&entry.spiffe_id));
         // The agent trusts new roots before workloads receive SVIDs of them.
         self.agent.trust(registry.bundle.roots())?;
         ENTRY_INVALID.replace(registry.skipped.clone());

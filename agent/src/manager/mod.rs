@@ -36,6 +36,7 @@ pub(crate) use self::status::AgentStatus;
 use crate::acceptance::Requester;
 use crate::attest::AttestError;
 use crate::config::Config;
+use crate::locks::Locks;
 use crate::plugins::AgentPlugins;
 use crate::snapshot::{Demand, Snapshot, Snapshots};
 
@@ -118,6 +119,11 @@ impl Manager {
     /// The agent's own SVID and its last sync.
     pub(crate) fn status(&self) -> AgentStatus {
         AgentStatus(Arc::clone(&self.agent))
+    }
+
+    /// The locked and rekeyed SPIFFE IDs.
+    pub(crate) fn locks(&self) -> Locks {
+        self.agent.locks.clone()
     }
 
     /// The servers, called with the agent's identity.

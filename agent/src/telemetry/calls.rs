@@ -18,7 +18,7 @@ struct Api {
 }
 
 #[rustfmt::skip]
-const APIS: [Api; 9] = [
+const APIS: [Api; 10] = [
     Api { path: "/SpiffeWorkloadAPI/", name: "workload_api", spire_name: Some("workload_api") },
     Api { path: "/envoy.service.secret.v3.SecretDiscoveryService/", name: "sds_api", spire_name: Some("sds_v3") },
     Api { path: "/spire.api.agent.delegatedidentity.v1.DelegatedIdentity/", name: "delegated_identity_api", spire_name: Some("delegated_identity") },
@@ -26,6 +26,7 @@ const APIS: [Api; 9] = [
     Api { path: "/spire.api.agent.logger.v1.Logger/", name: "logger_api", spire_name: Some("logger") },
     Api { path: "/spiffe.broker.API/", name: "broker_api", spire_name: Some("spiffe_broker_api") },
     Api { path: "/grpc.health.v1.Health/", name: "health_api", spire_name: Some("health") },
+    Api { path: "/chancery.workload.v1.Locks/", name: "locks_api", spire_name: None },
     Api { path: "/chancery.workload.v1.ProofTokens/", name: "proof_tokens_api", spire_name: None },
     Api { path: "/chancery.workload.v1.Revocations/", name: "revocations_api", spire_name: None },
 ];

@@ -12,6 +12,7 @@
 //! | `jwt_svids`, `unverified_jwt`, `validate` | JWT-SVIDs: requests, cache, validation |
 //! | `wit`, `proof_tokens` | WIT-SVIDs: cache and renewal; proof tokens for them |
 //! | `revocations` | streams the revoked identities of swarms |
+//! | `locks` | streams the locked and rekeyed SPIFFE IDs |
 //! | `explain` | reports why a process has an identity, or none |
 //! | `unregistered` | logs callers that no entry matches |
 //! | `workloads` | what all services share |
@@ -34,6 +35,7 @@ pub mod http2_authority;
 mod index;
 mod jwt_svids;
 mod limits;
+mod locks;
 mod messages;
 pub mod proof_tokens;
 mod rate_limiter;
@@ -63,6 +65,7 @@ use tokio::net::UnixListener;
 use tonic::service::Routes;
 
 use crate::acceptance::Requester;
+use crate::locks::Locks;
 use crate::revocations::Revocations;
 use crate::snapshot::{Demand, Snapshots};
 use attest::Attestor;
@@ -76,6 +79,7 @@ pub(crate) use health::HEALTH_PROBLEM;
 use health::HealthService;
 use jwt_svids::JwtSvids;
 pub(crate) use limits::{Limits, Rates};
+use locks::LocksApi;
 pub(crate) use messages::id_message;
 use proof_tokens::ProofTokens;
 use revocations::RevocationsApi;
@@ -116,6 +120,7 @@ impl Workloads {
         demand: Demand,
         requester: Arc<Requester>,
         revocations: Option<Revocations>,
+        locks: Locks,
         agent_id: impl Fn() -> String + Send + Sync + 'static,
         settings: Settings,
     ) -> Arc<Self> {
@@ -125,6 +130,7 @@ impl Workloads {
                 .wit_svids_max
                 .map(|max| WitRenewer::new(requester, max)),
             revocations,
+            locks,
             agent_id: Box::new(agent_id),
         };
         Self::with_sources(snapshots, demand, sources, settings)
@@ -141,6 +147,7 @@ impl Workloads {
         let mut routes = Routes::new(Server::new(WorkloadApi(Arc::clone(&self))))
             .add_service(Server::new(ProofTokens(Arc::clone(&self))))
             .add_service(Server::new(RevocationsApi(Arc::clone(&self))))
+            .add_service(Server::new(LocksApi(Arc::clone(&self))))
             .add_service(ProcessesServer::new(ProcessesService(Arc::clone(&self))))
             .add_service(ConditionsServer::new(ConditionsService {
                 snapshots: snapshots.clone(),

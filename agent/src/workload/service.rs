@@ -9,6 +9,7 @@ use tonic::body::Body;
 
 use super::grpc::{self, Methods};
 use super::messages::{StreamKind, workload_bundles};
+use super::unverified_jwt::UnverifiedJwt;
 use super::validate::validate;
 use super::workloads::{JwtRequest, Workload, Workloads, check_requested_id};
 
@@ -149,6 +150,12 @@ impl WorkloadApi {
         if revocations.is_some_and(|revocations| revocations.is_revoked(id)) {
             return Err(Status::invalid_argument(format!("{id} is revoked")));
         }
+        let issued_at = UnverifiedJwt::read(token).issued_at.unwrap_or(0);
+        self.0
+            .locks
+            .current()
+            .check(id, issued_at)
+            .map_err(|refused| Status::invalid_argument(refused.to_string()))?;
         Ok(grpc::unary_response(&claims))
     }
 }

@@ -110,6 +110,7 @@ impl Server {
             jwt_svids: tokens,
             wit_renewer,
             revocations,
+            locks: Default::default(),
         };
         let workloads = Workloads::with_sources(published.subscribe(), demand, sources, settings);
         Self {

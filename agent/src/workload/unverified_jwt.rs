@@ -15,6 +15,8 @@ pub struct UnverifiedJwt {
     pub trust_domain: Option<TrustDomain>,
     /// The `aud` claim.
     pub audience: Vec<String>,
+    /// The `iat` claim.
+    pub issued_at: Option<i64>,
     /// The `exp` claim.
     pub expires_at: Option<i64>,
 }
@@ -43,6 +45,7 @@ impl UnverifiedJwt {
             key_id: header.get("kid").and_then(Value::as_str).map(str::to_owned),
             trust_domain: subject.map(|subject| subject.trust_domain()),
             audience: audience.map(str::to_owned).collect(),
+            issued_at: claims.get("iat").and_then(Value::as_i64),
             expires_at: claims.get("exp").and_then(Value::as_i64),
         }
     }

@@ -22,6 +22,7 @@ use super::topics::Topics;
 use super::unregistered::UnregisteredLog;
 use super::wit::{WitRenewer, WitSvids};
 use crate::entry::Entry;
+use crate::locks::Locks;
 use crate::refusals::is_definite;
 use crate::revocations::Revocations;
 use crate::snapshot::{Demand, Snapshots};
@@ -47,6 +48,7 @@ pub(crate) struct Workloads {
     pub(super) wit_renewer: Option<WitRenewer>,
     /// `None` unless the agent watches them.
     pub(crate) revocations: Option<Revocations>,
+    pub(super) locks: Locks,
     pub(super) agent_id: AgentId,
     jwt_svids: JwtSvids,
 }
@@ -59,6 +61,7 @@ pub(super) struct Sources {
     pub(super) jwt_svids: JwtSvids,
     pub(super) wit_renewer: Option<WitRenewer>,
     pub(super) revocations: Option<Revocations>,
+    pub(super) locks: Locks,
     pub(super) agent_id: AgentId,
 }
 
@@ -146,6 +149,7 @@ impl Workloads {
             wit_svids,
             wit_renewer: sources.wit_renewer,
             revocations: sources.revocations,
+            locks: sources.locks,
             agent_id: sources.agent_id,
             jwt_svids: sources.jwt_svids,
         })

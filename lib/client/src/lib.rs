@@ -8,6 +8,7 @@
 //! | [`attest`] | node attestation |
 //! | [`credentials`] | keys, CSRs and X.509-SVIDs |
 //! | [`bundle_change`] | differences between trust bundles on streams |
+//! | [`locks`] | locked hosts and SPIFFE IDs in messages |
 //! | [`seen`] | which state an agent has seen, and from which one a node has signed |
 //! | [`wit`] | keys of WIT-SVIDs, and proof tokens |
 //! | [`state`] | stores an agent's SVID and trust bundle on disk |
@@ -19,6 +20,7 @@
 pub mod attest;
 pub mod bundle_change;
 pub mod credentials;
+pub mod locks;
 #[doc(hidden)]
 pub mod node_keys;
 pub mod proxy;

@@ -25,6 +25,8 @@ pub enum Obstacle {
     Expiry,
     /// The agent is banned.
     Ban,
+    /// The host or the SPIFFE ID is locked.
+    Lock,
     /// The department has used its quota of signatures.
     Quota,
     /// The department is suspended.
@@ -46,6 +48,7 @@ impl Obstacle {
             Self::Parent => "parent",
             Self::Expiry => "expiry",
             Self::Ban => "ban",
+            Self::Lock => "lock",
             Self::Quota => "quota",
             Self::Suspension => "suspension",
             Self::Store => "store",

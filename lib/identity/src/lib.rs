@@ -17,6 +17,7 @@
 //! | [`access_token`] | OAuth access tokens |
 //! | [`jws`], [`private_jwk`] | what these tokens share, and their private keys |
 //! | [`swarm`] | IDs and rights of the identities of swarms |
+//! | [`locks`] | SPIFFE IDs whose credentials verifiers refuse |
 //! | [`pki`] | certificates and chains of other CAs by RFC 5280, checked as in Go |
 //! | [`bundle`] | SPIFFE Trust Domain and Bundle, RFC 7517 |
 //! | [`pem`], [`text`] | files as people save them |
@@ -32,6 +33,7 @@ pub mod id;
 pub mod jws;
 pub mod jwt_svid;
 pub mod key;
+pub mod locks;
 pub mod pem;
 pub mod pki;
 pub mod private_jwk;

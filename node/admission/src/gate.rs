@@ -14,17 +14,19 @@ use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_attest::signed_here::{own_cas, signed_here};
 use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_identity::locks::Refused;
 use chancery_inspect::Contacts;
 use chancery_issuance::issue::BACKDATE_SECONDS;
-use chancery_raft_store::Directory;
-use chancery_raft_store::model::{Agent, Department, Right, SignIn};
+use chancery_raft_store::model::{Agent, Department, LockKind, Right, SignIn};
+use chancery_raft_store::{ChangeKind, Directory};
 use chancery_transport::{Caller, KeyCaller};
+use tokio::sync::broadcast::error::RecvError;
 use tonic::{Request, Status};
 
 use super::activator::Activator;
 use crate::authz::{
     Admitted, AgentStanding, CallDeadline, CallerFacts, Denial, EntryFlags, Gate, Member, Permit,
-    authorize,
+    UntilLocked, authorize,
 };
 use crate::clones::ReplacedAgents;
 use crate::ratelimit::RateLimits;
@@ -161,6 +163,29 @@ impl Gate for LocalGate {
             .is_some_and(|member| !member.rights.0.is_empty())
     }
 
+    fn until_locked(&self, method: &'static str, caller: &Caller) -> Option<UntilLocked> {
+        if matches!(caller, Caller::Local(_) | Caller::Anonymous(_)) {
+            return None;
+        }
+        let (state, caller) = (self.state.clone(), caller.clone());
+        Some(Box::pin(async move {
+            let mut feed = state.registry().subscribe();
+            loop {
+                if let Some(refused) = lock_of(&state.local(), &caller) {
+                    return Denial::of_lock(method, &refused).into_status();
+                }
+                loop {
+                    match feed.recv().await.map(|change| change.kind) {
+                        Ok(ChangeKind::LocksChanged | ChangeKind::StateReplaced)
+                        | Err(RecvError::Lagged(_)) => break,
+                        Ok(_) => {}
+                        Err(RecvError::Closed) => return Status::unavailable("this node stops"),
+                    }
+                }
+            }
+        }))
+    }
+
     fn name(&self, caller: &Caller) -> Option<String> {
         let Caller::Key(caller) = caller else {
             return None;
@@ -254,6 +279,26 @@ pub fn is_administrator(state: &StateHandle, caller: &KeyCaller) -> bool {
     let directory = state.local();
     let rights = sign_in_of(&directory, caller, now).map(|s| directory.rights_of(s));
     rights.is_some_and(|rights| rights.everywhere(Right::Administer))
+}
+
+/// Why a lock or a rekey refuses the caller, if one does.
+fn lock_of(directory: &Directory, caller: &Caller) -> Option<Refused> {
+    let locks = directory.locks();
+    match caller {
+        Caller::Certificate(caller) => {
+            let issued_at = caller.not_before().saturating_add(BACKDATE_SECONDS);
+            locks
+                .refused_ids()
+                .check(caller.id().as_str(), issued_at)
+                .err()
+        }
+        Caller::Key(caller) => directory
+            .access()
+            .sign_ins_of(caller.key_sha256())
+            .find_map(|sign_in| locks.of(LockKind::Person, &sign_in.subject).next())
+            .map(|lock| Refused::Locked(lock.target.clone())),
+        Caller::Local(_) | Caller::Anonymous(_) => None,
+    }
 }
 
 fn sign_in_of<'a>(
@@ -429,6 +474,10 @@ impl CallerFacts for Facts<'_> {
         })
     }
 
+    fn lock(&self) -> Option<Refused> {
+        lock_of(self.directory, self.caller)
+    }
+
     fn admin_paths(&self) -> Vec<String> {
         let own = self
             .admin_ids
@@ -443,7 +492,8 @@ impl CallerFacts for Facts<'_> {
         }
         match self.directory.agent(id.path()) {
             None => AgentStanding::Absent,
-            Some(agent) if agent.is_banned() => AgentStanding::Banned,
+            Some(agent) if agent.is_banned_for_good() => AgentStanding::Banned,
+            Some(agent) if agent.locked => AgentStanding::Locked,
             Some(_) if !self.is_ours() => {
                 tracing::warn!(%id, "not admitted as this agent: another CA signed its X.509-SVID");
                 AgentStanding::Absent

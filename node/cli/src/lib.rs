@@ -249,6 +249,12 @@ enum Noun {
         after_help = "Example:\n  chancery oidc export -write /var/www/oidc"
     )]
     Oidc(oidc::Verb),
+    /// Locks a host, a SPIFFE ID or a person, or lists the locks
+    Lock(verbs::lock::Lock),
+    /// Lifts a lock
+    Unlock(verbs::lock::Unlock),
+    /// Replaces the leaked key of a SPIFFE ID, and refuses its earlier credentials
+    Rekey(verbs::lock::Rekey),
     /// Replaces the authorities of all nodes, also after their keys were stolen
     Rotate(verbs::rotate::Rotate),
     /// The authorities that sign for this trust domain
@@ -385,6 +391,9 @@ fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<
         Noun::Signin(verb) => verb.run(host),
         Noun::K8s(verb) => verb.run(host, run_local),
         Noun::Oidc(verb) => verb.run(host),
+        Noun::Lock(verb) => verb.run(host),
+        Noun::Unlock(verb) => verb.run(host),
+        Noun::Rekey(verb) => verb.run(host),
         Noun::Rotate(verb) => verb.run(host),
         Noun::Localauthority(kind) => kind.run(host),
         Noun::Upstreamauthority(verb) => verb.run(host),

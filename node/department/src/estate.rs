@@ -10,7 +10,7 @@ use chancery_raft_store::command::SyncEstate;
 use chancery_raft_store::model::{Department, Estate, FederatedBundle, Policy};
 use prost::Message as _;
 
-use crate::record;
+use crate::{locks, record};
 
 /// Largest bundle of an isolated department: every cluster and many agents keep it.
 pub const BUNDLE_BYTES_MAX: usize = 256 << 10;
@@ -105,6 +105,7 @@ pub fn response(
         department: message,
         bundles: trust_domains.iter().filter_map(bundle).collect(),
         bundle_changes: Vec::new(),
+        locks: Some(locks::passed_on(directory)),
         trust_domains,
     }
 }

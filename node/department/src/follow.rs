@@ -9,17 +9,19 @@ use std::time::Duration;
 use chancery_api::chancery::cluster::v1::StatusResponse;
 use chancery_api::chancery::department::v1::estate_client::EstateClient;
 use chancery_api::chancery::department::v1::{AttachRequest, AttachResponse};
+use chancery_api::chancery::lock::v1::Inherited;
 use chancery_base::environment;
 use chancery_client::bundle_change::ReceivedBundles;
 use chancery_client::servers::{Backoff, is_from_server};
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::{Members, SelfStatus};
-use chancery_conditions::catalogue::departments::ESTATE_OUTDATED;
+use chancery_conditions::catalogue::departments::{ESTATE_OUTDATED, LOCKS_NOT_ENFORCED};
 use chancery_identity::bundle::{Bundle, X509Authority};
 use chancery_identity::id::TrustDomain;
 use chancery_issuance::upstream::parent::Parent;
 use chancery_issuance::upstream::{KeysInUse, Upstream as _};
 use chancery_raft_store::command::SyncEstate;
+use chancery_raft_store::model::Lock;
 use chancery_raft_store::{Actor, Command};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -28,7 +30,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use crate::estate::{self, Bundles};
-use crate::{health, returns};
+use crate::{health, locks, returns};
 
 /// How often it checks whether this node leads, and whether there is something to report.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -81,7 +83,10 @@ impl Follower {
             self.until_leading(true).await;
             let status = watch::Sender::new(self.members.report(&*self.this));
             tokio::select! {
-                () = self.until_leading(false) => ESTATE_OUTDATED.clear(""),
+                () = self.until_leading(false) => {
+                    ESTATE_OUTDATED.clear("");
+                    LOCKS_NOT_ENFORCED.clear("");
+                }
                 () = self.follow(&status) => {}
                 () = self.survey(&status) => {}
                 () = self.stay_known(), if self.is_isolated => {}
@@ -154,7 +159,8 @@ impl Follower {
             ..sent.clone()
         };
         let opened = servers.open(|channel| open(channel, request.clone())).await;
-        let ((requests, mut responses, first), address) = opened?;
+        let ((requests, mut responses, mut first), address) = opened?;
+        let mut waiting_locks = self.record_locks(first.locks.take()).await?;
         self.record(received, first).await?;
         ESTATE_OUTDATED.clear("");
         let mut checks = tokio::time::interval(INTERVAL);
@@ -165,11 +171,16 @@ impl Follower {
                     let response = response.inspect_err(|status| if !is_from_server(status) {
                         servers.avoid(&address);
                     })?;
-                    self.record(received, response.ok_or_else(ended)?).await?;
-                    // The parent waits for the report of a suspension.
+                    let mut response = response.ok_or_else(ended)?;
+                    waiting_locks = self.record_locks(response.locks.take()).await?;
+                    self.record(received, response).await?;
+                    // The parent waits for the report of a suspension or a lock.
                     checks.reset_immediately();
                 }
                 _ = checks.tick() => {
+                    if waiting_locks.is_some() {
+                        waiting_locks = self.record_locks(waiting_locks).await?;
+                    }
                     let report = self.report(own);
                     if is_due(&sent, &report, sent_at.elapsed()) && requests.try_send(report.clone()).is_ok() {
                         (sent, sent_at) = (report, Instant::now());
@@ -188,6 +199,32 @@ impl Follower {
             clusters: health::own(&directory, status, self.parent.name(), now),
             bundle,
             held_bundles: None,
+        }
+    }
+
+    /// Takes over the parent's locks. Returns them if this cluster's feature level is too low for that.
+    async fn record_locks(&self, sent: Option<Inherited>) -> Result<Option<Inherited>, Status> {
+        let (sent, actor, mut last) = (sent.unwrap_or_default(), Actor::internal("parent"), None);
+        loop {
+            let now = self.state.own_clock();
+            let Some(command) = locks::next_command(&self.state.local(), &sent, now) else {
+                LOCKS_NOT_ENFORCED.clear("");
+                return Ok(None);
+            };
+            if self.state.local().cluster().feature_level < Lock::FEATURE_LEVEL {
+                let level = Lock::FEATURE_LEVEL;
+                let cause = format!("the parent's locks need feature level {level}");
+                LOCKS_NOT_ENFORCED.raise("", cause);
+                return Ok(Some(sent));
+            }
+            if last.replace(command.clone()).as_ref() == Some(&command) {
+                return Err(Status::failed_precondition(
+                    "this cluster did not accept the parent's locks",
+                ));
+            }
+            self.state
+                .write(&actor, Command::ChangeLocks(command))
+                .await?;
         }
     }
 

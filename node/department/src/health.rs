@@ -10,6 +10,8 @@ use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Child, ChildHealth};
 use prost::Message as _;
 
+use crate::locks;
+
 /// Most clusters in one report.
 const CLUSTERS_MAX: usize = 256;
 /// Bytes of a report after which further clusters are left out.
@@ -61,6 +63,7 @@ pub fn own(
             .own()
             .is_some_and(|own| own.suspended),
         cluster_id: status.cluster_id,
+        locks_digest: locks::digest_of(&locks::recorded(directory)),
         members: directory
             .members()
             .map(|member| ReportedMember {
@@ -206,6 +209,7 @@ pub fn differ_in_health(one: &[ClusterReport], other: &[ClusterReport]) -> bool 
             report.nodes,
             report.ready_nodes,
             report.suspended,
+            report.locks_digest,
             report.members.clone(),
             conditions,
         )

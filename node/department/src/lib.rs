@@ -20,6 +20,7 @@ pub mod enrol;
 pub mod estate;
 pub mod follow;
 pub mod health;
+pub mod locks;
 pub mod meter;
 pub mod observe;
 pub mod record;

@@ -152,6 +152,10 @@ impl Facts<'_> {
 
     fn of_agent(&self) -> Found {
         let (obstacle, why) = match self.agent {
+            agent if agent.locked => (
+                Obstacle::Lock,
+                "the host is locked; `chancery lock list` shows why",
+            ),
             agent if agent.is_banned() => (
                 Obstacle::Ban,
                 "the agent is banned; after `chancery agent evict` it can attest again",
@@ -171,6 +175,10 @@ impl Facts<'_> {
     }
 
     fn of_entry(&self, entry: &Entry) -> Found {
+        if self.directory.is_locked(&entry.spiffe_path) {
+            let why = "its SPIFFE ID is locked; `chancery lock list` shows why";
+            return Some((Obstacle::Lock, why.to_owned()));
+        }
         if entry.expires_at != 0 && entry.expires_at < self.now {
             let ago = self.now.saturating_sub(entry.expires_at);
             return Some((

@@ -136,6 +136,7 @@ impl Hosts<'_> {
         let id = |path: &str| format!("spiffe://{}{path}", directory.cluster().trust_domain);
         let locked_out_at = self.locked_out_at(&directory, agent);
         let status = match is_online(&latest) {
+            _ if agent.locked => "locked",
             _ if agent.is_banned() => "banned",
             _ if (1..now).contains(&locked_out_at) => "locked out",
             true => "online",

@@ -97,6 +97,9 @@ impl Reports {
     /// # Errors
     /// It does not answer, or is too old.
     pub async fn diagnostics(&self, node: u64) -> Result<Diagnostics, Status> {
+        if node == 0 {
+            return Err(Status::invalid_argument("node_id is required"));
+        }
         let request = GetOwnReportRequest {
             with_diagnostics: true,
             ..GetOwnReportRequest::default()

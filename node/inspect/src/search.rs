@@ -181,7 +181,7 @@ pub fn agents_named(directory: &Directory, sight: &Sight, path: &str) -> Vec<Arc
         .collect();
     parents
         .into_iter()
-        .filter(|parent| name_of(directory, sight, parent) == Some(path))
+        .filter(|parent| name_of(directory, &Sight::default(), parent) == Some(path))
         .filter_map(seen)
         .collect()
 }

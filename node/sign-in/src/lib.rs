@@ -19,6 +19,7 @@ pub mod discovery;
 mod key_cache;
 mod key_set;
 mod settings;
+mod subject;
 #[cfg(test)]
 mod tests;
 pub mod userinfo;
@@ -27,6 +28,7 @@ mod verifier;
 
 pub use claims::{GROUPS_MAX, SUBJECT_BYTES_MAX, UnknownGroups};
 pub use settings::{Kind, Provider, ProviderOptions, Settings};
+pub use subject::subject;
 pub use users::{UserToken, UserTokens, Wanted};
 pub use verifier::{Verified, Verifier, VerifyError};
 

@@ -9,12 +9,15 @@ use chancery_admission::authz::{GateLayer, GateService};
 use chancery_admission::gate::LocalGate;
 use chancery_admission::ratelimit::RateLimits;
 use chancery_api::chancery::invite::v1::invitations_server::InvitationsServer;
+use chancery_api::chancery::lock::v1::locks_server::LocksServer;
 use chancery_api::chancery::rotation::v1::rotation_server::RotationServer;
 use chancery_api::chancery::settings::v1::settings_server::SettingsServer;
 use chancery_api::grpc::health::v1::health_server::HealthServer;
 use chancery_invite::InvitationsService;
 use chancery_issuance::authority::{Driver, UpstreamTasks};
 use chancery_issuance::signing::SvidSigner;
+use chancery_issuance::upstream::Settings as Upstream;
+use chancery_lock::LocksService;
 use chancery_service::SigningQueues;
 use chancery_service::rebalance::Rebalance;
 use chancery_sign_in::Verifier;
@@ -111,6 +114,15 @@ impl Api {
             queues: spire.queues.clone(),
             audit: audit.clone(),
         };
+        let locks = LocksService {
+            state: state.clone(),
+            trust_domain: config.trust_domain.clone(),
+            gate: Arc::clone(&gate),
+            verifier: verifier.clone(),
+            watches: parts.watches.clone(),
+            has_parent: matches!(config.upstream, Some(Upstream::Parent(_)))
+                || config.isolated_parent.is_some(),
+        };
         let admin = AdminServices {
             driver,
             wrappable_keys: config.keys.are_wrappable(),
@@ -155,6 +167,7 @@ impl Api {
             .add_to(swarm.add_to(spire.add_to(Services::default())))
             .with(InvitationsServer::new(invitations))
             .with(SettingsServer::new(parts.settings.clone()))
+            .with(LocksServer::new(locks))
             .with(RotationServer::new(parts.rotation.clone()))
             .with(HealthServer::new(health));
         Self {

@@ -9,6 +9,7 @@ use chancery_identity::jws::Unverified;
 use chancery_identity::key::PublicKey;
 use chancery_identity::swarm::{Lineage, is_within};
 use chancery_identity::{access_token, wag, wit_svid};
+use chancery_raft_store::Directory;
 use chancery_raft_store::model::AuthorityKind;
 use chancery_raft_store::quota::LEASE;
 use http::StatusCode;
@@ -87,7 +88,8 @@ impl Introspection {
             .map_or(std::slice::from_ref(&claims["aud"]), Vec::as_slice);
         let id = SpiffeId::parse(claims["sub"].as_str()?).ok()?;
         let reached = self.state.earlier_clock();
-        let is_allowed = audiences.iter().any(|audience| audience == url)
+        let is_allowed = !is_refused(&self.state.local(), &id, &claims)
+            && audiences.iter().any(|audience| audience == url)
             && self
                 .callers
                 .iter()
@@ -140,7 +142,11 @@ fn active(state: &StateHandle, token: &str) -> Option<Value> {
     let swarm = directory.swarms().of_path(id.path())?;
     let lineage = Lineage::of(&swarm.prefix, id.path())?;
     let revocation = directory.swarms().revocation_of(id.path(), reached);
-    if swarm.revoked || revocation.is_some() || !id.is_member_of(&trust_domain) {
+    if swarm.revoked
+        || revocation.is_some()
+        || !id.is_member_of(&trust_domain)
+        || is_refused(&directory, &id, &answer)
+    {
         return None;
     }
     answer["active"] = true.into();
@@ -149,6 +155,12 @@ fn active(state: &StateHandle, token: &str) -> Option<Value> {
     answer["task"] = lineage.task.into();
     answer.as_object_mut()?.retain(|_, value| !value.is_null());
     Some(answer)
+}
+
+/// Whether a lock or a rekey refuses a token of this ID.
+fn is_refused(directory: &Directory, id: &SpiffeId, claims: &Value) -> bool {
+    let (refused, issued_at) = (directory.locks().refused_ids(), claims["iat"].as_i64());
+    refused.check(id.as_str(), issued_at.unwrap_or(0)).is_err()
 }
 
 fn of_wit(

@@ -3,7 +3,7 @@
 use super::Ruling;
 use super::confine::{Stop, own_path};
 use crate::command::{Breach, CreateSignIn, EndSignIns, Outcome, Refusal, Rule};
-use crate::model::{Binding, Role, SignIn};
+use crate::model::{Binding, LockKind, Role, SignIn};
 use crate::view::Txn;
 
 /// Oldest sign-ins that a new one looks at, to remove those that have ended.
@@ -61,6 +61,10 @@ pub(super) fn sign_in(txn: &mut Txn<'_>, command: &CreateSignIn) -> Ruling {
     let digests = [&draft.token_sha256, &draft.key_sha256];
     if digests.iter().any(|digest| digest.len() != 32) || draft.subject.is_empty() {
         return Ok(Err(Refusal::Malformed));
+    }
+    if !txn.locks_of(LockKind::Person, &draft.subject)?.is_empty() {
+        let breach = Breach::new(Rule::Locked, "", &draft.subject, "");
+        return Stop::Breach(breach).outcome().map(Ok);
     }
     // Its record may be gone already.
     if draft.token_expires_at < now {

@@ -3,7 +3,7 @@
 use aws_lc_rs::digest::{SHA256, digest};
 
 use super::confine::Confinement;
-use super::{Ruling, entry, ledger};
+use super::{Ruling, entry, ledger, lock};
 use crate::command::{
     ActivateAgents, AgentPath, AttestAgent, CreateJoinToken, ImportBan, NoteHolders, Outcome,
     PruneAgents, PruneJoinTokens, Refusal, RenewAgent, SetAgentVersion,
@@ -102,7 +102,11 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         (department, return_within) = (token.department, token.return_within);
     }
     let existing = txn.agent(&command.path)?;
-    if existing.as_ref().is_some_and(Agent::is_banned) {
+    let is_banned = match &existing {
+        Some(agent) => agent.is_banned(),
+        None => lock::is_host_locked(txn, &command.path)?,
+    };
+    if is_banned {
         return Ok(Err(Refusal::AgentBanned));
     }
     let mut selectors = command.selectors.clone();
@@ -127,6 +131,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         return_key: command.return_key.clone(),
         return_within,
         member: None,
+        locked: false,
         token_use: (!command.key_sha256.is_empty()).then(|| TokenUse {
             key_sha256: command.key_sha256.clone(),
             at: now,

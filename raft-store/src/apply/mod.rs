@@ -21,6 +21,7 @@ mod federation;
 mod invitation;
 mod issuance;
 mod ledger;
+mod lock;
 mod login;
 pub mod member;
 mod returns;
@@ -191,7 +192,11 @@ fn run(txn: &mut Txn<'_>, principal: Option<&Principal>, command: &Command) -> R
     txn.update_sets()?;
     if matches!(
         command,
-        Command::Unbind(_) | Command::EndSignIns(_) | Command::ApplySet(_)
+        Command::Unbind(_)
+            | Command::EndSignIns(_)
+            | Command::ApplySet(_)
+            | Command::SetLocks(_)
+            | Command::ChangeLocks(_)
     ) {
         invitation::remove_unauthorized(txn)?;
     }
@@ -286,6 +291,9 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::RedeemInvitation(c) => invitation::redeem(txn, c),
         Command::RevokeInvitation(c) => invitation::revoke(txn, c),
         Command::InheritAuthority(c) => authority::inherit(txn, c),
+        Command::SetLocks(c) => lock::set(txn, limits, c),
+        Command::LiftLocks(c) => lock::lift(txn, limits, c),
+        Command::ChangeLocks(c) => lock::change(txn, c),
         Command::SetSigningRequest(c) => signing_request::set(txn, c),
         Command::CertifyAuthority(c) => signing_request::certify(txn, c),
     }

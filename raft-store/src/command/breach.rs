@@ -79,6 +79,10 @@ pub enum Rule {
     Downstream = 25,
     /// Only the platform bans and evicts shared hosts.
     SharedHost = 26,
+    /// A locked SPIFFE ID gets no credentials, and a locked person no sign-in.
+    Locked = 27,
+    /// Only its owner lifts a lock.
+    LockOwner = 28,
 }
 
 impl Breach {
@@ -171,6 +175,13 @@ impl fmt::Display for Breach {
             ),
             Rule::SharedHost => {
                 "the agent is a shared host, or this would lift its ban; ask an administrator or a responder of the whole cluster".to_owned()
+            }
+            Rule::Locked => format!("{value} is locked; `chancery lock list` shows why"),
+            Rule::LockOwner if limit == "parent" => {
+                format!("the parent cluster has locked {value}; run `chancery unlock` in the cluster that has set the lock")
+            }
+            Rule::LockOwner => {
+                format!("the platform has locked {value}; ask an administrator or a responder of the whole cluster")
             }
             Rule::Size => format!("an entry of department {name} may have at most {limit} bytes; use fewer selectors or DNS names"),
             Rule::Swarms => format!("department {name} has reached its limit of {limit} swarms"),

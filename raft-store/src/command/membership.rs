@@ -31,7 +31,8 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 17: agents return with the key of their last SVID.
 /// * 18: signing requests for an offline CA.
 /// * 19: invitations; members inherit authorities after a restore.
-pub const FEATURE_LEVEL: u32 = 19;
+/// * 20: locks and rekeys.
+pub const FEATURE_LEVEL: u32 = 20;
 
 /// Feature level of access tokens, and of swarms whose agents act for users.
 pub const ACCESS_TOKENS_LEVEL: u32 = 16;

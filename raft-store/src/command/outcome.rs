@@ -110,6 +110,10 @@ pub enum Refusal {
     ReturnOfFormerMember = 144,
     /// There are as many invitations as there may be.
     TooManyInvitations = 150,
+    /// There are as many locks as there may be.
+    TooManyLocks = 160,
+    /// The agent's host is locked.
+    AgentLocked = 161,
 }
 
 /// Result of one item of a batch.

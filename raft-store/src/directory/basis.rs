@@ -23,6 +23,8 @@ pub(super) enum LookupKey<'a> {
     Children(&'a str),
     /// The trust domains of the estate.
     Estate,
+    /// The locked SPIFFE IDs.
+    Locks,
 }
 
 impl<'a> LookupKey<'a> {

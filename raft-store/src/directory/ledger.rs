@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use chancery_identity::swarm::ancestors;
+
 use super::value_of;
 use crate::model::{AuthorityKind, Holder};
 use crate::store::StoreError;
@@ -159,6 +161,17 @@ impl Ledger {
             })
         });
         signed.collect()
+    }
+
+    /// Unix second by which an authority's SVIDs with this path expire; 0 if there are none. It can be too late,
+    /// because one row covers the SVIDs of all workloads.
+    pub fn last_expiry(&self, kind: AuthorityKind, authority_id: &str, path: &str) -> i64 {
+        let last = |path| {
+            let prefix = holder_prefix(kind.into(), authority_id, Some(path));
+            self.below(&prefix).map(|(_, row)| row.until).max()
+        };
+        let paths = ancestors(path).chain(["", Holder::AGENTS]);
+        paths.filter_map(last).max().unwrap_or(0)
     }
 
     /// Keys of rows that expired before this Unix second.

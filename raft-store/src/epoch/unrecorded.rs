@@ -81,7 +81,7 @@ impl Unrecorded {
                 .iter()
                 .any(|svid| svid.expires_at >= newest || svid.unrecorded().is_some());
         let could_return = !agent.return_key.is_empty();
-        if agent.is_banned() || !could_renew && !could_return {
+        if agent.is_banned_for_good() || !could_renew && !could_return {
             return None;
         }
         if could_renew {

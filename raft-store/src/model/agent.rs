@@ -86,6 +86,9 @@ pub struct Agent {
     /// Set if it is a node of a downstream cluster.
     #[prost(message, optional, boxed, tag = "14")]
     pub member: Option<Box<DownstreamMember>>,
+    /// Its host has a [`Lock`](super::Lock). Since feature level 20.
+    #[prost(bool, tag = "15")]
+    pub locked: bool,
 }
 
 /// The attestation that used a join token. Its response may be lost, so the same key may repeat it.
@@ -123,8 +126,13 @@ impl Agent {
         self.serial == serial || self.pending.iter().any(|pending| pending.serial == serial)
     }
 
-    /// A banned agent keeps its record and loses all serials.
+    /// Whether it is banned for good, or by a lock.
     pub fn is_banned(&self) -> bool {
+        self.is_banned_for_good() || self.locked
+    }
+
+    /// Such an agent keeps its record and loses all serials. A locked one keeps them.
+    pub fn is_banned_for_good(&self) -> bool {
         self.serial.is_empty()
     }
 

@@ -80,7 +80,8 @@ impl Agent {
             None => self.return_within.is_none(),
         };
         match self.return_window(proof.default_return_within) {
-            _ if self.is_banned() => Err(Refusal::AgentBanned),
+            _ if self.is_banned_for_good() => Err(Refusal::AgentBanned),
+            _ if self.locked => Err(Refusal::AgentLocked),
             _ if !is_member => Err(Refusal::ReturnOfFormerMember),
             0 => Err(Refusal::ReturnsOff),
             window if now > expires_at.saturating_add(window.into()) => Err(Refusal::ReturnTooLate),

@@ -1,6 +1,7 @@
 //! Departments and what they use, the estate, role bindings and sign-ins.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use prost::Message;
 
@@ -56,7 +57,7 @@ impl Txn<'_> {
                 self.remove_invitation(&invitation);
             }
         }
-        for sign_in in self.records::<SignIn>(Table::SignIns, &[], usize::MAX / 4)? {
+        for sign_in in self.sign_ins()? {
             if sign_in
                 .invited_as
                 .as_ref()
@@ -142,13 +143,19 @@ impl Txn<'_> {
 
     /// The parents of the entries with this SPIFFE path.
     pub fn parents_of(&self, path: &str) -> Result<BTreeSet<String>, StoreError> {
-        let (mut parents, mut others) = (BTreeSet::new(), Vec::<Entry>::new());
+        let entries = self.entries_named(path)?;
+        Ok(entries.iter().map(|e| e.parent_path.clone()).collect())
+    }
+
+    /// The entries with this SPIFFE path, in no particular order.
+    pub fn entries_named(&self, path: &str) -> Result<Vec<Arc<Entry>>, StoreError> {
+        let (mut named, mut others) = (Vec::new(), Vec::<Entry>::new());
         match self.base.entries_named(path) {
             None => others = self.records(Table::Entries, &[], usize::MAX / 4)?,
-            Some(mut named) => {
+            Some(stored) => {
                 let written = self.written(Table::Entries);
+                named = stored;
                 named.retain(|entry| !written.contains_key(entry.id.as_bytes()));
-                parents.extend(named.iter().map(|entry| entry.parent_path.clone()));
                 let finder = memchr::memmem::Finder::new(path);
                 for value in written
                     .into_values()
@@ -160,8 +167,8 @@ impl Txn<'_> {
             }
         }
         others.retain(|entry| entry.spiffe_path == path);
-        parents.extend(others.into_iter().map(|entry| entry.parent_path));
-        Ok(parents)
+        named.extend(others.into_iter().map(Arc::new));
+        Ok(named)
     }
 
     /// The department of the whole cluster, if roles can be bound in it. A department of this cluster with
@@ -186,7 +193,7 @@ impl Txn<'_> {
             .collect()
     }
 
-    fn records<M: Message + Default>(
+    pub(super) fn records<M: Message + Default>(
         &self,
         table: Table,
         prefix: &[u8],
@@ -223,6 +230,11 @@ impl Txn<'_> {
     /// Sign-in by the key of its row.
     pub fn sign_in(&self, row_key: &[u8]) -> Result<Option<SignIn>, StoreError> {
         self.get(Table::SignIns, row_key)
+    }
+
+    /// Every sign-in, also ended ones.
+    pub fn sign_ins(&self) -> Result<Vec<SignIn>, StoreError> {
+        self.records(Table::SignIns, &[], usize::MAX / 4)
     }
 
     /// Inserts or replaces a sign-in.

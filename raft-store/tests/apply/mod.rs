@@ -13,6 +13,7 @@ mod federation;
 mod invitations;
 mod issuance;
 mod ledger;
+mod locks;
 mod logins;
 mod members;
 mod membership;

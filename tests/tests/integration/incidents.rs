@@ -1,4 +1,4 @@
-//! `host`, `audit archive`, `debug bundle` and `rotate`, as a user types them. The steps are in `incidents.sh`.
+//! `host`, `audit archive`, `debug bundle`, `lock`, `rekey` and `rotate`, as a user types them. The steps are in `incidents.sh`.
 
 fn run(scenario: &str) -> anyhow::Result<()> {
     crate::scenario::run("incidents.sh", scenario)
@@ -27,4 +27,19 @@ fn rotate_missing_node_and_holder_fails_until_forced() -> anyhow::Result<()> {
 #[test]
 fn rotate_nested_names_the_upstream_and_the_missing_department() -> anyhow::Result<()> {
     run("nested")
+}
+
+#[test]
+fn lock_stolen_host_runbook_ends_its_rights_until_unlock() -> anyhow::Result<()> {
+    run("stolen_host")
+}
+
+#[test]
+fn rekey_leaked_key_runbook_refuses_earlier_credentials_also_below() -> anyhow::Result<()> {
+    run("leaked_key")
+}
+
+#[test]
+fn lock_owners_people_and_restore_keep_their_borders() -> anyhow::Result<()> {
+    run("owners")
 }

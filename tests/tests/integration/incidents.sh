@@ -144,4 +144,138 @@ nested() {
     eventually roots 2 2
 }
 
+# Runs the commands of a runbook at server 1.
+follow() { SPIRE_SERVER_PRIVATE_SOCKET="$PWD/1/admin.sock" bash -ec "$(sed -n '/^ *```sh/,/^ *```$/{/```/!p}' "$(dirname "$0")/../../../docs/runbooks/$1.md")"; }
+agent_api() { chancery-agent api "${@:2}" -socketPath "$1/public/api.sock"; } # the host
+token_of() { agent_api "$1" fetch jwt -audience db -spiffeID "$2" | awk 'NR == 2 { print $1 }' | grep .; }
+validate() { agent_api "$1" validate jwt -audience db -svid "$2"; }
+register() { at "$1" entry create -parentID "$S/$2" -spiffeID "$S/$3" -selector "unix:uid:$UID" "${@:4}"; }
+copy_svid() { chancery-agent exec -socketPath "$1/public/api.sock" -spiffeID "$2" -write "$3" -once; }
+# Reads all entries with the SVID in a folder, which only administrators may. No other command takes an SVID from a file.
+administers() {
+    printf 'X509-SVID:\n%s\n\nPrivate key:\n%s\n\nRoot CAs:\n%s\n' "$(<"$1/svid.pem")" "$(<"$1/svid.key")" "$(<"$1/bundle.pem")" >"$1/all"
+    at 1 migrate data -from-server "127.0.0.1:$((PORT + 3))" -from-svid "$1/all" -dry-run
+}
+run_agent() { chancery-agent run -config "$1/agent.toml" >>"$1.log" 2>&1 & PID[$1]=$!; }
+
+stolen_host() {
+    first
+    for name in web-1 web-2; do host 1 "$name" ''; register 1 "$name" deploy -admin; done
+    eventually copy_svid web-1 "$S/deploy" stolen
+    administers stolen
+    token=$(token_of web-1 "$S/web")
+    prints "Would lock web-1" at 1 lock -host web-1 -reason test -dryRun
+    prints 'Nothing is locked' at 1 lock list
+
+    prints "Rekeyed $S/deploy, because" follow a-stolen-host
+    grep -q "chancery rekey -spiffeID $S/web" out
+    grep -q 'Certificates from before.*until 20' out
+    [ "$(grep -c 'new keys: 1 of 1' out)" = 2 ]
+    refuses 'was rekeyed' administers stolen
+    copy_svid web-2 "$S/deploy" honest
+    administers honest
+    refuses 'was rekeyed' validate web-2 "$token"
+    validate web-2 "$(token_of web-2 "$S/web")"
+    refuses 'no identity issued' agent_api web-1 fetch x509
+    prints '^web-1 +locked' at 1 host list -banned
+    prints 'the host is locked' at 1 explain -agent web-1 -selector "unix:uid:$UID"
+
+    stop web-1
+    run_agent web-1
+    at 1 unlock -host web-1
+    eventually token_of web-1 "$S/web"
+    refuses 'was rekeyed' administers stolen
+    prints "chancery lock -host .*API: $S/deploy" at 1 agent ban -spiffeID web-2
+}
+
+leaked_key() {
+    first
+    at 1 invite department shop | set_up 2 join
+    start 2
+    host 1 web-1 ''
+    host 2 till /shop
+    host 1 web-2 ''
+    stop web-2
+    register 1 web web/child
+    token=$(token_of web-1 "$S/web")
+    eventually token_of web-1 "$S/web/child"
+    child=$(<last)
+    eventually validate till "$token"
+    copy_svid web-1 "$S/web" leaked
+
+    prints 'Not confirmed: web-2' follow a-leaked-key
+    [ "$(grep -c 'downstream clusters' out)" = 0 ]
+    for name in web-1 till; do refuses 'was rekeyed' validate "$name" "$token"; validate "$name" "$child"; done
+    copy_svid web-1 "$S/web" renewed
+    refuses differ cmp leaked/svid.key renewed/svid.key
+    validate till "$(token_of web-1 "$S/web")"
+
+    # The department issues this ID, and web-1 only verifies it.
+    token=$(token_of till "$S/shop/web")
+    at 1 rekey -spiffeID "$S/shop/web"
+    refuses 'was rekeyed' validate web-1 "$token"
+    token=$(token_of till "$S/shop/web")
+    validate web-1 "$token"
+    at 1 lock -spiffeID "$S/shop/web" -reason 'kept at the parent'
+    refuses 'is locked' validate web-1 "$token"
+    refuses 'no identity issued' agent_api till fetch x509
+    refuses 'is locked' at 2 jwt mint -spiffeID "$S/shop/web" -audience db
+    lacks 'kept at the parent' at 2 lock list
+    refuses 'parent cluster has locked' at 2 unlock -spiffeID "$S/shop/web"
+
+    # Without a quorum a node sends no locks, so the restarted agent needs its file.
+    at 1 invite server | set_up 3 join
+    start 3
+    at 1 unlock -spiffeID "$S/shop/web"
+    eventually token_of till "$S/shop/web"
+    stop 2
+    prints 'downstream clusters.*department shop' at 1 lock -spiffeID "$S/web/child" -reason test
+    grep -q "$S/web/child" web-1/*/locks.json
+    crash 3
+    prints 'until the rekey is repeated' at 1 rekey -spiffeID "$S/web" -wait 0s
+    stop web-1
+    run_agent web-1
+    eventually refuses 'is locked' validate web-1 "$child"
+}
+
+owners() {
+    first
+    at 1 department create shop
+    host 1 web-1 ''
+    mkdir shop
+    host 1 shop/till ''
+    at 1 invite admin rita -role responder -department shop | as rita login -invitation
+    at 1 invite admin eddy -role editor -department shop | as eddy login -invitation
+    refuses 'role responder' as eddy lock -spiffeID "$S/shop/db" -reason test
+    refuses 'not in your departments' as rita lock -spiffeID "$S/web" -reason test
+    refuses 'not in your departments' as rita rekey -spiffeID "$S/web"
+    refuses 'not in your departments' as rita lock -person eddy -reason test
+    refuses 'host not found' as rita lock -host web-1 -reason test
+    refuses 'never locked' at 1 lock -spiffeID "$S/spire/server" -reason test
+    as rita lock -host shop/till -reason test
+    as rita unlock -host shop/till
+    as rita lock -spiffeID "$S/shop/db" -reason own
+    at 1 lock -spiffeID "$S/shop/db" -reason platform
+    refuses 'platform has locked' as rita unlock -spiffeID "$S/shop/db"
+    at 1 lock -spiffeID "$S/web" -reason hidden -for 2s
+    lacks hidden as rita lock list
+    eventually lacks hidden at 1 lock list
+    eventually token_of web-1 "$S/web"
+    prints "lock $S/web" at 1 audit search -log admin -spiffeID "$S/web"
+
+    at 1 backup save -file backup
+    at 1 invite admin rita -role responder -department shop >again
+    prints 'have ended: 1' at 1 lock -person rita -reason "rita's laptop"
+    refuses 'is locked' as rita lock list
+    refuses 'is locked' as rita2 login -invitation <again
+    at 1 lock -host web-1 -reason stolen
+    stop 1
+    chancery cluster rejoin -config 1/chancery.toml -yes
+    prints "chancery lock -person invited:rita -reason 'rita" chancery backup restore -config 1/chancery.toml -file backup
+    grep -q "chancery lock -host $S/spire/agent/.* -reason stolen" out
+    [ "$(grep -c 'agent ban' out)" = 0 ]
+    start 1
+    prints "$S/shop/db +platform" at 1 lock list
+}
+
 "$1"

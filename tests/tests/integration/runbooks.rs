@@ -22,6 +22,8 @@ use serde_json::Value;
 const LIMIT: Duration = Duration::from_secs(60);
 const KEY_CEREMONY: &str = "key-ceremony.md";
 const STOLEN_CA_KEY: &str = "a-stolen-ca-key.md";
+/// incidents.sh runs these pages.
+const INCIDENTS: [&str; 2] = ["a-leaked-key.md", "a-stolen-host.md"];
 /// tests/parts/kube/recovery.py runs this page.
 const KUBERNETES: &str = "recovery-on-kubernetes.md";
 /// Files that the servers share or need before their first start, as docs/install.md creates them.
@@ -77,7 +79,7 @@ fn last_backup(server: &Server) -> anyhow::Result<f64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     let mut pages = Pages::below("docs/runbooks", |name| {
-        ![KEY_CEREMONY, KUBERNETES, STOLEN_CA_KEY].contains(&name)
+        ![KEY_CEREMONY, KUBERNETES, STOLEN_CA_KEY].contains(&name) && !INCIDENTS.contains(&name)
     })?;
     let servers = Servers::install(5)?;
     create_secrets(&servers)?;

@@ -208,6 +208,16 @@ const LEVEL_19: Sample = Sample {
     ..LEVEL_10
 };
 
+/// Like [`LEVEL_6`], with feature level 20, a lock of `db` and a rekey of `web`.
+const LEVEL_20: Sample = Sample {
+    archive: "level-20.tar.gz",
+    peer: "127.0.0.1:19777",
+    cluster: "f83fec37-9eb3-4256-9b07-755eda19e432",
+    applied: 27,
+    written: 1_798_668_284,
+    ..LEVEL_10
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -713,6 +723,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_17.archive,
                 LEVEL_18.archive,
                 LEVEL_19.archive,
+                LEVEL_20.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,
@@ -748,6 +759,25 @@ async fn server_run_level_19_data_backup_and_agent_keep_everything() -> anyhow::
     for (verb, name) in [("invite", "later"), ("signin", "invited:alice")] {
         let listed = opened.cli(&[verb, "list"])?.to_string();
         ensure!(listed.contains(name), "{listed}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn server_run_level_20_data_backup_and_agent_keep_everything() -> anyhow::Result<()> {
+    serves_all(&LEVEL_20).await?;
+    restores_all(&LEVEL_20).await?;
+    agent_keeps_its_identity(&LEVEL_20).await?;
+    for from_backup in [false, true] {
+        let opened = Opened::unpack(&LEVEL_20)?;
+        if from_backup {
+            opened.restore()?;
+        }
+        let (_server, _) = opened.serve().await?;
+        let listed = opened.cli(&["lock", "list"])?;
+        let (lock, rekey) = (&listed["locks"][0], &listed["locks"][1]);
+        ensure!(lock["reason"] == "under review", "{listed}");
+        ensure!(rekey["issued_before"] == "1798668283", "{listed}");
     }
     Ok(())
 }

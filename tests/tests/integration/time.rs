@@ -301,14 +301,13 @@ async fn two_voters_with_different_clocks_follow_the_steady_one_or_report_a_tie(
     until_issuing(&cluster, wrong, Some("behind those of the majority")).await?;
     cluster.json(right, &mint)?;
 
-    clocks.set(right, 48 * HOUR_MS)?;
+    // Little enough that the node keeps its SVID, and so its agent port.
+    clocks.set(right, 120_000)?;
     let tie = cluster.condition(right, "clocks_tied").await?;
     ensure!(tie["severity"] == "critical", "{tie}");
     let (token, trust) = (cluster.token(right).await?, cluster.trust()?);
-    ensure!(cluster_ahead_ms(&cluster, right)? < 5_000);
-    cluster.condition(wrong, "clocks_tied").await?;
     eventually("a refused join token", LIMIT, || async {
-        let attested = Agent::attest(&wrong.api, &trust, &token, None).await;
+        let attested = Agent::attest(&right.api, &trust, &token, None).await;
         let error = attested.err().context("the token was accepted")?;
         let is_refused = error.downcast_ref::<tonic::Status>().is_some_and(|status| {
             status.code() == Code::Unavailable && status.message().contains("expiry of join tokens")
@@ -317,6 +316,10 @@ async fn two_voters_with_different_clocks_follow_the_steady_one_or_report_a_tie(
         Ok(Some(()))
     })
     .await?;
+
+    clocks.set(right, 48 * HOUR_MS)?;
+    cluster.token(right).await?;
+    ensure!(cluster_ahead_ms(&cluster, right)? < 5_000);
 
     for node in [right, wrong] {
         clocks.set(node, 0)?;

@@ -8,6 +8,7 @@ use chancery_api::chancery::returns::v1::returns_client::ReturnsClient;
 use chancery_base::environment;
 use chancery_client::attest::{self as protocol, last_svid};
 use chancery_client::credentials::Svid;
+use chancery_client::locks::is_host_locked;
 use chancery_client::servers::is_temporary;
 use chancery_client::state::State;
 use chancery_conditions::catalogue::agent::CLUSTER_CALL_FAILING;
@@ -32,7 +33,7 @@ impl Agent {
         });
         let seconds = match tokio::time::timeout(WINDOW_TIMEOUT, call).await {
             Ok(Ok(window)) => window.get_ref().seconds,
-            Ok(Err(status)) if !is_temporary(&status) => 0,
+            Ok(Err(status)) if !is_temporary(&status) && !is_host_locked(&status) => 0,
             _ => return false,
         };
         self.return_window.store(seconds, Ordering::Relaxed);
@@ -55,6 +56,11 @@ impl Agent {
             Ok(next) => {
                 tracing::info!(spiffe_id = %next.svid.id, "returned with the key of the last SVID");
                 Ok(Some(next))
+            }
+            Err(AttestError::Failed(protocol::AttestError::Call(status)))
+                if is_host_locked(&status) =>
+            {
+                Err(ClusterError::Call("returning with the last SVID", status))
             }
             Err(AttestError::Failed(error)) if last_svid::is_refusal(&error) => {
                 tracing::warn!(%error, "cannot return with the last SVID");

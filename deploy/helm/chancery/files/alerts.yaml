@@ -592,6 +592,14 @@ groups:
           summary: "This cluster does not receive its department's limits and the estate's bundles from its parent, so it would miss a suspension."
           description: "Check that the parent has a quorum and can be reached, and that the department still exists there."
           runbook_url: docs/departments.md#if-the-parent-cannot-be-reached
+      - alert: ChanceryLocksNotEnforced
+        expr: max by (job) (chancery_condition{name="locks_not_enforced"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The parent has locked or rekeyed something, but this cluster cannot enforce that yet."
+          description: "Upgrade all servers of this cluster. Its feature level rises ten minutes later."
+          runbook_url: docs/locks.md#nested-clusters
       - alert: ChancerySignInProviderFailing
         expr: max by (job) (chancery_condition{name="sign_in_provider_failing"}) == 1
         for: 5m
@@ -953,6 +961,22 @@ groups:
           summary: "Another host attests as this agent again and again. Until its own next attestation, this agent receives no changes and no SVIDs."
           description: "Give each host its own key and certificate. `chancery cluster status` on a server shows both addresses."
           runbook_url: docs/node-attestation.md#cloned-hosts
+      - alert: ChanceryAgentHostLocked
+        expr: chancery_agent_condition{name="host_locked"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "This host is locked, so the agent serves no SVIDs."
+          description: "`chancery lock list` shows why. The agent continues after `chancery unlock -host NAME`."
+          runbook_url: docs/locks.md#hosts
+      - alert: ChanceryAgentLocksNotStored
+        expr: chancery_agent_condition{name="locks_not_stored"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The agent cannot read or write its list of locks. After a restart without a quorum it would accept locked SPIFFE IDs."
+          description: "Check the disk of `data_dir`, its free space and its permissions."
+          runbook_url: docs/locks.md#verifiers
       - alert: ChanceryAgentStateNotSaved
         expr: chancery_agent_condition{name="state_not_saved"} == 1
         for: 5m

@@ -36,6 +36,14 @@ kinds! {
         remedy: "Give each host its own key and certificate. `chancery cluster status` on a server shows both addresses.",
         runbook: "node-attestation.md#cloned-hosts";
 
+    HOST_LOCKED: "host_locked", Critical,
+        meaning: "This host is locked, so the agent serves no SVIDs.",
+        remedy: "`chancery lock list` shows why. The agent continues after `chancery unlock -host NAME`.",
+        runbook: "locks.md#hosts";
+    LOCKS_NOT_STORED: "locks_not_stored", Warning,
+        meaning: "The agent cannot read or write its list of locks. After a restart without a quorum it would accept locked SPIFFE IDs.",
+        remedy: "Check the disk of `data_dir`, its free space and its permissions.",
+        runbook: "locks.md#verifiers";
     STATE_NOT_SAVED: "state_not_saved", Warning,
         meaning: "The agent cannot write its state. After a restart it may need a new join token.",
         remedy: "Check the disk of `data_dir`, its free space and its permissions.",

@@ -1,6 +1,7 @@
 //! The authorization decision, a pure function of method, caller, time and registry.
 
 use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_identity::locks::Refused;
 use chancery_transport::Caller;
 
 use super::denial::{Denial, Reason};
@@ -24,6 +25,8 @@ pub(crate) enum AgentStanding<'a> {
     Absent,
     /// Banned: a record without a serial number.
     Banned,
+    /// Banned until the lock of its host ends.
+    Locked,
     /// Attested.
     Known {
         /// Serial number of its current SVID, decimal.
@@ -47,6 +50,8 @@ pub(crate) trait CallerFacts {
     fn member(&self) -> Option<Member>;
     /// Paths of this trust domain in `admin_ids`.
     fn admin_paths(&self) -> Vec<String>;
+    /// Why a lock or a rekey refuses the caller's SVID, if one does.
+    fn lock(&self) -> Option<Refused>;
 }
 
 /// The caller, as far as the decision needs it.
@@ -116,6 +121,9 @@ pub(super) fn decide(
             activate_serial,
         })
     };
+    if let Some(refused) = facts.lock() {
+        return Err(Denial::of_lock(method, &refused));
+    }
     if row.callers.any {
         return admit(Role::Anyone, None);
     }
@@ -194,7 +202,11 @@ fn role_of_certificate(
         if expired {
             return Err(Denial::settled(row.method, Some(Reason::AgentExpired)));
         }
-        let activate_serial = agent_in_good_standing(facts.agent(id), serial)
+        let standing = facts.agent(id);
+        if standing == AgentStanding::Locked {
+            return Err(Denial::of_locked_host(row.method));
+        }
+        let activate_serial = agent_in_good_standing(standing, serial)
             .map_err(|reason| Denial::of_this_state(row.method, Some(reason)))?;
         return Ok((Role::Agent, activate_serial));
     }
@@ -212,7 +224,7 @@ fn agent_in_good_standing(
 ) -> Result<Option<String>, Reason> {
     match standing {
         AgentStanding::Absent => Err(Reason::AgentNotAttested),
-        AgentStanding::Banned => Err(Reason::AgentBanned),
+        AgentStanding::Banned | AgentStanding::Locked => Err(Reason::AgentBanned),
         AgentStanding::Known { current_serial, .. } if current_serial == serial => Ok(None),
         AgentStanding::Known {
             pending_serials, ..

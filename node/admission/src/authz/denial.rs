@@ -3,6 +3,7 @@
 use chancery_api::google::rpc;
 use chancery_api::spire::api::types::PermissionDeniedDetails;
 pub use chancery_api::spire::api::types::permission_denied_details::Reason;
+use chancery_client::locks::of_locked_host;
 use prost::Message as _;
 use prost_types::Any;
 use tonic::{Code, Status};
@@ -16,6 +17,9 @@ const DETAILS_TYPE_URL: &str = "type.googleapis.com/spire.api.types.PermissionDe
 pub const SIGN_IN_AGAIN: &str =
     "the caller is not signed in, or its sign-in has ended; run `chancery login`";
 
+/// The end of the error for the agent of a locked host.
+const HOST_LOCKED: &str = ": this host is locked";
+
 /// The caller may not call the method.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("authorization denied for method {method}{why}")]
@@ -24,7 +28,7 @@ pub struct Denial {
     reason: Option<Reason>,
     /// Whether newer state cannot change the denial.
     settled: bool,
-    /// For callers with roles: the end of the message.
+    /// For callers with roles or locks: the end of the message.
     why: String,
 }
 
@@ -54,6 +58,22 @@ impl Denial {
         Self {
             why: need.explain(),
             ..Self::of_this_state(method, None)
+        }
+    }
+
+    /// A lock or a rekey refuses the caller.
+    pub(crate) fn of_lock(method: &str, why: &dyn std::fmt::Display) -> Self {
+        Self {
+            why: format!(": {why}"),
+            ..Self::of_this_state(method, None)
+        }
+    }
+
+    /// The caller is the agent of a locked host. Agents that know no locks take it for a ban.
+    pub(super) fn of_locked_host(method: &str) -> Self {
+        Self {
+            why: HOST_LOCKED.to_owned(),
+            ..Self::of_this_state(method, Some(Reason::AgentBanned))
         }
     }
 
@@ -103,6 +123,10 @@ impl Denial {
         let Some(reason) = self.reason else {
             return Status::permission_denied(message);
         };
+        // It keeps calling until the lock ends, which is no error of this node.
+        if self.why == HOST_LOCKED {
+            return of_locked_host(typed_denial(reason, &message));
+        }
         log(reason);
         typed_denial(reason, &message)
     }

@@ -21,8 +21,9 @@ use tracing::field::Empty;
 use super::authorized_call::AuthorizedCall;
 use super::body::RequestLimits;
 use super::deadline::CallDeadline;
+use super::locked_body::{self, RESPONSE_STREAMS, UntilLocked};
 use super::measured::Call;
-use super::permit::Permit;
+use super::permit::{Permit, Role};
 use super::table::{self, Row};
 
 /// Metric label of calls to unknown methods: clients must not create time series.
@@ -43,6 +44,11 @@ pub trait Gate: Send + Sync + 'static {
     /// Whether a role binding applies to the caller.
     fn has_roles(&self, _caller: &Caller) -> bool {
         false
+    }
+
+    /// Waits for a lock of an admitted caller; `None` if it cannot be locked.
+    fn until_locked(&self, _method: &'static str, _caller: &Caller) -> Option<UntilLocked> {
+        None
     }
 
     /// The subject of the caller's sign-in, if it has one.
@@ -129,12 +135,25 @@ where
                 match authorize(&*gate, &audit, row, request, deadline).await {
                     Ok((request, call)) => {
                         audited = call;
-                        inner.call(request).await
+                        let locked = request
+                            .extensions()
+                            .get::<Caller>()
+                            .filter(|_| RESPONSE_STREAMS.contains(&method))
+                            .and_then(|caller| gate.until_locked(method, caller));
+                        let response = inner.call(request).await?;
+                        Ok(match locked {
+                            Some(locked) => {
+                                response.map(|body| locked_body::response(body, locked))
+                            }
+                            None => response,
+                        })
                     }
                     Err(status) => Ok(status.into_http()),
                 }
             };
-            let response = match tokio::time::timeout_at(deadline.instant(), response).await {
+            let response: Result<Result<_, S::Error>, _> =
+                tokio::time::timeout_at(deadline.instant(), response).await;
+            let response = match response {
                 Ok(response) => response?,
                 Err(_) => {
                     Status::deadline_exceeded("the call took longer than its deadline").into_http()
@@ -196,6 +215,12 @@ async fn authorize(
         Err(status) => return Err(status),
     };
     tracing::Span::current().record("authorized_as", permit.role().as_str());
+    // The services authorize the streams of agents again.
+    if permit.role() != Role::Agent
+        && let Some(locked) = gate.until_locked(row.method, &caller)
+    {
+        request = request.map(|body| locked_body::request(body, locked));
+    }
     let is_administrator = permit.is_administrator();
     let audited = audit.begin(row.audited, permit.actor(), is_administrator, &mut request)?;
     let authorized = AuthorizedCall::new(permit, deadline);

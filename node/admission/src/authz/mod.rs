@@ -19,6 +19,7 @@ mod deadline;
 mod decide;
 mod denial;
 pub mod layer;
+mod locked_body;
 mod measured;
 mod permit;
 mod roles;
@@ -29,6 +30,7 @@ pub use deadline::CallDeadline;
 pub(crate) use decide::{AgentStanding, CallerFacts, EntryFlags, authorize};
 pub use denial::{Denial, Reason, SIGN_IN_AGAIN, typed_denial};
 pub use layer::{Gate, GateLayer, GateService};
+pub use locked_body::UntilLocked;
 pub use permit::{Admitted, Permit, Role};
 pub use roles::Member;
 

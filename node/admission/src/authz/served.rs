@@ -3,7 +3,7 @@
 use chancery_api::METHODS;
 
 /// Path prefixes of the implemented services.
-const SERVICES: [&str; 28] = [
+const SERVICES: [&str; 29] = [
     "/chancery.access.v1.",
     "/chancery.audit.v1.Audit/",
     "/chancery.backup.v1.",
@@ -14,6 +14,7 @@ const SERVICES: [&str; 28] = [
     "/chancery.invite.v1.",
     "/chancery.keys.v1.",
     "/chancery.ledger.v1.",
+    "/chancery.lock.v1.",
     "/chancery.migrate.v1.",
     "/chancery.nested.v1.",
     "/chancery.kubernetes.v1.",

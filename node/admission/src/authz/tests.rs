@@ -75,6 +75,9 @@ impl Facts {
 }
 
 impl CallerFacts for Facts {
+    fn lock(&self) -> Option<chancery_identity::locks::Refused> {
+        None
+    }
     fn trust_domain(&self) -> &TrustDomain {
         &self.trust_domain
     }

@@ -11,7 +11,7 @@ use chancery_raft_store::model::{
     Cluster, DownstreamCa, EndpointProfile, Entry, FederatedBundle, FederationRelationship,
     JoinToken, KeyIntent, Member, NodeToken, Revocation, Selector, Set, Swarm, TokenLogin,
 };
-use chancery_raft_store::model::{Invitation, Invited};
+use chancery_raft_store::model::{Invitation, Invited, Lock, LockKind};
 use chancery_raft_store::view::Table;
 use prost::Message;
 use serde_json::{Value, json};
@@ -69,6 +69,7 @@ impl Describer {
             Table::Bindings => of("role_binding", row, binding),
             Table::SignIns => of("sign_in", row, sign_in),
             Table::Invitations => of("invitation", row, invitation),
+            Table::Locks => of("lock", row, lock),
             Table::Sets => of("set", row, set),
             Table::SetMembers => set_member(row),
             Table::Meta => of("cluster", row, |found| {
@@ -139,7 +140,7 @@ impl Describer {
             "spiffe_id": self.id(&agent.path),
             "attestor": agent.attestation_type,
             "selectors": selectors,
-            "banned": agent.is_banned(),
+            "banned": agent.is_banned_for_good(),
             "can_reattest": agent.can_reattest,
         });
         if has_serial {
@@ -322,6 +323,27 @@ fn invitation(invitation: Invitation) -> Named {
         Invitation::id_of(&invitation.sha256),
         in_department(value, &invitation.department),
     )
+}
+
+fn lock(lock: Lock) -> Named {
+    let mut value = json!({
+        "kind": lock.kind().as_str(),
+        "owner": lock.owner().as_str(),
+        "reason": lock.reason,
+        "created_at": lock.created_at,
+        "until": lock.until,
+    });
+    redact::value(&mut value);
+    match lock.kind() {
+        LockKind::Person => value["subject"] = json!(lock.target),
+        _ => value["spiffe_id"] = json!(lock.target),
+    }
+    if lock.kind() == LockKind::Rekey {
+        value["renew_before"] = lock.renew_before.into();
+        value["refuse_before"] = lock.refuse_before.into();
+        value["repeat_at"] = lock.repeat_at.into();
+    }
+    (lock.target, in_department(value, &lock.department))
 }
 
 fn node_token(token: NodeToken) -> Named {

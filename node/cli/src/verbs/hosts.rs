@@ -67,7 +67,7 @@ pub(crate) struct List {
     /// Only offline hosts that need a new token unless they return within this time
     #[arg(long = "lockedOutWithin", value_name = "DURATION", value_parser = flags::seconds)]
     locked_out_within: Option<u32>,
-    /// Only banned hosts
+    /// Only banned and locked hosts
     #[arg(long)]
     banned: bool,
     #[command(flatten)]

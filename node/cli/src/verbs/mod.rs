@@ -19,6 +19,7 @@ pub(crate) mod invite;
 pub(crate) mod issuance;
 pub(crate) mod k8s;
 pub(crate) mod localauthority;
+pub(crate) mod lock;
 pub(crate) mod logger;
 pub(crate) mod login;
 pub(crate) mod man;

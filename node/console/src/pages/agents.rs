@@ -177,6 +177,13 @@ fn name<'a>(details: &'a AgentDetails, id: &'a str) -> &'a str {
 
 fn contact(details: &AgentDetails, agent: &Agent, now: i64) -> Markup {
     match &details.contact {
+        _ if details
+            .host
+            .as_ref()
+            .is_some_and(|host| host.status == "locked") =>
+        {
+            badge(Tone::Bad, "locked")
+        }
         _ if agent.banned => badge(Tone::Bad, "banned"),
         _ if agent.x509svid_expires_at <= now => badge(Tone::Warning, "expired"),
         Some(contact) => html! { span.whole {

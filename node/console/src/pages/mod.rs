@@ -10,6 +10,7 @@ mod event;
 mod federation;
 mod health;
 mod identities;
+mod locks;
 mod swarms;
 
 use maud::Markup;
@@ -25,6 +26,7 @@ pub(crate) enum Page {
     Identity,
     Agents,
     Agent,
+    Locks,
     Departments,
     Department,
     Swarms,
@@ -62,6 +64,7 @@ pub(crate) async fn render(page: Page, context: &Context<'_>) -> Result<Content,
         Page::Identity => identities::one(context, &caller).await,
         Page::Agents => agents::list(context).await,
         Page::Agent => agents::one(context).await,
+        Page::Locks => locks::list(context).await,
         Page::Departments => departments::list(context).await,
         Page::Department => departments::one(context).await,
         Page::Swarms => swarms::list(context).await,
@@ -74,12 +77,13 @@ pub(crate) async fn render(page: Page, context: &Context<'_>) -> Result<Content,
 
 impl Page {
     /// Those in the navigation.
-    pub(crate) const SECTIONS: [Self; 9] = [
+    pub(crate) const SECTIONS: [Self; 10] = [
         Self::Estate,
         Self::Cluster,
         Self::Authorities,
         Self::Identities,
         Self::Agents,
+        Self::Locks,
         Self::Departments,
         Self::Swarms,
         Self::Federation,
@@ -114,6 +118,7 @@ impl Page {
             Self::Identity => "Identity",
             Self::Agents => "Agents",
             Self::Agent => "Agent",
+            Self::Locks => "Locks",
             Self::Departments => "Departments",
             Self::Department => "Department",
             Self::Swarms => "Swarms",

@@ -80,14 +80,16 @@ impl InspectService {
                 ids.join(", ")
             )));
         }
-        agents.pop().ok_or_else(|| {
-            Status::not_found(
-                match sight.is_whole() {
- true => "agent not found: it has not attested, or was evicted; `chancery agent list` shows the agents",
- false => "agent not found: this covers only the hosts that your departments own or may use; `chancery agent list` shows them",
-}
-            )
-        })
+        let why = match sight.is_whole() {
+            true => "it has not attested, or was evicted; `chancery agent list` shows the agents",
+            false => {
+                "this covers only the hosts that your departments own or may use; \
+                 `chancery agent list` shows them"
+            }
+        };
+        agents
+            .pop()
+            .ok_or_else(|| Status::not_found(format!("agent not found: {why}")))
     }
 
     /// As many as fit into a response.

@@ -37,6 +37,18 @@ pub async fn wait<T>(state: &StateHandle, mut response: Response<T>) -> Response
     response
 }
 
+/// From the headers of [`wait`]: the Unix second until which a node may act on its old state. `None` if every node has
+/// applied the change.
+pub fn pending_until(metadata: &MetadataMap) -> Option<i64> {
+    metadata.get("chancery-missing")?;
+    metadata
+        .get("chancery-holds-by")?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
+}
+
 fn add_metadata(metadata: &mut MetadataMap, holds: &Holds, now_ms: i64, stale_limit: Duration) {
     let after = holds.after(stale_limit).as_millis();
     let by_ms = now_ms.saturating_add(i64::try_from(after).unwrap_or(i64::MAX));

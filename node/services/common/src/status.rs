@@ -6,11 +6,13 @@
 use chancery_admission::authz::typed_denial;
 use chancery_api::spire::api::types;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
+use chancery_client::locks::of_locked_host;
 use chancery_cluster::state_handle::breach_status;
 use chancery_issuance::ledger;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::apply::member::VOTERS_MAX;
 use chancery_raft_store::command::EntryResult;
+use chancery_raft_store::model::Lock;
 use chancery_raft_store::model::{Department, Revocation, Swarm};
 use tonic::{Code, Status};
 
@@ -30,6 +32,9 @@ pub fn refused(refusal: Refusal, subject: &str) -> Status {
         Refusal::TokenUnknown => token_unknown(),
         Refusal::TokenExpired => Status::invalid_argument("join token expired"),
         Refusal::AgentBanned => typed_denial(Reason::AgentBanned, "agent is banned"),
+        Refusal::AgentLocked => {
+            of_locked_host(typed_denial(Reason::AgentBanned, "this host is locked"))
+        }
         Refusal::AgentMustReattest => must_reattest(),
         Refusal::Conflict => Status::aborted("the state has changed during the call; try again"),
         Refusal::EntryMixedSelectors => {
@@ -79,6 +84,11 @@ pub fn refused(refusal: Refusal, subject: &str) -> Status {
         Refusal::TooManyInvitations => Status::resource_exhausted(
             "there are too many invitations; revoke some, or wait until they expire",
         ),
+        Refusal::TooManyLocks => Status::resource_exhausted(format!(
+            "a cluster has at most {} locks and rekeys, and a department {}; lift some with `chancery unlock`, or suspend the department",
+            Lock::COUNT_MAX,
+            Lock::OF_DEPARTMENT_MAX
+        )),
         Refusal::TooManyEnrolled => Status::resource_exhausted(format!(
             "{subject} may have at most {} enrolled nodes; remove those that are gone with `chancery agent evict`",
             Department::ENROLLED_MAX

@@ -6,6 +6,7 @@ mod renew;
 mod returns;
 mod versions;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chancery_admission::authz::Permit;
@@ -43,6 +44,9 @@ use tonic::{Request, Response, Status, Streaming};
 use self::filter::Filter;
 pub(super) use self::versions::AgentVersions;
 use chancery_housekeeping::events;
+
+/// Most SPIFFE IDs in a warning.
+const NAMED_MAX: usize = 5;
 
 #[derive(Clone)]
 pub(crate) struct AgentService {
@@ -108,6 +112,29 @@ impl AgentService {
             .map_err(|refusal| refused(id, status::refused(refusal, "agent")))?;
         tracing::info!(spiffe_id = %id, "{done}");
         Ok(propagation::wait(&self.state, Response::new(())).await)
+    }
+
+    /// What a ban leaves to do; `None` if the agent has no identities.
+    fn remedy(&self, sight: &Sight, agent: &SpiffeId) -> Option<String> {
+        let directory = self.state.local();
+        let mut entries = directory.authorized_entries(agent.path());
+        entries.retain(|entry| !entry.is_join_token_alias(self.trust_domain.as_str()));
+        let paths = entries.iter().map(|entry| entry.spiffe_path.as_str());
+        let privileged: Vec<_> = BTreeSet::from_iter(paths)
+            .into_iter()
+            .filter(|path| sight.has_path(path) && directory.has_api_rights(path))
+            .take(NAMED_MAX)
+            .map(|path| directory.spiffe_id(path))
+            .collect();
+        let rights = match privileged.is_empty() {
+            true => String::new(),
+            false => format!(", also in this cluster's API: {}", privileged.join(", ")),
+        };
+        (!entries.is_empty()).then(|| {
+            format!(
+                "if the host is stolen, run `chancery lock -host {agent} -reason TEXT`. Its SVIDs stay valid until they expire{rights}"
+            )
+        })
     }
 
     fn is_seen(&self, sight: &Sight, agent: &Record) -> bool {
@@ -235,7 +262,9 @@ impl Agent for AgentService {
         let id = self.parse_id(request.get_ref().id.as_ref())?;
         let path = id.path().to_owned();
         let command = Command::BanAgent(AgentPath { path });
-        self.revoke(permit, &id, command, "Agent banned").await
+        let response = self.revoke(permit, &id, command, "Agent banned").await?;
+        let remedy = self.remedy(&sight(&self.state, &request)?, &id);
+        Ok(notice::warn(response, remedy))
     }
 
     async fn attest_agent(

@@ -319,7 +319,7 @@ impl Entry for EntryService {
         let mask = request.into_inner().output_mask;
         self.ensure_current().await?;
         let mut authorized = authorization
-            .read(|directory| directory.authorized_entries(caller.path()))
+            .read(|directory| directory.served_entries(caller.path()))
             .await?;
         self.recreated
             .revise(&mut authorized, self.state.own_clock());

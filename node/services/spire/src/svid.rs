@@ -12,6 +12,7 @@ mod wit;
 mod x509;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use chancery_admission::authz::CallDeadline;
 use chancery_admission::call::{actor, allowance, calling_agent, deadline, permit};
@@ -38,6 +39,8 @@ use tonic::{Code, Request, Response, Status};
 
 /// SVIDs of one call that are signed concurrently.
 const SIGNING_MAX: usize = 32;
+/// A cutoff is at most this far ahead of a clock that agrees with the others.
+const CUTOFF_WAIT_MS_MAX: i64 = 12_000;
 /// Longest audience of a JWT-SVID: the sum of all names, in bytes.
 const AUDIENCE_BYTES_MAX: usize = 16 << 10;
 
@@ -196,7 +199,23 @@ impl SvidService {
                 .map(|()| entry),
         };
         let entries = merge_lookups(local, newer).into_iter();
-        Ok(entries.map(|entry| entry.and_then(take)).collect())
+        let entries: Vec<_> = entries.map(|entry| entry.and_then(take)).collect();
+        self.wait_for_rekeys(&entries).await;
+        Ok(entries)
+    }
+
+    /// The cutoff of a new rekey is a moment ahead. Verifiers would refuse an SVID that is signed before it.
+    async fn wait_for_rekeys(&self, entries: &[Result<Arc<Entry>, Status>]) {
+        let cutoff = {
+            let directory = self.state.local();
+            let paths = entries.iter().flatten().map(|entry| &entry.spiffe_path);
+            paths.map(|path| directory.rekeyed_at(path)).max()
+        };
+        let now_ms = self.state.consensus().clock().now_unix_ms();
+        let left_ms = cutoff.unwrap_or(0).saturating_mul(1_000) - now_ms;
+        if (1..=CUTOFF_WAIT_MS_MAX).contains(&left_ms) {
+            tokio::time::sleep(Duration::from_millis(left_ms.unsigned_abs() + 1)).await;
+        }
     }
 }
 

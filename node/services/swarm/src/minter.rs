@@ -363,6 +363,10 @@ impl MinterService {
     }
 
     fn check_path(&self, directory: &Directory, path: &str) -> Result<(), Status> {
+        if directory.is_locked(path) {
+            let id = directory.spiffe_id(path);
+            return Err(Status::permission_denied(format!("{id} is locked")));
+        }
         let now = self.state.earlier_clock();
         let Some(revocation) = directory.swarms().revocation_of(path, now) else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The suspensions, bans and removals that a restore undoes, as far as this node's audit log has them.
+//! The locks, suspensions, bans and removals that a restore undoes, as far as this node's audit log has them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 /// The commands that repeat them, in their first order.
 pub(super) fn commands(directory: &Path, past: &PastEpoch) -> io::Result<Vec<String>> {
-    let values = ["department", "agent", "role_binding", "entry"]
+    let values = ["department", "agent", "role_binding", "entry", "lock"]
         .map(str::to_owned)
         .into();
     let filter = Filter {
@@ -46,6 +46,8 @@ pub(super) fn commands(directory: &Path, past: &PastEpoch) -> io::Result<Vec<Str
                     &event["name"],
                     &values["role"],
                     &values["department"],
+                    &values["kind"],
+                    &values["owner"],
                 ]
                 .map(Value::to_string);
                 let (existed, command) = changed.entry(key).or_insert((!before.is_null(), None));
@@ -76,7 +78,7 @@ pub(super) fn warning(commands: io::Result<Vec<String>>) -> String {
         ),
     };
     format!(
-        "warning: later suspensions, bans and removals are undone. {known}\n\
+        "warning: later locks, suspensions, bans and removals are undone. {known}\n\
          Look for others, and for revocations, in the logs of all nodes with `chancery audit search -dir`.\n"
     )
 }
@@ -85,6 +87,7 @@ fn repetition(event: &Value, existed: bool) -> Option<String> {
     let (name, before, after) = (event["name"].as_str()?, &event["before"], &event["after"]);
     let word = shell_word(name);
     Some(match event["object"].as_str()? {
+        "lock" => lock(&word, after)?,
         "department" if after["suspended"] == true => format!("department suspend {word}"),
         "agent" if after["banned"] == true => format!("agent ban -spiffeID {word}"),
         _ if !existed || !after.is_null() || event["actor"] == Actor::AUTOMATIC => return None,
@@ -109,4 +112,20 @@ fn repetition(event: &Value, existed: bool) -> Option<String> {
         }
         _ => return None,
     })
+}
+
+/// `None` if the lock has ended, or if the parent sends it again.
+fn lock(target: &str, lock: &Value) -> Option<String> {
+    let reason = shell_word(lock["reason"].as_str()?);
+    let flag = match lock["kind"].as_str()? {
+        _ if lock["owner"] == "parent" => return None,
+        "rekey" => return Some(format!("rekey -spiffeID {target}")),
+        "id" => "spiffeID",
+        kind => kind,
+    };
+    let time = match lock["until"].as_i64()? {
+        0 => String::new(),
+        until => format!(" -for {}s", (until - lock["created_at"].as_i64()?).max(1)),
+    };
+    Some(format!("lock -{flag} {target} -reason {reason}{time}"))
 }

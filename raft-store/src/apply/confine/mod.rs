@@ -7,6 +7,7 @@
 mod entries;
 mod hosts;
 mod invitations;
+mod locks;
 mod swarms;
 
 use std::cell::RefCell;
@@ -15,8 +16,7 @@ use std::collections::BTreeMap;
 use super::agent::token_of_agent;
 use super::department::check_server;
 use crate::command::{Breach, Command, CreateJoinToken, Outcome, Principal, Refusal, Rule};
-use crate::model::Invited;
-use crate::model::{Department, Right, Rights};
+use crate::model::{Department, Invited, LockKind, Right, Rights};
 use crate::store::StoreError;
 use crate::view::{Table, Txn};
 
@@ -151,7 +151,9 @@ impl Member {
     /// `None` for an administrator of the whole cluster.
     fn of(txn: &Txn<'_>, principal: &Principal) -> Result<Option<Self>, StoreError> {
         let sign_in = txn.sign_in(&principal.sign_in)?;
+        let is_locked = !txn.locks_of(LockKind::Id, &principal.spiffe_id)?.is_empty();
         let subjects = match &sign_in {
+            _ if is_locked => Vec::new(),
             Some(sign_in) if sign_in.is_valid(txn.now()) => sign_in.subjects().collect(),
             None if principal.sign_in.is_empty() => vec![principal.spiffe_id.as_str()],
             _ => Vec::new(),
@@ -223,6 +225,10 @@ impl Member {
             | Command::RevokeInSwarm(_)
             | Command::WithdrawRevocation(_) => self.check_swarm(txn, command),
             Command::SuspendDepartment(c) => self.check_object(Right::Respond, &c.name),
+            // Their targets are checked while they run.
+            Command::SetLocks(_) | Command::LiftLocks(_) => {
+                allow(self.rights.somewhere(Right::Respond))
+            }
             Command::EndSignIns(_) => allow(self.rights.everywhere(Right::Respond)),
             Command::Unbind(c) => allow(self.rights.within(Right::Administer, &c.department)),
             Command::Bind(c) => {

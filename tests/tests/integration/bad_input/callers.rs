@@ -56,7 +56,7 @@ const AGENTS: [&str; 13] = [
 const MINTER: &str = "/chancery.swarm.v1.Minter/";
 
 /// Services on the agent port.
-const ON_THE_NETWORK: [&str; 29] = [
+const ON_THE_NETWORK: [&str; 30] = [
     "/chancery.invite.v1.",
     "/chancery.settings.v1.Settings/",
     "/chancery.access.v1.",
@@ -67,6 +67,7 @@ const ON_THE_NETWORK: [&str; 29] = [
     "/chancery.inspect.v1.Inspect/",
     "/chancery.keys.v1.OfflineCa/",
     "/chancery.ledger.v1.Ledger/",
+    "/chancery.lock.v1.Locks/",
     "/chancery.migrate.v1.Migration/",
     "/chancery.nested.v1.Nested/",
     "/chancery.region.v1.Region/",

@@ -330,6 +330,32 @@ async fn channel_as(
 }
 
 #[tokio::test]
+async fn lock_ends_the_open_stream_of_that_id() -> anyhow::Result<()> {
+    use chancery_api::chancery::swarm::v1::WatchRevocationsRequest;
+    use chancery_api::chancery::swarm::v1::revocations_client::RevocationsClient;
+
+    let root = root()?;
+    let channel = channel_as(&root, "-spiffeID @/boss -admin", &root).await?;
+    let mut client = RevocationsClient::new(channel);
+    let mut stream = client.watch(WatchRevocationsRequest {}).await?.into_inner();
+    stream.message().await?;
+    root.ok("lock -spiffeID @/boss -reason test")?;
+    let ended = async {
+        while stream.message().await?.is_some() {}
+        Ok::<_, tonic::Status>(())
+    };
+    let ended = tokio::time::timeout(std::time::Duration::from_secs(30), ended).await?;
+    let again = client.watch(WatchRevocationsRequest {}).await.map(drop);
+    for status in [ended, again].map(Result::err) {
+        let status = status.context("the locked ID is served")?;
+        ensure!(status.message().ends_with("/boss is locked"), "{status}");
+    }
+    root.ok("unlock -spiffeID @/boss")?;
+    client.watch(WatchRevocationsRequest {}).await?;
+    Ok(())
+}
+
+#[tokio::test]
 async fn attach_with_svid_of_a_deleted_department_of_that_name_is_denied() -> anyhow::Result<()> {
     let root = root()?;
     root.ok("department create lab -isolated")?;

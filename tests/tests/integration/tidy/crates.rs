@@ -18,6 +18,24 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
             &["chancery-audit-log", "chancery-base"],
         ),
         (
+            "chancery-lock",
+            &[
+                "chancery-admission",
+                "chancery-api",
+                "chancery-base",
+                "chancery-cluster",
+                "chancery-conditions",
+                "chancery-department",
+                "chancery-grpc-service",
+                "chancery-identity",
+                "chancery-inspect",
+                "chancery-raft-store",
+                "chancery-service",
+                "chancery-sign-in",
+                "chancery-spire-services",
+            ],
+        ),
+        (
             "chancery-rotation",
             &[
                 "chancery-admission",
@@ -330,6 +348,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-attest",
                 "chancery-audit",
                 "chancery-base",
+                "chancery-client",
                 "chancery-cluster",
                 "chancery-conditions",
                 "chancery-config",
@@ -348,6 +367,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
                 "chancery-admission",
                 "chancery-api",
                 "chancery-base",
+                "chancery-client",
                 "chancery-cluster",
                 "chancery-department",
                 "chancery-identity",
@@ -497,6 +517,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
             &[
                 "chancery-debug-bundle",
                 "chancery-rotation",
+                "chancery-lock",
                 "chancery-invite",
                 "chancery-settings",
                 "chancery-setup",

@@ -1,4 +1,4 @@
-//! What departments allow to be signed.
+//! What departments and locks allow to be signed.
 
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Breach, Rule};
@@ -43,6 +43,14 @@ pub(crate) fn longest_ttl_of_entry(directory: &Directory, entry: &Entry) -> Resu
 }
 
 fn longest_ttl(directory: &Directory, path: &str, dns_names: &[String]) -> Result<i64, Breach> {
+    if directory.is_locked(path) {
+        return Err(Breach::new(
+            Rule::Locked,
+            "",
+            &directory.spiffe_id(path),
+            "",
+        ));
+    }
     let departments = directory.departments();
     if let Some(own) = departments.own() {
         if !own.may_issue(path) {

@@ -176,7 +176,8 @@ fn is_of_estate(change: &Change) -> bool {
 
 fn is_relevant(change: &Change) -> bool {
     match &change.kind {
-        ChangeKind::BundleChanged | ChangeKind::StateReplaced => true,
+        // A lock may also apply to the caller of a stream.
+        ChangeKind::BundleChanged | ChangeKind::LocksChanged | ChangeKind::StateReplaced => true,
         ChangeKind::EntryRemoved(entry) => entry.downstream,
         ChangeKind::EntrySet { before, .. } => before.as_ref().is_some_and(|b| b.downstream),
         _ => false,

@@ -116,6 +116,7 @@ mod tests {
 
     fn agent() -> Agent {
         Agent {
+            locked: false,
             member: None,
             return_key: Vec::new(),
             return_within: None,

@@ -3,10 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_api::chancery::lock::v1::RefusedIds as RefusedIdsMessage;
 use chancery_api::chancery::watch::v1 as api;
 use chancery_client::bundle_change::BundleVersion;
+use chancery_client::locks;
 use chancery_identity::bundle::X509Authority;
 use chancery_identity::id::TrustDomain;
+use chancery_identity::locks::RefusedIds;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Entry, FederatedBundle};
 use chancery_service::page::{self, PAGE_BYTES_MAX};
@@ -55,6 +58,8 @@ pub(super) struct AgentState {
     renewal_seconds: i64,
     /// Bundle of the cluster's own trust domain; `None` before it has a root.
     own: Option<Arc<OwnBundle>>,
+    /// `None` for an agent that knows no locks.
+    refused: Option<Arc<RefusedIds>>,
 }
 
 impl AgentState {
@@ -62,7 +67,7 @@ impl AgentState {
     /// [`Self::with_bundle`] adds the cluster's own bundle, [`Self::with_renewal_window`] the time
     /// for renewals.
     pub(super) fn of(directory: &Directory, feed_index: u64, agent_path: &str) -> Self {
-        let entries = directory.authorized_entries(agent_path);
+        let entries = directory.served_entries(agent_path);
         let mut names: Vec<_> = entries.iter().flat_map(|e| &e.federates_with).collect();
         names.sort_unstable();
         names.dedup();
@@ -83,6 +88,7 @@ impl AgentState {
             nodes: known.cloned().collect(),
             entries,
             own: None,
+            refused: Some(Arc::clone(directory.locks().refused_ids())),
         }
     }
 
@@ -93,6 +99,11 @@ impl AgentState {
 
     pub(super) fn without_bundles(mut self) -> Self {
         (self.own, self.federated) = (None, Vec::new());
+        self
+    }
+
+    pub(super) fn with_locks(mut self, are_accepted: bool) -> Self {
+        self.refused.take_if(|_| !are_accepted);
         self
     }
 
@@ -131,6 +142,9 @@ impl AgentState {
         for node in &self.nodes {
             field(node.as_bytes());
         }
+        if let Some(refused) = self.refused.as_ref().filter(|r| !r.cutoffs().is_empty()) {
+            field(refused.digest());
+        }
         context.finish().as_ref().to_vec()
     }
 
@@ -164,6 +178,14 @@ impl AgentState {
         update
     }
 
+    /// `None` if there is no difference.
+    fn refused_since(&self, before: Option<&Self>) -> Option<RefusedIdsMessage> {
+        let (now, none) = (self.refused.as_ref()?, Arc::default());
+        let before = before.and_then(|before| before.refused.as_ref());
+        let before = before.unwrap_or(&none);
+        (before.digest() != now.digest()).then(|| locks::message(now.changes_since(before)))
+    }
+
     /// When agents should replace the SVIDs of tainted authorities, starting at `now` (Unix
     /// seconds).
     fn renewals(&self, now: i64) -> Vec<api::RenewalWindow> {
@@ -192,6 +214,7 @@ impl AgentState {
         let (changed, removed) = diff(old, &self.entries, |entry| &entry.id);
         let mut tail = api::Update {
             removed_entries: removed,
+            refused_ids: self.refused_since(before),
             ..self.bundles_since(before, form, now)
         };
         if before.is_none_or(|before| before.nodes != self.nodes) {
@@ -280,6 +303,7 @@ mod tests {
 
     fn state(entries: Vec<Arc<Entry>>) -> AgentState {
         AgentState {
+            refused: None,
             feed_index: 7,
             entries,
             federated: Vec::new(),

@@ -38,7 +38,7 @@ use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::agent_state::{AgentState, BundleForm};
-pub use self::wait_agents::AgentsKnown;
+pub use self::wait_agents::{AgentsKnown, agents_with_ids};
 pub(super) use self::wait_agents::{requested_wait, wait_for_agents};
 pub use self::watchers::Watches;
 use self::watchers::{OpenStream, Watcher};
@@ -130,6 +130,7 @@ impl Watch for WatchService {
             leaving,
             rebalance: self.rebalance.timer(),
             bundle_form: BundleForm::of(&first),
+            accepts_locks: first.accepts_locks,
             requests,
             first: Some(first),
             agent_state: None,
@@ -153,6 +154,7 @@ struct Subscription {
     leaving: Leaving,
     rebalance: RebalanceTimer,
     bundle_form: BundleForm,
+    accepts_locks: bool,
     requests: Streaming<api::SubscribeRequest>,
     /// The first request, until it is answered.
     first: Option<api::SubscribeRequest>,
@@ -211,7 +213,9 @@ impl Subscription {
             BundleForm::None => now.without_bundles(),
             _ => now.with_bundle(self.service.own_bundle.current()),
         };
-        let now = now.with_renewal_window(self.service.renewal_window());
+        let now = now
+            .with_locks(self.accepts_locks)
+            .with_renewal_window(self.service.renewal_window());
         let trust_domain = self.service.issuer.trust_domain();
         let clock = self.service.state.consensus().clock();
         let clock = clock.now_unix_ms().div_euclid(1000);

@@ -10,6 +10,7 @@
 //!
 //! Stock agents do not watch; they receive the entries at their next sync and are not counted.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chancery_api::chancery::peer::v1 as wire;
@@ -22,7 +23,7 @@ use chancery_issuance::ledger::Ledger;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use super::watchers::{AgentCounts, Watches};
+use super::watchers::Watches;
 
 const WAIT: &str = "chancery-wait-agents";
 const WATCHING: &str = "chancery-agents-watching";
@@ -60,30 +61,58 @@ pub(crate) async fn wait_for_agents<T>(
     limit: Duration,
     mut response: Response<T>,
 ) -> Response<T> {
+    let request = wire::ReachRequest {
+        entry_ids: ids.into_iter().take(ENTRIES_MAX).collect(),
+        ..wire::ReachRequest::default()
+    };
+    let answers = ask_members(state, watches, request, limit).await;
+    let sum = |count: fn(&wire::ReachResponse) -> u32| {
+        answers.iter().map(count).fold(0, u32::saturating_add)
+    };
+    let metadata = response.metadata_mut();
+    metadata.insert(WATCHING, sum(|answer| answer.watching).into());
+    metadata.insert(HAVE, sum(|answer| answer.have).into());
+    response
+}
+
+/// Waits at most `limit` for the agents of the SPIFFE IDs with these paths. Returns the insertion sequences of those
+/// that serve the current versions of their entries.
+pub async fn agents_with_ids(
+    state: &StateHandle,
+    watches: &Watches,
+    paths: &[String],
+    limit: Duration,
+) -> BTreeSet<u64> {
+    let request = wire::ReachRequest {
+        spiffe_paths: paths.iter().take(ENTRIES_MAX).cloned().collect(),
+        ..wire::ReachRequest::default()
+    };
+    let answers = ask_members(state, watches, request, limit).await;
+    answers
+        .into_iter()
+        .flat_map(|answer| answer.agents)
+        .collect()
+}
+
+async fn ask_members(
+    state: &StateHandle,
+    watches: &Watches,
+    mut request: wire::ReachRequest,
+    limit: Duration,
+) -> Vec<wire::ReachResponse> {
     let consensus = state.consensus();
-    let feed_index = state.registry().applied_index();
+    request.feed_index = state.registry().applied_index();
+    request.wait_ms = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
     // No agent can watch a member that is down.
     let mut members = state.members().seen_within(SEEN_WITHIN);
     members.retain(|id| *id != consensus.me());
-    let request = wire::ReachRequest {
-        target: None,
-        feed_index,
-        entry_ids: ids.iter().take(ENTRIES_MAX).cloned().collect(),
-        wait_ms: u32::try_from(limit.as_millis()).unwrap_or(u32::MAX),
-    };
     let others = members
         .into_iter()
         .map(|id| consensus.reach(id, request.clone(), limit + NETWORK_TIME));
-    let here = watches.wait_for_entries(feed_index, &request.entry_ids, limit);
-    let (here, others) = futures::future::join(here, futures::future::join_all(others)).await;
-    let sum = others.iter().fold(here, |sum, other| AgentCounts {
-        watching: sum.watching.saturating_add(other.watching),
-        have: sum.have.saturating_add(other.have),
-    });
-    let metadata = response.metadata_mut();
-    metadata.insert(WATCHING, sum.watching.into());
-    metadata.insert(HAVE, sum.have.into());
-    response
+    let here = watches.wait_for_entries(&request, limit);
+    let (here, mut all) = futures::future::join(here, futures::future::join_all(others)).await;
+    all.push(here);
+    all
 }
 
 /// Answers other members about the agents of this node.
@@ -113,21 +142,16 @@ impl Agents for AgentsKnown {
         let target = request.get_ref().target.as_ref();
         self.peers.check(&request, target)?;
         let request = request.into_inner();
-        if request.entry_ids.len() > ENTRIES_MAX {
+        let count = request.entry_ids.len() + request.spiffe_paths.len();
+        if count > ENTRIES_MAX {
             return Err(Status::invalid_argument(format!(
-                "{} entry IDs; at most {ENTRIES_MAX} are allowed",
-                request.entry_ids.len()
+                "{count} entry IDs and paths; at most {ENTRIES_MAX} are allowed"
             )));
         }
         let limit = Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
-        let counts = self
-            .watches
-            .wait_for_entries(request.feed_index, &request.entry_ids, limit)
-            .await;
-        Ok(Response::new(wire::ReachResponse {
-            watching: counts.watching,
-            have: counts.have,
-        }))
+        Ok(Response::new(
+            self.watches.wait_for_entries(&request, limit).await,
+        ))
     }
 
     async fn holders(

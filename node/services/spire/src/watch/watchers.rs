@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use chancery_api::chancery::peer::v1::{ReachRequest, ReachResponse};
 use chancery_inspect::{Contacts, OpenContact};
 use chancery_raft_store::directory::EntryOwners;
 use chancery_raft_store::model::Entry;
@@ -81,15 +82,6 @@ pub struct Watches {
     state: StateHandle,
     streams: Arc<Mutex<Streams>>,
     contacts: Contacts,
-}
-
-/// Number of agents that are authorized for some entries.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct AgentCounts {
-    /// Agents that watch a node.
-    pub(crate) watching: u32,
-    /// Agents among them that have received the entries.
-    pub(crate) have: u32,
 }
 
 impl Watches {
@@ -187,22 +179,24 @@ impl Watches {
     }
 
     /// Waits, at most for `limit`, until the agents that watch this node and are authorized for one
-    /// of these entries have confirmed all changes up to log index `index`.
-    pub(crate) async fn wait_for_entries(
+    /// of the request's entries have confirmed all changes up to its log index.
+    pub(super) async fn wait_for_entries(
         &self,
-        index: u64,
-        ids: &[String],
+        request: &ReachRequest,
         limit: Duration,
-    ) -> AgentCounts {
+    ) -> ReachResponse {
+        let (index, ids) = (request.feed_index, &request.entry_ids);
         let deadline = tokio::time::Instant::now() + limit;
         let applied = self.state.registry().wait_applied(index);
         if tokio::time::timeout_at(deadline, applied).await.is_err() {
-            return AgentCounts::default();
+            return ReachResponse::default();
         }
         let progress: Vec<_> = {
             let directory = self.state.local();
             let entries = ids.iter().filter_map(|id| directory.entry(id));
-            let owners = EntryOwners::of(&directory, entries.cloned());
+            let paths = request.spiffe_paths.iter();
+            let named = paths.flat_map(|path| directory.entries_named(path));
+            let owners = EntryOwners::of(&directory, entries.chain(named).cloned());
             let streams = self.streams();
             let affected = streams
                 .iter()
@@ -213,21 +207,28 @@ impl Watches {
                 // `index` may be later than the last change for this agent; the stream has to
                 // evaluate the state again to reach it.
                 watcher.changed.notify_one();
-                watcher.progress.subscribe()
+                let agent = directory.agent(&watcher.agent_path);
+                (
+                    agent.map_or(0, |a| a.sequence),
+                    watcher.progress.subscribe(),
+                )
             };
             last.map(progress).collect()
         };
         let watching = u32::try_from(progress.len()).unwrap_or(u32::MAX);
-        let each = progress.into_iter().map(|mut progress| async move {
-            let has = |p: &Progress| p.evaluated >= index && p.acknowledged >= p.sent;
-            let acknowledged = tokio::time::timeout_at(deadline, progress.wait_for(has)).await;
-            matches!(acknowledged, Ok(Ok(_)))
-        });
+        let each = progress
+            .into_iter()
+            .map(|(agent, mut progress)| async move {
+                let has = |p: &Progress| p.evaluated >= index && p.acknowledged >= p.sent;
+                let acknowledged = tokio::time::timeout_at(deadline, progress.wait_for(has)).await;
+                matches!(acknowledged, Ok(Ok(_))).then_some(agent)
+            });
         let have = futures::future::join_all(each).await;
-        let have = have.into_iter().filter(|has| *has).count();
-        AgentCounts {
+        let agents: Vec<_> = have.into_iter().flatten().collect();
+        ReachResponse {
             watching,
-            have: u32::try_from(have).unwrap_or(u32::MAX),
+            have: u32::try_from(agents.len()).unwrap_or(u32::MAX),
+            agents,
         }
     }
 }
@@ -278,6 +279,7 @@ impl FeedChanges {
             }
             ChangeKind::BundleChanged
             | ChangeKind::DepartmentsChanged
+            | ChangeKind::LocksChanged
             | ChangeKind::FederatedBundleSet(_)
             | ChangeKind::FederatedBundleRemoved(_)
             | ChangeKind::MemberSet(_)

@@ -1,0 +1,313 @@
+//! `chancery.lock.v1`: locks hosts, SPIFFE IDs and people, and replaces leaked keys.
+//!
+//! | module | what it does |
+//! | --- | --- |
+//! | `target` | reads what a request names |
+//! | `rekey` | the steps of a rekey |
+//! | `effect` | finds out what stays valid, where and until when |
+//! | `upkeep` | the leader ends locks, and finishes or repeats rekeys |
+//!
+//! `apply` decides who may lock what. A rekey's record has the deadlines of its later steps, so the leader takes them
+//! if the call that began it is lost.
+
+mod effect;
+mod rekey;
+mod target;
+mod upkeep;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chancery_admission::call::permit;
+use chancery_admission::gate::LocalGate;
+use chancery_api::chancery::lock::v1 as api;
+use chancery_api::chancery::lock::v1::locks_server::Locks;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_department::sight::Sight;
+use chancery_grpc_service::grpc_service;
+use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_inspect::search::name_of;
+use chancery_raft_store::command::{LiftLocks, SetLocks};
+use chancery_raft_store::model::{Lock, LockKind};
+use chancery_raft_store::{Actor, Command, Directory, Refusal};
+use chancery_service::{notice, propagation, sight, status};
+use chancery_sign_in::Verifier;
+use chancery_spire_services::watch::Watches;
+use tonic::{Request, Response, Status};
+
+pub use self::upkeep::run as upkeep;
+
+const REASON_BYTES_MAX: usize = 256;
+const PAGE_SIZE: usize = 200;
+/// Most SPIFFE IDs that one call rekeys, and most names in a list of its result.
+const IDS_MAX: usize = 100;
+const WAIT_SECONDS_MAX: u32 = 20;
+/// How long the lock of a host waits for the other holders of its rekeyed identities.
+const HOST_WAIT: Duration = Duration::from_secs(5);
+
+/// Answers administrators and responders.
+pub struct LocksService {
+    /// Replicated state.
+    pub state: StateHandle,
+    /// This cluster's.
+    pub trust_domain: TrustDomain,
+    /// Knows `admin_ids`.
+    pub gate: Arc<LocalGate>,
+    /// Knows the identity providers.
+    pub verifier: Verifier,
+    /// The agents that watch this node.
+    pub watches: Watches,
+    /// Whether the cluster is attached to a parent.
+    pub has_parent: bool,
+}
+
+/// A call that sets locks.
+struct Call<'a> {
+    actor: &'a Actor,
+    sight: Sight,
+    /// How long the holders of rekeyed IDs get.
+    wait: Duration,
+    dry_run: bool,
+}
+
+#[grpc_service]
+impl Locks for LocksService {
+    async fn create_lock(
+        &self,
+        request: Request<api::CreateLockRequest>,
+    ) -> Result<Response<api::Effect>, Status> {
+        let (actor, asked) = (permit(&request)?.actor(), request.get_ref());
+        if asked.reason.trim().is_empty() {
+            return Err(Status::invalid_argument("reason is missing"));
+        }
+        check_reason(&asked.reason)?;
+        self.state.ensure_latest().await?;
+        let call = Call {
+            actor,
+            sight: sight(&self.state, &request)?,
+            wait: HOST_WAIT,
+            dry_run: asked.dry_run,
+        };
+        let (kind, target) = self.target(asked.target.as_ref())?;
+        let lock = Lock {
+            kind: kind.into(),
+            target,
+            reason: asked.reason.clone(),
+            created_by: actor.id.clone(),
+            until: match asked.seconds {
+                0 => 0,
+                seconds => self.state.own_clock() + i64::from(seconds),
+            },
+            ..Lock::default()
+        };
+        let (privileged, others) = self.identities_of_host(&call.sight, &lock)?;
+        let mut rekeys = self.rekeys(&call, &privileged, &asked.reason)?;
+        // The thief could use them to lift the lock.
+        for rekey in &mut rekeys {
+            rekey.refuse_before = rekey.renew_before;
+        }
+        let lock = Some(lock);
+        let mut response = self.set(&call, SetLocks { lock, rekeys }).await?;
+        let effect = response.get_mut();
+        effect.other_id_count = others.len() as u64;
+        effect.other_ids = others.into_iter().take(IDS_MAX).collect();
+        Ok(response)
+    }
+
+    async fn rekey(
+        &self,
+        request: Request<api::RekeyRequest>,
+    ) -> Result<Response<api::Effect>, Status> {
+        let (actor, asked) = (permit(&request)?.actor(), request.get_ref());
+        check_reason(&asked.reason)?;
+        if !(1..=IDS_MAX).contains(&asked.spiffe_ids.len()) || asked.wait_seconds > WAIT_SECONDS_MAX
+        {
+            return Err(Status::invalid_argument(format!(
+                "a rekey takes 1 to {IDS_MAX} SPIFFE IDs, and waits for at most {WAIT_SECONDS_MAX} s"
+            )));
+        }
+        self.state.ensure_latest().await?;
+        let call = Call {
+            actor,
+            sight: sight(&self.state, &request)?,
+            wait: Duration::from_secs(asked.wait_seconds.into()),
+            dry_run: asked.dry_run,
+        };
+        let ids = asked.spiffe_ids.iter();
+        let ids = ids.map(|id| self.rekeyable(&call.sight, id));
+        let rekeys = self.rekeys(&call, &ids.collect::<Result<_, _>>()?, &asked.reason)?;
+        self.set(&call, SetLocks { lock: None, rekeys }).await
+    }
+
+    async fn delete_lock(
+        &self,
+        request: Request<api::DeleteLockRequest>,
+    ) -> Result<Response<api::DeleteLockResponse>, Status> {
+        let (actor, sight) = (permit(&request)?.actor(), sight(&self.state, &request)?);
+        self.state.ensure_latest().await?;
+        let (kind, target) = self.target(request.get_ref().target.as_ref())?;
+        let locks = stored(&self.state.local(), &sight, kind, &target);
+        let not_locked = format!("{target} is not locked; see `chancery lock list`");
+        let command = Command::LiftLocks(LiftLocks {
+            kind: kind.into(),
+            target,
+        });
+        let outcome = self.state.write(actor, command).await?;
+        outcome.accepted().map_err(|refusal| match refusal {
+            Refusal::NotFound => Status::not_found(not_locked),
+            refusal => status::refused(refusal, "lock"),
+        })?;
+        let response = Response::new(api::DeleteLockResponse { locks });
+        Ok(propagation::wait(&self.state, response).await)
+    }
+
+    async fn list_locks(
+        &self,
+        request: Request<api::ListLocksRequest>,
+    ) -> Result<Response<api::ListLocksResponse>, Status> {
+        let sight = sight(&self.state, &request)?;
+        let after = hex::decode(&request.get_ref().page_token)
+            .map_err(|_| Status::invalid_argument("page_token is not that of an earlier page"))?;
+        let freshness = self.state.linearizable().await;
+        let directory = self.state.local();
+        let all = directory.locks().after(&after);
+        let seen = all.filter(|lock| sight.has_department(&lock.department));
+        let page: Vec<_> = seen.take(PAGE_SIZE).collect();
+        let response = api::ListLocksResponse {
+            locks: Vec::from_iter(page.iter().map(|lock| message(&directory, &sight, lock))),
+            next_page_token: page
+                .get(PAGE_SIZE - 1)
+                .map(|last| hex::encode(last.row_key()))
+                .unwrap_or_default(),
+        };
+        Ok(freshness.mark(notice::within(&sight, response)))
+    }
+}
+
+impl LocksService {
+    /// The SPIFFE IDs of a host that are to be rekeyed, and the others that the caller may see.
+    fn identities_of_host(
+        &self,
+        sight: &Sight,
+        lock: &Lock,
+    ) -> Result<(BTreeSet<SpiffeId>, BTreeSet<String>), Status> {
+        let (mut privileged, mut others) = (BTreeSet::new(), BTreeSet::new());
+        let Some(path) = self.path(lock).filter(|_| lock.kind() == LockKind::Host) else {
+            return Ok((privileged, others));
+        };
+        let entries = {
+            let directory = self.state.local();
+            let agent = directory.agent(path);
+            if !agent.is_some_and(|agent| sight.has_agent(&directory, agent)) {
+                return Err(host_not_found());
+            }
+            directory.authorized_entries(path)
+        };
+        for entry in entries {
+            let Ok(id) = SpiffeId::new(&self.trust_domain, &entry.spiffe_path) else {
+                continue;
+            };
+            let has_rights = self.state.local().has_api_rights(id.path());
+            if (has_rights || self.gate.is_admin_id(&id)) && privileged.len() < IDS_MAX {
+                privileged.insert(id);
+            } else if sight.has_path(id.path())
+                && !privileged.contains(&id)
+                && !entry.is_join_token_alias(self.trust_domain.as_str())
+            {
+                others.insert(id.to_string());
+            }
+        }
+        Ok((privileged, others))
+    }
+
+    /// Writes the command, and waits for nodes, holders and downstream clusters.
+    async fn set(
+        &self,
+        call: &Call<'_>,
+        command: SetLocks,
+    ) -> Result<Response<api::Effect>, Status> {
+        let mut response = Response::new(self.effect(call, &command));
+        if call.dry_run {
+            return Ok(response);
+        }
+        let written = Command::SetLocks(command.clone());
+        let outcome = self.state.write(call.actor, written).await?;
+        let outcome = outcome.accepted().map_err(|refusal| match refusal {
+            Refusal::NotFound => not_own(),
+            refusal => status::refused(refusal, "lock"),
+        })?;
+        response = propagation::wait(&self.state, response).await;
+        let is_everywhere = propagation::pending_until(response.metadata()).is_none();
+        let renewed = self.finish_rekeys(call, &command, is_everywhere).await?;
+        let unconfirmed_clusters = self.unconfirmed_clusters(&call.sight, &command).await;
+
+        let (effect, directory) = (response.get_mut(), self.state.local());
+        effect.ended_sign_ins = outcome.removed;
+        effect.unconfirmed_clusters = unconfirmed_clusters;
+        self.name_holders(&directory, &call.sight, &command, &renewed, effect);
+        let all = command.lock.iter().chain(&command.rekeys);
+        effect.locks = all
+            .flat_map(|lock| stored(&directory, &call.sight, lock.kind(), &lock.target))
+            .collect();
+        Ok(response)
+    }
+
+    /// The path of a target in this trust domain.
+    fn path<'a>(&self, lock: &'a Lock) -> Option<&'a str> {
+        target::path(self.trust_domain.as_str(), &lock.target)
+    }
+}
+
+fn check_reason(reason: &str) -> Result<(), Status> {
+    match reason.len() > REASON_BYTES_MAX || reason.contains(char::is_control) {
+        true => Err(Status::invalid_argument(format!(
+            "the reason must be one line of at most {REASON_BYTES_MAX} bytes"
+        ))),
+        false => Ok(()),
+    }
+}
+
+fn host_not_found() -> Status {
+    Status::not_found("host not found; `chancery host list` shows the hosts")
+}
+
+fn not_own() -> Status {
+    Status::permission_denied(
+        "that is not in your departments, or it is a shared host; ask a responder of the whole cluster",
+    )
+}
+
+/// The locks of a target that the caller may see.
+fn stored(directory: &Directory, sight: &Sight, kind: LockKind, target: &str) -> Vec<api::Lock> {
+    let all = directory.locks().of(kind, target);
+    all.filter(|lock| sight.has_department(&lock.department))
+        .map(|lock| message(directory, sight, lock))
+        .collect()
+}
+
+fn message(directory: &Directory, sight: &Sight, lock: &Lock) -> api::Lock {
+    let path = target::path(&directory.cluster().trust_domain, &lock.target);
+    let host = path.filter(|_| lock.kind() == LockKind::Host);
+    api::Lock {
+        target: Some(api::Target {
+            kind: lock.kind().as_str().to_owned(),
+            name: lock.target.clone(),
+        }),
+        host_name: host.map_or_else(String::new, |path| host_name(directory, sight, path)),
+        owner: lock.owner().as_str().to_owned(),
+        department: lock.department.clone(),
+        reason: lock.reason.clone(),
+        created_by: lock.created_by.clone(),
+        created_at: lock.created_at,
+        until: lock.until,
+        issued_before: lock.refuse_before,
+        repeat_at: lock.repeat_at,
+    }
+}
+
+/// As in `chancery host list`.
+fn host_name(directory: &Directory, sight: &Sight, agent_path: &str) -> String {
+    let name = name_of(directory, sight, agent_path).unwrap_or(agent_path);
+    name.trim_start_matches('/').to_owned()
+}

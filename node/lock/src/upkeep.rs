@@ -1,0 +1,109 @@
+//! The leader removes locks that have ended, and takes the steps of rekeys that are due.
+
+use std::time::Duration;
+
+use chancery_base::environment;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_conditions::catalogue::authorities::PRUNING_FAILING;
+use chancery_raft_store::command::{ChangeLocks, LockChange};
+use chancery_raft_store::model::{Lock, LockOwner};
+use chancery_raft_store::{Command, Directory};
+
+use crate::effect::Lifetimes;
+use crate::{rekey, target};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Seconds for the holders to renew when a rekey is repeated.
+const REPEAT_WAIT: i64 = 10;
+
+/// Runs while this node leads. Never returns.
+pub async fn run(state: StateHandle) {
+    let mut ticks = environment::ticks(&**state.consensus().clock(), INTERVAL);
+    loop {
+        ticks.tick().await;
+        let mut changes = Vec::new();
+        if state.consensus().is_leader() && state.ensure_still_fresh().is_ok() {
+            let (now, cutoff) = (state.earlier_clock(), rekey::cutoff(&state));
+            let directory = state.local();
+            let all = directory.locks().after(&[]);
+            let due = all.filter_map(|lock| due_change(&directory, lock, now, cutoff));
+            changes.extend(due.take(ChangeLocks::CHANGES_MAX));
+        }
+        let proposed = match changes.is_empty() {
+            true => Ok(()),
+            false => {
+                let command = Command::ChangeLocks(ChangeLocks { changes });
+                state.propose(command).await.map(drop)
+            }
+        };
+        let failure = proposed.err().map(|error| {
+            tracing::debug!(%error, "cannot end a lock or finish a rekey; retrying");
+            format!("the leader cannot end a lock or finish a rekey: {error}")
+        });
+        PRUNING_FAILING.set("locks", failure);
+    }
+}
+
+fn due_change(directory: &Directory, lock: &Lock, now: i64, cutoff: i64) -> Option<LockChange> {
+    let is_enforced = lock.refuse_before >= lock.renew_before;
+    let after = match lock {
+        _ if lock.owner() == LockOwner::Parent => return None,
+        _ if !is_enforced && lock.enforce_at <= now => Some(Lock {
+            refuse_before: lock.renew_before,
+            ..lock.clone()
+        }),
+        _ if (1..=now).contains(&lock.repeat_at) => {
+            let path = target::path(&directory.cluster().trust_domain, &lock.target);
+            let lifetimes = Lifetimes::of(directory, path.unwrap_or_default(), cutoff);
+            // What the other node has signed is not in the ledger yet. It lasts as long as what the others signed.
+            let shifted = lock.until + (cutoff - lock.renew_before).max(0);
+            Some(Lock {
+                renew_before: cutoff.max(lock.renew_before),
+                enforce_at: cutoff + REPEAT_WAIT,
+                repeat_at: 0,
+                until: lifetimes.forgotten_at().max(shifted),
+                ..lock.clone()
+            })
+        }
+        _ if is_enforced && lock.repeat_at == 0 && (1..=now).contains(&lock.until) => None,
+        _ => return None,
+    };
+    Some(LockChange {
+        before: Some(lock.clone()),
+        after,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use chancery_raft_store::model::LockKind;
+
+    use super::*;
+
+    #[test]
+    fn due_change_lost_call_enforces_then_repeats_then_removes() {
+        let mut rekey = Some(Lock {
+            kind: LockKind::Rekey.into(),
+            until: 300,
+            renew_before: 100,
+            enforce_at: 125,
+            repeat_at: 700,
+            ..Lock::default()
+        });
+        let (directory, mut steps) = (Directory::default(), Vec::new());
+        for now in 100..2_000 {
+            let change = rekey
+                .as_ref()
+                .and_then(|r| due_change(&directory, r, now, now + 2));
+            if let Some(change) = change {
+                rekey = change.after;
+                steps.push((
+                    now,
+                    rekey.as_ref().map(|r| (r.renew_before, r.refuse_before)),
+                ));
+            }
+        }
+        let (first, repeat) = ((125, Some((100, 100))), (700, Some((702, 100))));
+        assert_eq!(steps, [first, repeat, (712, Some((702, 702))), (902, None)]);
+    }
+}

@@ -1,0 +1,210 @@
+//! Locks and rekeys, and what they do to agents, entries and sign-ins.
+
+use super::Ruling;
+use super::confine::{Confinement, Verdict, own_path};
+use crate::command::{ChangeLocks, LiftLocks, LockChange, Outcome, Refusal, SetLocks};
+use crate::directory::SERVER_PATH;
+use crate::model::{Agent, Entry, Lock, LockKind, LockOwner, SignIn};
+use crate::store::StoreError;
+use crate::view::Txn;
+
+pub(super) fn set(txn: &mut Txn<'_>, limits: &Confinement, command: &SetLocks) -> Ruling {
+    let is_rekey = |lock: &Lock| lock.kind() == LockKind::Rekey;
+    let mut all = command.lock.iter().chain(&command.rekeys);
+    if !all.all(is_lockable)
+        || !command.rekeys.iter().all(is_rekey)
+        || command.lock.iter().any(|lock| {
+            is_rekey(lock) || lock.kind() != LockKind::Host && !command.rekeys.is_empty()
+        })
+    {
+        return Ok(Err(Refusal::Malformed));
+    }
+    let locks = match owned(txn, limits, command) {
+        Ok(locks) => locks,
+        Err(stop) => return stop.outcome().map(Ok),
+    };
+    let (mut outcome, mut added) = (Outcome::default(), Vec::new());
+    for mut lock in locks {
+        match txn.same_lock(&lock)? {
+            Some(earlier) if is_rekey(&lock) => {
+                lock.until = lock.until.max(earlier.until);
+                lock.renew_before = lock.renew_before.max(earlier.renew_before);
+                lock.refuse_before = lock.refuse_before.max(earlier.refuse_before);
+                lock.repeat_at = lock.repeat_at.max(earlier.repeat_at);
+            }
+            Some(_) => {}
+            None => added.push(lock.clone()),
+        }
+        outcome.removed += put(txn, &lock)?;
+    }
+    let all = txn.locks()?;
+    Ok(match added.iter().all(|lock| fits(lock, &all)) {
+        true => Ok(outcome),
+        false => Err(Refusal::TooManyLocks),
+    })
+}
+
+pub(super) fn lift(txn: &mut Txn<'_>, limits: &Confinement, command: &LiftLocks) -> Ruling {
+    let locks = txn.locks_of(command.kind(), &command.target)?;
+    if locks.is_empty() || command.kind() == LockKind::Rekey {
+        return Ok(Err(Refusal::NotFound));
+    }
+    for lock in &locks {
+        if let Err(stop) = limits.check_lift(lock) {
+            return stop.outcome().map(Ok);
+        }
+        remove(txn, lock)?;
+    }
+    Ok(Ok(Outcome::default()))
+}
+
+pub(super) fn change(txn: &mut Txn<'_>, command: &ChangeLocks) -> Ruling {
+    for LockChange { before, after } in &command.changes {
+        let Some(lock) = after.as_ref().or(before.as_ref()) else {
+            continue;
+        };
+        if txn.same_lock(lock)? != *before || !is_lockable(lock) {
+            continue;
+        }
+        if after.is_some() {
+            put(txn, lock)?;
+        } else if lock.owner() == LockOwner::Parent || (1..=txn.now()).contains(&lock.until) {
+            remove(txn, lock)?;
+        }
+    }
+    Ok(Ok(Outcome::default()))
+}
+
+/// Whether the host with this agent path has a lock, also after its agent was evicted.
+pub(super) fn is_host_locked(txn: &Txn<'_>, path: &str) -> Result<bool, StoreError> {
+    if txn.feature_level()? < Lock::FEATURE_LEVEL {
+        return Ok(false);
+    }
+    let trust_domain = txn.cluster()?.map_or("", |cluster| &cluster.trust_domain);
+    let id = format!("spiffe://{trust_domain}{path}");
+    Ok(!txn.locks_of(LockKind::Host, &id)?.is_empty())
+}
+
+/// A server's own ID is never locked, in any trust domain.
+fn is_lockable(lock: &Lock) -> bool {
+    let path = lock.target.splitn(4, '/').nth(3);
+    !lock.target.is_empty() && !lock.target.contains('\0') && path != SERVER_PATH.get(1..)
+}
+
+/// The records of the command, as its caller may have them.
+fn owned(txn: &Txn<'_>, limits: &Confinement, command: &SetLocks) -> Verdict<Vec<Lock>> {
+    let owned = |lock: &Lock| -> Verdict<Lock> {
+        let owner = limits.lock_owner(txn, command.lock.as_ref().unwrap_or(lock))?;
+        Ok(Lock {
+            owner: owner.into(),
+            department: department(txn, lock)?,
+            created_at: txn.now(),
+            ..lock.clone()
+        })
+    };
+    command
+        .lock
+        .iter()
+        .chain(&command.rekeys)
+        .map(owned)
+        .collect()
+}
+
+/// The department of a lock's target; empty if it has none.
+pub(super) fn department(txn: &Txn<'_>, lock: &Lock) -> Result<String, StoreError> {
+    let (departments, path) = (txn.departments()?, own_path(txn, &lock.target)?);
+    let found = match (lock.kind(), path) {
+        (LockKind::Person, _) => None,
+        (LockKind::Host, _) => {
+            let agent = agent(txn, lock)?.unwrap_or_default();
+            return Ok(agent.owner(departments.iter()).to_owned());
+        }
+        (_, Some(path)) => departments.iter().find(|d| d.contains(path)),
+        (_, None) => {
+            let trust_domain = lock.target.split('/').nth(2);
+            let mut isolated = departments.iter().filter(|d| d.is_isolated());
+            isolated.find(|d| Some(d.trust_domain.as_str()) == trust_domain)
+        }
+    };
+    Ok(found.map(|d| d.name.clone()).unwrap_or_default())
+}
+
+/// Whether `all` locks are within the limits that apply to the `new` one among them.
+fn fits(new: &Lock, all: &[Lock]) -> bool {
+    let weight = |counts: &dyn Fn(&Lock) -> bool| -> usize {
+        all.iter()
+            .filter(|lock| counts(lock))
+            .map(Lock::weight)
+            .sum()
+    };
+    let of_departments = |lock: &Lock| lock.owner() == LockOwner::Department;
+    let of_same = |lock: &Lock| of_departments(lock) && lock.department == new.department;
+    weight(&|lock| lock.owner() != LockOwner::Parent) <= Lock::COUNT_MAX
+        && (!of_departments(new)
+            || weight(&of_departments) <= Lock::OF_DEPARTMENTS_MAX
+                && weight(&of_same) <= Lock::OF_DEPARTMENT_MAX)
+}
+
+/// Returns the number of sign-ins that it has ended.
+fn put(txn: &mut Txn<'_>, lock: &Lock) -> Result<u64, StoreError> {
+    let renewed_before = txn.same_lock(lock)?.map_or(0, |same| same.renew_before);
+    txn.put_lock(lock);
+    match lock.kind() {
+        LockKind::Host => mark_agent(txn, lock, true)?,
+        LockKind::Person => return end_sign_ins(txn, &lock.target),
+        LockKind::Rekey if lock.renew_before > renewed_before => revise_entries(txn, lock)?,
+        LockKind::Id | LockKind::Rekey => {}
+    }
+    Ok(0)
+}
+
+fn remove(txn: &mut Txn<'_>, lock: &Lock) -> Result<(), StoreError> {
+    txn.remove_lock(lock);
+    if lock.kind() == LockKind::Host && txn.locks_of(LockKind::Host, &lock.target)?.is_empty() {
+        mark_agent(txn, lock, false)?;
+    }
+    Ok(())
+}
+
+pub(super) fn agent(txn: &Txn<'_>, lock: &Lock) -> Result<Option<Agent>, StoreError> {
+    own_path(txn, &lock.target)?.map_or(Ok(None), |path| txn.agent(path))
+}
+
+fn mark_agent(txn: &mut Txn<'_>, lock: &Lock, locked: bool) -> Result<(), StoreError> {
+    if let Some(agent) = agent(txn, lock)? {
+        txn.put_agent(&Agent { locked, ..agent });
+    }
+    Ok(())
+}
+
+/// They stay ended after the lock, because their keys may be stolen.
+fn end_sign_ins(txn: &mut Txn<'_>, subject: &str) -> Result<u64, StoreError> {
+    let mut count = 0;
+    for sign_in in txn.sign_ins()? {
+        if sign_in.subject == subject && !sign_in.ended {
+            count += u64::from(sign_in.is_valid(txn.now()));
+            txn.put_sign_in(&SignIn {
+                ended: true,
+                ..sign_in
+            });
+        }
+    }
+    Ok(count)
+}
+
+/// Every kind of agent, SPIRE's too, makes a new key for a new revision of an entry.
+fn revise_entries(txn: &mut Txn<'_>, rekey: &Lock) -> Result<(), StoreError> {
+    let Some(path) = own_path(txn, &rekey.target)? else {
+        return Ok(());
+    };
+    let mut entries = txn.entries_named(path)?;
+    entries.sort_by_key(|entry| entry.sequence);
+    for before in entries {
+        let entry = Entry {
+            revision_number: before.revision_number.saturating_add(1),
+            ..Entry::clone(&before)
+        };
+        txn.replace_entry(&before, &entry);
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! Locks and rekeys, in memory.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use chancery_identity::locks::{LOCKED, RefusedIds};
+
+use super::{Directory, value_of};
+use crate::model::{Entry, Lock, LockKind};
+use crate::store::StoreError;
+use crate::view::Table;
+
+/// The locks and rekeys that are in force.
+#[derive(Debug, Default)]
+pub struct Locks {
+    /// By row key.
+    records: BTreeMap<Vec<u8>, Lock>,
+    refused: Arc<RefusedIds>,
+}
+
+impl Locks {
+    /// Whether there is none.
+    pub fn is_empty(&self) -> bool {
+        self.records.is_empty()
+    }
+
+    /// Those after this row key; all after the empty one.
+    pub fn after(&self, row_key: &[u8]) -> impl Iterator<Item = &Lock> + use<'_> {
+        let after = self.records.range((Excluded(row_key.to_vec()), Unbounded));
+        after.map(|(_, lock)| lock)
+    }
+
+    /// Those of one target, by owner.
+    pub fn of<'a>(&'a self, kind: LockKind, target: &'a str) -> impl Iterator<Item = &'a Lock> {
+        self.after(&kind.key_prefix(target))
+            .take_while(move |lock| lock.kind() == kind && lock.target == target)
+    }
+
+    /// What verifiers refuse.
+    pub fn refused_ids(&self) -> &Arc<RefusedIds> {
+        &self.refused
+    }
+
+    /// Takes over one row; `None` removes it.
+    pub(super) fn absorb(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), StoreError> {
+        let target = match value_of::<Lock>(Table::Locks, value)? {
+            Some(lock) => {
+                let target = lock.target.clone();
+                self.records.insert(key.to_vec(), lock);
+                target
+            }
+            None => self.records.remove(key).unwrap_or_default().target,
+        };
+        let locks = self.of(LockKind::Id, &target).map(|_| LOCKED);
+        let rekeys = self.of(LockKind::Rekey, &target).map(|r| r.refuse_before);
+        let cutoff = locks.chain(rekeys).max().filter(|cutoff| *cutoff > 0);
+        if self.refused.cutoffs().get(&target) != cutoff.as_ref() {
+            Arc::make_mut(&mut self.refused).set(target, cutoff);
+        }
+        Ok(())
+    }
+}
+
+impl Directory {
+    /// Locks and rekeys.
+    pub fn locks(&self) -> &Locks {
+        &self.locks
+    }
+
+    /// The SPIFFE ID with this path in the cluster's trust domain.
+    pub fn spiffe_id(&self, path: &str) -> String {
+        format!("spiffe://{}{path}", self.cluster.trust_domain)
+    }
+
+    /// Whether the SPIFFE ID with this path is locked.
+    pub fn is_locked(&self, path: &str) -> bool {
+        !self.locks.is_empty() && self.locks.refused.is_locked(&self.spiffe_id(path))
+    }
+
+    /// The Unix second from which credentials with this path count as renewed; 0 without a rekey.
+    pub fn rekeyed_at(&self, path: &str) -> i64 {
+        if self.locks.is_empty() {
+            return 0;
+        }
+        let id = self.spiffe_id(path);
+        let rekeys = self.locks.of(LockKind::Rekey, &id);
+        rekeys.map(|rekey| rekey.renew_before).max().unwrap_or(0)
+    }
+
+    /// Whether an entry, a role or a swarm gives this path rights in the cluster's API.
+    pub fn has_api_rights(&self, path: &str) -> bool {
+        let id = self.spiffe_id(path);
+        self.entries_named(path).any(|e| e.admin || e.downstream)
+            || !self.rights([id.as_str()]).0.is_empty()
+            || self.swarms.all().any(|swarm| swarm.minters.contains(&id))
+    }
+
+    pub(super) fn without_locked(&self, mut entries: Vec<Arc<Entry>>) -> Vec<Arc<Entry>> {
+        entries.retain(|entry| !self.is_locked(&entry.spiffe_path));
+        entries
+    }
+}

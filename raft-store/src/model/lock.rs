@@ -1,0 +1,123 @@
+//! Locks of hosts, SPIFFE IDs and people, and rekeys. Since feature level 20.
+//!
+//! A record is in force for as long as it exists. Only commands end one, so readers need no clock.
+
+use prost::{Enumeration, Message};
+
+/// A lock or a rekey. Times are Unix seconds.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Lock {
+    /// What `target` is.
+    #[prost(enumeration = "LockKind", tag = "1")]
+    pub kind: i32,
+    /// A whole SPIFFE ID, or the subject of sign-ins.
+    #[prost(string, tag = "2")]
+    pub target: String,
+    /// Each owner has its own record for a target.
+    #[prost(enumeration = "LockOwner", tag = "3")]
+    pub owner: i32,
+    /// The department of the target; empty if it has none.
+    #[prost(string, tag = "4")]
+    pub department: String,
+    /// As its creator gave it.
+    #[prost(string, tag = "5")]
+    pub reason: String,
+    /// Its creator, as in the audit log.
+    #[prost(string, tag = "6")]
+    pub created_by: String,
+    /// When it began.
+    #[prost(int64, tag = "7")]
+    pub created_at: i64,
+    /// When the leader removes it; 0 for never.
+    #[prost(int64, tag = "8")]
+    pub until: i64,
+    /// Of a rekey: holders replace credentials that were issued before this time.
+    #[prost(int64, tag = "9")]
+    pub renew_before: i64,
+    /// Of a rekey: verifiers refuse credentials that were issued before this time.
+    #[prost(int64, tag = "10")]
+    pub refuse_before: i64,
+    /// Of a rekey: when the leader raises `refuse_before` to `renew_before`, if it is still lower.
+    #[prost(int64, tag = "11")]
+    pub enforce_at: i64,
+    /// Of a rekey: when the leader repeats it, because a node may sign from older state until then; 0 for never.
+    #[prost(int64, tag = "12")]
+    pub repeat_at: i64,
+}
+
+/// What a [`Lock`] is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum LockKind {
+    /// An agent.
+    Host = 0,
+    /// Exactly one SPIFFE ID.
+    Id = 1,
+    /// The sign-ins of a person or of CI jobs.
+    Person = 2,
+    /// The earlier credentials of a SPIFFE ID.
+    Rekey = 3,
+}
+
+/// Who can lift a [`Lock`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
+#[repr(i32)]
+pub enum LockOwner {
+    /// Responders of the whole cluster.
+    Platform = 0,
+    /// Also those of the target's department.
+    Department = 1,
+    /// Only the parent cluster.
+    Parent = 2,
+}
+
+impl Lock {
+    /// Feature level of locks.
+    pub const FEATURE_LEVEL: u32 = 20;
+    /// Most locks of a cluster, by [`Self::weight`], without those of its parent. Every agent keeps them.
+    pub const COUNT_MAX: usize = 10_000;
+    /// The same for the locks that all departments own together.
+    pub const OF_DEPARTMENTS_MAX: usize = 5_000;
+    /// The same for one department.
+    pub const OF_DEPARTMENT_MAX: usize = 500;
+
+    /// Key of its row: kind, target, a zero byte, and owner.
+    pub fn row_key(&self) -> Vec<u8> {
+        let mut key = self.kind().key_prefix(&self.target);
+        key.push(self.owner() as u8);
+        key
+    }
+
+    /// It counts once for each 256 bytes of its target.
+    pub fn weight(&self) -> usize {
+        self.target.len().div_ceil(256)
+    }
+}
+
+impl LockKind {
+    /// Its name in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Host => "host",
+            Self::Id => "id",
+            Self::Person => "person",
+            Self::Rekey => "rekey",
+        }
+    }
+
+    /// What the keys of a target's rows begin with.
+    pub(crate) fn key_prefix(self, target: &str) -> Vec<u8> {
+        [&[self as u8], target.as_bytes(), &[0]].concat()
+    }
+}
+
+impl LockOwner {
+    /// Its name in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Platform => "platform",
+            Self::Department => "department",
+            Self::Parent => "parent",
+        }
+    }
+}
