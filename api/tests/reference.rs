@@ -28,11 +28,12 @@ const CALLERS: [(&str, &str); 4] = [
 ];
 
 /// Services of the peer port outside the package `chancery.peer.v1`.
-const PEER_SERVICES: [&str; 6] = [
+const PEER_SERVICES: [&str; 7] = [
     "AuditPeer",
     "SettingsPeer",
     "FederationLeader",
     "InspectPeer",
+    "RotationPeer",
     "SwarmPeer",
     "WebCertificates",
 ];

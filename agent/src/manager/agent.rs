@@ -86,6 +86,10 @@ pub(super) fn record_call<T>(call: ServerCall, result: &Result<T, ClusterError>,
     telemetry::server_call(call, code_of(result), took);
     match result {
         Ok(_) => CLUSTER_CALL_FAILING.clear(call.name()),
+        // The servers answer, and `host_locked` names the cause.
+        Err(ClusterError::Call(_, status)) if is_host_locked(status) => {
+            CLUSTER_CALL_FAILING.clear(call.name());
+        }
         // It ends by itself if the call is not needed any more.
         Err(error) => CLUSTER_CALL_FAILING.note(call.name(), error),
     }
@@ -454,6 +458,12 @@ impl Agent {
         };
         self.replace(next).await?;
         Ok(())
+    }
+
+    /// Waits a short time for a replacement of the agent's SVID that is under way.
+    pub(super) async fn until_replaced(&self) {
+        // A renewal that hangs must not stop other calls.
+        let _ = tokio::time::timeout(Duration::from_secs(1), self.replacement.lock()).await;
     }
 
     /// The join token in the configured file, if it has not been used yet.

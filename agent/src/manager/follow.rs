@@ -105,6 +105,8 @@ impl RegistryFollower {
     /// Follows one stream until it ends. Nodes end streams after a while, so that agents spread
     /// over the nodes again.
     async fn watch(&mut self) -> Result<(), ClusterError> {
+        // A new attestation ends the stream, and nodes would refuse another one of the old SVID.
+        self.agent.until_replaced().await;
         if self.cluster_generation != self.agent.cluster_generation() {
             self.cluster_generation = self.agent.cluster_generation();
             self.resume = SubscribeRequest::default();

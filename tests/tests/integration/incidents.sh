@@ -145,6 +145,7 @@ nested() {
 }
 
 # Runs the commands of a runbook at server 1.
+# shellcheck disable=SC2016 # The backticks are Markdown.
 follow() { SPIRE_SERVER_PRIVATE_SOCKET="$PWD/1/admin.sock" bash -ec "$(sed -n '/^ *```sh/,/^ *```$/{/```/!p}' "$(dirname "$0")/../../../docs/runbooks/$1.md")"; }
 agent_api() { chancery-agent api "${@:2}" -socketPath "$1/public/api.sock"; } # the host
 token_of() { agent_api "$1" fetch jwt -audience db -spiffeID "$2" | awk 'NR == 2 { print $1 }' | grep .; }
@@ -177,6 +178,8 @@ stolen_host() {
     refuses 'was rekeyed' validate web-2 "$token"
     validate web-2 "$(token_of web-2 "$S/web")"
     refuses 'no identity issued' agent_api web-1 fetch x509
+    prints host_locked chancery-agent healthcheck -socketPath web-1/public/api.sock
+    [ "$(grep -c 'failed to fetch' out)" = 0 ]
     prints '^web-1 +locked' at 1 host list -banned
     prints 'the host is locked' at 1 explain -agent web-1 -selector "unix:uid:$UID"
 

@@ -76,7 +76,11 @@ fn first<const N: usize>(values: [&Value; N]) -> Option<&str> {
 fn action(fields: &Value) -> String {
     let [event, action, object] =
         ["event", "action", "object"].map(|name| fields[name].as_str().unwrap_or_default());
+    let is_rekey = ["before", "after"]
+        .iter()
+        .any(|state| fields[state]["kind"] == "rekey");
     match event {
+        "state_changed" if object == "lock" && is_rekey => format!("{action} rekey"),
         "state_changed" => format!("{action} {object}"),
         "call_refused" => "was refused".to_owned(),
         _ if fields["fingerprint"].is_string() && event != "svid_withheld" => {

@@ -120,7 +120,7 @@ async fn browser_every_page_is_accessible_and_shows_markup_as_text() -> anyhow::
         &cluster.dir().join("a-agents/svid.pem").to_string_lossy(),
     )?;
 
-    let kinds = "estate cluster authorities identities identity agents agent departments department swarms swarm swarm-task federation audit";
+    let kinds = "estate cluster authorities identities identity agents agent locks departments department swarms swarm swarm-task federation audit";
     for kind in kinds.split(' ') {
         ensure!(
             pages.contains(&format!("== {kind}\n")),
