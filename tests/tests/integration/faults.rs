@@ -136,7 +136,8 @@ fn faults_killed_harness_ends_its_nodes_and_next_run_removes_its_folder() -> any
         .stdout(Stdio::from(std::fs::File::create(&said)?))
         .spawn()?;
     let wait = |what: &str, done: &dyn Fn() -> anyhow::Result<bool>| -> anyhow::Result<()> {
-        let deadline = Instant::now() + Duration::from_secs(90);
+        // On a new machine the harness first compiles its Go programs, which takes minutes.
+        let deadline = Instant::now() + Duration::from_secs(540);
         while !done()? {
             ensure!(Instant::now() < deadline, "timed out waiting for {what}");
             std::thread::sleep(Duration::from_millis(50));
