@@ -77,6 +77,9 @@ enum Payload {
     Membership(MembershipRecord),
 }
 
+/// The key of [`Payload::Proposal`]: its tag, and the wire type of a message.
+const PROPOSAL_KEY: u8 = (3 << 3) | 2;
+
 fn log_id_record(id: &LogId) -> LogIdRecord {
     LogIdRecord {
         term: id.leader_id.term,
@@ -192,18 +195,24 @@ pub fn decode_membership(bytes: &[u8]) -> Result<StoredMembership, StoreError> {
 
 /// Encodes a log entry, for the log and for the wire.
 pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
+    let record = |payload| LogEntryRecord {
+        log_id: Some(log_id_record(&entry.log_id)),
+        payload,
+    };
     let payload = match &entry.payload {
         EntryPayload::Blank => Payload::Blank(true),
-        EntryPayload::Normal(proposal) => Payload::Proposal(Box::new(proposal.clone())),
         EntryPayload::Membership(membership) => {
             Payload::Membership(membership_record(None, membership))
         }
+        // The bytes of `Payload::Proposal`, which would need a copy of the proposal.
+        EntryPayload::Normal(proposal) => {
+            let mut bytes = record(None).encode_to_vec();
+            bytes.push(PROPOSAL_KEY);
+            bytes.extend(proposal.encode_length_delimited_to_vec());
+            return bytes;
+        }
     };
-    LogEntryRecord {
-        log_id: Some(log_id_record(&entry.log_id)),
-        payload: Some(payload),
-    }
-    .encode_to_vec()
+    record(Some(payload)).encode_to_vec()
 }
 
 /// Decodes a log entry. The bytes may come from a peer; the caller's message limit bounds them.

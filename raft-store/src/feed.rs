@@ -2,7 +2,43 @@
 
 use std::sync::Arc;
 
+use tokio::sync::broadcast;
+
 use crate::model::Entry;
+
+/// Changes by which a slow reader may lag behind before it must read the whole state again.
+const LAG_MAX: usize = 8192;
+
+/// The sending end. Each reader is woken for each change that it receives, so readers that need no
+/// entries or agents have a channel without them.
+pub(crate) struct Feed {
+    pub(crate) all: broadcast::Sender<Change>,
+    pub(crate) of_cluster: broadcast::Sender<Change>,
+}
+
+impl Feed {
+    pub(crate) fn new() -> Self {
+        Self {
+            all: broadcast::Sender::new(LAG_MAX),
+            of_cluster: broadcast::Sender::new(LAG_MAX),
+        }
+    }
+
+    pub(crate) fn send(&self, change: Change) {
+        let is_of_entry_or_agent = matches!(
+            change.kind,
+            ChangeKind::EntrySet { .. }
+                | ChangeKind::EntryRemoved(_)
+                | ChangeKind::AgentSet(_)
+                | ChangeKind::AgentRemoved(_)
+        );
+        // There may be no reader.
+        if !is_of_entry_or_agent {
+            let _ = self.of_cluster.send(change.clone());
+        }
+        let _ = self.all.send(change);
+    }
+}
 
 /// Position in the feed: grows with every change, and is the same on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,4 +112,25 @@ pub enum ChangeKind {
     LocksChanged,
     /// A snapshot replaced the state: everything must be read again.
     StateReplaced,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn send_change_of_an_agent_skips_readers_of_the_cluster() {
+        let feed = Feed::new();
+        let (mut all, mut of_cluster) = (feed.all.subscribe(), feed.of_cluster.subscribe());
+        let kinds = [ChangeKind::AgentSet("a".into()), ChangeKind::LocksChanged];
+        for (item, kind) in (0..).zip(kinds.clone()) {
+            let at = FeedIndex { log_index: 1, item };
+            feed.send(Change { at, kind });
+        }
+        let received = |reader: &mut broadcast::Receiver<Change>| {
+            std::iter::from_fn(|| Some(reader.try_recv().ok()?.kind)).collect::<Vec<_>>()
+        };
+        assert_eq!(received(&mut all), kinds);
+        assert_eq!(received(&mut of_cluster), kinds[1..]);
+    }
 }

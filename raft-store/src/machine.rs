@@ -32,7 +32,7 @@ use crate::codec;
 use crate::command::Outcome;
 use crate::directory::Directory;
 use crate::faults;
-use crate::feed::{Change, ChangeKind, FeedIndex};
+use crate::feed::{Change, ChangeKind, Feed, FeedIndex};
 use crate::journal::{Journal, Record};
 use crate::log::key;
 use crate::model::{Cluster, Department};
@@ -42,9 +42,6 @@ use crate::store::{Batch, Column, Durability, EngineError, Reader, Row, Store, S
 use crate::types::{LogEntry, LogId, SnapshotMeta, StoredMembership, Types};
 use crate::view::{Guarded, Lookup, Table, View, Writes, decode, meta, prefix_end};
 
-/// Changes by which a slow reader of the feed may lag behind before it must read the whole state
-/// again.
-const FEED_MAX: usize = 8192;
 /// Log entries that are applied and stored together at most.
 const APPLY_GROUP: usize = 512;
 /// Rows after which a group takes no more log entries. That is some milliseconds of work, after
@@ -69,7 +66,7 @@ struct Shared {
     column: Mutex<Column>,
     directory: RwLock<Directory>,
     applied: watch::Sender<Option<LogId>>,
-    feed: broadcast::Sender<Change>,
+    feed: Feed,
     checkpoints: Mutex<VecDeque<Checkpoint>>,
     history: Mutex<History>,
 }
@@ -112,7 +109,12 @@ impl Registry {
     /// Changes from now on. A reader that lags more than 8192 changes behind receives an error and
     /// must read the state again.
     pub fn subscribe(&self) -> broadcast::Receiver<Change> {
-        self.shared.feed.subscribe()
+        self.shared.feed.all.subscribe()
+    }
+
+    /// The same without the changes of entries and agents, which are by far the most.
+    pub fn subscribe_to_cluster(&self) -> broadcast::Receiver<Change> {
+        self.shared.feed.of_cluster.subscribe()
     }
 
     /// Applied index, and the digest of the state at that index.
@@ -251,7 +253,7 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
             column: Mutex::new(column),
             directory: RwLock::new(directory),
             applied: watch::Sender::new(applied),
-            feed: broadcast::Sender::new(FEED_MAX),
+            feed: Feed::new(),
             checkpoints: Mutex::default(),
             history: Mutex::new(history.clone()),
         });
@@ -502,8 +504,7 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
             kept.drain(..surplus);
         }
         for change in group.changes {
-            // There may be no subscriber.
-            let _ = self.shared.feed.send(change);
+            self.shared.feed.send(change);
         }
         for (responder, outcome) in group.answers {
             responder.send(outcome);
@@ -616,8 +617,7 @@ impl<Rt: AsyncRuntime> RaftStateMachine<Types<Rt>> for StateMachine<Rt> {
             log_index: applied.map_or(0, |id| id.index),
             item: u32::MAX,
         };
-        // There may be no subscriber.
-        let _ = self.shared.feed.send(Change {
+        self.shared.feed.send(Change {
             at,
             kind: ChangeKind::StateReplaced,
         });

@@ -22,6 +22,10 @@ pub fn value(value: &mut Value) {
 
 /// The text without join tokens, and without the credentials in URLs.
 pub fn text(text: &str) -> String {
+    // Most texts have nothing to redact.
+    if !text.contains(JOIN_TOKEN_PATH) && memchr::memchr2(b'@', b'?', text.as_bytes()).is_none() {
+        return text.to_owned();
+    }
     without_credentials(&without_join_tokens(text))
 }
 

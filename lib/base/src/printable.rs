@@ -5,7 +5,9 @@ use std::borrow::Cow;
 /// `text` with escapes in place of characters that control a terminal, end a line or change the
 /// direction of text. Otherwise a name could forge lines or hide what follows it.
 pub fn printable(text: &str) -> Cow<'_, str> {
-    if !text.contains(is_control) {
+    // Without an early exit, the compiler checks many bytes at once.
+    let is_plain = |all: bool, byte: u8| all & matches!(byte, b' '..=b'~');
+    if text.bytes().fold(true, is_plain) || !text.contains(is_control) {
         return Cow::Borrowed(text);
     }
     let mut shown = String::with_capacity(text.len() + 8);

@@ -169,7 +169,7 @@ impl Gate for LocalGate {
         }
         let (state, caller) = (self.state.clone(), caller.clone());
         Some(Box::pin(async move {
-            let mut feed = state.registry().subscribe();
+            let mut feed = state.registry().subscribe_to_cluster();
             loop {
                 if let Some(refused) = lock_of(&state.local(), &caller) {
                     return Denial::of_lock(method, &refused).into_status();

@@ -1,122 +1,157 @@
 //! Group commit: commands that arrive while others are being written wait for those, and are then
 //! written together.
 //!
-//! Each write costs every member messages and an fsync, however many commands it contains. A
-//! command that arrives alone does not wait.
+//! Each write costs every member messages and an fsync, however many commands it contains. The leader
+//! groups the commands that it appends, and every other node those that it forwards. A command that
+//! arrives alone does not wait.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use chancery_raft_store::runtime;
+use futures::future::BoxFuture;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::Instant;
 
-/// Longest wait of a command. A slow disk or a lost quorum must not delay commands that may be
-/// refused at once.
-const WAIT_MAX: Duration = Duration::from_millis(5);
+/// Commands that may wait for a group.
+pub(super) const QUEUE_MAX: usize = 4096;
+/// Largest number of commands, and of bytes, in one group.
+const COMMANDS_MAX: usize = 256;
+const BYTES_MAX: usize = 1 << 20;
+/// Longest wait for the group before. On a slow disk or link, several groups are under way.
+const WAIT_MAX: Duration = Duration::from_millis(20);
+/// After a group of several commands, the next one begins no earlier than this for each of them but
+/// the first, and [`SPACING_MAX`] in all.
+const SPACING: Duration = Duration::from_millis(1);
+const SPACING_MAX: Duration = Duration::from_millis(8);
 
-/// Write groups of one node.
-#[derive(Debug)]
-pub(super) struct GroupCommit {
-    state: Mutex<State>,
-    /// Number of the last group that ended.
-    ended: watch::Sender<u64>,
+/// How the groups of one queue are formed.
+pub(super) struct Grouping<T> {
+    /// Groups that may be under way at the same time.
+    pub(super) groups_max: usize,
+    /// Whether groups are spaced out while many callers write.
+    pub(super) is_spaced: bool,
+    /// Size of a command.
+    pub(super) bytes: fn(&T) -> usize,
 }
 
-#[derive(Debug, Default)]
-struct State {
-    /// Number of the last group that began.
-    begun: u64,
-    is_open: bool,
-}
-
-/// A command's place in a group. The group ends when the first of its commands is done.
-#[derive(Debug)]
-#[must_use = "the round ends when this is dropped"]
-pub(super) struct GroupSlot<'a> {
-    groups: &'a GroupCommit,
-    number: u64,
-}
-
-impl Default for GroupCommit {
-    fn default() -> Self {
-        Self {
-            state: Mutex::default(),
-            ended: watch::Sender::new(0),
+impl<T> Grouping<T> {
+    /// Calls `write` for each group, until the queue is closed.
+    pub(super) async fn run(
+        self,
+        mut queue: mpsc::Receiver<T>,
+        write: impl Fn(Vec<T>) -> BoxFuture<'static, ()>,
+    ) {
+        let slots = Arc::new(Semaphore::new(self.groups_max));
+        while let Some(first) = queue.recv().await {
+            // While all slots are taken, the next group grows.
+            let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
+                return;
+            };
+            let (group, is_full) = self.take(first, &mut queue);
+            let (begun, others) = (Instant::now(), group.len() as u32 - 1);
+            let write = write(group);
+            let written = runtime::spawn(async move {
+                write.await;
+                drop(slot);
+            });
+            if is_full {
+                continue;
+            }
+            // After the time limit the next group begins anyway.
+            let _ = tokio::time::timeout(WAIT_MAX, written).await;
+            let next = begun + (SPACING * others).min(SPACING_MAX);
+            if self.is_spaced && next > Instant::now() {
+                tokio::time::sleep_until(next).await;
+            }
         }
     }
-}
 
-impl GroupCommit {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns when the command may be written.
-    pub(super) async fn enter(&self) -> GroupSlot<'_> {
-        let met = {
-            let state = self.state();
-            state.is_open.then_some(state.begun)
-        };
-        if let Some(met) = met {
-            let mut ended = self.ended.subscribe();
-            let over = ended.wait_for(|number| *number >= met);
-            // After the time limit the command goes anyway.
-            let _ = tokio::time::timeout(WAIT_MAX, over).await;
+    /// The commands that wait now, and whether they have reached a limit.
+    fn take(&self, first: T, queue: &mut mpsc::Receiver<T>) -> (Vec<T>, bool) {
+        let mut bytes = (self.bytes)(&first);
+        let mut group = vec![first];
+        while group.len() < COMMANDS_MAX && bytes < BYTES_MAX {
+            let Ok(next) = queue.try_recv() else {
+                return (group, false);
+            };
+            bytes += (self.bytes)(&next);
+            group.push(next);
         }
-        let mut state = self.state();
-        // Another command may have opened the next group already.
-        if !state.is_open {
-            state.is_open = true;
-            state.begun += 1;
-        }
-        GroupSlot {
-            groups: self,
-            number: state.begun,
-        }
-    }
-}
-
-impl Drop for GroupSlot<'_> {
-    fn drop(&mut self) {
-        let mut state = self.groups.state();
-        if state.is_open && state.begun == self.number {
-            state.is_open = false;
-            self.groups.ended.send_replace(self.number);
-        }
+        (group, true)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt as _;
+    use std::sync::Mutex;
 
     use super::*;
 
-    #[tokio::test]
-    async fn enter_during_a_group_joins_the_next() {
-        let groups = GroupCommit::default();
-        let first = groups.enter().now_or_never().expect("nobody is under way");
-        let mut waiting: Vec<_> = (0..3).map(|_| Box::pin(groups.enter())).collect();
-        for one in &mut waiting {
-            assert!(one.as_mut().now_or_never().is_none());
-        }
-        drop(first);
-        let mut second = Vec::new();
-        for one in &mut waiting {
-            second.push(one.as_mut().now_or_never().expect("the round is over"));
-        }
-        assert!(second.iter().all(|round| round.number == 2));
-        let mut third = Box::pin(groups.enter());
-        assert!(third.as_mut().now_or_never().is_none());
-        second.pop();
-        assert_eq!(third.as_mut().now_or_never().map(|r| r.number), Some(3));
+    /// Sends a command of `bytes` at each of the `arrivals`, and writes each group in `write_ms`. Returns
+    /// the start in milliseconds and the size of each group.
+    async fn groups(
+        groups_max: usize,
+        bytes: usize,
+        write_ms: u64,
+        arrivals: &[u64],
+    ) -> Vec<(u128, usize)> {
+        let (start, groups) = (Instant::now(), Mutex::new(Vec::new()));
+        let (sender, queue) = mpsc::channel(QUEUE_MAX);
+        let send = async move {
+            for at in arrivals.iter().map(|ms| start + Duration::from_millis(*ms)) {
+                if at > Instant::now() {
+                    tokio::time::sleep_until(at).await;
+                }
+                sender.try_send(bytes).expect("the queue has room");
+            }
+        };
+        let grouping = Grouping {
+            groups_max,
+            is_spaced: true,
+            bytes: |bytes: &usize| *bytes,
+        };
+        let run = grouping.run(queue, |group| {
+            let mut groups = groups.lock().expect("no panic");
+            groups.push((start.elapsed().as_millis(), group.len()));
+            Box::pin(tokio::time::sleep(Duration::from_millis(write_ms)))
+        });
+        futures::future::join(send, run).await;
+        groups.into_inner().expect("no panic")
     }
 
-    #[tokio::test]
-    async fn enter_unfinished_group_waits_a_limited_time() {
-        let groups = GroupCommit::default();
-        let _stuck = groups.enter().await;
-        let watch = chancery_base::environment::Stopwatch::start();
-        let _next = groups.enter().await;
-        assert!(watch.elapsed() >= WAIT_MAX);
+    #[tokio::test(start_paused = true)]
+    async fn run_single_commands_do_not_wait() {
+        assert_eq!(groups(9, 1, 2, &[0, 3, 6]).await, [(0, 1), (3, 1), (6, 1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn run_commands_during_a_write_share_the_next() {
+        assert_eq!(groups(9, 1, 9, &[0, 1, 4, 8]).await, [(0, 1), (9, 3)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn run_slow_write_delays_the_next_group_a_limited_time() {
+        let arrivals = [0, 1, 15, 25, 35];
+        assert_eq!(
+            groups(9, 1, 99, &arrivals).await,
+            [(0, 1), (20, 2), (40, 2)]
+        );
+        assert_eq!(
+            groups(2, 1, 99, &arrivals).await,
+            [(0, 1), (20, 2), (99, 2)]
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn run_after_a_large_group_collects_for_longer() {
+        let arrivals = [[0; 50].as_slice(), &[2, 7]].concat();
+        assert_eq!(groups(9, 1, 1, &arrivals).await, [(0, 50), (8, 2)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn run_full_groups_do_not_wait() {
+        assert_eq!(groups(9, 1, 5, &[0; 300]).await, [(0, 256), (0, 44)]);
+        assert_eq!(groups(9, 1 << 19, 5, &[0; 3]).await, [(0, 2), (0, 1)]);
     }
 }

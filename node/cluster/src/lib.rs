@@ -7,6 +7,7 @@
 pub mod absence;
 pub mod addresses;
 pub mod agreement;
+mod append;
 pub mod barrier;
 pub mod catch_up;
 mod change_quota;
@@ -71,6 +72,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::error::RaftError;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{ServerState, SnapshotPolicy};
+use tokio::sync::mpsc;
 use tonic::Status;
 
 pub use barrier::{BarrierError, Barriers};
@@ -78,8 +80,8 @@ pub use network::Network;
 pub use propose::{ProposeError, Proposer};
 
 use crate::disk::Disk;
+use append::Append;
 use departed::Contacts;
-use group_commit::GroupCommit;
 use opaque::Opaque;
 use peer_health::PeerHealth;
 use peers::{PeerError, PeerTransport};
@@ -120,7 +122,7 @@ struct Inner {
     /// Boot time in milliseconds of the last contact with a quorum; 0 means never.
     quorum_at: AtomicU64,
     voter_time: VoterTime,
-    group_commit: GroupCommit,
+    appends: mpsc::Sender<Append>,
     timers: Timers,
     /// Each voter's clock minus this node's boot time, in milliseconds, from its last status.
     voters_clocks: Mutex<BTreeMap<u64, i64>>,
@@ -311,6 +313,7 @@ impl Consensus {
         })?;
         let start_ms = start.clock.now_unix_ms();
         let contacts = Contacts::start(start.node_id, start.clock.boottime());
+        let (appends, queue) = mpsc::channel(group_commit::QUEUE_MAX);
         let inner = Inner {
             raft: Opaque::new(raft),
             registry,
@@ -324,7 +327,7 @@ impl Consensus {
             writes,
             quorum_at: AtomicU64::new(0),
             voter_time: VoterTime::default(),
-            group_commit: GroupCommit::default(),
+            appends,
             timers,
             voters_clocks: Mutex::default(),
             contacts,
@@ -335,6 +338,7 @@ impl Consensus {
         };
         runtime::spawn(consensus.clone().watch_leadership());
         runtime::spawn(consensus.clone().run_timers());
+        runtime::spawn(consensus.clone().run_appends(queue));
         Ok(consensus)
     }
 

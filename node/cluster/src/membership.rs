@@ -257,7 +257,7 @@ impl Consensus {
                 self.leadership_changed(seen, FOLLOWER_INTERVAL).await;
                 continue;
             }
-            let mut changes = self.registry().subscribe();
+            let mut changes = self.registry().subscribe_to_cluster();
             self.yield_to_a_better_clock().await;
             self.raise_feature_level(&members, &mut offered_since).await;
             let input = self.plan_input(&members);

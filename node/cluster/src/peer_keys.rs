@@ -304,7 +304,7 @@ impl PeerKeys {
 
     /// Keeps the cache in step with the replicated members. Never returns.
     pub async fn follow(self) {
-        let mut changes = self.registry.subscribe();
+        let mut changes = self.registry.subscribe_to_cluster();
         loop {
             let changed = match changes.recv().await {
                 Ok(change) => match change.kind {

@@ -9,29 +9,22 @@ use std::time::Duration;
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_base::environment::Stopwatch;
 use chancery_raft_store::codec;
-use chancery_raft_store::command::{
-    Actor, AttestAgent, Command, Outcome, Proposal, RenewAgent, VoterClock,
-};
+use chancery_raft_store::command::{Actor, Command, Outcome, Proposal};
 use chancery_raft_store::runtime;
 use futures::future::BoxFuture;
-use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::group_commit::{Grouping, QUEUE_MAX};
 use super::peer_health::WRITE_MAX;
 use super::peers::PeerError;
 use super::pieces::transfer_time;
-use super::{Consensus, Leadership, fatal, time};
+use super::{Consensus, Leadership};
 
 /// How long a write waits for an election if a leader was known shortly before.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// A write waits for an election only if a quorum was reached within this time.
 const LEADER_KNOWN: Duration = Duration::from_secs(5);
-/// Proposals that may wait to be forwarded.
-const QUEUE_MAX: usize = 4096;
-/// Largest number of proposals, and of bytes, in one forwarded batch.
-const BATCH_MAX: usize = 256;
-const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Batches that may be under way at the same time. Later proposals collect in the next one.
 const BATCHES_MAX: usize = 2;
 /// Pause before a retry at the same leader.
@@ -96,7 +89,17 @@ impl Proposer {
     /// Starts the forwarding task on the current runtime.
     pub fn start(consensus: Consensus) -> Self {
         let (forwards, queue) = mpsc::channel(QUEUE_MAX);
-        runtime::spawn(forward_loop(consensus.clone(), queue));
+        let grouping = Grouping {
+            groups_max: BATCHES_MAX,
+            // The leader spaces its groups, and so the answers.
+            is_spaced: false,
+            bytes: |forward: &Forward| forward.bytes.len(),
+        };
+        let sender = consensus.clone();
+        runtime::spawn(grouping.run(queue, move |batch| {
+            let consensus = sender.clone();
+            Box::pin(async move { forward_batch(&consensus, batch).await })
+        }));
         Self {
             consensus,
             forwards,
@@ -284,154 +287,6 @@ impl Proposer {
             .try_send(forward)
             .map_err(|_| ProposeError::Busy)?;
         Ok(wait.await.unwrap_or(Attempt::Unknown))
-    }
-}
-
-impl Consensus {
-    /// Sets the time of a proposal: this node's clock if it agrees with the voters' clocks. Without
-    /// a time, the command gets the time of the one before it.
-    async fn stamp(&self, proposal: &mut Proposal) {
-        proposal.time_ms = 0;
-        proposal.clocks.clear();
-        if !self.inner.voter_time.agrees(&**self.clock()).await {
-            return;
-        }
-        let now = self.clock().now_unix_ms();
-        proposal.time_ms = now;
-        let (level, before) = {
-            let state = self.registry().read();
-            (state.cluster().feature_level, state.cluster().clock_ms)
-        };
-        if level > 0 && before > 0 {
-            proposal.clocks = time::clock_evidence(now.saturating_sub(before), || {
-                let boot_ms = time::boot_ms(&**self.clock());
-                let told = |(id, less_boot): (&u64, &i64)| VoterClock {
-                    node_id: *id,
-                    clock_ms: less_boot.saturating_add(boot_ms),
-                };
-                self.voters_clocks().iter().map(told).collect()
-            });
-        }
-    }
-
-    /// Writes through this node's Raft, if it leads.
-    pub(super) async fn write_here(&self, mut proposal: Proposal) -> Result<Attempt, ProposeError> {
-        if self.is_leader() {
-            let short = match &proposal.command {
-                Some(command) if command.is_vital() => self.inner.disk.no_room_at_all(),
-                _ => self.inner.disk.no_room(),
-            };
-            if let Some(why) = short {
-                return Ok(Attempt::NoRoom(format!("node {}: {why}", self.me())));
-            }
-            if self.inner.disk.is_stalled() {
-                return Ok(Attempt::Refused);
-            }
-        }
-        let _slot = self.inner.group_commit.enter().await;
-        self.stamp(&mut proposal).await;
-        match self.inner.raft.client_write(proposal).await {
-            Ok(done) => Ok(Attempt::Done(Box::new(done.data), done.log_id.index)),
-            Err(RaftError::Fatal(error)) => Err(ProposeError::Stopped(fatal::cause(&error))),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Ok(Attempt::Refused),
-            Err(RaftError::APIError(_)) => Ok(Attempt::Unknown),
-        }
-    }
-
-    /// Writes a batch that another node forwarded. What this node cannot write itself is refused,
-    /// never forwarded again.
-    pub(super) async fn write_forwarded(
-        &self,
-        from: u64,
-        proposals: Vec<Vec<u8>>,
-    ) -> wire::ForwardResponse {
-        use wire::forward_result::Result as Answer;
-        let one = |bytes: Vec<u8>| async move {
-            let proposal = match codec::decode_proposal(&bytes) {
-                // A node may report only about itself.
-                Ok(proposal) if reports_about_another(&proposal, from) => {
-                    return (
-                        Answer::Refused("the command reports about another node".into()),
-                        0,
-                    );
-                }
-                Ok(proposal) if proposal.request.is_some_and(|r| r.node == from) => proposal,
-                Ok(_) => return (Answer::Refused("request id of another node".into()), 0),
-                Err(error) => return (Answer::Refused(error.to_string()), 0),
-            };
-            match self.write_here(proposal).await {
-                Ok(Attempt::Done(outcome, index)) => {
-                    (Answer::Outcome(codec::encode_outcome(&outcome)), index)
-                }
-                Ok(Attempt::Refused) => (Answer::Refused("this node does not lead".into()), 0),
-                Ok(Attempt::NoRoom(why)) => (Answer::NoRoom(why), 0),
-                Ok(Attempt::Unknown) => (Answer::Unknown("leadership changed".into()), 0),
-                Err(error) => (Answer::Unknown(error.to_string()), 0),
-            }
-        };
-        let answers = futures::future::join_all(proposals.into_iter().map(one)).await;
-        wire::ForwardResponse {
-            results: answers
-                .into_iter()
-                .map(|(result, log_index)| wire::ForwardResult {
-                    result: Some(result),
-                    log_index,
-                })
-                .collect(),
-            leader_hint: self.leadership().leader,
-        }
-    }
-}
-
-/// Whether a forwarded command reports about a node other than its sender.
-fn reports_about_another(proposal: &Proposal, from: u64) -> bool {
-    let node = match &proposal.command {
-        Some(Command::AnnounceMember(c)) => c.node_id,
-        Some(Command::RecordServerSvid(c)) => c.node_id,
-        Some(Command::RecordCheckpoints(c)) => c.node_id,
-        Some(Command::ProveAuthority(c)) => c.node_id,
-        Some(Command::BeginKey(c)) => c.node_id,
-        Some(Command::ClaimLogin(c)) => c.node_id,
-        Some(Command::SettleLogin(c)) => c.node_id,
-        Some(Command::NoteHolders(c)) => c.node_id,
-        Some(Command::ClaimQuota(c)) => c.node_id,
-        Some(Command::ReportRenewals(c)) => c.node_id,
-        Some(
-            Command::AttestAgent(AttestAgent {
-                holder: Some(c), ..
-            })
-            | Command::AttestNewAgent(AttestAgent {
-                holder: Some(c), ..
-            }),
-        ) => c.node_id,
-        Some(Command::RenewAgent(RenewAgent {
-            holder: Some(c), ..
-        })) => c.node_id,
-        _ => from,
-    };
-    node != from
-}
-
-/// Forwards waiting proposals in batches.
-async fn forward_loop(consensus: Consensus, mut queue: mpsc::Receiver<Forward>) {
-    let slots = std::sync::Arc::new(tokio::sync::Semaphore::new(BATCHES_MAX));
-    while let Some(first) = queue.recv().await {
-        // While all slots are taken, the next batch grows.
-        let Ok(slot) = std::sync::Arc::clone(&slots).acquire_owned().await else {
-            return;
-        };
-        let mut bytes = first.bytes.len();
-        let mut batch = vec![first];
-        while batch.len() < BATCH_MAX && bytes < BATCH_BYTES_MAX {
-            let Ok(next) = queue.try_recv() else { break };
-            bytes += next.bytes.len();
-            batch.push(next);
-        }
-        let consensus = consensus.clone();
-        runtime::spawn(async move {
-            forward_batch(&consensus, batch).await;
-            drop(slot);
-        });
     }
 }
 

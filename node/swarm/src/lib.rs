@@ -101,7 +101,7 @@ impl Swarms {
 
     /// One reader of the change feed wakes all streams, which need none of its other changes.
     async fn follow_revocations(&self) {
-        let mut feed = self.state.registry().subscribe();
+        let mut feed = self.state.registry().subscribe_to_cluster();
         loop {
             match feed.recv().await.map(|change| change.kind) {
                 Ok(ChangeKind::RevocationAdded | ChangeKind::StateReplaced)

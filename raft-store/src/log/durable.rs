@@ -298,8 +298,10 @@ impl MarkSaver {
 
     /// Has the thread save the mark, within [`SAVE_PAUSE`].
     fn wake(&self) {
-        lock(&self.inner.state).woken = true;
-        self.inner.moved.notify_one();
+        // During its pause, the thread would otherwise wake up for every write.
+        if !std::mem::replace(&mut lock(&self.inner.state).woken, true) {
+            self.inner.moved.notify_one();
+        }
     }
 
     /// Saves the mark now.

@@ -96,8 +96,9 @@ struct Shared {
 
 /// What must be readable before it is durable, and what is read often.
 struct Memory {
-    /// Appended, but not yet reported as flushed.
-    unflushed: BTreeMap<u64, Arc<LogEntry>>,
+    /// The end of the log: what is not flushed yet, and the last group that is. Raft reads that group
+    /// again to send it to followers and to apply it.
+    recent: BTreeMap<u64, Arc<LogEntry>>,
     /// Last log entry, durable or not; the last purged one if the log is empty.
     last: Option<LogId>,
     /// Last log entry that is purged or about to be.
@@ -151,7 +152,7 @@ impl<Rt: AsyncRuntime> LogStore<Rt> {
         check_whole(&*store, purged)?;
         let seen = store.get(Column::Raft, key::SEEN)?;
         let memory = Memory {
-            unflushed: BTreeMap::new(),
+            recent: BTreeMap::new(),
             last,
             purged,
             vote,
@@ -259,7 +260,7 @@ impl Shared {
                 break;
             }
         }
-        for entry in &window.unflushed {
+        for entry in &window.recent {
             if !found.is_full() {
                 found.push((**entry).clone(), codec::log_entry_bytes(entry))?;
             }
@@ -275,26 +276,26 @@ impl Shared {
 struct Window {
     from: u64,
     stored_until: u64,
-    unflushed: Vec<Arc<LogEntry>>,
+    recent: Vec<Arc<LogEntry>>,
 }
 
 impl Window {
     fn of(memory: &Memory, from: u64, until: u64) -> Self {
         let from = from.max(memory.purged.map_or(0, |id| id.index + 1));
         // `BTreeMap::range` panics if the range ends before it begins.
-        let unflushed = memory
-            .unflushed
+        let recent = memory
+            .recent
             .range(from..until.max(from))
             .map(|(_, e)| Arc::clone(e))
             .collect();
-        let in_memory_from = memory.unflushed.keys().next().copied().unwrap_or(u64::MAX);
+        let in_memory_from = memory.recent.keys().next().copied().unwrap_or(u64::MAX);
         let stored_until = until
             .min(in_memory_from)
             .min(memory.truncated_from.unwrap_or(u64::MAX));
         Self {
             from,
             stored_until,
-            unflushed,
+            recent,
         }
     }
 }
@@ -495,9 +496,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
                 last = Some(index);
             }
             for entry in &entries {
-                memory
-                    .unflushed
-                    .insert(entry.log_id.index, Arc::clone(entry));
+                memory.recent.insert(entry.log_id.index, Arc::clone(entry));
                 memory.last = Some(entry.log_id);
             }
         }
@@ -511,7 +510,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
             if memory.last.is_none_or(|last| last.index < from) {
                 return Ok(());
             }
-            memory.unflushed.split_off(&from);
+            memory.recent.split_off(&from);
             memory.truncated_from = Some(from);
             memory.removals += 1;
             memory.last = last_log_id.or(memory.purged);
@@ -530,7 +529,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<Types<Rt>> for LogStore<Rt> {
             if memory.last < Some(log_id) {
                 memory.last = Some(log_id);
             }
-            memory.unflushed = memory.unflushed.split_off(&(log_id.index + 1));
+            memory.recent = memory.recent.split_off(&(log_id.index + 1));
         }
         self.written(|done| Request::Purge(log_id, done)).await
     }
@@ -544,6 +543,7 @@ enum Waiting<Rt: AsyncRuntime> {
 
 async fn write_loop<Rt: AsyncRuntime>(shared: Arc<Shared>, mut queue: mpsc::Receiver<Request<Rt>>) {
     let mut broken: Option<String> = None;
+    let mut last_group = Vec::new();
     while let Some(first) = queue.recv().await {
         let mut batch = Batch::default();
         let mut waiting = Vec::new();
@@ -564,15 +564,16 @@ async fn write_loop<Rt: AsyncRuntime>(shared: Arc<Shared>, mut queue: mpsc::Rece
             tracing::error!(%error, "the Raft log cannot be written; this node must stop");
             broken = Some(error.to_string());
         }
+        if broken.is_none() {
+            forget_flushed(&shared, &std::mem::take(&mut last_group));
+        }
         for waiter in waiting {
             let result = broken
                 .as_ref()
                 .map_or(Ok(()), |e| Err(io::Error::other(e.clone())));
             match waiter {
                 Waiting::Append(entries, callback) => {
-                    if result.is_ok() {
-                        forget_flushed(&shared, &entries);
-                    }
+                    last_group.extend(entries);
                     callback.io_completed(result);
                 }
                 Waiting::Caller(done) => {
@@ -639,11 +640,11 @@ fn forget_flushed(shared: &Shared, entries: &[Arc<LogEntry>]) {
     let mut memory = shared.memory();
     for entry in entries {
         let same = memory
-            .unflushed
+            .recent
             .get(&entry.log_id.index)
             .is_some_and(|held| Arc::ptr_eq(held, entry));
         if same {
-            memory.unflushed.remove(&entry.log_id.index);
+            memory.recent.remove(&entry.log_id.index);
         }
     }
 }

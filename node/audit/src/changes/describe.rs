@@ -14,6 +14,8 @@ use chancery_raft_store::model::{
 use chancery_raft_store::model::{Invitation, Invited, Lock, LockKind};
 use chancery_raft_store::view::Table;
 use prost::Message;
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
 use super::departments::{binding, department, estate, sign_in};
@@ -24,9 +26,31 @@ pub(super) struct Described {
     /// Its kind.
     pub(super) object: &'static str,
     pub(super) name: String,
-    /// Null if it did not exist.
-    pub(super) before: Value,
-    pub(super) after: Value,
+    /// As JSON; `None` if it did not exist.
+    pub(super) before: Option<Box<RawValue>>,
+    pub(super) after: Option<Box<RawValue>>,
+}
+
+/// The value of an entry. Entries are most of the changes, and a [`Value`] takes several times as long
+/// to build. The fields are sorted like those of one.
+#[derive(Serialize)]
+struct EntryValue {
+    admin: bool,
+    disable_x509_svid_prefetch: bool,
+    dns_names: Vec<String>,
+    downstream: bool,
+    expires_at: i64,
+    federates_with: Vec<String>,
+    hint: String,
+    jwt_svid_include_jti: bool,
+    jwt_svid_ttl: i32,
+    parent_id: String,
+    revision: i64,
+    selectors: Vec<String>,
+    spiffe_id: String,
+    store_svid: bool,
+    wit_svid_ttl: i32,
+    x509_svid_ttl: i32,
 }
 
 /// The name of an object, and its value.
@@ -109,26 +133,26 @@ impl Describer {
         format!("{}{path}", self.root)
     }
 
-    fn entry(&self, entry: Entry) -> Named {
-        let mut value = json!({
-            "spiffe_id": self.id(&entry.spiffe_path),
-            "parent_id": self.id(&entry.parent_path),
-            "selectors": selectors(&entry.selectors),
-            "admin": entry.admin,
-            "downstream": entry.downstream,
-            "dns_names": entry.dns_names,
-            "federates_with": entry.federates_with,
-            "x509_svid_ttl": entry.x509_svid_ttl,
-            "jwt_svid_ttl": entry.jwt_svid_ttl,
-            "wit_svid_ttl": entry.wit_svid_ttl,
-            "expires_at": entry.expires_at,
-            "store_svid": entry.store_svid,
-            "hint": entry.hint,
-            "disable_x509_svid_prefetch": entry.disable_x509_svid_prefetch,
-            "jwt_svid_include_jti": entry.jwt_svid_include_jti,
-            "revision": entry.revision_number,
-        });
-        redact::value(&mut value);
+    fn entry(&self, entry: Entry) -> (String, EntryValue) {
+        let redacted = |texts: &[String]| texts.iter().map(|text| redact::text(text)).collect();
+        let value = EntryValue {
+            spiffe_id: redact::text(&self.id(&entry.spiffe_path)),
+            parent_id: redact::text(&self.id(&entry.parent_path)),
+            selectors: redacted(&selectors(&entry.selectors)),
+            admin: entry.admin,
+            downstream: entry.downstream,
+            dns_names: redacted(&entry.dns_names),
+            federates_with: redacted(&entry.federates_with),
+            x509_svid_ttl: entry.x509_svid_ttl,
+            jwt_svid_ttl: entry.jwt_svid_ttl,
+            wit_svid_ttl: entry.wit_svid_ttl,
+            expires_at: entry.expires_at,
+            store_svid: entry.store_svid,
+            hint: redact::text(&entry.hint),
+            disable_x509_svid_prefetch: entry.disable_x509_svid_prefetch,
+            jwt_svid_include_jti: entry.jwt_svid_include_jti,
+            revision: entry.revision_number,
+        };
         (entry.id, value)
     }
 
@@ -235,18 +259,26 @@ impl Describer {
 }
 
 /// Compares the values of a row before and after.
-fn of<M: Message + Default>(
+fn of<M: Message + Default, V: Serialize>(
     object: &'static str,
     row: &RowChange,
-    describe: impl Fn(M) -> Named,
+    describe: impl Fn(M) -> (String, V),
 ) -> Option<Described> {
-    let read = |bytes: &Option<Vec<u8>>| M::decode(bytes.as_deref()?).ok().map(&describe);
+    let read = |bytes: &Option<Vec<u8>>| {
+        let (name, value) = describe(M::decode(bytes.as_deref()?).ok()?);
+        // Some rows describe themselves as null, because they do not count as an object yet.
+        let json = to_raw_value(&value)
+            .ok()
+            .filter(|json| json.get() != "null");
+        Some((name, json))
+    };
     let ((old_name, before), (name, after)) = (
         read(&row.before).unwrap_or_default(),
         read(&row.after).unwrap_or_default(),
     );
-    let name = if after.is_null() { old_name } else { name };
-    (before != after).then_some(Described {
+    let name = if after.is_none() { old_name } else { name };
+    let differs = before.as_deref().map(RawValue::get) != after.as_deref().map(RawValue::get);
+    differs.then_some(Described {
         object,
         name,
         before,
@@ -279,9 +311,9 @@ fn set(set: Set) -> Named {
 /// An existing object that has joined a set.
 fn set_member(row: &RowChange) -> Option<Described> {
     let object = SetObject::of_row_key(Table::of(&row.key)?.1)?;
-    let value = |set: &Option<Vec<u8>>| match set {
-        Some(name) => json!({"kind": object.kind(), "set": String::from_utf8_lossy(name)}),
-        None => Value::Null,
+    let value = |set: &Option<Vec<u8>>| {
+        let name = String::from_utf8_lossy(set.as_ref()?);
+        to_raw_value(&json!({"kind": object.kind(), "set": name})).ok()
     };
     Some(Described {
         object: "set_member",

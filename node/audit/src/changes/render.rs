@@ -6,6 +6,7 @@ use chancery_raft_store::Actor;
 use chancery_raft_store::journal::{Gap, Record};
 use chancery_raft_store::model::AuditCheckpoint;
 use chancery_telemetry::{AUDIT_COPY, AUDIT_TARGET};
+use serde_json::value::RawValue;
 
 use super::describe::{Described, Describer};
 
@@ -129,7 +130,7 @@ fn add(events: &mut Events, record: &Record, change: &Described, place: Place) {
         before,
         after,
     } = change;
-    let action = match (before.is_null(), after.is_null()) {
+    let action = match (before.is_none(), after.is_none()) {
         (true, _) => "created",
         (_, true) => "deleted",
         _ => "updated",
@@ -183,6 +184,7 @@ fn add(events: &mut Events, record: &Record, change: &Described, place: Place) {
         .optional("committed_at", committed_at)
         .field("before", before)
         .field("after", after);
+    let [before, after] = [before, after].map(|json| json.as_deref().unwrap_or(RawValue::NULL));
     tracing::info!(
         name: AUDIT_COPY, target: AUDIT_TARGET,
         event, object, name, action, actor, address, method, log_index, %before, %after

@@ -131,7 +131,7 @@ impl Driver {
 
     /// Plans and acts twice a second, and after every change of an authority. Never returns.
     pub async fn run(self) {
-        let mut feed = self.state.registry().subscribe();
+        let mut feed = self.state.registry().subscribe_to_cluster();
         let started = self.state.consensus().clock().boottime();
         let mut scope = (self.scope(), started);
         let mut report = Report::new(started);

@@ -12,7 +12,7 @@ use super::change;
 /// handshake after a change on. Never returns.
 pub async fn keep_foreign_roots(state: StateHandle, tls: Arc<TlsState>) {
     // Subscribes before the first read, so that no change is missed.
-    let mut feed = state.registry().subscribe();
+    let mut feed = state.registry().subscribe_to_cluster();
     loop {
         copy_foreign_roots(&state.local(), &tls);
         change(&mut feed, |kind| {

@@ -59,7 +59,7 @@ impl KeyCleanup {
         let Some(limit) = self.ca_keys.signer().kind().keys_max() else {
             return std::future::pending().await;
         };
-        let mut feed = self.state.registry().subscribe();
+        let mut feed = self.state.registry().subscribe_to_cluster();
         let is_token = self.ca_keys.has_token();
         let mut pause = match is_token {
             true => INTERVAL_TOKEN_RETRY,

@@ -211,7 +211,7 @@ impl Inner {
     async fn claim(&self, serial: &str, ordered: bool) -> Result<(), ClaimRefused> {
         let until = Instant::now() + OTHERS_WAIT;
         loop {
-            let mut feed = self.state.registry().subscribe();
+            let mut feed = self.state.registry().subscribe_to_cluster();
             // An ordered login replaces the open one.
             if let Some(open) = self.left_open(serial).filter(|_| !ordered) {
                 // The file of this machine has no refusal, so that login never began or succeeded.

@@ -13,7 +13,7 @@ use super::issuer::Issuer;
 /// next handshake on. Never returns.
 pub async fn keep_own_roots(issuer: Issuer, state: StateHandle, tls: Arc<TlsState>) {
     // Subscribes before the first read, so that no change is missed.
-    let mut feed = state.registry().subscribe();
+    let mut feed = state.registry().subscribe_to_cluster();
     loop {
         tls.set_roots(issuer.trust_domain(), issuer.bundle().roots());
         change(&mut feed, |kind| *kind == ChangeKind::BundleChanged).await;

@@ -103,7 +103,7 @@ pub async fn keep_server_svid(
     tls: Arc<TlsState>,
     served: ServerSvid,
 ) {
-    let mut feed = state.registry().subscribe();
+    let mut feed = state.registry().subscribe_to_cluster();
     let clock = state.consensus().clock();
     let mut renewal = Renewal {
         issuer: &issuer,

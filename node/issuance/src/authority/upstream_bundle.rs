@@ -104,7 +104,7 @@ struct BundleFollower<'a> {
 impl BundleFollower<'_> {
     /// Returns when this node no longer leads.
     async fn run(&self, mut received: mpsc::Receiver<Bundle>) {
-        let mut feed = self.state.registry().subscribe();
+        let mut feed = self.state.registry().subscribe_to_cluster();
         let mut latest: Option<Bundle> = None;
         let (mut record_at, mut publish_at) = (Instant::now(), Instant::now());
         let (mut done_with, mut look_at) = (None, Instant::now());

@@ -131,7 +131,7 @@ impl Federation {
     /// Fetches bundles while this node leads. Never returns.
     pub async fn run(self) {
         let consensus = self.0.state.consensus();
-        let mut feed = self.0.state.registry().subscribe();
+        let mut feed = self.0.state.registry().subscribe_to_cluster();
         let mut running = JoinSet::new();
         loop {
             let seen = consensus.leadership();

@@ -412,7 +412,7 @@ impl Intermediates {
 /// Keeps the intermediates of this node current, as `plan` decides. Never returns.
 pub async fn keep_intermediates(ca_keys: CaKeys, state: StateHandle) {
     let intermediates = ca_keys.intermediates().clone();
-    let mut feed = state.registry().subscribe();
+    let mut feed = state.registry().subscribe_to_cluster();
     let mut logged = String::new();
     loop {
         let input = intermediates.input(&ca_keys, &state);
