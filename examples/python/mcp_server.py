@@ -41,9 +41,8 @@ def main() -> None:
     parser.add_argument("--issuer", required=True, help="issuer of the swarm's access tokens: JWT_ISSUER/oauth/SWARM")  # identity
     args = parser.parse_args()
     url = urlsplit(args.url)
-    app: Any = server.streamable_http_app(streamable_http_path=url.path)
     verifier = AccessTokenVerifier(args.issuer, args.url)  # identity
-    app = McpAuthMiddleware(app, verifier, scopes=["read"], tool_scopes={"publish": ["publish"]})  # identity
+    app = McpAuthMiddleware(server, verifier, scopes=["read"], tool_scopes={"publish": ["publish"]})  # identity
     uvicorn.run(app, host=url.hostname or "127.0.0.1", port=url.port or 80, log_level="warning")
 
 

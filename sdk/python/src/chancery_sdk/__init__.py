@@ -26,6 +26,7 @@ from .errors import (
 )
 from .locks import Locks
 from .minter import Minter
+from .platform_source import PlatformSource
 from .revocations import Revocations
 from .wit import WitVerifier
 from .x509_source import X509Source
@@ -48,6 +49,7 @@ __all__ = [
     "MintOptions",
     "Minter",
     "PermissionDeniedError",
+    "PlatformSource",
     "Revocations",
     "RevokedError",
     "UnauthenticatedError",

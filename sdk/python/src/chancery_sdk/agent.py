@@ -109,9 +109,14 @@ class Agent:
         wit, audience = self.wit, url.partition("#")[0].partition("?")[0]
         return {"Workload-Identity-Token": wit, "Authorization": f"WPT {proof_token(self._key, wit, audience)}"}
 
-    async def access_token(self, resource: str) -> str:
-        """Returns an OAuth access token for one of its resources. It gets a new one after half of a token's lifetime."""
+    async def access_token(self, resource: str, *, refused: str | None = None) -> str:
+        """Returns an OAuth access token for one of its resources. It gets a new one after half of a token's lifetime.
+
+        `refused` is a token for which the resource answered 401. An agent with a WIT-SVID does not return it again.
+        """
         async with self._access_lock:
+            if self._identity.wit and resource in self._access_tokens and self._access_tokens[resource].value == refused:
+                del self._access_tokens[resource]
             known = self._access_tokens.get(resource)
             if known is None or time.time() >= known.expires_at:
                 return await self._fetch_access_token(resource)

@@ -16,7 +16,7 @@ class UnsupportedError(ChanceryError):
 
 
 class ExpiredError(ChanceryError):
-    """The agent's credentials have expired. `__cause__` is the error of the last renewal, if one failed."""
+    """The credentials of an agent or a job have expired. `__cause__` is the error of the last renewal, if one failed."""
 
 
 class CallError(ChanceryError):
@@ -32,15 +32,15 @@ class CallError(ChanceryError):
 
 
 class PermissionDeniedError(CallError):
-    """The caller is not a minter, asks for more rights than it has, or is revoked."""
+    """The caller is not a minter, asks for more rights than it has, or is revoked. Or no entry matches a platform's token."""
 
 
 class UnauthenticatedError(CallError):
-    """The agent's proof or the user's token is not valid."""
+    """The agent's proof, the user's token or the platform's token is not valid."""
 
 
 class LimitReachedError(CallError):
-    """A limit of the swarm is reached. `retry_after` is in seconds, or None if the node advises against a retry."""
+    """A limit of the swarm or the platform is reached. `retry_after` is in seconds, or None if the node advises against a retry."""
 
     retry_after: float | None = None
 

@@ -1,26 +1,18 @@
 """The X.509-SVID of this process, from the Workload API."""
 
 import ssl
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 
 from cryptography.hazmat.primitives.serialization import load_der_private_key
 
 from . import _messages, tls
 from .errors import ConfigurationError
-from .locks import WatcherWithLocks
+from .locks import Locks, WatcherWithLocks
 
 
-class X509Source(WatcherWithLocks[_messages.X509SVIDResponse]):
-    """Keeps the current X.509-SVID and the roots of its trust domain. Use it with `async with`.
-
-    `spiffe_id` chooses one of the identities of this process. The default is its first. Its TLS contexts refuse locked
-    and rekeyed peers.
-    """
-
-    def __init__(self, spiffe_id: str | None = None, *, socket: str | None = None) -> None:
-        super().__init__("/SpiffeWorkloadAPI/FetchX509SVID", _messages.X509SVIDRequest(), _messages.X509SVIDResponse, socket)
-        self._spiffe_id = spiffe_id
-        self._current: tuple[str, tls.Svid, bytes] | None = None
+class SvidHolder(ABC):
+    """What the sources of X.509-SVIDs offer."""
 
     @property
     def spiffe_id(self) -> str:
@@ -42,21 +34,44 @@ class X509Source(WatcherWithLocks[_messages.X509SVIDResponse]):
 
     def client_context(self, server_id: str) -> ssl.SSLContext:
         """Returns a context for mutual TLS with `server_id`. It keeps the present SVID, so get one for each connection."""
-        return tls.client_context(self.roots, server_id, self.svid, locks=self.locks)
+        return tls.client_context(self.roots, server_id, self.svid, locks=self._peer_locks())
 
     def server_context(self, accept: Callable[[str], bool] | None = None) -> ssl.SSLContext:
         """Returns a context as `tls.server_context` does. Each handshake uses the newest SVID and roots."""
         svid = self.svid
-        current = listener = tls.server_context(self.roots, svid, accept, locks=self.locks)
+        current = listener = tls.server_context(self.roots, svid, accept, locks=self._peer_locks())
 
         def choose(connection: ssl.SSLObject | ssl.SSLSocket, _name: str | None, _listener: object) -> None:
             nonlocal svid, current
             if svid is not self.svid:
-                svid, current = self.svid, tls.server_context(self.roots, self.svid, accept, locks=self.locks)
+                svid, current = self.svid, tls.server_context(self.roots, self.svid, accept, locks=self._peer_locks())
             connection.context = current
 
         listener.sni_callback = choose
         return listener
+
+    @abstractmethod
+    def _require(self) -> tuple[str, tls.Svid, bytes]:
+        """Returns the SPIFFE ID, the SVID and the roots."""
+
+    def _peer_locks(self) -> Locks | None:
+        return None
+
+
+class X509Source(WatcherWithLocks[_messages.X509SVIDResponse], SvidHolder):
+    """Keeps the current X.509-SVID and the roots of its trust domain. Use it with `async with`.
+
+    `spiffe_id` chooses one of the identities of this process. The default is its first. Its TLS contexts refuse locked
+    and rekeyed peers.
+    """
+
+    def __init__(self, spiffe_id: str | None = None, *, socket: str | None = None) -> None:
+        super().__init__("/SpiffeWorkloadAPI/FetchX509SVID", _messages.X509SVIDRequest(), _messages.X509SVIDResponse, socket)
+        self._spiffe_id = spiffe_id
+        self._current: tuple[str, tls.Svid, bytes] | None = None
+
+    def _peer_locks(self) -> Locks:
+        return self.locks
 
     def _require(self) -> tuple[str, tls.Svid, bytes]:
         if self._current is None:

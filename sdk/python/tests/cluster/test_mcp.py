@@ -2,13 +2,15 @@
 
 import json
 import os
+import re
 import signal
 import time
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import httpx2
 import pytest
-from harness import USER_AUDIENCE, dev_cluster, eventually, example_server, free_port, pid_of, user_token
+from harness import ROOT, USER_AUDIENCE, dev_cluster, eventually, example_server, free_port, pid_of, user_token
 from mcp import Client
 from mcp.server.auth.settings import AuthSettings
 from mcp.server.mcpserver import MCPServer
@@ -173,6 +175,63 @@ async def test_lock_id_refuses_its_token_until_unlock(tool, minter, http, cluste
     finally:
         cluster.cli("unlock", "-spiffeID", agent.spiffe_id)
     await wait_for_status(http, tool, token, 404)
+
+
+@pytest.mark.parametrize(("answers", "has_stream"), [([401, 200], False), ([401, 401], False), ([401], True)])
+async def test_auth_after_401_replaces_the_token_and_repeats_at_most_once(minter, answers, has_stream):
+    [agent] = await minter.mint("refused")
+    statuses, requests = iter([*answers, 200]), []
+
+    class Transport(httpx2.AsyncBaseTransport):
+        """`MockTransport` would read a stream into memory."""
+
+        async def handle_async_request(self, request):
+            requests.append((request.headers["Authorization"], b"".join([part async for part in request.stream])))
+            return httpx2.Response(next(statuses))
+
+    async def stream():
+        yield b"body"
+
+    async with httpx2.AsyncClient(auth=AgentAuth(agent, OTHER), transport=Transport()) as http:
+        with pytest.raises(AgentAuthError) if answers[-1] == 401 else nullcontext():
+            await http.post(OTHER, content=stream() if has_stream else b"body")
+        assert len(requests) == len(answers)
+        await http.post(OTHER, content=b"body")
+    tokens, bodies = zip(*requests, strict=True)
+    assert tokens[0] not in tokens[1:] and set(bodies) == {b"body"}
+
+
+async def test_auth_after_401_without_wit_keeps_its_only_token(minter):
+    [agent] = await minter.mint("only", kinds=["access"], token_resource=OTHER)
+    statuses = iter([401, 200])
+    transport = httpx2.MockTransport(lambda _: httpx2.Response(next(statuses)))
+    async with httpx2.AsyncClient(auth=AgentAuth(agent, OTHER), transport=transport) as http:
+        with pytest.raises(AgentAuthError):
+            await http.get(OTHER)
+        assert (await http.get(OTHER)).status_code == 200
+
+
+async def test_server_of_the_manual_answers_only_under_its_host_name(cluster):
+    url = "https://tools.example.org/mcp"
+    swarm = cluster.create_swarm("-resource", url, "-scope", "read")
+    [code] = re.findall(r"```python\n(from chancery_sdk import AccessTokenVerifier\n.*?)```", (ROOT / "docs/python.md").read_text(), re.DOTALL)
+    names = {"server": MCPServer("test")}
+    exec(code.replace("https://oidc.example.org/oauth/research", cluster.issuer(swarm)), names)  # noqa: S102 - runs the page's code
+    transport = httpx2.ASGITransport(names["app"])
+    async with Minter(swarm) as minter, names["verifier"], names["server"].session_manager.run():
+        [agent] = await minter.mint("manual")
+        async with httpx2.AsyncClient(auth=AgentAuth(agent, url), transport=transport) as http:
+            client = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "a", "version": "1"}}
+            message = {"jsonrpc": "2.0", "id": 1, "method": "initialize", "params": client}
+            for headers, expected in (
+                ({}, 200),
+                ({"Host": "tools.example.org:443", "Origin": "https://tools.example.org"}, 200),
+                ({"Host": "127.0.0.1:8000"}, 200),
+                ({"Host": "other.example.org"}, 421),
+                ({"Origin": "https://other.example.org"}, 403),
+            ):
+                response = await http.post(url, headers={"Accept": "application/json, text/event-stream", **headers}, json=message)
+                assert response.status_code == expected, headers
 
 
 async def test_token_verifier_in_the_sdk_accepts_only_access_tokens(tool, minter):

@@ -1,6 +1,7 @@
 """Authenticates an MCP client as an agent."""
 
 from collections.abc import AsyncGenerator, Generator
+from contextlib import suppress
 from urllib.parse import unquote
 
 import httpx2
@@ -21,7 +22,10 @@ class AgentAuthError(OAuthError, ChanceryError):
 
 
 class AgentAuth(httpx2.Auth):
-    """Adds the agent's access token to requests for `resource` and the paths below it, and to no others."""
+    """Adds the agent's access token to requests for `resource` and the paths below it, and to no others.
+
+    After a 401 it gets a new token, and repeats the request once unless its body is a stream.
+    """
 
     def __init__(self, agent: Agent, resource: str) -> None:
         self._agent = agent
@@ -36,10 +40,19 @@ class AgentAuth(httpx2.Auth):
             yield request
             return
         try:
-            request.headers["Authorization"] = f"Bearer {await self._agent.access_token(self._resource)}"
+            token = await self._agent.access_token(self._resource)
         except ChanceryError as error:
             raise AgentAuthError(f"no access token for {self._resource}: {error}") from error
+        request.headers["Authorization"] = f"Bearer {token}"
         response = yield request
+        # After a redirect, the 401 may come from another server, and the request may have had its effect.
+        if response.status_code == 401 and response.request is request:
+            # If the agent gets no new token, the server's refusal says why.
+            with suppress(ChanceryError):
+                new_token = await self._agent.access_token(self._resource, refused=token)
+                if new_token != token and isinstance(request.stream, httpx2.ByteStream):
+                    request.headers["Authorization"] = f"Bearer {new_token}"
+                    response = yield request
         # A redirect within the origin keeps the headers, but can lead to another resource.
         if response.next_request:
             response.next_request.headers.pop("Authorization", None)

@@ -3,33 +3,44 @@
 import json
 from collections.abc import Mapping, MutableMapping, Sequence
 from typing import Any
+from urllib.parse import unquote, urlsplit
 
 from mcp.server.auth.middleware.auth_context import AuthContextMiddleware
 from mcp.server.auth.middleware.bearer_auth import AuthenticatedUser
 from mcp.server.auth.provider import AccessToken
-from mcp.server.mcpserver import Context
+from mcp.server.mcpserver import Context, MCPServer
+from mcp.server.transport_security import TransportSecuritySettings
 
 from .._options import string_list
 from ..access_tokens import AccessTokenVerifier, Caller
 from ..asgi import CALLER_KEY, App, AuthMiddleware, Receive, Scope, Send, send_json
 from ..errors import ConfigurationError, InsufficientScopeError, VerificationError
 
+_LOOPBACK = ("127.0.0.1:*", "localhost:*", "[::1]:*")
+
 
 class McpAuthMiddleware(AuthMiddleware):
-    """`AuthMiddleware` for `MCPServer.streamable_http_app()`. `tool_scopes` has further scopes by the name of a tool.
+    """`AuthMiddleware` for an `MCPServer`, which it serves at the URL of the verifier's resource.
 
-    To find the tool it reads the request's body, which may have `max_body_bytes`.
+    `app` may also be the result of `MCPServer.streamable_http_app`; see `transport_security`. `tool_scopes` has further
+    scopes by the name of a tool. To find the tool it reads the request's body, which may have `max_body_bytes`.
     """
 
     def __init__(
         self,
-        app: App,
+        app: App | MCPServer[Any],
         verifier: AccessTokenVerifier,
         *,
         scopes: Sequence[str] = (),
         tool_scopes: Mapping[str, Sequence[str]] | None = None,
         max_body_bytes: int = 4 << 20,
     ) -> None:
+        if isinstance(app, MCPServer):
+            app = app.streamable_http_app(
+                streamable_http_path=unquote(urlsplit(verifier.resource).path) or "/",
+                transport_security=transport_security(verifier.resource),
+                max_request_body_size=max_body_bytes,
+            )
         super().__init__(app, verifier, scopes=scopes)
         self._app_with_context = AuthContextMiddleware(app)
         self._tool_scopes = {tool: string_list("tool_scopes", needed) for tool, needed in (tool_scopes or {}).items()}
@@ -61,6 +72,17 @@ class McpTokenVerifier:
             return _access_token(token, await self._verifier.verify(token), self._verifier.resource)
         except VerificationError:
             return None
+
+
+def transport_security(resource: str) -> TransportSecuritySettings:
+    """Makes an MCP server accept the host name of its URL. By default the MCP SDK answers 421 for all but loopback."""
+    url = urlsplit(resource)
+    default_port = ":443" if url.scheme == "https" else ":80"
+    host = url.netloc.removesuffix(default_port)
+    return TransportSecuritySettings(
+        allowed_hosts=[host, url.netloc if url.port else host + default_port, *_LOOPBACK],
+        allowed_origins=[f"{url.scheme}://{host}", *(f"http://{each}" for each in _LOOPBACK)],
+    )
 
 
 def caller_of(context: Context[Any, Any]) -> Caller:
