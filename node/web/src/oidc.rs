@@ -32,6 +32,9 @@ pub enum IssuerError {
     Url,
 }
 
+/// The algorithms that every discovery document names. Without them, go-oidc accepts only RS256.
+pub(crate) const ALGORITHMS: [&str; 3] = ["RS256", "ES256", "ES384"];
+
 /// The issuer of JWT-SVIDs, and where its keys are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Discovery {
@@ -91,7 +94,7 @@ impl Discovery {
             authorization_endpoint: "",
             response_types_supported: ["id_token"],
             subject_types_supported: ["public"],
-            id_token_signing_alg_values_supported: ["RS256", "ES256", "ES384"],
+            id_token_signing_alg_values_supported: ALGORITHMS,
         };
         serde_json::to_string_pretty(&document).expect("strings always have a JSON form")
     }

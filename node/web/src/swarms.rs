@@ -17,7 +17,8 @@ use serde_json::json;
 
 use crate::introspection::{self, Introspection};
 use crate::oidc::{
-    CONFIGURATION_MAX_AGE, CONFIGURATION_PATH, Discovery, KEYS_MAX_AGE, KEYS_PATH, METADATA_PATH,
+    ALGORITHMS, CONFIGURATION_MAX_AGE, CONFIGURATION_PATH, Discovery, KEYS_MAX_AGE, KEYS_PATH,
+    METADATA_PATH,
 };
 use crate::site::{Document, Found};
 
@@ -113,7 +114,7 @@ impl SwarmIssuers {
             "authorization_endpoint": "",
             "response_types_supported": ["id_token"],
             "subject_types_supported": ["public"],
-            "id_token_signing_alg_values_supported": ["RS256", "ES256", "ES384"],
+            "id_token_signing_alg_values_supported": ALGORITHMS,
         });
         if let Some(introspection) = &self.introspection {
             document["introspection_endpoint"] = introspection.url.clone().into();
@@ -127,7 +128,7 @@ impl SwarmIssuers {
         Some(format!("{base}{OAUTH_PATH}{swarm}"))
     }
 
-    /// The metadata of that issuer (RFC 8414 §2).
+    /// The metadata of that issuer (RFC 8414 §2), which is also its discovery document.
     pub fn access_metadata(&self, swarm: &str) -> Option<String> {
         let issuer = self.access_issuer(swarm)?;
         let mut document = json!({
@@ -136,6 +137,9 @@ impl SwarmIssuers {
             "authorization_endpoint": format!("{issuer}{AUTHORIZE_PATH}"),
             "response_types_supported": ["none"],
             "grant_types_supported": [],
+            // OpenID Connect Discovery §3 requires these two.
+            "subject_types_supported": ["public"],
+            "id_token_signing_alg_values_supported": ALGORITHMS,
         });
         if self.has_token_endpoint {
             document["token_endpoint"] = format!("{issuer}{TOKEN_PATH}").into();
@@ -241,6 +245,13 @@ pub fn of_token_endpoint(path: &str) -> Option<&str> {
 /// Whether the `aud` claim of a WAG names this issuer of access tokens, or its token endpoint.
 pub fn names_issuer(audience: &str, issuer: &str) -> bool {
     matches!(audience.strip_prefix(issuer), Some("" | TOKEN_PATH))
+}
+
+/// Whether the `aud` claim of a WAG ends like the swarm's issuer of access tokens, or its token
+/// endpoint. Only for explaining a refusal: the host is not compared.
+pub fn has_path_of_issuer(audience: &str, swarm: &str) -> bool {
+    let page = audience.rsplit_once(OAUTH_PATH).map(|(_, page)| page);
+    page.is_some_and(|page| names_issuer(page, swarm))
 }
 
 /// The section, the swarm and the page of a path below the issuer of JWT-SVIDs.

@@ -24,7 +24,7 @@ use chancery_identity::wpt::request_hash;
 use chancery_issuance::authority::Issuer;
 use chancery_issuance::signing::SvidSigner;
 use chancery_issuance::signing::{Holder, Signing};
-use chancery_raft_store::model::Swarm;
+use chancery_raft_store::model::{AuthorityKind, Swarm};
 use chancery_raft_store::quota::Demand;
 use chancery_raft_store::{Actor, Directory};
 use chancery_service::SigningQueues;
@@ -271,6 +271,8 @@ impl MinterService {
             ..
         } = self;
         let access_issuer = swarms.issuers.access_issuer(swarm);
+        let mut issued = AuthorityKind::ALL.to_vec();
+        issued.retain(|kind| issuer.issues(*kind));
         let approved = self.decide(actor, swarm, |directory, swarm| {
             let now = state.own_clock();
             self.check_caller(directory, swarm, caller)?;
@@ -279,6 +281,7 @@ impl MinterService {
                 Server {
                     now,
                     access_issuer: access_issuer.as_deref(),
+                    issued: &issued,
                 },
             )?;
             self.check_not_revoked(directory, swarm, &plan.path)?;
@@ -287,7 +290,7 @@ impl MinterService {
         });
         let approved = approved.await?;
         let kinds = &approved.plan.credentials.kinds;
-        match kinds.iter().find(|kind| !issuer.issues(**kind)) {
+        match kinds.iter().find(|kind| !issued.contains(kind)) {
             Some(kind) => Err(template::disabled(*kind)),
             None => Ok(approved),
         }

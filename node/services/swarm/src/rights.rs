@@ -35,6 +35,8 @@ pub(super) struct Server<'a> {
     pub(super) now: i64,
     /// The issuer of the swarm's access tokens, if this server issues them.
     pub(super) access_issuer: Option<&'a str>,
+    /// The kinds of credentials that this server issues.
+    pub(super) issued: &'a [AuthorityKind],
 }
 
 /// What all identities of a call get.

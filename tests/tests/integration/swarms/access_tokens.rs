@@ -109,6 +109,8 @@ async fn mint_access_token_has_own_issuer_and_keys_and_one_resource() -> anyhow:
             .1
             == metadata
     );
+    let algorithms = metadata["id_token_signing_alg_values_supported"].as_array();
+    ensure!(algorithms.is_some_and(|all| all.contains(&header["alg"])));
     ensure!(scene.http(1, "/tenant/oauth/s/authorize", None)?.0 == 400);
     ensure!(scene.http(1, "/tenant/oauth/missing/keys", None)?.0 == 404);
     let has_key = |path: &str, token: &str| {
@@ -411,6 +413,6 @@ async fn token_endpoint_by_default_is_not_served() -> anyhow::Result<()> {
     refused(
         mint(&client, 1, all_tokens("t")).await,
         Code::PermissionDenied,
-        "kind \"access\"",
+        "set issuance.enable_access_tokens",
     )
 }

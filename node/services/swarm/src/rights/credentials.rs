@@ -3,7 +3,7 @@
 use chancery_identity::swarm::Membership;
 use chancery_oauth::find_resource;
 use chancery_raft_store::model::{AuthorityKind, Swarm};
-use chancery_web::swarms::names_issuer;
+use chancery_web::swarms::{has_path_of_issuer, names_issuer};
 use tonic::Status;
 
 use super::{Server, not_allowed, reserved_scopes};
@@ -40,6 +40,9 @@ pub(super) fn credentials(
     server: Server<'_>,
 ) -> Result<Credentials, Status> {
     let kinds = template::kinds(asked.kinds)?;
+    for kind in &kinds {
+        check_enabled(swarm, *kind, server)?;
+    }
     check_kinds(swarm, membership, &kinds)?;
     let [jwt, wag, access] = [
         AuthorityKind::Jwt,
@@ -66,7 +69,12 @@ pub(super) fn credentials(
             return Err(Status::invalid_argument(text));
         }
         (named, allowed, _) if allowed.iter().any(|one| one == named) => named,
-        (named, ..) => return Err(not_allowed("audience", named)),
+        (named, ..) => {
+            if !jwt && has_path_of_issuer(named, &swarm.name) {
+                check_enabled(swarm, AuthorityKind::Access, server)?;
+            }
+            return Err(not_allowed("audience", named));
+        }
     };
     let resource = match (asked.resource, membership.resources.as_slice()) {
         _ if !access => "",
@@ -94,6 +102,18 @@ pub(super) fn credentials(
         resource: resource.to_owned(),
         grant: None,
     })
+}
+
+/// A template cannot allow a kind that the server does not issue, so the error names the setting first.
+fn check_enabled(swarm: &Swarm, kind: AuthorityKind, server: Server<'_>) -> Result<(), Status> {
+    if swarm.allows(kind) || server.issued.contains(&kind) {
+        return Ok(());
+    }
+    Err(Status::permission_denied(format!(
+        "{}, then add the kind with `chancery swarm update {} -kind`",
+        template::disabled(kind).message(),
+        swarm.name
+    )))
 }
 
 /// Checks that the template allows these kinds. An identity that has none of the template's scopes or

@@ -16,6 +16,7 @@ fn at(now: i64) -> Server<'static> {
     Server {
         now,
         access_issuer: Some(ISSUER),
+        issued: &AuthorityKind::ALL,
     }
 }
 
@@ -258,6 +259,33 @@ fn renew_after_scope_was_reserved_or_provider_replaced_loses_it() {
         ..alone
     };
     assert!(renew(&swarm_with_users(), &with_foreign_path, &request, at(NOW)).is_err());
+}
+
+#[test]
+fn mint_kind_that_is_off_names_the_setting() {
+    let server = Server {
+        access_issuer: None,
+        issued: &[AuthorityKind::Wit, AuthorityKind::Wag, AuthorityKind::X509],
+        ..at(NOW)
+    };
+    let endpoint = format!("{ISSUER}/token");
+    for (kind, audience, text) in [
+        (api::Kind::Access, "", "set issuance.enable_access_tokens"),
+        (api::Kind::Wag, ISSUER, "set issuance.enable_access_tokens"),
+        (api::Kind::Wag, &endpoint, "`chancery swarm update s -kind`"),
+        (api::Kind::Jwt, "a", "remove issuance.disable_jwt_svids"),
+        (api::Kind::Wag, "https://oidc.test/oauth/s2", "template"),
+        (api::Kind::X509, "", "template"),
+    ] {
+        let request = api::MintRequest {
+            kinds: vec![kind.into()],
+            token_audience: audience.into(),
+            ..request()
+        };
+        let status = mint(&swarm(), MINTER, &request, server).unwrap_err();
+        assert_eq!(status.code(), Code::PermissionDenied);
+        assert!(status.message().contains(text), "{status}");
+    }
 }
 
 #[test]
