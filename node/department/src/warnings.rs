@@ -77,7 +77,35 @@ fn unguarded(one: &Department, other: &Department) -> Option<String> {
 
 /// The most important warning for an entry.
 pub fn of_entry(directory: &Directory, entry: &Entry) -> Option<String> {
-    of_rights(directory, entry).or_else(|| of_chain(directory, entry))
+    of_rights(directory, entry)
+        .or_else(|| of_chain(directory, entry))
+        .or_else(|| of_namespace(directory, entry))
+}
+
+/// For an ID of a department that Istio takes for one of a Kubernetes namespace.
+fn of_namespace(directory: &Directory, entry: &Entry) -> Option<String> {
+    let (departments, path) = (directory.departments(), &entry.spiffe_path);
+    // The cluster's own department comes first: the prefixes below it are that department's choice.
+    let own = departments.own().filter(|own| own.contains(path));
+    let department = own.or_else(|| departments.of_path(path))?;
+    let namespace = inner_namespace(path, &department.prefix)?;
+    Some(format!(
+        "{path} belongs to department {}, but passes Istio's authorization policies for the namespace {namespace}; \
+         if you use Istio, leave /ns/ out of this ID, and name exact principals in the policies",
+        department.name
+    ))
+}
+
+/// The first name after `prefix` for which the path matches Istio's pattern `.*/ns/NAME/.*`. A path
+/// that begins with `/ns/NAME` really is in that namespace.
+fn inner_namespace<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
+    path.match_indices("/ns").find_map(|(at, marker)| {
+        let rest = path[at + marker.len()..].strip_prefix('/')?;
+        let is_chosen = at > 0 && path.len() - rest.len() > prefix.len();
+        rest.split_once('/')
+            .filter(|_| is_chosen)
+            .map(|(name, _)| name)
+    })
 }
 
 /// For an entry that the upstream CA does not allow.
@@ -141,4 +169,28 @@ fn ids<'a>(entries: impl Iterator<Item = &'a Entry>) -> Option<String> {
         *more = "and more";
     }
     (!ids.is_empty()).then(|| ids.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::inner_namespace;
+
+    #[test]
+    fn inner_namespace_is_one_that_the_department_chose() {
+        for (prefix, rest, namespace) in [
+            ("/pay", "/ns/prod/sa/web", Some("prod")),
+            ("/pay", "/a/ns/prod/b", Some("prod")),
+            ("/pay/ns", "/prod/sa/web", Some("prod")),
+            ("/ns/pay", "/ns/prod/sa/web", Some("prod")),
+            ("/ns/ns", "/prod/sa/web", Some("prod")),
+            ("/ns/pay", "/sa/web", None),
+            ("/ns", "/prod/sa/web", None),
+            ("/eu/ns/pay", "/sa/web", None),
+            ("/pay", "/ns/prod", None),
+            ("/pay", "/dns/prod/nsx/a/b", None),
+        ] {
+            let path = format!("{prefix}{rest}");
+            assert_eq!(inner_namespace(&path, prefix), namespace, "{path}");
+        }
+    }
 }

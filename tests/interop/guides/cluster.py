@@ -5,7 +5,7 @@ import os
 from guide import Shell, eventually, free_ports
 
 
-def start_cluster(shell: Shell, config: str, workloads: list[str]) -> Shell:
+def start_cluster(shell: Shell, config: str, workloads: list[str], agent_config: str = "") -> Shell:
     """Returns a shell that reaches both, and has the SPIFFE IDs in `workloads`.
 
     Writes `web.pem` and `web.key`, a certificate for 127.0.0.1 that `config` and other servers can use.
@@ -39,6 +39,7 @@ def start_cluster(shell: Shell, config: str, workloads: list[str]) -> Shell:
         join_token_file = "{folder}/join-token"
         data_dir = "{folder}/agent"
         socket_path = "{folder}/public/api.sock"
+        {agent_config}
     """)
     shell.start("agent", "exec chancery-agent run -config agent.toml")
     fetch = "\n".join(f"chancery-agent api fetch jwt -spiffeID {workload} -audience test" for workload in workloads)

@@ -88,7 +88,7 @@ impl EntryService {
         convert::message(self.trust_domain(), &entry, mask)
     }
 
-    /// Warnings for entries that promote a department's editors, or do not fit the upstream CA.
+    /// Warnings for entries that give a department's editors more rights, or do not fit the upstream CA.
     fn of_rights(&self, ids: &[String]) -> Vec<String> {
         let directory = self.state.local();
         ids.iter()

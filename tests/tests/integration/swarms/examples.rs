@@ -67,6 +67,11 @@ fn ssh_guide_logs_a_workload_in() -> anyhow::Result<()> {
 }
 
 #[test]
+fn istio_guide_works_with_envoy_as_sidecar() -> anyhow::Result<()> {
+    suite("python3", &["-B", "tests/interop/guides/istio.py"])
+}
+
+#[test]
 fn request_hash_in_python_equals_the_server_s() -> anyhow::Result<()> {
     let program = "from chancery_sdk._proofs import request_hash\n\
         from chancery_sdk import _messages as swarm\n\
