@@ -1,7 +1,7 @@
 # Every target first installs missing tools and libraries (scripts/setup), which takes a
 # fraction of a second when nothing is missing.
 
-.PHONY: help setup setup-build setup-release setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test test-programs full-counts fault-programs is-root test-integrations test-long faults regions reliability sim planted fuzz release-check bench cluster-bench compare estate token-rate scaling lint fmt clean
+.PHONY: help setup setup-build setup-release setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test test-programs full-counts fault-programs is-root test-integrations test-long faults regions reliability sim planted fuzz release-check bench figure-programs cluster-bench compare compare-release estate token-rate scaling lint fmt clean
 
 # One feature set for every development build: cargo then builds nothing twice.
 # `faults` is among them, and never part of `make build`. The only default feature is jemalloc.
@@ -23,6 +23,9 @@ INSTALLED := $(addprefix --bin ,$(PROGRAMS))
 SPLIT_DEBUG := $(CURDIR)/scripts/split-debug
 BENCHES := $(RELEASE) -p chancery-identity -p chancery-raft-store --features chancery-agent/testing \
 	--bench csr --bench issue --bench sync --bench storage --bench fan_out
+# The measurements use the programs of `make dist`. Nothing is built if CHANCERY_BIN_DIR has them and chancery-figures.
+GIVEN_FIGURES := $(if $(CHANCERY_BIN_DIR),$(wildcard $(CHANCERY_BIN_DIR)/chancery-figures))
+FIGURES = $(or $(GIVEN_FIGURES),$$(scripts/bin-dir dist)/chancery-figures)
 CARGO := cargo
 
 # `--version` shows it.
@@ -119,15 +122,22 @@ bench: build ## benchmarks of every component and the machine's limits, into doc
 		CRITERION_HOME="$$records" $(CARGO) bench $(BENCHES) && \
 		"$$(scripts/bin-dir)/chancery-figures" benches --records "$$records"
 
-cluster-bench: setup-release setup ## benchmark three nodes of `make dist` and the machine's limits, into docs/capacity.md
+figure-programs:
+ifeq ($(GIVEN_FIGURES),)
+	@$(MAKE) --no-print-directory setup-release setup
 	@scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED) --bin chancery-figures
-	@$$(scripts/bin-dir dist)/chancery-figures cluster $(ARGS)
+endif
+
+cluster-bench: figure-programs ## benchmark three nodes of `make dist` and the machine's limits, into docs/capacity.md
+	@$(FIGURES) cluster $(ARGS)
 
 compare: ## processor time beside stock SPIRE's, into docs/capacity.md (SPIRE_BIN_DIR=folder with its programs)
 	@[ -n "$(SPIRE_BIN_DIR)" ] || { echo "error: set SPIRE_BIN_DIR to the folder with spire-server and spire-agent" >&2; exit 1; }
-	@$(MAKE) --no-print-directory setup-release setup
-	@scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED) --bin chancery-figures
-	@$$(scripts/bin-dir dist)/chancery-figures spire --spire "$(abspath $(SPIRE_BIN_DIR))" $(ARGS)
+	@$(MAKE) --no-print-directory figure-programs
+	@$(FIGURES) spire --spire "$(abspath $(SPIRE_BIN_DIR))" $(ARGS)
+
+compare-release: figure-programs ## fails if an operation costs over 10 % more than in the last release (OTHER_BIN_DIR=folder with other programs)
+	@other="$(or $(OTHER_BIN_DIR),$$(scripts/last-release --dist))" && $(FIGURES) release --other "$$other" $(ARGS)
 
 token-rate: setup-release setup ## signing rate of the nodes compared with that of their PKCS#11 token, at three token speeds
 	@scripts/progress $(CARGO) build --release --bins --lib $(RELEASE) -p chancery-pkcs11-shim

@@ -66,10 +66,13 @@ impl Objective {
         self.violation(served).is_none()
     }
 
-    /// Adds a problem to the report for each objective that it does not meet.
+    /// Adds a problem to the report for each objective that it does not meet. In a rollout, objectives
+    /// apply to the agents' calls outside elections.
     pub fn judge(objectives: &[Self], report: &mut Report) {
+        let rollout = report.rollout.as_ref();
+        let served = rollout.map_or(report.served, |rollout| rollout.outside_elections);
         for objective in objectives {
-            if let Some(how) = objective.violation(&report.served) {
+            if let Some(how) = objective.violation(&served) {
                 let text = format!("the objective {objective} was not met: {how}");
                 report.verdict.problems.push((Problem::Unmet, text));
             }

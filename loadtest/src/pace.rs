@@ -2,11 +2,12 @@
 //!
 //! Promises: each operation starts when it is due, whatever happened to earlier ones. So a server
 //! that stops answering appears as latency, not as fewer operations. The number of operations in
-//! progress is limited; those beyond the limit are reported as missed. Only [`saturate`] has no
-//! schedule: it measures the highest rate, not latency.
+//! progress is limited; those beyond the limit are reported as missed. Only [`saturate`] and
+//! [`exhaust`] have no schedule: they measure the highest rate, not latency.
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use chancery_base::environment::{self, Stopwatch};
@@ -147,7 +148,7 @@ pub trait Work: Send + Sync + 'static {
 /// # Errors
 /// No thread could be started.
 pub async fn drive(
-    schedule: Schedule,
+    schedule: impl Iterator<Item = Arrival> + Send + 'static,
     clock: Arc<Stopwatch>,
     in_flight: usize,
     work: Arc<impl Work>,
@@ -204,6 +205,32 @@ pub async fn saturate(loops: usize, end: Duration, clock: Arc<Stopwatch>, work: 
                     break;
                 }
                 Arc::clone(&work).begin(Arrival { number, due }).await;
+            }
+        });
+    }
+    tasks.join_all().await;
+}
+
+/// Performs `count` operations in their order, `loops` at a time. Those that have not started at
+/// `end` are missed. Dropping the future cancels everything.
+pub async fn exhaust(
+    count: usize,
+    loops: usize,
+    end: Duration,
+    clock: Arc<Stopwatch>,
+    work: Arc<impl Work>,
+) {
+    let (mut tasks, next) = (JoinSet::new(), Arc::new(AtomicUsize::new(0)));
+    for _ in 0..loops.min(count) {
+        let (clock, work, next) = (Arc::clone(&clock), Arc::clone(&work), Arc::clone(&next));
+        tasks.spawn(async move {
+            loop {
+                let (number, due) = (next.fetch_add(1, Relaxed), clock.elapsed());
+                match (number < count, due < end) {
+                    (true, true) => Arc::clone(&work).begin(Arrival { number, due }).await,
+                    (true, false) => work.missed(Arrival { number, due }),
+                    (false, _) => break,
+                }
             }
         });
     }

@@ -1,19 +1,22 @@
 //! Runs one measurement.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chancery_base::environment::{self, Stopwatch};
+use chancery_base::lock;
 use futures::future::{join_all, try_join_all};
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::event::{Event, ExecutedEvent};
 use crate::measure::{Live, Measured, Recorder, Sample, Shape};
 use crate::operation::timed_out;
-use crate::pace::{Arrival, Work, drive, saturate};
+use crate::pace::{Arrival, Work, drive, exhaust, saturate};
 use crate::process::Meter;
 use crate::report::Used;
 use crate::scenario::{self, Scenario};
@@ -52,6 +55,8 @@ pub struct Outcome {
     pub events: Vec<ExecutedEvent>,
     /// Credentials of a swarm that passed verification.
     pub verified: u64,
+    /// Only in a rollout: every operation, and whether it succeeded.
+    pub samples: Vec<(Sample, bool)>,
 }
 
 /// Measures a scenario. With `start_at` (Unix seconds), the warm-up begins at that time.
@@ -83,6 +88,7 @@ pub async fn measure(
     }
 
     let (began_at, clock) = (environment::now(), Arc::new(Stopwatch::start()));
+    let rollout = scenario.is_rollout().then(Arc::<RolloutState>::default);
     let streams = tasks.iter().map(async |task| {
         let work = Arc::new(Worker {
             task: Arc::clone(task),
@@ -90,11 +96,24 @@ pub async fn measure(
             patience_max: scenario.patience_max(),
             clock: Arc::clone(&clock),
             recorder: Arc::clone(&recorder),
+            rollout: rollout.clone(),
+            event_number: task.schedule.is_none().then_some(scenario.hosts / 3),
         });
         let clock = Arc::clone(&clock);
-        match &task.schedule {
-            Some(schedule) => drive(schedule.clone(), clock, timing.in_flight, work).await,
-            None => {
+        match (task.schedule.clone(), rollout.clone()) {
+            (Some(schedule), None) => drive(schedule, clock, timing.in_flight, work).await,
+            (Some(schedule), Some(rollout)) => {
+                let schedule = schedule.take_while(move |_| !rollout.ended.is_cancelled());
+                drive(schedule, clock, timing.in_flight, work).await
+            }
+            (None, Some(rollout)) => {
+                let (hosts, loops) = (scenario.hosts, scenario.in_flight);
+                exhaust(hosts, loops, scenario.duration, clock, work).await;
+                rollout.ended.cancel();
+                rollout.third_began.cancel();
+                Ok(())
+            }
+            (None, None) => {
                 saturate(task.agents, timing.window.end, clock, work).await;
                 Ok(())
             }
@@ -102,7 +121,10 @@ pub async fn measure(
     });
     let executed = events.iter().map(async |event| {
         let at = timing.window.start + event.at.unwrap_or(timing.event_at);
-        sleep(at.saturating_sub(clock.elapsed())).await;
+        match rollout.as_ref().filter(|_| event.at.is_none()) {
+            Some(rollout) => rollout.third_began.cancelled().await,
+            None => sleep(at.saturating_sub(clock.elapsed())).await,
+        }
         ExecutedEvent {
             at_s: clock.elapsed().as_secs_f64(),
             command: event.command.clone(),
@@ -145,6 +167,7 @@ pub async fn measure(
         cpu: meters.cpu,
         events,
         verified: tasks.iter().map(|task| task.verified()).sum(),
+        samples: rollout.map_or_else(Vec::new, |of| std::mem::take(&mut *lock(&of.samples))),
     })
 }
 
@@ -201,6 +224,16 @@ impl Timing {
                 in_flight: scenario.agents,
             };
         }
+        if scenario.is_rollout() {
+            return Self {
+                window: Duration::ZERO..Duration::MAX,
+                event_at: Duration::ZERO,
+                end_max: scenario.duration,
+                bin_min: BIN_MIN,
+                // No call of the agents is skipped; the scenario limits their number.
+                in_flight: Semaphore::MAX_PERMITS,
+            };
+        }
         let end = scenario.warmup + scenario.duration;
         Self {
             window: scenario.warmup..end,
@@ -212,6 +245,16 @@ impl Timing {
     }
 }
 
+/// What the streams and commands of a rollout share.
+#[derive(Default)]
+struct RolloutState {
+    /// Cancelled when a third of the hosts have begun, which is the default time of commands.
+    third_began: CancellationToken,
+    /// Cancelled when the last host has ended.
+    ended: CancellationToken,
+    samples: Mutex<Vec<(Sample, bool)>>,
+}
+
 /// Performs and records the operations of a stream.
 struct Worker {
     task: Arc<Task>,
@@ -219,12 +262,20 @@ struct Worker {
     patience_max: Duration,
     clock: Arc<Stopwatch>,
     recorder: Arc<Recorder>,
+    rollout: Option<Arc<RolloutState>>,
+    /// In a rollout, the number of the operation at which commands without a time start.
+    event_number: Option<usize>,
 }
 
 impl Work for Worker {
     async fn begin(self: Arc<Self>, arrival: Arrival) {
         let began = self.clock.elapsed();
         let (task, number) = (&self.task, arrival.number);
+        if let Some(rollout) = &self.rollout
+            && self.event_number == Some(number)
+        {
+            rollout.third_began.cancel();
+        }
         let performed = timeout(self.patience_max, task.perform(number)).await;
         let answer =
             performed.unwrap_or_else(|_| (task.node(number), Err(timed_out(self.timeout))).into());
@@ -236,6 +287,9 @@ impl Work for Worker {
             began,
             ended: self.clock.elapsed().saturating_sub(answer.idle),
         };
+        if let Some(rollout) = &self.rollout {
+            lock(&rollout.samples).push((sample, answer.outcome.is_ok()));
+        }
         self.recorder
             .record(sample, answer.outcome.as_ref().copied());
     }

@@ -196,7 +196,8 @@ async fn prepare_fleets(fleets: &[Arc<Fleet>], scenario: &Scenario) -> Result<Ve
         let mut tasks = Vec::new();
         for (at, stream) in scenario.streams().into_iter().enumerate() {
             let schedule = schedule(stream, scenario);
-            let count = schedule.as_ref().map_or(0, Schedule::len);
+            // Of the closed loops, only that of a rollout prepares something for each operation.
+            let count = schedule.as_ref().map_or(scenario.hosts, Schedule::len);
             let operation = Operation::prepare(stream.operation(), &context, count).await?;
             tasks.push(Task {
                 stream: at,

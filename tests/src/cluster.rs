@@ -404,7 +404,18 @@ impl Cluster {
 
     /// Restarts a node (`all`: every node) with `env` and waits until it is ready.
     pub fn restart(&mut self, id: &str, env: &[(&str, &str)]) -> anyhow::Result<()> {
-        let output = up(self.dir.path(), &self.ports, env, &["--restart", id])?;
+        self.restart_with(id, env, &[])
+    }
+
+    /// The same with further flags for `deploy/local/up`.
+    pub fn restart_with(
+        &mut self,
+        id: &str,
+        env: &[(&str, &str)],
+        flags: &[&str],
+    ) -> anyhow::Result<()> {
+        let flags = [&["--restart", id], flags].concat();
+        let output = up(self.dir.path(), &self.ports, env, &flags)?;
         ensure!(
             output.status.success(),
             "deploy/local/up --restart: {}",

@@ -78,9 +78,9 @@ impl Cleanup {
         self.under_way.close();
         let settled = tokio::time::timeout(PATIENCE, self.under_way.wait()).await;
         let mut why = None;
-        // If a server is unavailable, the next one is used.
-        for round in 0..target.admins.len() {
-            why = self.remove_once(target, round).await;
+        // All servers share the work. Because one may be unavailable, each then gets what is left.
+        for only in std::iter::once(None).chain((0..target.admins.len()).map(Some)) {
+            why = self.remove_once(target, only).await;
             if why.is_none() {
                 return settled.map_err(|_| {
                     "some calls of this measurement are still running; entries and agents may remain"
@@ -100,19 +100,19 @@ impl Cleanup {
         ))
     }
 
-    async fn remove_once(&self, target: &Target, round: usize) -> Option<Status> {
+    async fn remove_once(&self, target: &Target, only: Option<usize>) -> Option<Status> {
         let entries: Vec<_> = std::mem::take(&mut *lock(&self.entries))
             .into_iter()
             .collect();
         let batches: Vec<_> = entries.chunks(BATCH).map(<[String]>::to_vec).collect();
         let entries = stream::iter(batches.into_iter().enumerate()).map(|(at, ids)| async move {
-            let deleted = delete_entries(target, at + round, ids.clone()).await;
+            let deleted = delete_entries(target, only.unwrap_or(at), ids.clone()).await;
             deleted.err().inspect(|_| self.track_entries(ids))
         });
         let entries: Vec<_> = entries.buffer_unordered(CALLS).collect().await;
         let agents = std::mem::take(&mut *lock(&self.agents));
         let agents = stream::iter(agents.into_iter().enumerate()).map(|(at, id)| async move {
-            let mut client = AgentClient::new(target.admin(at + round).channel.clone());
+            let mut client = AgentClient::new(target.admin(only.unwrap_or(at)).channel.clone());
             let request = DeleteAgentRequest {
                 id: Some(id.clone()),
             };
@@ -122,13 +122,13 @@ impl Cleanup {
                 .inspect(|_| self.track_agent(id))
         });
         let agents: Vec<_> = agents.buffer_unordered(CALLS).collect().await;
-        let swarm = self.delete_swarm(target, round).await;
+        let swarm = self.delete_swarm(target, only.unwrap_or(0)).await;
         swarm.or(entries.into_iter().chain(agents).flatten().last())
     }
 
-    async fn delete_swarm(&self, target: &Target, round: usize) -> Option<Status> {
+    async fn delete_swarm(&self, target: &Target, number: usize) -> Option<Status> {
         let name = lock(&self.swarm).take()?;
-        let mut client = SwarmsClient::new(target.admin(round).channel.clone());
+        let mut client = SwarmsClient::new(target.admin(number).channel.clone());
         let request = DeleteSwarmRequest { name: name.clone() };
         let failure = within(client.delete_swarm(request)).await.err();
         failure

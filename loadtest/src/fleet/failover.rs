@@ -5,7 +5,7 @@ use std::time::Duration;
 use tonic::{Code, Status};
 
 /// Pause before the next server is tried.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Calls `ask` with the numbers from `first` on until a server answers. Returns the number too.
 /// Each server has `patience` to answer; without it only the first is tried. The caller sets the
@@ -33,7 +33,7 @@ where
 }
 
 /// Waits for a response; after `patience` the server counts as unavailable.
-pub(super) async fn within_patience<T>(
+pub(crate) async fn within_patience<T>(
     patience: Option<Duration>,
     answer: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {

@@ -34,7 +34,7 @@ pub use connection::AgentConnection;
 pub use failover::try_servers;
 pub use minter::Swarm;
 pub use requests::{AgentKeys, CertificateRequests};
-pub use setup::{ReportProgress, SetupError, become_agent};
+pub use setup::{Credential, ReportProgress, SetupError, become_agent};
 
 /// Lifetime of a join token in seconds.
 const TOKEN_TTL: i32 = 3600;

@@ -32,6 +32,14 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Called with the name of the step, the number of completed items and the total.
 pub type ReportProgress<'a> = &'a (dyn Fn(&'static str, usize, usize) + Sync);
 
+/// What a host attests with.
+pub enum Credential {
+    /// A join token.
+    JoinToken(String),
+    /// The proof of any other attestor.
+    Attestor(Proof<'static>),
+}
+
 /// Why the fleet could not be created.
 #[derive(Debug, thiserror::Error)]
 #[error("{step}: {} ({})", .fault.message, .fault.code)]
@@ -168,6 +176,7 @@ async fn connect_agent(
 ) -> Result<Arc<AgentConnection>, Status> {
     let (node, source) = (number % target.nodes.len(), names.source(number));
     let token = within(token(target, number)).await?;
+    let token = Arc::new(Credential::JoinToken(token));
     let requested = new_agent_key()?;
     let to = dial::unauthenticated(target.nodes[node].address, source, &target.trust)?;
     // Servers allow one attestation a second from one address.
@@ -190,19 +199,24 @@ async fn connect_agent(
     )?))
 }
 
-/// Attests with a join token, over a connection without a client certificate. `waits` is the
-/// deadline that the node receives.
+/// Attests over a connection without a client certificate. `waits` is the deadline that the node
+/// receives.
 ///
 /// # Errors
 /// The attestation failed.
 pub async fn become_agent(
     channel: Channel,
-    token: String,
+    credential: Arc<Credential>,
     csr: Vec<u8>,
     waits: Duration,
     cleanup: Arc<Cleanup>,
 ) -> Result<X509svid, Status> {
-    let answer = converse(channel, &Proof::JoinToken(&token), csr, waits).await?;
+    let answer = match &*credential {
+        Credential::JoinToken(token) => {
+            converse(channel, &Proof::JoinToken(token), csr, waits).await?
+        }
+        Credential::Attestor(proof) => converse(channel, proof, csr, waits).await?,
+    };
     let svid = answer
         .svid
         .ok_or_else(|| Status::internal("attested without an SVID"))?;

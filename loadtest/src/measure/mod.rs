@@ -16,8 +16,8 @@ use hdrhistogram::Histogram;
 use tonic::Status;
 
 use crate::fault::Fault;
-pub(crate) use shard::coarse;
 pub use shard::{Bin, Failure, Shard};
+pub(crate) use shard::{coarse, fine};
 
 /// Largest number of points in the curves.
 const BINS_MAX: u32 = 300;

@@ -179,7 +179,7 @@ pub(super) fn index(at: Duration, length: Duration) -> usize {
 }
 
 /// Three significant digits.
-fn fine() -> Histogram<u64> {
+pub(crate) fn fine() -> Histogram<u64> {
     histogram(3)
 }
 

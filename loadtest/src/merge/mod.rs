@@ -95,6 +95,7 @@ pub fn merge(mut parts: Vec<Histograms>) -> Result<Report, MergeError> {
         cpu: Vec::new(),
         events: parts.iter().flat_map(|part| part.events.clone()).collect(),
         verified: parts.iter().map(|part| part.verified).sum(),
+        samples: Vec::new(),
     };
     let mut report = Report::new(&Source {
         name: &first.name,

@@ -58,6 +58,7 @@ fn measure(index: usize, count: usize, calls: &[Call]) -> (Report, Histograms) {
         own: Meter::own().used(),
         metered: scenario.duration,
         cpu: Vec::new(),
+        samples: Vec::new(),
         events: Vec::new(),
         verified: 0,
     };

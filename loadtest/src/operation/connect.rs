@@ -1,57 +1,49 @@
-//! Operations of agents that connect: attestation, synchronization and reconnection.
-
-use std::sync::Arc;
+//! Operations of agents that connect: renewal, synchronization and reconnection.
 
 use chancery_client::attest::get_bundle;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::sync::Mutex;
 use tonic::Status;
 
 use super::{Context, sign};
+use crate::fleet::AgentKeys;
 use crate::fleet::entries::{Watch, poll, sync};
-use crate::fleet::{become_agent, dial, token, try_servers};
 
-/// Concurrent requests for join tokens.
-const TOKEN_REQUESTS_MAX: usize = 16;
+/// Most keys that are generated before the measurement.
+const KEYS_MAX: usize = 100_000;
 
-/// Creates join tokens for `count` agents.
-pub(super) async fn tokens(context: &Context, count: usize) -> Result<Vec<String>, Status> {
-    let tokens = (0..count).map(|number| token(&context.fleet.target, number));
-    stream::iter(tokens)
-        .buffered(TOKEN_REQUESTS_MAX)
-        .try_collect()
-        .await
+/// Renewals of the agents' own SVIDs.
+pub struct Renewals {
+    keys: AgentKeys,
+    /// One for each identity. SPIRE accepts only the latest renewal, so two must not overlap.
+    locks: Vec<Mutex<()>>,
 }
 
-/// Attests a host and requests the trust bundle, over a new connection from its own address.
-pub(super) async fn attest(
-    context: &Context,
-    tokens: &[String],
-    number: usize,
-) -> (usize, Result<(), Status>) {
-    let fleet = &context.fleet;
-    let nodes = &fleet.target.nodes;
-    let source = fleet.names.source(fleet.connections.len() + number);
-    let attest = async |at: usize| {
-        let token = tokens
-            .get(number)
-            .ok_or_else(|| Status::internal("there is no join token left"))?;
-        let address = nodes[at % nodes.len()].address;
-        let to = dial::unauthenticated(address, source, &fleet.target.trust)?;
-        let csr = fleet.requests.take()?;
-        let (token, cleanup) = (token.clone(), Arc::clone(&fleet.cleanup));
-        let waits = context.scenario.timeout;
-        let attested = become_agent(to.channel.clone(), token, csr, waits, cleanup);
-        match context.patience() {
-            None => fleet.cleanup.run_to_end(attested).await?,
-            // A token works once. If the operation moves to another node, the first call must not
-            // use the token up.
-            Some(_) => attested.await?,
+impl Renewals {
+    pub(super) fn prepare(context: &Context, count: usize) -> Result<Self, Status> {
+        let is_fresh = context.scenario.client_cryptography;
+        let identities = context.fleet.connections.iter();
+        Ok(Self {
+            keys: AgentKeys::new(if is_fresh { 0 } else { count.min(KEYS_MAX) })?,
+            locks: identities.map(|_| Mutex::new(())).collect(),
+        })
+    }
+
+    /// Renews the SVID of the next agent. Its next call opens a connection with the new SVID, which
+    /// the servers then record as the current one.
+    pub(super) async fn perform(
+        &self,
+        context: &Context,
+        number: usize,
+    ) -> (usize, Result<(), Status>) {
+        let at = number % self.locks.len();
+        let (connection, _lock) = (&context.fleet.connections[at], self.locks[at].lock().await);
+        let (patience, waits) = (context.patience(), context.scenario.timeout);
+        let renewed = match self.keys.take() {
+            Ok(key) => connection.renew(key, patience, waits).await,
+            Err(status) => Err(status),
         };
-        get_bundle(to.channel.clone()).await?;
-        Ok(())
-    };
-    let (at, attested) = try_servers(context.patience(), number, attest).await;
-    (at % nodes.len(), attested)
+        (connection.node(), renewed)
+    }
 }
 
 /// Requests entries and bundle, or opens a stream that sends both.

@@ -2,6 +2,7 @@
 //!
 //! Promises: everything that an operation needs is prepared before the measurement.
 
+mod attest;
 mod connect;
 mod entries;
 mod rotate;
@@ -21,8 +22,9 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::{Request, Status};
 
 use crate::fleet::follow::{Follower, SyncMode};
-use crate::fleet::{Agent, Fleet};
+use crate::fleet::{Agent, Credential, Fleet};
 use crate::scenario::{self, Scenario};
+use connect::Renewals;
 use rotate::Rotation;
 use swarm::Mint;
 pub use workload::Fetch;
@@ -64,8 +66,10 @@ pub enum Operation {
     Sign,
     /// [`scenario::Operation::Jwt`]
     Jwt,
-    /// [`scenario::Operation::Attest`], with a join token for each.
-    Attest(Vec<String>),
+    /// [`scenario::Operation::Attest`], with a credential for each host.
+    Attest(Vec<Arc<Credential>>),
+    /// [`scenario::Operation::Renew`]
+    Renew(Renewals),
     /// [`scenario::Operation::Sync`]
     Sync,
     /// [`scenario::Operation::Register`]
@@ -97,7 +101,10 @@ impl Operation {
         Ok(match of {
             scenario::Operation::Sign | scenario::Operation::Steady => Self::Sign,
             scenario::Operation::Jwt => Self::Jwt,
-            scenario::Operation::Attest => Self::Attest(connect::tokens(context, count).await?),
+            scenario::Operation::Attest | scenario::Operation::Rollout => {
+                Self::Attest(attest::credentials(context, count).await?)
+            }
+            scenario::Operation::Renew => Self::Renew(Renewals::prepare(context, count)?),
             scenario::Operation::Sync => Self::Sync,
             scenario::Operation::Register => Self::Register,
             scenario::Operation::Propagate => Self::Propagate(followers(context).await?),
@@ -127,7 +134,8 @@ impl Operation {
         match self {
             Self::Sign => sign::x509(context, number).await.into(),
             Self::Jwt => sign::jwt(context, number).await.into(),
-            Self::Attest(tokens) => connect::attest(context, tokens, number).await.into(),
+            Self::Attest(hosts) => attest::attest(context, hosts, number).await.into(),
+            Self::Renew(renewals) => renewals.perform(context, number).await.into(),
             Self::Sync => connect::sync_entries(context, number).await.into(),
             Self::Register => entries::register(context, number).await.into(),
             Self::Propagate(followers) => entries::propagate(context, followers, number)

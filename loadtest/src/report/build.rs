@@ -6,7 +6,9 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 use super::curve::{curve, unsteady};
-use super::{Agents, FORMAT, Failed, Latency, Machine, Point, Report, Row, Served, Servers};
+use super::{
+    Agents, FORMAT, Failed, Latency, Machine, Point, Report, Rollout, Row, Served, Servers,
+};
 use crate::measure::{AgentShare, Shard};
 use crate::run::Outcome;
 use crate::scenario::Scenario;
@@ -46,7 +48,7 @@ impl Report {
         } = source;
         let measured = &outcome.measured;
         let all = &measured.all;
-        let length = match scenario.is_wave() {
+        let length = match scenario.ends_when_done() {
             true => outcome.took,
             false => scenario.duration,
         };
@@ -96,7 +98,7 @@ impl Report {
         let metered = outcome.metered.as_secs_f64();
         let cpu_ms = (!outcome.servers.is_empty() && rate > 0.0 && metered > 0.0)
             .then(|| cpu_s * 1000.0 / metered / rate);
-        Self {
+        let mut report = Self {
             format: FORMAT,
             version: env!("CARGO_PKG_VERSION").into(),
             began_at: outcome.began_at,
@@ -104,7 +106,7 @@ impl Report {
             scenario: (*scenario).clone(),
             servers: source.servers.clone(),
             machine: source.machine.clone(),
-            offered: (!scenario.is_wave()).then_some(due),
+            offered: (!scenario.ends_when_done()).then_some(due),
             measured_s: length.as_secs_f64(),
             operations: operations.collect(),
             balance: balance(&by_node),
@@ -121,9 +123,14 @@ impl Report {
             events: outcome.events.clone(),
             verified: outcome.verified,
             swarm: None,
+            rollout: None,
             tables: Vec::new(),
             verdict,
+        };
+        if scenario.is_rollout() {
+            Rollout::add_to(&mut report, outcome);
         }
+        report
     }
 }
 
@@ -144,7 +151,7 @@ fn warnings(source: &Source<'_>, total: &Row, curve: &[Point]) -> Vec<String> {
         ));
     }
     // Waves and commands disturb the servers on purpose.
-    if outcome.events.is_empty() && !source.scenario.is_wave() {
+    if outcome.events.is_empty() && !source.scenario.ends_when_done() {
         warnings.extend(unsteady(curve));
     }
     warnings

@@ -3,6 +3,7 @@
 //! | module | what it does |
 //! | --- | --- |
 //! | `build`, `curve`, `served` | calculates the figures |
+//! | `rollout` | the hosts, shares and SVIDs of a rollout |
 //! | `swarm` | joins the phases of a swarm, with their targets |
 //! | `table` | text for a terminal |
 //! | `page` | a web page in one file |
@@ -12,6 +13,7 @@ mod build;
 mod curve;
 mod machine;
 mod page;
+mod rollout;
 mod served;
 mod swarm;
 mod table;
@@ -27,6 +29,7 @@ use crate::scenario::{Operation, Scenario};
 use crate::verdict::Verdict;
 pub use build::Source;
 pub use machine::Machine;
+pub use rollout::Rollout;
 pub use served::Served;
 pub use swarm::{Goal, Phase, SwarmReport, phase_name};
 pub(crate) use table::aligned;
@@ -96,6 +99,9 @@ pub struct Report {
     /// All phases of the scenario `swarm`. The other figures are those of its phase "mint latency".
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub swarm: Option<SwarmReport>,
+    /// The results of the scenario `rollout`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<Rollout>,
     /// Further results, shown before the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<Table>,
@@ -316,6 +322,11 @@ impl Report {
         }
         if let Some(swarm) = &self.swarm {
             return format!("{}: {}", self.name, swarm.summary());
+        }
+        if let Some(rollout) = &self.rollout {
+            let (hosts, took) = (rollout.attested, duration(1000.0 * self.measured_s));
+            let losses = self.served.losses();
+            return format!("{}: {hosts} hosts attested in {took}, {losses}", self.name);
         }
         let latency = &self.all.latency;
         format!(

@@ -5,6 +5,7 @@ mod span;
 mod swarm;
 mod validate;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -13,10 +14,11 @@ pub use load::ScenarioError;
 pub use validate::Stream;
 
 /// Names and texts of the built-in scenarios.
-pub const BUILT_IN: [(&str, &str); 13] = [
+pub const BUILT_IN: [(&str, &str); 15] = [
     ("sign", include_str!("../../scenarios/sign.toml")),
     ("jwt", include_str!("../../scenarios/jwt.toml")),
     ("attest", include_str!("../../scenarios/attest.toml")),
+    ("renew", include_str!("../../scenarios/renew.toml")),
     ("sync", include_str!("../../scenarios/sync.toml")),
     ("register", include_str!("../../scenarios/register.toml")),
     ("propagate", include_str!("../../scenarios/propagate.toml")),
@@ -25,11 +27,12 @@ pub const BUILT_IN: [(&str, &str); 13] = [
     ("rotate", include_str!("../../scenarios/rotate.toml")),
     ("churn", include_str!("../../scenarios/churn.toml")),
     ("failover", include_str!("../../scenarios/failover.toml")),
+    ("rollout", include_str!("../../scenarios/rollout.toml")),
     ("swarm", include_str!("../../scenarios/swarm.toml")),
     ("workload", include_str!("../../scenarios/workload.toml")),
 ];
 
-/// The operation of the agents; `steady` and `workload` are mixes of others.
+/// The operation of the agents; `steady`, `rollout` and `workload` are mixes of others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Operation {
@@ -37,8 +40,12 @@ pub enum Operation {
     Sign,
     /// Requests a JWT-SVID.
     Jwt,
-    /// Attests with a join token, over a new connection.
+    /// Attests a new host, over a new connection.
     Attest,
+    /// Renews the agent's own SVID.
+    Renew,
+    /// `attest` for `hosts` hosts as fast as possible, and meanwhile `sign` at the rate.
+    Rollout,
     /// Requests the agent's entries, or opens a stream and waits for the first update.
     Sync,
     /// Creates entries.
@@ -78,6 +85,8 @@ impl Operation {
             Self::Sign => "sign",
             Self::Jwt => "jwt",
             Self::Attest => "attest",
+            Self::Renew => "renew",
+            Self::Rollout => "rollout",
             Self::Sync => "sync",
             Self::Register => "register",
             Self::Propagate => "propagate",
@@ -128,6 +137,16 @@ pub enum Api {
     Chancery,
 }
 
+/// How new hosts attest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Attestor {
+    /// Each with a join token.
+    JoinToken,
+    /// Each with a certificate that this program signs as the CA of `ca_cert_path`.
+    X509pop,
+}
+
 /// Key type of the workloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyType {
@@ -165,6 +184,14 @@ pub struct Scenario {
     pub agents: usize,
     /// Registration entries per agent.
     pub workloads: usize,
+    /// Number of new hosts in `rollout`.
+    pub hosts: usize,
+    /// How the new hosts of `attest` and `rollout` attest.
+    pub attestor: Attestor,
+    /// For `x509pop`: PEM file with the certificate of a CA that the servers trust.
+    pub ca_cert_path: PathBuf,
+    /// For `x509pop`: PEM file with the private key of that CA.
+    pub ca_key_path: PathBuf,
     /// Number of identities and connections that the agents share; 0 for one each.
     pub connections: usize,
     /// Source addresses of the agents.
@@ -241,6 +268,10 @@ impl Default for Scenario {
             warmup: Duration::from_secs(3),
             agents: 20,
             workloads: 5,
+            hosts: 1000,
+            attestor: Attestor::JoinToken,
+            ca_cert_path: PathBuf::new(),
+            ca_key_path: PathBuf::new(),
             connections: 0,
             sources: Sources::Auto,
             batch: 1,

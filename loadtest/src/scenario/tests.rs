@@ -55,6 +55,20 @@ fn read_with_mistakes_suggests_corrections() {
 }
 
 #[test]
+fn read_with_incomplete_x509pop_settings_names_them() {
+    let all = [
+        "attestor=x509pop",
+        "ca_cert_path=ca.pem",
+        "ca_key_path=ca.key",
+    ];
+    let read = |changes| read("operation = 'attest'\nrate = 1", changes);
+    assert_eq!(read(&all).expect("is right").attestor, Attestor::X509pop);
+    for changes in [&all[..1], &all[..2], &all[1..]] {
+        assert!(read(changes).expect_err("is none").contains("set together"));
+    }
+}
+
+#[test]
 fn streams_of_an_idle_fleet_keep_their_proportions_at_any_rate() {
     let text = "operation = 'steady'\nagents = 100\nworkloads = 10\nttl = '100s'\npoll = '5s'";
     let at_rest = read(text, &[]).expect("is right");

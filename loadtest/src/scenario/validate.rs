@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use super::{Operation, Scenario};
+use super::{Attestor, Operation, Scenario};
 
 /// Part of an SVID's lifetime after which agents renew it.
 const RENEWED_AFTER: f64 = 0.5;
 
 /// Largest number of attestations in a run.
 const ATTESTATIONS_MAX: f64 = 1e5;
+
+/// Largest number of calls of the agents in a rollout, which keeps the result of each.
+const ROLLOUT_CALLS_MAX: f64 = 1e6;
 
 /// Largest number of revocations in a run.
 const REVOCATIONS_MAX: f64 = 1e5;
@@ -94,7 +97,24 @@ impl Scenario {
             self.operation != Operation::Attest
                 || self.rate * (self.warmup.as_secs_f64() + self.duration.as_secs_f64())
                     <= ATTESTATIONS_MAX,
-            "`rate` times `duration` must be at most 100000 attestations, because each needs a join token",
+            "`rate` times `duration` must be at most 100000 attestations, because each needs a credential",
+        );
+        hold(
+            (1.0..=ATTESTATIONS_MAX).contains(&(self.hosts as f64)),
+            "`hosts` must be 1 to 100000",
+        );
+        hold(
+            !self.is_rollout()
+                || self.rate * (self.warmup.as_secs_f64() + self.duration.as_secs_f64())
+                    <= ROLLOUT_CALLS_MAX,
+            "`rate` times `duration` must be at most 1000000 calls in a rollout",
+        );
+        let is_x509pop = self.attestor == Attestor::X509pop;
+        hold(
+            [&self.ca_cert_path, &self.ca_key_path]
+                .iter()
+                .all(|path| path.as_os_str().is_empty() != is_x509pop),
+            "`attestor = \"x509pop\"`, `ca_cert_path` and `ca_key_path` must be set together",
         );
         hold(self.life <= day, "`life` must be at most 1day");
         hold(self.within <= day, "`within` must be at most 1day");
@@ -157,6 +177,16 @@ impl Scenario {
         matches!(self.operation, Operation::Return | Operation::Rekey)
     }
 
+    /// Whether new hosts attest as fast as possible, beside the agents' calls.
+    pub fn is_rollout(&self) -> bool {
+        self.operation == Operation::Rollout
+    }
+
+    /// Whether the run ends when its work is done, instead of after `duration`.
+    pub fn ends_when_done(&self) -> bool {
+        self.is_wave() || self.is_rollout()
+    }
+
     /// Whether it measures an agent's Workload API, instead of servers.
     pub fn calls_workload_api(&self) -> bool {
         matches!(
@@ -169,6 +199,7 @@ impl Scenario {
     pub fn why_indivisible(&self) -> Option<&'static str> {
         match self.operation {
             Operation::Rekey => Some("it rotates the authorities of one cluster"),
+            Operation::Rollout => Some("it compares the nodes of one cluster"),
             Operation::Swarm => Some("its targets are for one cluster on this machine"),
             _ => None,
         }
@@ -199,6 +230,7 @@ impl Scenario {
                 | Operation::Return
                 | Operation::Rekey
                 | Operation::Steady
+                | Operation::Rollout
         )
     }
 
@@ -208,6 +240,10 @@ impl Scenario {
             Operation::Return => vec![Stream::Wave(Operation::Return, self.within)],
             Operation::Rekey => vec![Stream::Wave(Operation::Rekey, Duration::ZERO)],
             Operation::Steady => self.steady(),
+            Operation::Rollout => vec![
+                Stream::ClosedLoop(Operation::Attest),
+                Stream::Rate(Operation::Sign, self.rate),
+            ],
             Operation::Workload => [Operation::FetchX509, Operation::FetchJwt]
                 .map(|operation| Stream::Rate(operation, self.rate / 2.0))
                 .into(),

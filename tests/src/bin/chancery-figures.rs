@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use chancery_tests::cluster::root;
-use chancery_tests::compare;
+use chancery_tests::compare::{self, release};
 use chancery_tests::figures::{self, Settings, replace_section};
-use chancery_tests::ratios::{self, Part};
+use chancery_tests::ratios::{self, Part, Size};
 use clap::{Parser, Subcommand};
 
 /// Writes measured figures into docs/capacity.md.
@@ -33,9 +33,14 @@ enum Section {
         /// Seconds of each measurement
         #[arg(long, default_value_t = 10)]
         seconds: u64,
+        #[command(flatten)]
+        size: Size,
     },
     /// Processor time of the servers and cost of the agent, compared with stock SPIRE
     Spire(compare::Plan),
+    /// Prints the servers' processor time beside that of other programs, such as the last release;
+    /// fails if a row costs over 10 % more
+    Release(release::Plan),
 }
 
 #[tokio::main]
@@ -44,6 +49,10 @@ enum Section {
     reason = "prints the targets, which are not written to the page"
 )]
 async fn main() -> anyhow::Result<()> {
+    let build = match std::env::var_os("CHANCERY_BIN_DIR") {
+        Some(_) => "a custom command (`CHANCERY_BIN_DIR`)",
+        None => "`make dist`",
+    };
     let (name, text) = match Args::parse().section {
         Section::Benches { records } => {
             let settings = Settings::now("make bench", "`make build`", &records);
@@ -52,14 +61,14 @@ async fn main() -> anyhow::Result<()> {
         Section::Spire(plan) => {
             let tables = compare::tables(&plan).await?;
             println!("{tables}");
-            if plan.only.is_some() {
+            if !plan.runs.only.is_empty() || plan.no_postgres {
                 return Ok(());
             }
-            let (seconds, rounds) = (plan.seconds, plan.rounds);
+            let (seconds, rounds) = (plan.runs.seconds, plan.runs.rounds);
             let command = format!(
                 "make compare SPIRE_BIN_DIR=DIR ARGS='--seconds {seconds} --rounds {rounds}'"
             );
-            let settings = Settings::now(&command, "`make dist`", &std::env::temp_dir());
+            let settings = Settings::now(&command, build, &std::env::temp_dir());
             (
                 "spire",
                 format!(
@@ -68,14 +77,23 @@ async fn main() -> anyhow::Result<()> {
                 ),
             )
         }
-        Section::Cluster { only, seconds } => {
-            let table = ratios::table(&only, seconds).await?;
+        Section::Release(plan) => {
+            let comparison = release::Comparison::measure(&plan)?;
+            println!("{comparison}");
+            return comparison.judge();
+        }
+        Section::Cluster {
+            only,
+            seconds,
+            size,
+        } => {
+            let table = ratios::table(&only, seconds, size).await?;
             println!("{table}");
             if !only.is_empty() {
                 return Ok(());
             }
             let command = format!("make cluster-bench ARGS='--seconds {seconds}'");
-            let settings = Settings::now(&command, "`make dist`", &std::env::temp_dir());
+            let settings = Settings::now(&command, build, &std::env::temp_dir());
             (
                 "cluster",
                 format!("{}\n{settings}", table.without_targets()),

@@ -12,7 +12,7 @@ use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::workload::X509svidRequest;
 
 use super::spire::Spire;
-use super::{Plan, rounded, spread, usage};
+use super::{Runs, rounded, spread, usage};
 use crate::cluster::{Cluster, eventually};
 use crate::host::{Host, Setup};
 use crate::ratios::resident;
@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 /// Measures both agents at the same time.
 #[allow(clippy::print_stderr, reason = "progress of a long run")]
-pub(super) async fn table(plan: &Plan, cluster: &Cluster, spire: &Spire) -> anyhow::Result<String> {
+pub(super) async fn table(runs: &Runs, cluster: &Cluster, spire: &Spire) -> anyhow::Result<String> {
     eprintln!("compare: the agents");
     let node = cluster.nodes().first().context("no node")?;
     let token = register(cluster, &node.admin_socket).await?;
@@ -57,7 +57,7 @@ pub(super) async fn table(plan: &Plan, cluster: &Cluster, spire: &Spire) -> anyh
     let [ours, theirs] = latencies.map(|all| spread(all.into_iter()).map(|[_, median, _]| median));
     let latency = [ours.context("no call")?, theirs.context("no call")?];
 
-    let idle = Duration::from_secs(10 * plan.seconds);
+    let idle = Duration::from_secs(10 * runs.seconds);
     let before = [usage::Threads::of(pids[0])?, usage::Threads::of(pids[1])?];
     tokio::time::sleep(idle).await;
     let idle_cost = |at: usize| {

@@ -1,14 +1,19 @@
-//! What operations cost in Chancery and in stock SPIRE, measured in turn on the same machine.
+//! What operations cost in Chancery, and in stock SPIRE or another build of Chancery, measured in
+//! turn on the same machine.
 //!
 //! | module | what it does |
 //! | --- | --- |
-//! | `servers` | the table of the servers' processor time |
+//! | `rows` | the operations, and the measurement of one |
+//! | `servers` | the table of the servers' processor time beside SPIRE's |
 //! | `agents` | the table of the two agents |
+//! | `release` | the table beside another build, and its judgement |
 //! | `spire`, `postgres` | run the other programs |
 //! | `usage` | processor time and memory of processes |
 
 mod agents;
 mod postgres;
+pub mod release;
+mod rows;
 mod servers;
 mod spire;
 mod usage;
@@ -18,19 +23,34 @@ use std::path::Path;
 use anyhow::ensure;
 
 use self::postgres::Postgres;
+use self::rows::{Bench, Keys};
 use self::spire::Spire;
-use crate::cluster::{Cluster, Options};
+use crate::cluster::bin_dir;
 
-/// What to compare, and how long.
+/// The value of `--only` for the table of the agents.
+const AGENTS: &str = "agents";
+
+/// SPIRE's programs, and what to measure.
 #[derive(Debug, clap::Args)]
 pub struct Plan {
     /// Folder with spire-server and spire-agent
     #[arg(long, value_name = "DIR")]
     pub spire: std::path::PathBuf,
-    /// Measure only the rows whose name contains this text, and only print them; `agents` is the
-    /// table of the agents
+    /// Measure SPIRE only on SQLite, and only print the tables
+    #[arg(long)]
+    pub no_postgres: bool,
+    /// What to measure.
+    #[command(flatten)]
+    pub runs: Runs,
+}
+
+/// Which rows to measure, and how long.
+#[derive(Debug, clap::Args)]
+pub struct Runs {
+    /// Measure only the row with this name, or else those whose name contains this text, and only
+    /// print them; repeatable. Beside SPIRE, `agents` is the table of the agents
     #[arg(long, value_name = "TEXT")]
-    pub only: Option<String>,
+    pub only: Vec<String>,
     /// Seconds of each measurement at the highest rate; the others take three times as long
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     pub seconds: u64,
@@ -39,36 +59,47 @@ pub struct Plan {
     pub rounds: u64,
 }
 
+impl Runs {
+    fn texts(&self) -> Vec<&str> {
+        self.only.iter().map(String::as_str).collect()
+    }
+}
+
 /// Both tables and the versions of the other programs, as Markdown.
 ///
 /// # Errors
 /// A program is missing, or a measurement failed.
 pub async fn tables(plan: &Plan) -> anyhow::Result<String> {
     check_programs(&plan.spire)?;
-    let cluster = Cluster::start(&Options {
-        keys: "memory",
-        extra: "\n[ratelimit]\nattestation = false\nsigning = false\n",
-        ..Options::default()
-    })?;
-    let sqlite = Spire::start(&plan.spire, None).await?;
-    let mut parts = Vec::new();
+    let (runs, mut texts) = (&plan.runs, plan.runs.texts());
+    let has_agents = texts.is_empty() || texts.contains(&AGENTS);
+    texts.retain(|text| *text != AGENTS);
+    let has_servers = runs.only.is_empty() || !texts.is_empty();
+    let (rows, bench) = (rows::chosen(&texts)?, Bench::new(runs)?);
+    let sqlite = Spire::start(&plan.spire, &bench.ca(), None).await?;
+    let (mut parts, mut versions) = (Vec::new(), format!("SPIRE {}", sqlite.version()?));
     // First: the rows of the servers leave agents and deleted entries behind.
-    if plan.only.as_deref().is_none_or(|only| only == "agents") {
-        parts.push(agents::table(plan, &cluster, &sqlite).await?);
+    if has_agents {
+        let cluster = bench.cluster(Keys::Memory, &bin_dir()?)?;
+        parts.push(agents::table(runs, &cluster, &sqlite).await?);
     }
-    let postgres = Postgres::start().await?;
-    if plan.only.as_deref() != Some("agents") {
-        let replicated = Spire::start(&plan.spire, Some(&postgres)).await?;
+    if has_servers {
+        let mut replicated = None;
+        if !plan.no_postgres {
+            let postgres = Postgres::start().await?;
+            versions = format!("{versions}, PostgreSQL {}", postgres.version()?);
+            let spire = Spire::start(&plan.spire, &bench.ca(), Some(&postgres)).await?;
+            replicated = Some((spire, postgres));
+        }
         let peers = servers::Peers {
-            cluster: &cluster,
             sqlite: &sqlite,
-            replicated: &replicated,
-            postgres: &postgres,
+            replicated: replicated
+                .as_ref()
+                .map(|(spire, postgres)| (spire, postgres)),
         };
-        parts.insert(0, servers::table(plan, &peers)?);
+        parts.insert(0, servers::table(runs, &bench, &rows, &peers)?);
     }
-    let (spire, postgres) = (sqlite.version()?, postgres.version()?);
-    parts.push(format!("SPIRE {spire}, PostgreSQL {postgres}."));
+    parts.push(format!("{versions}."));
     Ok(parts.join("\n"))
 }
 

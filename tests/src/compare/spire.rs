@@ -51,13 +51,16 @@ pub(super) struct Spire {
 }
 
 impl Spire {
-    /// Starts a server on `database`, or else on SQLite.
+    /// Starts a server on `database`, or else on SQLite. It accepts the certificates of `hosts_ca` for
+    /// `x509pop`.
     pub(super) async fn start(
         programs: &Path,
+        hosts_ca: &Path,
         database: Option<&Postgres>,
     ) -> anyhow::Result<Self> {
         let (folder, ports) = (tempfile::tempdir()?, Ports::reserve()?);
         let (dir, port) = (folder.path().display(), ports.first());
+        let hosts_ca = hosts_ca.display();
         let (kind, connection) = match database {
             Some(postgres) => ("postgres", postgres.connection_string()),
             None => ("sqlite3", format!("{dir}/datastore.sqlite3")),
@@ -81,6 +84,7 @@ impl Spire {
                 }} }}
                 KeyManager "memory" {{ plugin_data {{}} }}
                 NodeAttestor "join_token" {{ plugin_data {{}} }}
+                NodeAttestor "x509pop" {{ plugin_data {{ ca_bundle_path = "{hosts_ca}" }} }}
             }}"#
         );
         let (file, log) = (folder.path().join("server.conf"), folder.path().join("log"));

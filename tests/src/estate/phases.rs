@@ -246,6 +246,7 @@ impl Phases {
             cpu: Vec::new(),
             events: self.events.clone(),
             verified: 0,
+            samples: Vec::new(),
         }
     }
 

@@ -52,7 +52,7 @@ const NEW: Herd = Herd {
 /// and ten thousand that connect at once.
 pub(super) async fn rows(loads: &Loads) -> anyhow::Result<Vec<Ratio>> {
     let watched = watched(loads)?;
-    registry::fill(loads, 100_000).await?;
+    registry::fill(&loads.cluster, 100_000).await?;
     let report = loads.timed("propagate", &["rate=20", "agents=1000", "watch=true"])?;
     let p99 = within(report.served.p99);
     let propagated = bound(

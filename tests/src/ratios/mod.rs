@@ -19,6 +19,7 @@ use std::fmt;
 
 use clap::ValueEnum;
 use loads::Loads;
+pub use million::Size;
 pub(crate) use million::resident;
 
 /// A figure and its limit.
@@ -51,7 +52,7 @@ pub enum Part {
     Registry,
     /// Fleets of thousands of agents
     Fleet,
-    /// A million entries
+    /// A million entries, or `--entries`
     Million,
     /// The token endpoint
     Oauth,
@@ -96,7 +97,7 @@ impl fmt::Display for Table {
 ///
 /// # Errors
 /// A measurement failed.
-pub async fn table(only: &[Part], seconds: u64) -> anyhow::Result<Table> {
+pub async fn table(only: &[Part], seconds: u64, size: Size) -> anyhow::Result<Table> {
     let mut table = Vec::new();
     for part in Part::value_variants() {
         if !only.is_empty() && !only.contains(part) {
@@ -114,6 +115,10 @@ pub async fn table(only: &[Part], seconds: u64) -> anyhow::Result<Table> {
                 table.push(oauth::row(seconds).await?);
                 continue;
             }
+            Part::Million => {
+                table.extend(million::rows(size).await?);
+                continue;
+            }
             _ => Loads::start(keys, seconds)?,
         };
         let rows = match part {
@@ -122,8 +127,7 @@ pub async fn table(only: &[Part], seconds: u64) -> anyhow::Result<Table> {
             Part::Token => signing::in_token(&loads)?,
             Part::Registry => registry::rows(loads).await?,
             Part::Fleet => fleet::rows(&loads).await?,
-            Part::Million => million::rows(loads).await?,
-            Part::Oauth => Vec::new(),
+            Part::Million | Part::Oauth => Vec::new(),
         };
         table.extend(rows);
     }

@@ -2,26 +2,33 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
+use chancery_api::spire::api::server::entry::v1::BatchCreateEntryRequest;
+use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
+use chancery_api::spire::api::types::EntryMask;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::fleet::within;
 use super::loads::each_processor_second;
 use super::{Loads, Ratio, bound, grouped, limits};
 use crate::agent::Agent;
+use crate::cluster::{Cluster, Node};
+use crate::tls::connect_admin;
 
 /// Pause between two calls and between two synced writes, the limits of single new entries: the
 /// same as between those.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Number of poll measurements; the median counts.
 const POLL_ROUNDS: usize = 3;
-/// Entries per call when filling the registry.
-const FILL: usize = 500;
+/// Entries per call when filling the registry, and concurrent calls.
+const FILL: usize = 1024;
+const FILL_CALLS: usize = 8;
 
 /// The row for polls with this number of registered `entries`.
 pub(super) async fn polls(loads: &Loads, entries: usize) -> anyhow::Result<Ratio> {
-    fill(loads, entries).await?;
+    fill(&loads.cluster, entries).await?;
     // Poll at the maximum rate: at lower rates, most of the cost is waking up for each call.
     let settings = ["rate=20000", "in_flight=128", "workloads=100"];
     let mut costs = Vec::new();
@@ -42,23 +49,38 @@ pub(super) async fn polls(loads: &Loads, entries: usize) -> anyhow::Result<Ratio
     ))
 }
 
-/// Registers entries until there are `entries`.
-pub(super) async fn fill(loads: &Loads, entries: usize) -> anyhow::Result<()> {
-    let node = &loads.cluster.nodes()[0];
-    let count = loads
-        .cluster
-        .json(node, &["entry", "count", "-output", "json"])?;
-    let there = count["count"].as_u64().context("a count")?;
-    for first in (usize::try_from(there)?..entries).step_by(FILL) {
+/// Registers entries until there are `entries`. A hundred share a parent, and all their selector.
+pub(super) async fn fill(cluster: &Cluster, entries: usize) -> anyhow::Result<()> {
+    let node = &cluster.nodes()[0];
+    let client = EntryClient::new(connect_admin(&node.admin_socket).await?);
+    let calls = (count(cluster, node)?..entries).step_by(FILL).map(|first| {
         let batch = (first..entries.min(first + FILL)).map(|number| {
             let parent = format!("/fill/{}", number / 100);
-            loads
-                .cluster
-                .entry(&parent, &format!("/fill/workload/{number}"))
+            cluster.entry(&parent, &format!("/fill/workload/{number}"))
         });
-        loads.cluster.create(node, batch.collect()).await?;
-    }
-    Ok(())
+        let request = BatchCreateEntryRequest {
+            entries: batch.collect(),
+            output_mask: Some(EntryMask::default()),
+        };
+        let mut client = client.clone();
+        async move {
+            let created = client.batch_create_entry(request).await;
+            let created = created.with_context(|| format!("creating entry {first}"))?;
+            for result in created.into_inner().results {
+                let status = result.status.unwrap_or_default();
+                ensure!(status.code == 0, "an entry was refused: {}", status.message);
+            }
+            Ok(())
+        }
+    });
+    let calls = stream::iter(calls).buffer_unordered(FILL_CALLS);
+    calls.try_collect().await
+}
+
+/// The number of entries that a node has.
+pub(super) fn count(cluster: &Cluster, node: &Node) -> anyhow::Result<usize> {
+    let count = cluster.json(node, &["entry", "count"])?;
+    Ok(count["count"].as_u64().context("a count")?.try_into()?)
 }
 
 /// Rows for new entries, created through the followers.

@@ -3,6 +3,7 @@
 
 mod distributed;
 mod estate;
+mod hosts;
 
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, SystemTime};
@@ -73,11 +74,12 @@ async fn load_every_scenario_reports_and_cleans_up() -> anyhow::Result<()> {
         .to_str()
         .context("a path that is not UTF-8")?;
     let failover = ["--exec", "100ms: kill -9 $FOLLOWER_PID"];
-    let scenarios: [(&str, &[&str]); 14] = [
+    let scenarios: [(&str, &[&str]); 15] = [
         ("sign", &["--set", "batch=2"]),
         ("sign", &["--set", "batch=2", "--set", "api=chancery"]),
         ("jwt", &["--set", "connections=1"]),
         ("attest", &[]),
+        ("renew", &[]),
         ("sync", &[]),
         ("sync", &["--set", "watch=true"]),
         ("register", &[]),

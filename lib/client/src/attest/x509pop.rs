@@ -99,6 +99,20 @@ struct Nonce {
 }
 
 impl Holder {
+    /// A certificate (DER) and its key. `None` if one is invalid, or they do not belong together.
+    pub fn new(certificate: Vec<u8>, key: &PrivateKeyDer<'_>) -> Option<Self> {
+        let leaf = Certificate::parse(&certificate).ok()?;
+        let key = Key::new(leaf.key(), key)?;
+        // A signature shows whether the key belongs to the certificate.
+        let is_its_key = key.matches(leaf.key(), &[0; 2 * NONCE_BYTES]);
+        let validity = (leaf.not_before(), leaf.not_after());
+        is_its_key.then(|| Self {
+            chain: vec![certificate],
+            key,
+            validity,
+        })
+    }
+
     /// Reads the key and the certificates.
     pub fn load(files: &Files) -> Result<Self, PopError> {
         let path = &files.certificate;
@@ -110,7 +124,7 @@ impl Holder {
             path: path.to_owned(),
             why,
         };
-        let leaf = Certificate::parse(&chain[0]).map_err(|e| wrong(path, e.to_string()))?;
+        Certificate::parse(&chain[0]).map_err(|e| wrong(path, e.to_string()))?;
         let key_path = &files.private_key;
         let (key, concern) = SecretFile::document(key_path, FILE_BYTES_MAX).read_with_warning()?;
         if let Some(concern) = concern {
@@ -119,15 +133,8 @@ impl Holder {
         }
         let key = pem::private_key(&key)
             .map_err(|e| wrong(key_path, format!("is not a private key in PEM: {e}")))?;
-        let holder = Key::new(leaf.key(), &key).map(|key| Self {
-            chain,
-            key,
-            validity: (leaf.not_before(), leaf.not_after()),
-        });
-        // A signature shows whether the key belongs to the certificate.
-        let trial = [0; 2 * NONCE_BYTES];
-        holder
-            .filter(|holder| holder.key.matches(leaf.key(), &trial))
+        Self::new(chain[0].clone(), &key)
+            .map(|holder| Self { chain, ..holder })
             .ok_or_else(|| PopError::Mismatch {
                 key: key_path.clone(),
                 certificate: path.clone(),
