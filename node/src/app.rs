@@ -86,7 +86,7 @@ use self::signals::StopSignals;
 use self::status_line::keep_status_line;
 use self::storage::{OpenStorage, make_room};
 use self::upstream_tasks::{parent, upstream_tasks};
-use self::web::serve_web;
+use self::web::{serve_web, start_platforms};
 
 /// Calls that have not ended this long after the server began to stop are dropped.
 const STOP_LIMIT: Duration = Duration::from_secs(9);
@@ -268,6 +268,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
 
     // Agents and administrators: last, because their calls need all of the above.
     serve_status(&parts, ports.status, &stop_api, &mut tasks);
+    start_platforms(&parts, &mut tasks)?;
     let api = Api::new(
         &parts,
         upstream,
@@ -275,7 +276,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
         attestor_files,
         verifier(&parts, &mut tasks)?,
     );
-    serve_web(&parts, ports.web, api.minter(), &stop_api, &mut tasks)?;
+    serve_web(&parts, ports.web, &api, &stop_api, &mut tasks)?;
     let admin = api.serve_admins(admin_port);
     log_admin_api(&parts, &mut tasks);
     let agents = api.serve_agents(&parts, ports.agents, stop_api.clone(), &mut tasks);

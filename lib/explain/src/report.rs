@@ -6,7 +6,11 @@ use chancery_base::printable;
 /// The text that both `explain` commands print.
 #[must_use]
 pub fn text(explanation: &Explanation) -> String {
-    let mut lines = vec![format!("Agent: {}", explanation.agent_id)];
+    let parent = match explanation.agent_id.split('/').nth(4) {
+        Some("platform") => "Platform",
+        _ => "Agent",
+    };
+    let mut lines = vec![format!("{parent}: {}", explanation.agent_id)];
     let mut section = |title: &str, mut items: Vec<String>| {
         if items.is_empty() {
             items.push("none".to_owned());

@@ -59,7 +59,7 @@ pub fn warnings(selectors: &[String], subject: Subject) -> Vec<String> {
 #[must_use]
 pub fn unknown_type(kind: &str) -> Option<String> {
     let lower = kind.trim().to_lowercase();
-    (!is_built_in(&lower) && !has("spiffe_id chancery", &lower)).then(|| {
+    (!is_built_in(&lower) && !has("spiffe_id chancery token", &lower)).then(|| {
         format!("no built-in attestor has the selector type {kind:?}, so it matches only with a plugin of that name")
     })
 }

@@ -120,6 +120,12 @@ impl Refusal<'_> {
         );
     }
 
+    /// A job got no SVID. `subject` is the `sub` claim of its token, if that was accepted.
+    pub fn platform(self, subject: Option<&str>, status: &Status) {
+        let subject = subject.map(|subject| ("token_subject", cut(subject).into()));
+        self.record("platform_refused", status, Vec::from_iter(subject));
+    }
+
     /// A call failed, or some items of a batch did.
     pub(crate) fn call(self, status: &Status, request: Option<Value>, items: Option<Value>) {
         let fields = [("request", request), ("items", items)].into_iter();

@@ -73,6 +73,8 @@ pub struct Config {
     pub isolated_parent: Option<super::IsolatedParent>,
     /// Identity providers for people and CI jobs.
     pub sign_in: chancery_sign_in::Settings,
+    /// Issuers whose tokens get SVIDs.
+    pub platforms: Vec<chancery_platform::Platform>,
     /// Address that serves `/metrics`.
     pub metrics: Option<SocketAddr>,
     /// Whether metrics are also served under SPIRE's names.

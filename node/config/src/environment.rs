@@ -73,11 +73,16 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
             }
         }
     }
+    if !config.platforms.is_empty() && config.web.oidc.is_none() {
+        let why = "this node serves no platform; set oidc.address or oidc.listen_socket_path";
+        report("platforms", Prevents::Nothing, Err(why.into()));
+    }
     let x509pop = config.node_attestors.x509pop.as_ref();
     let mut problems = x509pop.map_or_else(Vec::new, |x509pop| x509pop.check_files());
     let built_in = config.node_attestors.built_in.load(&config.trust_domain);
     problems.extend(built_in.err().unwrap_or_default());
     problems.extend(config.web.check_files());
+    problems.extend(config.platforms.iter().filter_map(|p| p.check_files()));
     problems.extend(config.kubernetes.check_files());
     findings.extend(problems.into_iter().map(|problem| Finding {
         problem,

@@ -122,6 +122,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     let mut upstream = upstream::read(file, keys.as_ref(), &plugins);
     let isolated_parent = enrolment::read(file, trust_domain.as_ref(), &mut upstream);
     let issuance = issuance(file, keys.as_ref(), upstream.as_ref());
+    let platforms = chancery_platform::Platform::read_all(file, issuance.jwt_issuer.as_deref(), &sign_in);
     let metrics = file.optional("metrics.address", bind(), "no listener",
         "Address that serves `/metrics` over HTTP. May be the same as `health.address`.");
     let spire_metric_names = file.or("metrics.spire_names", boolean(), "true",
@@ -177,6 +178,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
         upstream,
         isolated_parent,
         sign_in,
+        platforms,
         metrics,
         spire_metric_names,
         health,

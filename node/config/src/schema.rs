@@ -81,7 +81,7 @@ pub(super) const WEB: &[Key] = &[
     key("oidc.token_endpoint", Kind::Bool, Absent("`false`"),
         "Serves a [token endpoint](access-tokens.md#the-token-endpoint) for each swarm, which exchanges WAGs for access tokens."),
     key("oidc.token_rate_per_source", Kind::Integer { min: 1, max: 1_000_000 }, Absent("`1000`"),
-        "Most token requests a second from one IP address to this node. Does not apply to `oidc.listen_socket_path`."),
+        "Most token requests a second from one IP address to this node, and as many for [platforms](platforms.md). Does not apply to `oidc.listen_socket_path`."),
     key("oidc.token_rate_per_agent", Kind::Integer { min: 1, max: 1_000_000 }, Absent("`20`"),
         "Most token requests a second with the WAGs of one agent to this node."),
     key("oidc.acme.directory_url", Kind::Text { bytes_max: 2_048 }, Absent("Let's Encrypt"),

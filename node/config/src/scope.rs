@@ -39,7 +39,7 @@ impl Scope {
 const TABLE: &[(&str, &str, Scope, Effect)] = &[
     ("", "trust_domain", Cluster, Restart),
     ("", "data_dir region log_level log_format log_file log_source_location plugins", Node, Restart),
-    ("", "admin_ids", Cluster, Reload),
+    ("", "admin_ids platforms", Cluster, Reload),
     ("agents", "return_within prune_expired_for prune_batch_size prune_tofu", Cluster, Restart),
     ("api", "address advertise admin_socket max_connections max_connections_per_source max_anonymous_connections_per_source max_memory_mib max_handshakes max_streams_per_connection handshake_timeout max_connection_age connection_drain proxy_protocol_trusted_cidrs", Node, Restart),
     ("audit", "directory to_log", Node, Restart),
@@ -104,6 +104,8 @@ const TABLE: &[(&str, &str, Scope, Effect)] = &[
     ("oidc.serving_cert_file", "cert_file_path key_file_path file_sync_interval", Node, Restart),
     ("pacing", "waiting_max renewal_share renewal_window_max", Node, Restart),
     ("peer", "address advertise", Node, Restart),
+    ("platforms[]", "name preset issuer audience claims selectors identifying max_token_age rate_per_job", Cluster, Reload),
+    ("platforms[]", "ca_file keys_file", CaFile, Reload),
     ("plugins[]", "type name plugin_cmd plugin_checksum plugin_data_file timeout enabled", Node, Restart),
     ("plugins[]", "plugin_args plugin_data", NodeSecret, Restart),
     ("raft", "profile", Cluster, Restart),

@@ -79,6 +79,8 @@ pub struct Web {
     pub introspection: Option<Vec<SpiffeId>>,
     /// The rate limits of the token endpoint, if it is served.
     pub token_endpoint: Option<Limits>,
+    /// Most requests a second from one IP address with the tokens of platforms.
+    pub platform_rate_per_source: u32,
     /// Other trust domains.
     pub federation: Settings,
 }
@@ -205,6 +207,7 @@ pub(super) fn check(
         jwks_uri: oidc.jwks_uri.clone(),
         own_keys_only: oidc.own_keys_only.unwrap_or(false),
         introspection: introspection(&oidc, own, problems),
+        platform_rate_per_source: oidc.token_rate_per_source.unwrap_or(TOKEN_RATE_PER_SOURCE),
         token_endpoint: token_endpoint(&oidc, problems),
         oidc: discovery(oidc, jwt_issuer, problems),
     }

@@ -23,10 +23,15 @@ const ELSEWHERE_MAX: usize = 1_000;
 const CHUNK: usize = 256;
 const COLLISIONS_MAX: usize = 5;
 
-/// A process on an agent.
+/// Says why a platform issues an entry to no job.
+pub type PlatformRules = Box<dyn Fn(&Directory, &Entry) -> Option<String> + Send + Sync>;
+
+/// A process on an agent, or a job of a platform.
 pub struct Process {
-    /// The agent.
+    /// The agent. Of a platform it has only the path.
     pub agent: Arc<Agent>,
+    /// Set for a job.
+    pub platform: Option<PlatformRules>,
     /// Its selectors.
     pub selectors: BTreeSet<Selector>,
     /// Path of the identity that the user expects.
@@ -43,7 +48,9 @@ pub async fn explain(
 ) -> Explanation {
     let agent = &process.agent;
     let report = reports.of_agents(vec![agent.path.clone()]).await;
-    let own = state.local().authorized_entries(&agent.path);
+    let mut own = state.local().authorized_entries(&agent.path);
+    let platform = process.platform.as_ref();
+    own.retain(|entry| platform.is_none() || entry.parent_path.as_str() == agent.path);
     let own_ids: BTreeSet<_> = own.iter().map(|entry| entry.id.as_str()).collect();
     let is_elsewhere = |entry: &Entry| {
         entry.parent_path != SERVER_PATH
@@ -75,6 +82,7 @@ pub async fn explain(
         directory,
         sight,
         agent,
+        platform,
         throttled: &report.throttled_departments,
         now,
     };
@@ -97,6 +105,11 @@ pub async fn explain(
     let contact = report.contacts.get(&agent.path);
     match facts.of_agent() {
         Some((_, why)) => explanation.notes.push(format!("No process gets an identity here: {why}.")),
+        None if platform.is_some() => {
+            let ids = BTreeSet::from_iter(explanation.matches.iter().map(|found| &found.spiffe_id));
+            let note = "Several SPIFFE IDs match, so the job must choose one with -spiffeID or -hint.";
+            explanation.notes.extend((ids.len() > 1).then(|| note.to_owned()));
+        }
         None if contact.is_none_or(|contact| contact.age_seconds > SILENT_AFTER) => explanation.notes.push(
             "The agent has not called a node in the last minute. Check it with `chancery-agent healthcheck`."
                 .to_owned(),
@@ -121,6 +134,7 @@ struct Facts<'a> {
     directory: std::sync::RwLockReadGuard<'a, Directory>,
     sight: &'a Sight,
     agent: &'a Agent,
+    platform: Option<&'a PlatformRules>,
     throttled: &'a [String],
     /// Unix seconds.
     now: i64,
@@ -152,6 +166,11 @@ impl Facts<'_> {
 
     fn of_agent(&self) -> Found {
         let (obstacle, why) = match self.agent {
+            platform if self.platform.is_some() && self.directory.is_locked(&platform.path) => (
+                Obstacle::Lock,
+                "the platform is locked; `chancery lock list` shows why",
+            ),
+            _ if self.platform.is_some() => return None,
             agent if agent.locked => (
                 Obstacle::Lock,
                 "the host is locked; `chancery lock list` shows why",
@@ -175,6 +194,12 @@ impl Facts<'_> {
     }
 
     fn of_entry(&self, entry: &Entry) -> Found {
+        if let Some(why) = self
+            .platform
+            .and_then(|rules| rules(&self.directory, entry))
+        {
+            return Some((Obstacle::Refusal, why));
+        }
         if self.directory.is_locked(&entry.spiffe_path) {
             let why = "its SPIFFE ID is locked; `chancery lock list` shows why";
             return Some((Obstacle::Lock, why.to_owned()));
@@ -231,6 +256,7 @@ impl Facts<'_> {
         };
         let parent = self.id(parent);
         match aliases.map(lacking).min_by_key(Vec::len) {
+            _ if self.platform.is_some() => format!("its parent is {parent}, not this platform"),
             Some(lacking) => format!(
                 "its parent {parent} is for agents with {}, which this agent lacks",
                 lacking.join(" and ")
@@ -275,6 +301,7 @@ impl Facts<'_> {
                     Some(_) => "an entry of another department".to_owned(),
                 };
                 let effect = match !own.hint.is_empty() && own.hint == other.hint {
+                    _ if self.platform.is_some() => "competes with",
                     true if (other.created_at, &other.id) < (own.created_at, &own.id) => {
                         "has the same hint, so it replaces"
                     }

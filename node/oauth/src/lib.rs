@@ -19,7 +19,7 @@ mod request;
 
 pub use endpoint::{AccessToken, Exchange, TokenEndpoint};
 pub use grant::Grant;
-pub use limit::Limits;
+pub use limit::{Limit, Limits};
 pub use refusal::Refusal;
 pub use request::{TokenRequest, find_resource};
 

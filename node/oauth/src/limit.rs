@@ -1,4 +1,4 @@
-//! The rate limits of the token endpoint. Each node counts alone.
+//! The rate limits of the token endpoint and of platforms. Each node counts alone.
 
 use std::num::NonZeroU32;
 use std::sync::Mutex;
@@ -23,7 +23,7 @@ pub struct Limits {
 }
 
 /// Counts the requests of each client.
-pub(crate) struct Limit<C> {
+pub struct Limit<C> {
     /// The configuration key that sets it.
     key: &'static str,
     max: u32,
@@ -31,7 +31,8 @@ pub(crate) struct Limit<C> {
 }
 
 impl<C: Ord + Clone> Limit<C> {
-    pub(crate) fn new(key: &'static str, max: u32) -> Self {
+    /// Allows `max` requests a second, as the configuration key `key` says.
+    pub fn new(key: &'static str, max: u32) -> Self {
         Self {
             key,
             max,
@@ -43,17 +44,12 @@ impl<C: Ord + Clone> Limit<C> {
     }
 
     /// Counts a request at the time `now`.
-    pub(crate) fn take(&self, client: C, now: Duration) -> Result<(), Refusal> {
+    pub fn take(&self, client: C, now: Duration) -> Result<(), Refusal> {
         self.take_scaled(client, NonZeroU32::MIN, now)
     }
 
     /// The same for a client whose limit is `factor` times as large.
-    pub(crate) fn take_scaled(
-        &self,
-        client: C,
-        factor: NonZeroU32,
-        now: Duration,
-    ) -> Result<(), Refusal> {
+    pub fn take_scaled(&self, client: C, factor: NonZeroU32, now: Duration) -> Result<(), Refusal> {
         if lock(&self.buckets)
             .take_scaled(client, factor, 1, now, Duration::ZERO)
             .is_ok()
@@ -65,7 +61,7 @@ impl<C: Ord + Clone> Limit<C> {
             self.max.saturating_mul(factor.get()),
             self.key
         );
-        let text = format!("{cause}; keep each access token until it expires");
+        let text = format!("{cause}; keep each token or SVID until it expires");
         TOKEN_REQUESTS_LIMITED.note_for(REPORTED_FOR, self.key, cause);
         Err(Refusal::Limit(text))
     }

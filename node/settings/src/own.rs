@@ -159,6 +159,7 @@ fn reloaded(mut running: Config, file: Config) -> Config {
     old.server_svid_ttl = new.server_svid_ttl;
     Config {
         admin_ids: file.admin_ids,
+        platforms: file.platforms,
         ratelimit: file.ratelimit,
         sign_in: file.sign_in,
         ..running

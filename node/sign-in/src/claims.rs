@@ -236,7 +236,8 @@ fn check_exact(claims: &Claims, expected: &BTreeMap<String, String>) -> Result<(
     Ok(())
 }
 
-pub(crate) fn is_spiffe_id(text: &str) -> bool {
+/// Whether a text begins like a SPIFFE ID.
+pub fn is_spiffe_id(text: &str) -> bool {
     let scheme = text.get(.."spiffe://".len());
     scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("spiffe://"))
 }
@@ -245,11 +246,8 @@ fn is_name(text: &str, bytes_max: usize) -> bool {
     (1..=bytes_max).contains(&text.len()) && printable(text) == text
 }
 
-pub(crate) fn name<'a>(
-    claims: &'a Claims,
-    claim: &str,
-    bytes_max: usize,
-) -> Result<&'a str, String> {
+/// A string that is not empty, not too long and printable.
+pub fn name<'a>(claims: &'a Claims, claim: &str, bytes_max: usize) -> Result<&'a str, String> {
     Some(text(claims, claim)?)
         .filter(|name| is_name(name, bytes_max))
         .ok_or_else(|| {
@@ -259,13 +257,14 @@ pub(crate) fn name<'a>(
         })
 }
 
-pub(crate) fn text<'a>(claims: &'a Claims, claim: &str) -> Result<&'a str, String> {
+/// A claim that must be a string.
+pub fn text<'a>(claims: &'a Claims, claim: &str) -> Result<&'a str, String> {
     let text = claims.get(claim).and_then(Value::as_str);
     text.ok_or_else(|| format!("the `{claim}` claim is missing or not a string"))
 }
 
 /// A string or a list of strings; empty if the claim is missing.
-pub(crate) fn texts<'a>(claims: &'a Claims, claim: &str) -> Result<Vec<&'a str>, String> {
+pub fn texts<'a>(claims: &'a Claims, claim: &str) -> Result<Vec<&'a str>, String> {
     let texts = match find(claims, claim) {
         None | Some(Value::Null) => Some(Vec::new()),
         Some(Value::Array(items)) => items.iter().map(Value::as_str).collect(),
@@ -275,7 +274,7 @@ pub(crate) fn texts<'a>(claims: &'a Claims, claim: &str) -> Result<Vec<&'a str>,
 }
 
 /// RFC 7519 §2 allows fractions of a second.
-pub(crate) fn time(claims: &Claims, claim: &str) -> Result<i64, String> {
+pub fn time(claims: &Claims, claim: &str) -> Result<i64, String> {
     let seconds = claims.get(claim).and_then(Value::as_f64);
     let seconds = seconds.map(|seconds| seconds as i64);
     seconds.ok_or_else(|| format!("the `{claim}` claim is missing or not a number"))

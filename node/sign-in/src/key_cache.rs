@@ -25,6 +25,8 @@ pub(crate) const FETCH_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct KeyCache {
     issuer: String,
     discovery_url: Option<String>,
+    /// Has the keys, in place of the issuer.
+    pub(crate) keys_file: Option<std::path::PathBuf>,
     pub(crate) client: Client,
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
@@ -50,6 +52,7 @@ impl KeyCache {
         Self {
             issuer,
             discovery_url,
+            keys_file: None,
             client,
             clock,
             state: Mutex::default(),
@@ -116,6 +119,10 @@ impl KeyCache {
     }
 
     async fn fetch(&self) -> Result<KeySet, String> {
+        if let Some(path) = self.keys_file.clone() {
+            let read = tokio::task::spawn_blocking(move || KeySet::read(&path));
+            return read.await.map_err(|error| error.to_string())?;
+        }
         let discovery =
             Discovery::fetch(&self.client, &self.issuer, self.discovery_url.as_deref()).await?;
         let keys = KeySet::parse(&discovery::get(&self.client, discovery.jwks.clone()).await?)?;

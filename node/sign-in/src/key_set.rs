@@ -25,6 +25,12 @@ struct Key {
 }
 
 impl KeySet {
+    pub(crate) fn read(path: &std::path::Path) -> Result<Self, String> {
+        chancery_config::read_text(path)
+            .and_then(|text| Self::parse(text.as_bytes()))
+            .map_err(|why| format!("the file of keys {}: {why}", path.display()))
+    }
+
     /// Ignores keys that are for encryption, too weak or of an unknown type.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
         #[derive(Deserialize)]

@@ -6,7 +6,8 @@
 //! | `settings` | `[sign_in]` in the server's configuration |
 //! | `verifier` | [`Verifier`]: finds the provider and its key, and verifies a token |
 //! | `users` | [`UserTokens`]: verifies a user's access token |
-//! | `claims` | the rules for claims, as a pure function |
+//! | `issuer_keys` | [`IssuerKeys`]: verifies the signature of a platform's token |
+//! | [`claims`] | the rules for claims, as a pure function |
 //! | [`userinfo`] | the claims that an ID token leaves out |
 //! | `key_set` | parses a provider's keys (JWKS) |
 //! | `key_cache` | keeps the keys, and limits how often they are fetched |
@@ -14,8 +15,9 @@
 //!
 //! The verifier does not remember tokens. The replicated state makes sure that each sign-in token works once.
 
-mod claims;
+pub mod claims;
 pub mod discovery;
+mod issuer_keys;
 mod key_cache;
 mod key_set;
 mod settings;
@@ -27,6 +29,7 @@ mod users;
 mod verifier;
 
 pub use claims::{GROUPS_MAX, SUBJECT_BYTES_MAX, UnknownGroups};
+pub use issuer_keys::IssuerKeys;
 pub use settings::{Kind, Provider, ProviderOptions, Settings};
 pub use subject::subject;
 pub use users::{UserToken, UserTokens, Wanted};

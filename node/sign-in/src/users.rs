@@ -15,7 +15,7 @@ use crate::key_cache::{AGE_MAX, KeyCache};
 use crate::{VerifyError, discovery};
 
 /// Many providers give their access tokens the type of any JWT, or none.
-const TYPES: [&str; 4] = ["at+jwt", "application/at+jwt", "jwt", ""];
+pub(crate) const TYPES: [&str; 4] = ["at+jwt", "application/at+jwt", "jwt", ""];
 
 /// A token without `iat` counts as issued so many seconds before it expires.
 const LIFETIME_ASSUMED: i64 = 24 * 3_600;

@@ -18,6 +18,7 @@ use chancery_issuance::authority::{Driver, UpstreamTasks};
 use chancery_issuance::signing::SvidSigner;
 use chancery_issuance::upstream::Settings as Upstream;
 use chancery_lock::LocksService;
+use chancery_platform::Exchange;
 use chancery_service::SigningQueues;
 use chancery_service::rebalance::Rebalance;
 use chancery_sign_in::Verifier;
@@ -42,7 +43,10 @@ use crate::http_status::{self, Endpoints};
 /// Services of the agent port and the admin socket, with the authorization in front of both.
 pub(super) struct Api {
     services: GateService<Services>,
-    minter: MinterService,
+    /// Issues the access tokens of the token endpoint.
+    pub(super) minter: MinterService,
+    /// Issues the SVIDs of platforms' jobs.
+    pub(super) exchange: Arc<Exchange>,
 }
 
 impl Api {
@@ -114,6 +118,13 @@ impl Api {
             queues: spire.queues.clone(),
             audit: audit.clone(),
         };
+        let exchange = Exchange::new(
+            parts.platforms.clone(),
+            state.clone(),
+            issuer.clone(),
+            spire.signer.clone(),
+            spire.queues.clone(),
+        );
         let locks = LocksService {
             state: state.clone(),
             trust_domain: config.trust_domain.clone(),
@@ -140,6 +151,7 @@ impl Api {
             templates: swarm.templates(),
             gate: Arc::clone(&gate),
             verifier,
+            platforms: parts.platforms.clone(),
             this: Arc::new(parts.health.clone()),
             token: parts.keys.token.clone(),
             finder: cluster.finder.clone(),
@@ -172,13 +184,9 @@ impl Api {
             .with(HealthServer::new(health));
         Self {
             minter: swarm.minter(),
+            exchange: Arc::new(exchange),
             services: GateLayer::new(gate, parts.process.audit.clone()).layer(services),
         }
-    }
-
-    /// What issues the access tokens of the token endpoint.
-    pub(super) fn minter(&self) -> MinterService {
-        self.minter.clone()
     }
 
     pub(super) fn serve_admins(&self, port: AdminPort) -> JoinHandle<()> {
@@ -220,7 +228,7 @@ pub(super) fn log_admin_api(parts: &Parts, tasks: &mut JoinSet<()>) {
     let address = parts.config.api.admin_socket.clone();
     tasks.spawn(async move {
         // Subscribes before the first read, so that no change is missed.
-        let mut feed = state.registry().subscribe();
+        let mut feed = state.registry().subscribe_to_cluster();
         while issuer.bundle().x509_authorities.is_empty() {
             if let Err(RecvError::Closed) = feed.recv().await {
                 return;

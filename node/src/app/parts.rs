@@ -10,6 +10,7 @@ use chancery_department::meter::Meter;
 use chancery_inspect::Reports;
 use chancery_issuance::authority::ManualRotation;
 use chancery_issuance::upstream::Settings as Upstream;
+use chancery_platform::Platforms;
 use chancery_plugin::Plugins;
 use chancery_rotation::RotationService;
 use chancery_server_config::Config;
@@ -47,6 +48,7 @@ pub(super) struct Parts {
     /// Agents that follow the registry here.
     pub(super) watches: Watches,
     pub(super) swarms: Swarms,
+    pub(super) platforms: Platforms,
     /// Counts the signatures of departments.
     pub(super) meter: Meter,
     /// Records applied changes in the audit log.
@@ -123,6 +125,7 @@ impl Parts {
             },
             audit_reader: Reader::new(changes.clone(), state, channels),
             changes,
+            platforms: Platforms::default(),
             meter: Meter::default(),
             swarms: Swarms::new(
                 cluster.state.clone(),

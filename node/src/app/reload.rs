@@ -17,12 +17,17 @@ pub(super) fn allow(parts: &Parts, gate: Arc<LocalGate>, limits: RateLimits, ver
         parts.issuance.issuer.clone(),
         Arc::clone(&parts.issuance.tls),
     );
+    let platforms = parts.platforms.clone();
     parts.settings.own.on_reload(move |config, changed| {
         let has_changed = |section| changed.iter().any(|key| key.starts_with(section));
-        // First, because only this can fail.
-        if has_changed("sign_in.") {
-            verifier.replace(&Verifier::new(config.sign_in.clone())?);
+        // First, because only these two can fail.
+        let new = has_changed("sign_in.").then(|| Verifier::new(config.sign_in.clone()));
+        let new = new.transpose()?;
+        if has_changed("platforms") {
+            platforms.replace(&config.platforms)?;
         }
+        new.iter().for_each(|new| verifier.replace(new));
+        platforms.set_admin_ids(&config.admin_ids);
         if has_changed("ratelimit.") {
             limits.replace(config.ratelimit.clone());
         }

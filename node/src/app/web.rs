@@ -6,8 +6,8 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use chancery_base::errors::chain;
 use chancery_oauth::TokenEndpoint;
+use chancery_platform::PlatformEndpoint;
 use chancery_server_config::{Config, OidcListener, ServingCertificate};
-use chancery_swarm_services::MinterService;
 use chancery_transport::ListenError;
 use chancery_web::acme::{AcmeStore, Keeper, Members};
 use chancery_web::bundle::{BundleSite, BundleSource};
@@ -19,6 +19,7 @@ use rustls::server::ResolvesServerCert;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::api::Api;
 use super::parts::Parts;
 use super::ports::bind_error;
 
@@ -65,11 +66,23 @@ pub(super) fn acme_store(config: &Config) -> anyhow::Result<AcmeStore> {
         .map_err(|e| anyhow::anyhow!("cannot open the folder of ACME certificates: {}", chain(&e)))
 }
 
+/// Puts the platforms of the configuration in force. Only a node that serves them fetches their keys.
+pub(super) fn start_platforms(parts: &Parts, tasks: &mut JoinSet<()>) -> anyhow::Result<()> {
+    let (platforms, config) = (&parts.platforms, &parts.config);
+    platforms.set_admin_ids(&config.admin_ids);
+    if config.web.oidc.is_some() {
+        tasks.spawn(platforms.clone().keep_keys());
+    }
+    platforms
+        .replace(&config.platforms)
+        .map_err(anyhow::Error::msg)
+}
+
 /// Serves the endpoints until `stop`, and keeps their certificates valid.
 pub(super) fn serve_web(
     parts: &Parts,
     ports: WebPorts,
-    minter: MinterService,
+    api: &Api,
     stop: &CancellationToken,
     tasks: &mut JoinSet<()>,
 ) -> anyhow::Result<()> {
@@ -126,11 +139,19 @@ pub(super) fn serve_web(
         let site = OidcSite::new(oidc.discovery.clone(), parts.oidc_keys.clone())
             .with_swarms(parts.swarms.issuers.clone());
         let (state, issuers) = (cluster.state.clone(), parts.swarms.issuers.clone());
+        let minter = api.minter.clone();
         let site: Arc<dyn Site> = match config.web.token_endpoint {
             Some(limits) => Arc::new(TokenEndpoint::new(site, state, issuers, limits, minter)),
             None => Arc::new(site),
         };
-        spawn("oidc", port, certificate, site).context("[oidc]")?;
+        let site = PlatformEndpoint::new(
+            site,
+            oidc.discovery.issuer(),
+            config.web.platform_rate_per_source,
+            Arc::clone(&api.exchange),
+            parts.process.audit.clone(),
+        );
+        spawn("oidc", port, certificate, Arc::new(site)).context("[oidc]")?;
     }
     Ok(())
 }

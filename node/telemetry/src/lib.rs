@@ -120,6 +120,12 @@ pub fn token_request(result: &'static str) {
     counter!(names::TOKEN_REQUESTS, "result" => result).increment(1);
 }
 
+/// Counts a request with the token of a platform; `result` is `ok` or the error.
+pub fn platform_request(platform: &str, result: &'static str) {
+    counter!(names::PLATFORM_REQUESTS, "platform" => platform.to_owned(), "result" => result)
+        .increment(1);
+}
+
 /// Counts events of an audit log that were `written`, `lost` or `suppressed` by the rate limit.
 pub fn audit_events(log: &'static str, result: &'static str, count: u64) {
     counter!(names::AUDIT_EVENTS, "log" => log, "result" => result).increment(count);
@@ -369,6 +375,7 @@ mod tests {
             plugin_publication("a", true);
             published_jwt_keys(1);
             token_request("ok");
+            platform_request("a", "ok");
         });
         let text = page(&recorder.handle());
         // The transport, the plugins and the signer record these themselves.

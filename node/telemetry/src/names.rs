@@ -79,6 +79,8 @@ pub const SWARM_IDENTITIES: &str = "chancery_swarm_identities_total";
 pub const SWARM_REFUSED: &str = "chancery_swarm_refused_total";
 /// Requests to the token endpoint.
 pub const TOKEN_REQUESTS: &str = "chancery_token_requests_total";
+/// Requests with the token of a platform.
+pub const PLATFORM_REQUESTS: &str = "chancery_platform_requests_total";
 /// Audit events.
 pub const AUDIT_EVENTS: &str = "chancery_audit_events_total";
 /// Disk space of an audit log.
@@ -413,6 +415,11 @@ pub const DECLARED: &[Metric] = &[
         TOKEN_REQUESTS,
         &["result"],
         "Requests to the token endpoint (result ok, or the OAuth error)",
+    ),
+    counter(
+        PLATFORM_REQUESTS,
+        &["platform", "result"],
+        "Requests of CI jobs and functions for SVIDs (result ok, or the error; platform empty if it is unknown)",
     ),
     counter(
         AUDIT_EVENTS,

@@ -49,6 +49,7 @@ pub const TARGETS: &[super::Target] = &[
     ("audit_log", audit_log),
     ("audit_request", audit_request),
     ("sign_in", sign_in),
+    ("platform", platform),
     ("department", department),
     ("k8s_objects", k8s_objects),
     ("web_certificate", web_certificate),
@@ -172,6 +173,11 @@ pub fn audit_request(data: &[u8]) {
 /// The token of a sign-in, and the documents of its provider.
 pub fn sign_in(data: &[u8]) {
     chancery_sign_in::read_as_every_input(data);
+}
+
+/// The request of a CI job, and the claims of its token.
+pub fn platform(data: &[u8]) {
+    chancery_platform::read_as_every_input(data);
 }
 
 /// An enrolment file, and what a parent and a downstream cluster send each other.

@@ -5,13 +5,14 @@
 //! | --- | --- |
 //! | `limits` | the limits of the machine |
 //! | `loads` | runs `chancery-load` against a cluster |
-//! | `signing`, `registry`, `fleet`, `million`, `oauth` | the rows |
+//! | `signing`, `registry`, `fleet`, `million`, `oauth`, `platform` | the rows |
 
 mod fleet;
 mod limits;
 mod loads;
 mod million;
 mod oauth;
+mod platform;
 mod registry;
 mod signing;
 
@@ -56,6 +57,8 @@ pub enum Part {
     Million,
     /// The token endpoint
     Oauth,
+    /// SVIDs for the tokens of a platform
+    Platform,
 }
 
 /// Measured figures. `Display` writes them with their targets.
@@ -111,6 +114,10 @@ pub async fn table(only: &[Part], seconds: u64, size: Size) -> anyhow::Result<Ta
         let loads = match part {
             Part::Signing => Loads::start_apart(seconds)?,
             Part::Fleet => Loads::start_capped(seconds)?,
+            Part::Platform => {
+                table.push(platform::row(seconds).await?);
+                continue;
+            }
             Part::Oauth => {
                 table.push(oauth::row(seconds).await?);
                 continue;
@@ -127,7 +134,7 @@ pub async fn table(only: &[Part], seconds: u64, size: Size) -> anyhow::Result<Ta
             Part::Token => signing::in_token(&loads)?,
             Part::Registry => registry::rows(loads).await?,
             Part::Fleet => fleet::rows(&loads).await?,
-            Part::Million | Part::Oauth => Vec::new(),
+            Part::Million | Part::Oauth | Part::Platform => Vec::new(),
         };
         table.extend(rows);
     }

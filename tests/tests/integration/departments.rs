@@ -5,6 +5,7 @@ pub(crate) mod issuer;
 mod limits;
 mod members;
 mod nested;
+mod platforms;
 mod providers;
 mod real;
 mod secrets;

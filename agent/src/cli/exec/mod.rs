@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | `formats`, `pkcs12` | the files and their content |
 //! | `sources` | follows the Workload API and builds the files |
+//! | `platform`, `platform_token` | gets them from a server instead, for the token of a platform |
 //! | `folder` | writes them |
 //! | `child`, `signals`, `init` | runs the command |
 //! | `reload` | notifies other programs |
@@ -19,6 +20,8 @@ mod formats;
 mod health;
 mod init;
 mod pkcs12;
+mod platform;
+mod platform_token;
 mod reload;
 mod signals;
 mod sources;
@@ -31,7 +34,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use chancery_base::printable;
-use chancery_client::workload::ClientError;
 use clap::Args;
 use futures::future::OptionFuture;
 use rustix::process::Signal;
@@ -42,12 +44,16 @@ use child::{Child, Exit};
 use folder::SvidFolder;
 use formats::Formats;
 use health::{Health, HealthFlags};
+use platform::PlatformFlags;
 use reload::{Action, Reload};
 use signals::{OnRenewal, Signals};
 use sources::{Choice, Sources};
 
 /// Pause before files are written again, for example after the disk was full.
 const WRITE_RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// Default time to wait for the first files from a platform: a CI job should fail, not hang.
+const PLATFORM_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Environment variables with the paths of the files.
 type Variables = Vec<(&'static str, PathBuf)>;
@@ -60,7 +66,8 @@ type Variables = Vec<(&'static str, PathBuf)>;
     chancery-agent exec -dir /run/db-svid -- postgres -D /var/lib/db\n  \
     chancery-agent exec -dir /run/db-svid -reload 'mariadb -e \"FLUSH SSL\"' -- mariadbd\n  \
     chancery-agent exec -write /run/nginx-svid -pidFile /run/nginx.pid\n  \
-    chancery-agent exec -write . -once -noX509 -jwtFile token=vault"
+    chancery-agent exec -write . -once -noX509 -jwtFile token=vault\n  \
+    chancery-agent exec -platform github -url https://oidc.example.org -- ./deploy"
 )]
 pub(super) struct Exec {
     /// Socket of the Workload API (default: SPIFFE_ENDPOINT_SOCKET)
@@ -79,7 +86,7 @@ pub(super) struct Exec {
     #[arg(long)]
     hint: Option<String>,
     /// Time to wait for the identity before the command starts, such as 500ms, 1s or 2m (default:
-    /// no limit)
+    /// no limit; 1m with -platform)
     #[arg(long, value_parser = duration)]
     timeout: Option<Duration>,
     /// Signal sent to the command after a renewal, if the command handles it: HUP, USR1, USR2,
@@ -109,6 +116,8 @@ pub(super) struct Exec {
     formats: Formats,
     #[command(flatten)]
     health: HealthFlags,
+    #[command(flatten)]
+    platform: PlatformFlags,
 }
 
 impl Exec {
@@ -127,16 +136,26 @@ impl Exec {
             Some(dir) => SvidFolder::shared(dir)?,
             None => SvidFolder::private(self.dir.as_deref())?,
         };
-        let socket = socket::find(self.socket_path.clone())?;
-        let health = Health::start(&self.health).await?;
         let variables = formats.variables(&folder.path_of_files());
         let choice = Choice {
             spiffe_id: self.spiffe_id.clone(),
             hint: self.hint.clone(),
         };
-        let mut sources = Sources::new(&socket, &choice, formats);
+        let (mut sources, timeout, advice) = match self.platform.source(&choice, &formats)? {
+            Some(source) => (
+                Sources::new(vec![source]),
+                self.timeout.or(Some(PLATFORM_TIMEOUT)),
+                "check that the URL and the platform can be reached",
+            ),
+            None => (
+                Sources::of_agent(&socket::find(self.socket_path.clone())?, &choice, formats),
+                self.timeout,
+                "check that a registration entry matches this process",
+            ),
+        };
+        let health = Health::start(&self.health).await?;
         tokio::select! {
-            first = within(self.timeout, sources.changed()) => first?,
+            first = within(timeout, advice, sources.changed()) => first?,
             signal = signals.next() => return Ok(signals::exit_code(signal.as_raw())),
         }
         folder.replace(sources.files())?;
@@ -263,16 +282,15 @@ impl Renewals {
 
 async fn within<T>(
     limit: Option<Duration>,
-    identity: impl Future<Output = Result<T, ClientError>>,
+    advice: &str,
+    identity: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
     let Some(limit) = limit else {
-        return Ok(identity.await?);
+        return identity.await;
     };
     match tokio::time::timeout(limit, identity).await {
-        Ok(identity) => Ok(identity?),
-        Err(_) => bail!(
-            "no identity within {limit:?}; check that a registration entry matches this process"
-        ),
+        Ok(identity) => identity,
+        Err(_) => bail!("no identity within {limit:?}; {advice}"),
     }
 }
 

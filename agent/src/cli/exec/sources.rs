@@ -7,9 +7,9 @@ use chancery_api::workload as api;
 use chancery_base::environment;
 use chancery_client::workload::{Client, ClientError, Socket, Svid, Updates};
 use chancery_identity::bundle::split_certificates;
-use futures::StreamExt as _;
 use futures::future::OptionFuture;
 use futures::stream::{self, BoxStream, SelectAll};
+use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::formats::{Formats, JwtFile, X509Content};
 use super::log;
@@ -44,26 +44,56 @@ impl Choice {
     }
 }
 
-/// The files from one call of the Workload API.
+/// The files from one call of the Workload API, or those for the token of a platform.
 #[derive(Clone, PartialEq, Eq)]
-struct Part {
-    files: Vec<File>,
+pub(super) struct Part {
+    pub(super) files: Vec<File>,
     /// Unix second at which they expire.
-    expires_at: i64,
+    pub(super) expires_at: i64,
 }
 
-type Source = BoxStream<'static, Result<Part, ClientError>>;
+/// Why a source has no files.
+pub(super) struct Failure {
+    pub(super) error: anyhow::Error,
+    /// A retry is pointless.
+    pub(super) is_final: bool,
+}
+
+impl Failure {
+    pub(super) fn lasting(error: anyhow::Error) -> Self {
+        let is_final = true;
+        Self { error, is_final }
+    }
+}
+
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Self {
+        let is_final = false;
+        Self { error, is_final }
+    }
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        Self {
+            is_final: error.is_final(),
+            error: error.into(),
+        }
+    }
+}
+
+pub(super) type Source = BoxStream<'static, Result<Part, Failure>>;
 
 /// All calls that the files need.
 pub(super) struct Sources {
-    updates: SelectAll<BoxStream<'static, (usize, Result<Part, ClientError>)>>,
+    updates: SelectAll<BoxStream<'static, (usize, Result<Part, Failure>)>>,
     parts: Vec<Option<Part>>,
     /// The last error of each part, so that it is logged once.
     errors: Vec<Option<String>>,
 }
 
 impl Sources {
-    pub(super) fn new(socket: &Socket, choice: &Choice, formats: Formats) -> Self {
+    pub(super) fn of_agent(socket: &Socket, choice: &Choice, formats: Formats) -> Self {
         let context = Context {
             socket: socket.clone(),
             choice: choice.clone(),
@@ -80,6 +110,10 @@ impl Sources {
         );
         let files = formats.jwt_files().iter();
         sources.extend(files.map(|file| jwt(Arc::clone(&context), file.clone())));
+        Self::new(sources)
+    }
+
+    pub(super) fn new(sources: Vec<Source>) -> Self {
         let numbered = |(at, source): (usize, Source)| source.map(move |part| (at, part)).boxed();
         Self {
             parts: vec![None; sources.len()],
@@ -91,8 +125,8 @@ impl Sources {
     /// Waits until all files are there and some differ from the last ones. Cancel safe.
     ///
     /// # Errors
-    /// The agent will never return them.
-    pub(super) async fn changed(&mut self) -> Result<(), ClientError> {
+    /// A source will never return them.
+    pub(super) async fn changed(&mut self) -> anyhow::Result<()> {
         loop {
             let (at, update) = self.updates.next().await.ok_or(ClientError::Ended)?;
             match update {
@@ -103,9 +137,9 @@ impl Sources {
                         return Ok(());
                     }
                 }
-                Err(error) if error.is_final() => return Err(error),
-                Err(error) => {
-                    let why = format!("{:#}", anyhow::Error::from(error));
+                Err(failure) if failure.is_final => return Err(failure.error),
+                Err(failure) => {
+                    let why = format!("{:#}", failure.error);
                     if !self.errors.iter().flatten().any(|logged| *logged == why) {
                         let meanwhile = match self.parts.contains(&None) {
                             false => "keeping the current files",
@@ -209,7 +243,7 @@ fn x509(context: Arc<Context>) -> Source {
         let part = response.and_then(|response| context.x509(&response, &mut last));
         Some((part, (updates, last, context)))
     });
-    parts.boxed()
+    parts.err_into().boxed()
 }
 
 fn jwt_bundles(context: Arc<Context>) -> Source {
@@ -226,7 +260,7 @@ fn jwt_bundles(context: Arc<Context>) -> Source {
         }
         Some((part, (updates, context)))
     });
-    parts.boxed()
+    parts.err_into().boxed()
 }
 
 /// Fetches the token after half of its remaining lifetime, and whenever the JWT bundles arrive: at
@@ -253,7 +287,7 @@ fn jwt(context: Arc<Context>, file: JwtFile) -> Source {
         });
         Some((part, (bundles, Some(pause), context, file)))
     });
-    parts.boxed()
+    parts.err_into().boxed()
 }
 
 #[cfg(test)]

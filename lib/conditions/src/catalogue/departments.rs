@@ -45,4 +45,8 @@ kinds! {
         meaning: "A node cannot fetch the keys of an identity provider, so sign-ins may fail.",
         remedy: "Check the provider and its `issuer` and `ca_file` in the configuration. The admin socket works without it.",
         runbook: "sign-in.md";
+    PLATFORM_FAILING: "platform_failing", Warning,
+        meaning: "A node cannot fetch the keys of a platform. An hour after the last success, that platform's jobs get no SVIDs from it.",
+        remedy: "Check the platform's `issuer`, `ca_file` or `keys_file`, and the network path to it.",
+        runbook: "platforms.md";
 }

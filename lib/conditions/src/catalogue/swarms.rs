@@ -22,7 +22,7 @@ kinds! {
         remedy: "Check the swarm's `-userIssuer`, the network path to it, and `issuance.user_issuer_ca_file`.",
         runbook: "access-tokens.md#the-identity-provider";
     TOKEN_REQUESTS_LIMITED: "token_requests_limited", Warning,
-        meaning: "The token endpoint has refused requests at a rate limit in the last minute.",
-        remedy: "Make clients keep their access tokens until they expire, or raise the limit that the cause names.",
+        meaning: "The token endpoint or a platform's endpoint has refused requests at a rate limit in the last minute.",
+        remedy: "Make clients keep their tokens and SVIDs until they expire, or raise the limit that the cause names.",
         runbook: "access-tokens.md#limits";
 }

@@ -53,7 +53,7 @@ pub struct Trace {
 /// One step of the chain. Without events, the logs do not have it.
 #[derive(Serialize)]
 struct Link {
-    /// `svid`, `agent`, `attestation`, `join_token`, `entry`, `parent`, `task`, `user`, `swarm` or `authority`.
+    /// `svid`, `agent`, `attestation`, `join_token`, `platform`, `job`, `entry`, `parent`, `task`, `user`, `swarm` or `authority`.
     link: &'static str,
     name: String,
     /// The values that were in force when the credential was signed.
@@ -168,7 +168,24 @@ impl Searcher<'_, '_, '_> {
     }
 
     async fn add_links(&mut self, svid: &Value, chain: &mut Vec<Link>) -> Result<(), CliError> {
+        let is_of_job = svid["token_subject"].is_string();
+        if is_of_job {
+            let mut values = svid["claims"].as_object().cloned().unwrap_or_default();
+            values.insert("token_id".into(), svid["token_id"].clone());
+            let selectors = json!({"selectors": svid["selectors"]});
+            let links = [
+                ("job", "token_subject", values.into()),
+                ("platform", "caller", selectors),
+            ];
+            chain.extend(links.map(|(link, name, in_force)| Link {
+                link,
+                name: field(svid, name),
+                in_force,
+                events: Vec::new(),
+            }));
+        }
         let agent = match field(svid, "event") {
+            _ if is_of_job => String::new(),
             event if event.starts_with("workload_") => field(svid, "caller"),
             event if event == "agent_svid" => field(svid, "id"),
             _ => String::new(),

@@ -14,12 +14,16 @@ use crate::filter;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     chancery explain -agent spiffe://example.org/node -selector unix:uid:1000 -selector unix:gid:1000\n  \
-    chancery explain -agent spiffe://example.org/node -selector unix:uid:1000 -spiffeID spiffe://example.org/web\n\n\
+    chancery explain -agent spiffe://example.org/node -selector unix:uid:1000 -spiffeID spiffe://example.org/web\n  \
+    chancery explain -platform github -selector token:repository_id:4711\n\n\
     On the agent's host, `chancery-agent explain -pid N` finds the selectors of a process.")]
 pub(crate) struct Explain {
     /// SPIFFE ID of the agent, or its name in `host list`
-    #[arg(long, value_name = "ID")]
-    agent: String,
+    #[arg(long, value_name = "ID", required_unless_present = "platform")]
+    agent: Option<String>,
+    /// Name of the platform of a CI job or function, in place of an agent
+    #[arg(long, value_name = "NAME", conflicts_with = "agent")]
+    platform: Option<String>,
     /// A selector of the process, type:value; may be repeated
     #[arg(long, value_name = "SELECTOR", required = true)]
     selector: Vec<String>,
@@ -36,7 +40,10 @@ impl Explain {
         Session::run(&self.common, host, async |session| {
             let mut client = InspectClient::new(session.channel().await?);
             let call = client.get_explanation(request(GetExplanationRequest {
-                agent_id: self.agent.clone(),
+                agent_id: match &self.platform {
+                    Some(name) => format!("/spire/platform/{name}"),
+                    None => self.agent.clone().unwrap_or_default(),
+                },
                 selectors: self.selector.clone(),
                 spiffe_id: self.spiffe_id.clone().unwrap_or_default(),
             }));

@@ -324,6 +324,7 @@ impl Issuer {
         &self,
         entry: &Entry,
         key: &PublicKey,
+        ends_by: i64,
     ) -> Result<X509Svid, IssueFailed> {
         // The path was validated before it was stored.
         let id = SpiffeId::new(&self.inner.trust_domain, &entry.spiffe_path)
@@ -340,14 +341,15 @@ impl Issuer {
             .filter(|name| ca.forbids(name).is_none())
             .cloned()
             .collect();
+        let now = self.now();
         let request = CertificateRequest {
             profile: Profile::Workload { dns_names },
             id: &id,
             public_key: key,
             subject: Subject::of_svids(),
-            ttl_seconds,
+            ttl_seconds: ttl_seconds.min(ends_by.saturating_sub(now)),
         };
-        self.sign_certificate(&ca, request).await
+        self.sign_certificate_at(&ca, request, now).await
     }
 
     async fn sign_certificate(

@@ -11,10 +11,12 @@ use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{AuthorityName, HolderNote, NoteHolders};
 use chancery_raft_store::model::{AuthorityKind, Holder};
 
+use crate::signing::Job;
+
 /// Seconds by which a holder's row outlasts its SVIDs while their authority signs, so that
 /// renewals cost one write in that time.
 pub(super) const RESERVE: i64 = 12 * 3_600;
-/// The same for the row of all agents, which is extended when half of it is used up. After a
+/// The same for the rows of all agents and of platforms, which are extended when half of it is used up. After a
 /// restart that row counts agents this much too long, so it is short.
 pub(super) const RESERVE_FOR_AGENTS: i64 = 20 * 60;
 /// Largest difference in seconds between the clocks of two signing nodes: each is within 10 s of
@@ -65,18 +67,22 @@ pub(super) struct Pair {
 impl Pair {
     /// See [`RESERVE`].
     fn reserve(&self) -> i64 {
-        match &*self.holder {
-            Holder::AGENTS => RESERVE_FOR_AGENTS,
-            _ => RESERVE,
+        match self.is_of_workloads() {
+            true => RESERVE_FOR_AGENTS,
+            false => RESERVE,
         }
     }
 
     /// The row is extended when less than this is left of the reserve.
     fn ahead(&self) -> i64 {
-        match &*self.holder {
-            Holder::AGENTS => RESERVE_FOR_AGENTS / 2,
-            _ => 0,
+        match self.is_of_workloads() {
+            true => RESERVE_FOR_AGENTS / 2,
+            false => 0,
         }
+    }
+
+    fn is_of_workloads(&self) -> bool {
+        &*self.holder == Holder::AGENTS || self.holder.starts_with(Job::PLATFORMS)
     }
 }
 

@@ -8,7 +8,7 @@ use chancery_raft_store::Actor;
 use chancery_raft_store::model::AuthorityKind;
 use chancery_telemetry::{AUDIT_COPY, AUDIT_TARGET, rfc3339};
 
-use super::{Basis, Credential, Signed};
+use super::{Basis, Credential, Job, Signed};
 use crate::authority::{SignedToken, X509Svid};
 
 /// Logs the copy of an event.
@@ -19,12 +19,22 @@ macro_rules! copy {
 }
 
 /// One event for each credential. The copies are logged in one write.
-pub(super) fn issued(actor: &Actor, signed: &[Signed]) -> Events {
+pub(super) fn issued(actor: &Actor, job: Option<&Job>, signed: &[Signed]) -> Events {
     let mut events = Events::default();
     chancery_telemetry::together(|| {
         for one in signed {
             let (name, facts) = (one.event_name(), one.facts());
-            add_fields(&mut events.add(name), actor, one, &facts);
+            let mut event = events.add(name);
+            add_fields(&mut event, actor, one, &facts);
+            if let Some(job) = job {
+                event
+                    .field("address", &actor.address)
+                    .field("token_subject", &job.subject)
+                    .optional("token_id", job.token_id.as_ref())
+                    .field("selectors", job.selector_texts())
+                    .field("claims", &job.claims);
+            }
+            drop(event);
             match (&one.basis, &one.credential) {
                 (Basis::Swarm(call), _) => copy!(
                     event = name,

@@ -9,6 +9,7 @@
 //! join token, which is secret until that command has used it up.
 
 mod events;
+mod job;
 mod release;
 
 use std::marker::PhantomData;
@@ -25,6 +26,7 @@ use chancery_raft_store::Actor;
 use chancery_raft_store::model::Entry;
 use tonic::Status;
 
+pub use self::job::Job;
 pub use self::release::{Holder, Released};
 use crate::authority::{IssueFailed, Issuer, Mint, SignedToken, Term, WagRequest, X509Svid};
 use crate::issue::Subject;
@@ -60,6 +62,7 @@ impl SvidSigner {
         Ok(Signing {
             signer: self,
             actor,
+            ends_by: i64::MAX,
             call: OnceLock::new(),
             signed: Mutex::default(),
         })
@@ -70,6 +73,7 @@ impl SvidSigner {
 pub struct Signing<'a> {
     signer: &'a SvidSigner,
     actor: &'a Actor,
+    ends_by: i64,
     /// Set before the first authority is chosen. A survey of holders waits until it is dropped.
     call: OnceLock<SigningCall>,
     signed: Mutex<Vec<Signed>>,
@@ -155,9 +159,18 @@ type Certificate = Result<Sealed<X509Svid>, IssueFailed>;
 type Token = Result<Sealed<SignedToken>, IssueFailed>;
 
 impl Signing<'_> {
+    /// The X.509-SVIDs and JWT-SVIDs of workloads expire by this Unix second.
+    #[must_use]
+    pub fn ending_by(self, ends_by: i64) -> Self {
+        Self { ends_by, ..self }
+    }
+
     /// Signs the X.509-SVID of a workload.
     pub async fn workload_x509(&self, entry: Arc<Entry>, key: &PublicKey) -> Certificate {
-        let svid = self.issuer().sign_workload_svid(&entry, key).await?;
+        let svid = self
+            .issuer()
+            .sign_workload_svid(&entry, key, self.ends_by)
+            .await?;
         Ok(self.certificate(svid, Basis::Entry(entry)))
     }
 
@@ -168,7 +181,10 @@ impl Signing<'_> {
         entry: Arc<Entry>,
         audience: Vec<String>,
     ) -> Token {
-        let svid = self.issuer().sign_jwt_svid(id, &entry, audience).await?;
+        let svid = self
+            .issuer()
+            .sign_jwt_svid(id, &entry, audience, self.ends_by)
+            .await?;
         Ok(self.token(svid, Basis::Entry(entry)))
     }
 

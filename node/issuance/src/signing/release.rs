@@ -5,11 +5,11 @@ use std::sync::Arc;
 use chancery_audit::LogName;
 use chancery_identity::id::SpiffeId;
 use chancery_raft_store::Directory;
-use chancery_raft_store::model::Entry;
+use chancery_raft_store::model::{self, Entry};
 use futures::future::BoxFuture;
 use tonic::Status;
 
-use super::{Basis, Credential, Sealed, Signed, Signing, events};
+use super::{Basis, Credential, Job, Sealed, Signed, Signing, events};
 use crate::authority::{SignedToken, X509Svid, longest_ttl_of_entry};
 
 /// A command that records a certificate. `apply` checks that the caller may have it.
@@ -21,6 +21,8 @@ pub enum Holder<'a> {
     Workloads(&'a SpiffeId),
     /// The holder of the SPIFFE ID with this path, or of one below it.
     Minted(&'a str),
+    /// A job of a platform, for the SPIFFE ID with this path.
+    Job(&'a Job, &'a str),
     /// An agent itself.
     Agent(Write<'a>),
     /// A downstream server.
@@ -59,13 +61,14 @@ impl Signing<'_> {
             _ => None,
         };
 
-        let minted = match holder {
-            Holder::Minted(path) => Some(path),
-            _ => None,
+        let (minted, job) = match holder {
+            Holder::Minted(path) => (Some(path), None),
+            Holder::Job(job, path) => (Some(path), Some(job)),
+            _ => (None, None),
         };
         self.record(holder, &signed).await?;
         if !signed.is_empty() {
-            let events = events::issued(self.actor, &signed);
+            let events = events::issued(self.actor, job, &signed);
             signer.audit.write(LogName::Issuance, events).await?;
         }
         // A command that was just applied shows that the state is fresh.
@@ -122,6 +125,13 @@ impl Signing<'_> {
                 ledger.record_workloads(agent, &certificates, &tokens).await
             }
             Holder::Minted(path) => ledger.record_minted(path, &certificates, &tokens).await,
+            // The platform's row counts it as a holder, also after a restart. Locks and rekeys read the
+            // lifetimes of all workloads from the row of the agents.
+            Holder::Job(job, _) => {
+                let rows = [job.platform_path.as_str(), model::Holder::AGENTS];
+                let [own, all] = rows.map(|row| ledger.record_minted(row, &certificates, &tokens));
+                tokio::try_join!(own, all).map(drop)
+            }
             // The command cannot be taken back, so the check comes before it.
             Holder::Agent(write) => {
                 state.ensure_still_fresh()?;

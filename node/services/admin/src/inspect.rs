@@ -13,10 +13,12 @@ use chancery_identity::id::SpiffeId;
 use chancery_identity::id::TrustDomain;
 use chancery_identity::selector;
 use chancery_inspect::Reports;
-use chancery_inspect::explain::{Process, explain};
+use chancery_inspect::explain::{PlatformRules, Process, explain};
 use chancery_inspect::hosts::{HOSTS_MAX, Hosts};
 use chancery_inspect::search::{self, PAGE_SIZE, Query};
 use chancery_issuance::authority::plan;
+use chancery_issuance::signing::Job;
+use chancery_platform::Platforms;
 use chancery_raft_store::Directory;
 use chancery_raft_store::directory::EntryOwners;
 use chancery_raft_store::model::{
@@ -37,6 +39,7 @@ pub(crate) struct InspectService {
     pub(crate) state: StateHandle,
     pub(crate) trust_domain: TrustDomain,
     pub(crate) reports: Reports,
+    pub(crate) platforms: Platforms,
     pub(crate) return_within: u32,
 }
 
@@ -90,6 +93,30 @@ impl InspectService {
         agents
             .pop()
             .ok_or_else(|| Status::not_found(format!("agent not found: {why}")))
+    }
+
+    /// The agent of a process, or the platform of a job with its rules.
+    fn find_parent(
+        &self,
+        sight: &Sight,
+        text: &str,
+    ) -> Result<(Arc<Agent>, Option<PlatformRules>), Status> {
+        let path = self.path(text).ok();
+        let Some(path) = path.filter(|path| path.starts_with(Job::PLATFORMS)) else {
+            return Ok((self.find_agent(sight, text)?, None));
+        };
+        let rules = self.platforms.rules(&path);
+        let rules = rules.filter(|_| sight.has_parent(&self.state.local(), &path));
+        let rules = rules.ok_or_else(|| {
+            Status::not_found("platform not found: it is not in [[platforms]] of this node, or not an allowed parent of your departments")
+        })?;
+        let rules: PlatformRules =
+            Box::new(move |directory, entry| rules.obstacle(directory, entry));
+        let platform = Agent {
+            path,
+            ..Agent::default()
+        };
+        Ok((Arc::new(platform), Some(rules)))
     }
 
     /// As many as fit into a response.
@@ -376,9 +403,11 @@ impl Inspect for InspectService {
         let wanted = Some(&request.spiffe_id).filter(|id| !id.is_empty());
         let path = wanted.map(|id| self.path(id)).transpose()?;
         let freshness = self.state.linearizable().await;
-        let agent = self.find_agent(&sight, &request.agent_id);
+        let parent = self.find_parent(&sight, &request.agent_id);
+        let (agent, platform) = parent.map_err(|status| freshness.mark_error(status))?;
         let process = Process {
-            agent: agent.map_err(|status| freshness.mark_error(status))?,
+            agent,
+            platform,
             selectors,
             path,
         };

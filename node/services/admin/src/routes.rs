@@ -31,6 +31,7 @@ use chancery_hsm::ReconnectingSigner;
 use chancery_inspect::Reports;
 use chancery_issuance::authority::{Driver, Issuer, ManualRotation, UpstreamTasks};
 use chancery_issuance::ledger::Ledger;
+use chancery_platform::Platforms;
 use chancery_service::rebalance::Rebalance;
 use chancery_sign_in::Verifier;
 use chancery_spire_services::bundle::own::OwnBundleCache;
@@ -90,6 +91,8 @@ pub struct AdminServices {
     pub gate: Arc<LocalGate>,
     /// Knows the identity providers.
     pub verifier: Verifier,
+    /// Knows which entries the tokens of platforms get.
+    pub platforms: Platforms,
     /// Status of this node.
     pub this: Arc<dyn SelfStatus>,
     /// The HSM, if there is one.
@@ -169,6 +172,7 @@ impl AdminServices {
                 federation: self.federation.clone(),
             }))
             .with(InspectServer::new(InspectService {
+                platforms: self.platforms.clone(),
                 state: self.state.clone(),
                 trust_domain: trust_domain.clone(),
                 reports: self.reports.clone(),

@@ -236,6 +236,25 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
             ],
         ),
         (
+            "chancery-platform",
+            &[
+                "chancery-admission",
+                "chancery-audit",
+                "chancery-base",
+                "chancery-cluster",
+                "chancery-config",
+                "chancery-identity",
+                "chancery-issuance",
+                "chancery-oauth",
+                "chancery-raft-store",
+                "chancery-service",
+                "chancery-sign-in",
+                "chancery-telemetry",
+                "chancery-transport",
+                "chancery-web",
+            ],
+        ),
+        (
             "chancery-oauth",
             &[
                 "chancery-base",
@@ -315,6 +334,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-admin-services",
             &[
+                "chancery-platform",
                 "chancery-admission",
                 "chancery-api",
                 "chancery-audit",
@@ -425,6 +445,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-server-config",
             &[
+                "chancery-platform",
                 "chancery-admission",
                 "chancery-attest",
                 "chancery-audit",
@@ -515,6 +536,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-node",
             &[
+                "chancery-platform",
                 "chancery-debug-bundle",
                 "chancery-rotation",
                 "chancery-lock",
@@ -626,6 +648,7 @@ fn crate_dependencies_match_allowed_table() -> anyhow::Result<()> {
         (
             "chancery-fuzz",
             &[
+                "chancery-platform",
                 "chancery-setup",
                 "chancery-agent",
                 "chancery-api",

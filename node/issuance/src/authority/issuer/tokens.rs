@@ -74,8 +74,10 @@ impl Issuer {
         id: &SpiffeId,
         entry: &Entry,
         audience: Vec<String>,
+        ends_by: i64,
     ) -> Result<SignedToken, IssueFailed> {
-        let term = self.term(entry.jwt_svid_ttl, self.inner.lifetimes.load().jwt);
+        let mut term = self.term(entry.jwt_svid_ttl, self.inner.lifetimes.load().jwt);
+        term.ttl = term.ttl.min(ends_by.saturating_sub(term.now));
         self.sign_jwt(id, audience, term, entry.jwt_svid_include_jti)
             .await
     }

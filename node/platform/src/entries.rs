@@ -1,0 +1,111 @@
+//! Which entry a token gets. Errors say nothing about entries that its selectors do not match.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use chancery_issuance::signing::Job;
+use chancery_raft_store::Directory;
+use chancery_raft_store::model::{Entry, Selector};
+use tonic::Status;
+
+use crate::Platform;
+
+/// The rules for the entries of one platform.
+#[derive(Clone)]
+pub struct EntryRules {
+    pub(crate) platform: Arc<Platform>,
+    /// The SPIFFE IDs in `admin_ids`.
+    pub(crate) admin_ids: Arc<BTreeSet<String>>,
+}
+
+/// How a request chooses among the entries that match.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Choice {
+    pub(crate) spiffe_id: Option<String>,
+    pub(crate) hint: Option<String>,
+}
+
+impl EntryRules {
+    /// Why no token gets this entry, whatever its claims are.
+    pub fn obstacle(&self, directory: &Directory, entry: &Entry) -> Option<String> {
+        // The flags of one entry give rights to every SVID with its SPIFFE ID.
+        let mut named = directory.entries_named(&entry.spiffe_path);
+        if named.any(|other| other.admin || other.downstream)
+            || (self.admin_ids).contains(&directory.spiffe_id(&entry.spiffe_path))
+        {
+            return Some("its SPIFFE ID is that of an administrator or a downstream server".into());
+        }
+        if entry.store_svid {
+            return Some("its SVID goes to an SVID store".into());
+        }
+        let identifying = &self.platform.identifying;
+        let mut names = entry.selectors.iter().filter_map(name_and_value);
+        (!names.any(|(name, _)| identifying.iter().any(|wanted| wanted == name))).then(|| {
+            let names = identifying.join(" or token:");
+            format!("it has no identifying selector; add token:{names}")
+        })
+    }
+
+    /// The oldest entry that matches at the Unix second `now`.
+    ///
+    /// # Errors
+    /// Entries for several SPIFFE IDs match. To choose one would let a department replace the
+    /// identity of another department's job.
+    pub(crate) fn find(
+        &self,
+        directory: &Directory,
+        job: &Job,
+        choice: &Choice,
+        now: i64,
+    ) -> Result<Option<Arc<Entry>>, Status> {
+        let candidates: Box<dyn Iterator<Item = &Arc<Entry>>> = match &choice.spiffe_id {
+            Some(id) => {
+                let path = id.strip_prefix(&directory.spiffe_id(""));
+                Box::new(directory.entries_named(path.unwrap_or_default()))
+            }
+            None => Box::new(directory.entries_of_parent_after(&job.platform_path, 0)),
+        };
+        let hint = choice.hint.as_deref();
+        let mut chosen = candidates.filter(|entry| hint.is_none_or(|h| h == entry.hint.as_str()));
+        let matches = |entry: &Entry| self.matches(directory, job, entry, now);
+        let Some(first) = chosen.find(|entry| matches(entry)) else {
+            return Ok(None);
+        };
+        match chosen.any(|other| other.spiffe_path != first.spiffe_path && matches(other)) {
+            true => Err(Status::invalid_argument(
+                "the token matches several SPIFFE IDs; choose one with `spiffe_id` or `hint` (-spiffeID, -hint)",
+            )),
+            false => Ok(Some(Arc::clone(first))),
+        }
+    }
+
+    /// Whether the job may have this entry, as it is in `directory` now.
+    pub(crate) fn still_matches(
+        &self,
+        directory: &Directory,
+        job: &Job,
+        entry: &Entry,
+        now: i64,
+    ) -> bool {
+        let current = directory.entry(&entry.id);
+        current.is_some_and(|current| **current == *entry)
+            && self.matches(directory, job, entry, now)
+    }
+
+    fn matches(&self, directory: &Directory, job: &Job, entry: &Entry, now: i64) -> bool {
+        let has = |selector| {
+            name_and_value(selector).is_some_and(|(name, value)| {
+                job.selectors.get(name).is_some_and(|own| own == value)
+            })
+        };
+        entry.selectors.iter().all(has)
+            && entry.parent_path.as_str() == job.platform_path
+            && (entry.expires_at == 0 || entry.expires_at >= now)
+            && self.obstacle(directory, entry).is_none()
+    }
+}
+
+/// The parts of `token:NAME:VALUE`.
+fn name_and_value(selector: &Selector) -> Option<(&str, &str)> {
+    (selector.kind == Job::SELECTOR_TYPE).then(|| selector.value.split_once(':'))?
+}
