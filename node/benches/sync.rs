@@ -25,13 +25,14 @@ fn entry(number: usize) -> Entry {
         value,
     };
     Entry {
-        id: format!("{number:08x}-3f6a-4b6f-8a51-0d9f5f0e7c21"),
-        spiffe_path: format!("/ns/team/sa/service-{number}"),
+        id: format!("{number:08x}-3f6a-4b6f-8a51-0d9f5f0e7c21").into(),
+        spiffe_path: format!("/ns/team/sa/service-{number}").into(),
         parent_path: "/spire/agent/k8s_psat/production/7c1e4b0e-9d59-2f0c-6a3b-11d4b3c2a190".into(),
         selectors: vec![
             selector("ns:team".into()),
             selector(format!("sa:service-{number}")),
-        ],
+        ]
+        .into(),
         created_at: 1_767_225_600,
         ..Entry::default()
     }

@@ -6,6 +6,7 @@
 mod access;
 mod basis;
 mod by_name;
+mod by_sequence;
 mod chains;
 mod departments;
 mod entries;
@@ -17,6 +18,7 @@ mod ledger;
 mod loading;
 mod locks;
 mod owners;
+mod pool;
 mod sets;
 mod sharing;
 mod swarms;
@@ -134,10 +136,10 @@ impl Directory {
             }
             Table::Meta if key == meta::DIGEST => self.digest = value.unwrap_or_default().to_vec(),
             Table::Entries => {
-                if let Some(old) = self.entries.remove(&text(table, key)?) {
+                if let Some(old) = self.entries.remove(key) {
                     self.departments.remove_entry(&old);
                 }
-                if let Some(entry) = value.map(entry_of).transpose()? {
+                if let Some(entry) = value_of::<Entry>(table, value)? {
                     self.departments.add_entry(&entry);
                     self.entries.insert(entry);
                 }
@@ -247,7 +249,7 @@ impl Directory {
                 };
             }
             Table::Departments => {
-                let (name, entries) = (text(table, key)?, self.entries.by_sequence.values());
+                let (name, entries) = (text(table, key)?, self.entries.by_sequence.from(0));
                 self.departments.set(name, value_of(table, value)?, entries);
             }
             Table::Estate => {
@@ -296,9 +298,7 @@ impl Directory {
     /// See [`crate::view::View::is_absent`].
     pub(crate) fn is_absent(&self, rows: Lookup<'_>) -> bool {
         match rows {
-            Lookup::Row(Table::Entries, id) => {
-                str::from_utf8(id).is_ok_and(|id| self.entry(id).is_none())
-            }
+            Lookup::Row(Table::Entries, id) => self.entries.get(id).is_none(),
             Lookup::Row(Table::DeletedEntries, id) => !self.deleted_entries.contains(id),
             Lookup::Row(Table::Agents, path) => {
                 str::from_utf8(path).is_ok_and(|path| !self.agents.contains_key(path))
@@ -361,20 +361,17 @@ impl Directory {
 
     /// Entry by id.
     pub fn entry(&self, id: &str) -> Option<&Arc<Entry>> {
-        self.entries.get(id)
+        self.entries.get(id.as_bytes())
     }
 
     /// Entries inserted after `sequence`, in insertion order.
     pub fn entries_after(&self, sequence: u64) -> impl Iterator<Item = &Arc<Entry>> {
-        self.entries
-            .by_sequence
-            .range(sequence.saturating_add(1)..)
-            .map(|(_, entry)| entry)
+        self.entries.by_sequence.from(sequence.saturating_add(1))
     }
 
     /// An entry whose SPIFFE path is `prefix` or below it. It may read all entries.
     pub fn entry_within(&self, prefix: &str) -> Option<&Arc<Entry>> {
-        let mut entries = self.entries.by_sequence.values();
+        let mut entries = self.entries.by_sequence.from(0);
         entries.find(|entry| is_within(&entry.spiffe_path, prefix))
     }
 
@@ -385,7 +382,7 @@ impl Directory {
 
     /// Entries that issue this SPIFFE path, in insertion order.
     pub fn entries_named(&self, spiffe_path: &str) -> impl Iterator<Item = &Arc<Entry>> {
-        self.entries.named.from(spiffe_path, 0)
+        self.entries.named.from(spiffe_path.as_bytes(), 0)
     }
 
     /// Entries that issue this SPIFFE path and were inserted after `sequence`, in insertion order.
@@ -396,7 +393,7 @@ impl Directory {
     ) -> impl Iterator<Item = &Arc<Entry>> {
         self.entries
             .named
-            .from(spiffe_path, sequence.saturating_add(1))
+            .from(spiffe_path.as_bytes(), sequence.saturating_add(1))
     }
 
     /// Entries whose parent has this path and that were inserted after `sequence`, in
@@ -408,7 +405,7 @@ impl Directory {
     ) -> impl Iterator<Item = &Arc<Entry>> {
         self.entries
             .children
-            .from(parent_path, sequence.saturating_add(1))
+            .from(parent_path.as_bytes(), sequence.saturating_add(1))
     }
 
     /// Ids of entries that may be pruned at this Unix second, the longest expired first.
@@ -607,7 +604,7 @@ impl Directory {
         // incrementing the reference counts on the way would keep the processor from reading ahead.
         let mut found: Vec<(u64, &Arc<Entry>)> = Vec::new();
         let mut seen = BTreeSet::new();
-        let mut todo: Vec<&str> = vec![agent_path];
+        let mut todo: Vec<&[u8]> = vec![agent_path.as_bytes()];
         looked_up(LookupKey::Agent(agent_path));
         if let Some(agent) = self.agents.get(agent_path) {
             let selectors: BTreeSet<&Selector> = agent.selectors.iter().collect();
@@ -617,7 +614,7 @@ impl Directory {
                     self.entries
                         .aliases(selector)
                         .filter(|alias| alias.selectors.iter().all(|s| selectors.contains(s)))
-                        .map(|alias| alias.spiffe_path.as_str()),
+                        .map(|alias| alias.spiffe_path.as_bytes()),
                 );
             }
         }
@@ -626,12 +623,13 @@ impl Directory {
             // Most paths have no children. Only the others are remembered as seen.
             let mut children = self.entries.children.from(parent, 0).peekable();
             // Node aliases are not issued to any agent.
-            if children.peek().is_none() || parent == SERVER_PATH || !seen.insert(parent) {
+            if children.peek().is_none() || parent == SERVER_PATH.as_bytes() || !seen.insert(parent)
+            {
                 continue;
             }
             for entry in children {
-                found.push((beginning(&entry.id), entry));
-                todo.push(&entry.spiffe_path);
+                found.push((beginning(entry.id.as_bytes()), entry));
+                todo.push(entry.spiffe_path.as_bytes());
             }
         }
         // Each entry has one parent, and each parent was visited once: there are no duplicates.
@@ -657,7 +655,7 @@ impl Directory {
         }
         let mut todo = vec![&entry.parent_path];
         while let Some(path) = todo.pop() {
-            if !above.paths.insert(path.clone()) {
+            if !above.paths.insert(path.to_string()) {
                 continue;
             }
             for parent in self.entries_named(path) {
@@ -732,9 +730,9 @@ fn is_hot(table: Table, key: &[u8]) -> bool {
 }
 
 /// The first bytes of a text as a number: numbers have the same order as the texts.
-fn beginning(text: &str) -> u64 {
+fn beginning(text: &[u8]) -> u64 {
     let mut bytes = [0; 8];
-    let read = bytes.iter_mut().zip(text.as_bytes());
+    let read = bytes.iter_mut().zip(text);
     read.for_each(|(byte, of_text)| *byte = *of_text);
     u64::from_be_bytes(bytes)
 }
@@ -744,15 +742,6 @@ fn value_of<M: Message + Default>(
     value: Option<&[u8]>,
 ) -> Result<Option<M>, StoreError> {
     value.map(|bytes| decode(table, bytes)).transpose()
-}
-
-fn entry_of(value: &[u8]) -> Result<Arc<Entry>, StoreError> {
-    let mut entry: Entry = decode(Table::Entries, value)?;
-    // Decoding leaves spare capacity, which would add up over a million entries.
-    entry.selectors.shrink_to_fit();
-    entry.dns_names.shrink_to_fit();
-    entry.federates_with.shrink_to_fit();
-    Ok(Arc::new(entry))
 }
 
 fn node_id(key: &[u8]) -> Result<u64, StoreError> {

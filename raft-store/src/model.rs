@@ -20,7 +20,9 @@ mod nested;
 mod policy;
 mod returns;
 mod set;
+mod shared;
 mod swarm;
+mod text;
 
 pub use self::access::{Binding, Right, Rights, Role, SignIn};
 pub use self::agent::{Agent, JoinToken, PendingSvid, TokenUse};
@@ -45,4 +47,6 @@ pub use self::nested::{BundleBounds, Child, UpstreamSeen};
 pub use self::policy::Policy;
 pub use self::returns::DownstreamMember;
 pub use self::set::Set;
+pub use self::shared::{Shareable, Shared};
 pub use self::swarm::{Revocation, Share, Swarm, SwarmQuota, SwarmUsers};
+pub use self::text::Text;

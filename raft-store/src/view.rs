@@ -17,6 +17,7 @@ mod swarm;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
 use prost::Message;
@@ -391,7 +392,7 @@ impl<'a> Txn<'a> {
         let prefix = table.key(prefix);
         // Removed rows on top can hide as many stored rows.
         let overlaid = |w: &Writes| {
-            w.range(prefix.clone()..)
+            w.range::<[u8], _>((Included(prefix.as_slice()), Unbounded))
                 .take_while(|(k, _)| k.starts_with(&prefix))
                 .map(|(k, v)| (k.clone(), v.clone()))
                 .collect::<Vec<_>>()
@@ -470,26 +471,22 @@ impl Txn<'_> {
     }
 
     /// Inserts an entry and its indexes.
-    pub fn insert_entry(&mut self, entry: &Entry) {
-        self.put_entry(entry);
+    pub fn insert_entry(&mut self, entry: &Entry, similarity: &Similarity) {
+        self.put_entry(entry, similarity);
         self.changed(ChangeKind::EntrySet {
-            id: entry.id.clone(),
+            id: entry.id.to_string(),
             before: None,
         });
     }
 
-    fn put_entry(&mut self, entry: &Entry) {
+    fn put_entry(&mut self, entry: &Entry, similarity: &Similarity) {
         self.put(Table::Entries, entry.id.as_bytes(), entry);
         self.put_bytes(
             Table::EntrySequence,
             &entry.sequence.to_be_bytes(),
-            entry.id.clone().into_bytes(),
+            entry.id.as_bytes().to_vec(),
         );
-        self.put_bytes(
-            Table::EntrySimilar,
-            &similar_key(entry, Some(&entry.id)),
-            Vec::new(),
-        );
+        self.put_bytes(Table::EntrySimilar, &similarity.key(entry), Vec::new());
         self.put_bytes(
             Table::EntryParent,
             &parent_key(&entry.parent_path, Some(&entry.id)),
@@ -500,16 +497,16 @@ impl Txn<'_> {
 
     /// Replaces an entry by one with the same id and sequence, and updates its indexes.
     pub fn replace_entry(&mut self, before: &Entry, entry: &Entry) {
-        self.remove(Table::EntrySimilar, &similar_key(before, Some(&before.id)));
+        self.remove(Table::EntrySimilar, &Similarity::of(before).key(before));
         self.remove(
             Table::EntryParent,
             &parent_key(&before.parent_path, Some(&before.id)),
         );
         self.unindex_federation(before);
         // Restores index rows that were just removed but are still right.
-        self.put_entry(entry);
+        self.put_entry(entry, &Similarity::of(entry));
         self.changed(ChangeKind::EntrySet {
-            id: entry.id.clone(),
+            id: entry.id.to_string(),
             before: Some(Arc::new(before.clone())),
         });
     }
@@ -522,7 +519,7 @@ impl Txn<'_> {
         }
         self.remove(Table::Entries, entry.id.as_bytes());
         self.remove(Table::EntrySequence, &entry.sequence.to_be_bytes());
-        self.remove(Table::EntrySimilar, &similar_key(entry, Some(&entry.id)));
+        self.remove(Table::EntrySimilar, &Similarity::of(entry).key(entry));
         self.remove(
             Table::EntryParent,
             &parent_key(&entry.parent_path, Some(&entry.id)),
@@ -533,10 +530,14 @@ impl Txn<'_> {
 
     /// An entry with the same SPIFFE ID, parent and selector set; the one with the lowest id if
     /// there are several.
-    pub fn similar_entry(&self, entry: &Entry) -> Result<Option<Entry>, StoreError> {
-        let prefix = similar_key(entry, None);
+    pub fn similar_entry(
+        &self,
+        entry: &Entry,
+        similarity: &Similarity,
+    ) -> Result<Option<Entry>, StoreError> {
+        let prefix = similarity.0.as_ref();
         let none_before = self.base.is_absent(Lookup::Similar(entry));
-        let rows = self.pairs_unless(none_before, Table::EntrySimilar, &prefix, 1)?;
+        let rows = self.pairs_unless(none_before, Table::EntrySimilar, prefix, 1)?;
         let Some((key, _)) = rows.into_iter().next() else {
             return Ok(None);
         };
@@ -761,29 +762,43 @@ fn downstream_ca_key(ca: &DownstreamCa) -> Vec<u8> {
 }
 
 pub(crate) fn parent_key(parent_path: &str, id: Option<&str>) -> Vec<u8> {
-    let mut key = parent_path.as_bytes().to_vec();
-    key.push(0);
-    key.extend_from_slice(id.unwrap_or_default().as_bytes());
-    key
+    [
+        parent_path.as_bytes(),
+        &[0],
+        id.unwrap_or_default().as_bytes(),
+    ]
+    .concat()
 }
 
-/// Digest of what makes two entries similar (with the selectors as a set), and the id.
-fn similar_key(entry: &Entry, id: Option<&str>) -> Vec<u8> {
-    let mut digest = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
-    let mut field = |bytes: &[u8]| {
-        digest.update(&(bytes.len() as u64).to_be_bytes());
-        digest.update(bytes);
-    };
-    field(entry.spiffe_path.as_bytes());
-    field(entry.parent_path.as_bytes());
-    let mut selectors: Vec<&Selector> = entry.selectors.iter().collect();
-    selectors.sort();
-    selectors.dedup();
-    for selector in selectors {
-        field(selector.kind.as_bytes());
-        field(selector.value.as_bytes());
+/// Digest of what makes two entries similar: the SPIFFE ID, the parent and the set of selectors.
+pub struct Similarity(aws_lc_rs::digest::Digest);
+
+impl Similarity {
+    /// The digest of this entry.
+    pub fn of(entry: &Entry) -> Self {
+        // One call of the hash function is cheaper than one for each field.
+        let mut fields = Vec::with_capacity(256);
+        let mut field = |bytes: &[u8]| {
+            fields.extend_from_slice(&(bytes.len() as u64).to_be_bytes());
+            fields.extend_from_slice(bytes);
+        };
+        field(entry.spiffe_path.as_bytes());
+        field(entry.parent_path.as_bytes());
+        let mut selectors: Vec<&Selector> = entry.selectors.iter().collect();
+        selectors.sort();
+        selectors.dedup();
+        for selector in selectors {
+            field(selector.kind.as_bytes());
+            field(selector.value.as_bytes());
+        }
+        Self(aws_lc_rs::digest::digest(
+            &aws_lc_rs::digest::SHA256,
+            &fields,
+        ))
     }
-    let mut key = digest.finish().as_ref().to_vec();
-    key.extend_from_slice(id.unwrap_or_default().as_bytes());
-    key
+
+    /// The entry's key in [`Table::EntrySimilar`].
+    fn key(&self, entry: &Entry) -> Vec<u8> {
+        [self.0.as_ref(), entry.id.as_bytes()].concat()
+    }
 }

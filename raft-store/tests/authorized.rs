@@ -57,7 +57,7 @@ fn by_the_rule(entries: &[Entry], selectors: &[String]) -> BTreeSet<String> {
         let size = found.len();
         for entry in entries.iter().filter(|e| e.parent_path != SERVER) {
             if parents.contains(entry.parent_path.as_str()) {
-                found.insert(entry.id.clone());
+                found.insert(entry.id.to_string());
                 parents.insert(&entry.spiffe_path);
             }
         }
@@ -130,7 +130,7 @@ proptest! {
         prop_assert!(ids(&directory).is_sorted());
         for entry in &left {
             let single = directory.authorized_entry(AGENT, &entry.id);
-            prop_assert_eq!(single.is_some(), expected.contains(&entry.id), "{}", &entry.id);
+            prop_assert_eq!(single.is_some(), expected.contains(entry.id.as_str()), "{}", &entry.id);
         }
         prop_assert!(directory.authorized_entry(AGENT, "none").is_none());
         // An agent that lost an entry must be found among the ancestors of a removed entry, even
@@ -170,7 +170,7 @@ fn take(directory: &mut Directory, step: Step) {
         Step::Entry(place, entry) => {
             let (id, sequence) = (format!("e{}", place + 1), place as u64 + 1);
             let entry = Entry {
-                id,
+                id: id.into(),
                 sequence,
                 ..*entry
             };
@@ -231,7 +231,7 @@ fn still_holds_unrelated_change_is_true() {
 
 fn ids(directory: &Directory) -> Vec<String> {
     let found = directory.authorized_entries(AGENT);
-    found.iter().map(|entry| entry.id.clone()).collect()
+    found.iter().map(|entry| entry.id.to_string()).collect()
 }
 
 fn authorized(entries: &[Entry], selectors: &[&str]) -> Vec<String> {
@@ -241,7 +241,7 @@ fn authorized(entries: &[Entry], selectors: &[&str]) -> Vec<String> {
     for entry in entries {
         assert_eq!(
             directory.authorized_entry(AGENT, &entry.id).is_some(),
-            found.contains(&entry.id)
+            found.contains(&entry.id.to_string())
         );
     }
     found

@@ -91,7 +91,7 @@ impl Model {
 
     fn check(&self) {
         let ids = |found: Vec<&Arc<Entry>>| -> Vec<String> {
-            found.into_iter().map(|e| e.id.clone()).collect()
+            found.into_iter().map(|e| e.id.to_string()).collect()
         };
         for after in 0..9 {
             let rest = || self.entries.range(after + 1..).map(|(_, e)| e);
@@ -99,7 +99,7 @@ impl Model {
                 let named = rest().filter(|e| e.spiffe_path == path);
                 assert_eq!(
                     ids(self.directory.entries_named_after(path, after).collect()),
-                    named.map(|e| e.id.clone()).collect::<Vec<_>>()
+                    named.map(|e| e.id.to_string()).collect::<Vec<_>>()
                 );
                 let children = rest().filter(|e| e.parent_path == path);
                 assert_eq!(
@@ -107,7 +107,7 @@ impl Model {
                         .directory
                         .entries_of_parent_after(path, after)
                         .collect()),
-                    children.map(|e| e.id.clone()).collect::<Vec<_>>()
+                    children.map(|e| e.id.to_string()).collect::<Vec<_>>()
                 );
             }
         }

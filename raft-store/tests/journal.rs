@@ -52,7 +52,7 @@ fn by_alice(index: u64, command: Command) -> LogEntry {
 
 fn create(index: u64, id: &str, hint_bytes: usize) -> LogEntry {
     let entries = vec![Entry {
-        hint: "h".repeat(hint_bytes),
+        hint: "h".repeat(hint_bytes).into(),
         ..entry(id, "/p", &format!("/{id}"), &["a"])
     }];
     by_alice(index, Command::CreateEntries(CreateEntries { entries }))

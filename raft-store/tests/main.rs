@@ -18,6 +18,8 @@ mod directory;
 #[cfg(test)]
 mod durability;
 #[cfg(test)]
+mod entry_encoding;
+#[cfg(test)]
 mod high_water;
 #[cfg(test)]
 mod journal;

@@ -149,7 +149,7 @@ pub(crate) fn keeping_house() -> [Command; 5] {
         Command::UpdateEntries(UpdateEntries {
             updates: vec![
                 EntryUpdate {
-                    id: entry().id,
+                    id: entry().id.into(),
                     values: Some(entry()),
                     // The sample is older than the field.
                     fields: Some(EntryFields {

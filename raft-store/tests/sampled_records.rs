@@ -25,14 +25,14 @@ pub(crate) fn entry() -> Entry {
         sequence: 42,
         spiffe_path: "/ns/web/sa/front".into(),
         parent_path: "/spire/agent/k8s_psat/c1/n1".into(),
-        selectors: vec![selector("k8s", "ns:web"), selector("k8s", "sa:front")],
+        selectors: vec![selector("k8s", "ns:web"), selector("k8s", "sa:front")].into(),
         x509_svid_ttl: 3600,
         jwt_svid_ttl: 300,
-        federates_with: vec!["other.example".into()],
+        federates_with: vec!["other.example".into()].into(),
         admin: true,
         downstream: true,
         expires_at: 1_900_000_000,
-        dns_names: vec!["front.web".into()],
+        dns_names: vec!["front.web".into()].into(),
         revision_number: 7,
         store_svid: true,
         hint: "internal".into(),
@@ -186,7 +186,7 @@ pub(crate) fn child() -> Child {
         version: "0.1.0".into(),
         first_seen: 1_800_000_000,
         last_seen: 1_800_000_600,
-        entry_id: entry().id,
+        entry_id: entry().id.into(),
         node_id: 2,
         newest_root: 0,
         audit_checkpoints: Vec::new(),
@@ -313,7 +313,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
     };
     let bounded = Outcome {
         entries: vec![EntryResult {
-            entry_id: entry().id,
+            entry_id: entry().id.into(),
             ..EntryResult::default()
         }],
         federated_bundles: vec![FederatedBundleResult {

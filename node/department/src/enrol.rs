@@ -65,17 +65,19 @@ pub fn prepare(
         false => token.to_owned(),
     };
     let entry = |number| Entry {
-        id: uuid_v4(),
-        spiffe_path: department.server_path(),
+        id: uuid_v4().into(),
+        spiffe_path: department.server_path().into(),
         parent_path: format!(
             "{}{}",
             Agent::JOIN_TOKEN_PATH,
             stored(&enrolment.join_token(number))
-        ),
+        )
+        .into(),
         selectors: vec![Selector {
             kind: "chancery".to_owned(),
             value: "node".to_owned(),
-        }],
+        }]
+        .into(),
         downstream: true,
         ..Entry::default()
     };

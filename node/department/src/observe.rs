@@ -62,7 +62,7 @@ fn promotions(directory: &Directory) -> Vec<(String, String)> {
         .privileged_entries()
         .filter_map(|entry| {
             Some((
-                entry.id.clone(),
+                entry.id.to_string(),
                 crate::warnings::promotion(directory, entry)?,
             ))
         })

@@ -153,7 +153,7 @@ impl Sight {
             .selectors
             .iter_mut()
             .map(|selector| &mut selector.value);
-        for text in values.chain([&mut hidden.parent_path]) {
+        for text in values.chain([&mut *hidden.parent_path]) {
             if let Some(at) = unused_token_at(directory, text) {
                 text.replace_range(at.., "unused");
             }
@@ -238,7 +238,7 @@ impl Sight {
 /// Whether the parent or a selector of an entry has a join token that is still secret.
 pub fn has_unused_token(directory: &Directory, entry: &Entry) -> bool {
     let values = entry.selectors.iter().map(|selector| &selector.value);
-    let mut texts = values.chain([&entry.parent_path]);
+    let mut texts = values.chain([&*entry.parent_path]);
     texts.any(|text| unused_token_at(directory, text).is_some())
 }
 

@@ -8,7 +8,7 @@ pub(super) fn pruned_entry(trust_domain: &TrustDomain, entry: &Entry) {
     tracing::info!(
         spiffe_id = id(trust_domain, &entry.spiffe_path),
         parent_id = id(trust_domain, &entry.parent_path),
-        entry_id = entry.id,
+        entry_id = entry.id.as_str(),
         "Pruned an expired registration"
     );
 }
@@ -19,7 +19,7 @@ pub fn cascade_deleted(trust_domain: &TrustDomain, entry: &Entry) {
     tracing::info!(
         spiffe_id = id(trust_domain, &entry.spiffe_path),
         parent_id = id(trust_domain, &entry.parent_path),
-        entry_id = entry.id,
+        entry_id = entry.id.as_str(),
         "Cascade-deleted registration entry on attested node deletion"
     );
 }

@@ -405,7 +405,7 @@ mod tests {
     fn entry(directory: &mut Directory, number: u64, expires_at: i64) {
         let id = format!("e{number:05}");
         let entry = Entry {
-            id: id.clone(),
+            id: id.as_str().into(),
             sequence: number + 1,
             expires_at,
             ..Entry::default()

@@ -151,10 +151,10 @@ impl Facts<'_> {
             }
             let entry = self.sight.entry_in(&self.directory, entry);
             ranking.add(Candidate {
-                entry_id: entry.id.clone(),
+                entry_id: entry.id.to_string(),
                 spiffe_id: self.id(&entry.spiffe_path),
                 selectors: entry.selectors.iter().map(text).collect(),
-                hint: entry.hint.clone(),
+                hint: entry.hint.to_string(),
                 created_at: entry.created_at,
                 obstacle: match is_own {
                     true => self.of_agent().or_else(|| self.of_entry(&entry)),

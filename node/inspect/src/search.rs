@@ -59,10 +59,11 @@ impl<'a> Query<'a> {
     }
 
     fn finds_entry(&self, entry: &Entry) -> bool {
-        let texts = [&entry.id, &entry.parent_path, &entry.hint].into_iter();
+        let texts = [&*entry.parent_path, &*entry.hint].into_iter();
         self.finds_path(&entry.spiffe_path)
             || self.path.is_none()
-                && (texts.chain(&entry.dns_names).any(|text| self.is_in(text))
+                && (self.is_in(&entry.id)
+                    || texts.chain(&entry.dns_names).any(|text| self.is_in(text))
                     || entry.selectors.iter().any(|s| self.finds_selector(s)))
     }
 
@@ -199,8 +200,9 @@ mod tests {
             selectors: vec![Selector {
                 kind: "unix".into(),
                 value: "uid:1000".into(),
-            }],
-            dns_names: vec!["www.example.org".into()],
+            }]
+            .into(),
+            dns_names: vec!["www.example.org".into()].into(),
             hint: "outside".into(),
             ..Entry::default()
         };

@@ -203,10 +203,10 @@ impl InvitationsService {
             }),
             ttl: used.ttl(),
             alias: Some(Entry {
-                id: uuid_v4(),
-                spiffe_path: used.invitation.name.clone(),
-                parent_path: token.agent_id().path().to_owned(),
-                selectors: vec![token.alias_selector()],
+                id: uuid_v4().into(),
+                spiffe_path: used.invitation.name.as_str().into(),
+                parent_path: token.agent_id().path().into(),
+                selectors: vec![token.alias_selector()].into(),
                 ..Entry::default()
             }),
             accept_similar_alias: false,

@@ -161,7 +161,7 @@ impl Check<'_> {
         let parents: Vec<_> = self
             .model
             .declared_ids()
-            .filter_map(|id| Some(&self.model.declared(id)?.1.parent_path))
+            .filter_map(|id| Some(&*self.model.declared(id)?.1.parent_path))
             .collect();
         let agents = self.directory.agents_after(0).filter(|agent| {
             let has = |value: &String| {

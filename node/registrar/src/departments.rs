@@ -23,7 +23,7 @@ pub(crate) fn check(directory: &Directory, entry: &Entry, created: &[Entry]) -> 
         return Err(Breach::new(Rule::NodeAlias, name, "", ""));
     }
     let future = Agent {
-        path: parent.clone(),
+        path: parent.to_string(),
         ..Agent::default()
     };
     let agent = directory.agent(parent).map_or(&future, |agent| &**agent);
@@ -85,7 +85,8 @@ mod tests {
             selectors: vec![Selector {
                 kind: "k8s".into(),
                 value: value.into(),
-            }],
+            }]
+            .into(),
             ..Entry::default()
         };
         let rule = |entry: Entry, created: &[Entry]| {

@@ -34,8 +34,8 @@ pub(crate) fn build(settings: &Settings, names: Names, base: &Entry) -> Result<E
             .map_err(|error| format!("invalid {what} {text:?}: {error}"))
     };
     let mut entry = Entry {
-        spiffe_path: path("SPIFFE ID", &names.spiffe_id, SpiffeId::require_workload)?,
-        parent_path: path("parent ID", &names.parent_id, SpiffeId::require_member)?,
+        spiffe_path: path("SPIFFE ID", &names.spiffe_id, SpiffeId::require_workload)?.into(),
+        parent_path: path("parent ID", &names.parent_id, SpiffeId::require_member)?.into(),
         ..base.clone()
     };
     for text in BTreeSet::from_iter(names.selectors) {
@@ -60,7 +60,7 @@ pub(crate) fn build(settings: &Settings, names: Names, base: &Entry) -> Result<E
     if entry.store_svid && entry.selectors.iter().any(|other| other.kind != first.kind) {
         return Err("selectors: must have one type if storeSVID is set".into());
     }
-    entry.id = id_of(&settings.name, &entry);
+    entry.id = id_of(&settings.name, &entry).into();
     if entry.encoded_len() > Entry::BYTES_MAX {
         return Err(format!(
             "the entry is larger than {} bytes",
@@ -74,9 +74,9 @@ pub(crate) fn build(settings: &Settings, names: Names, base: &Entry) -> Result<E
 pub(crate) fn id_of(cluster: &str, entry: &Entry) -> String {
     let selectors = BTreeSet::from_iter(&entry.selectors)
         .into_iter()
-        .flat_map(|s| [&s.kind, &s.value]);
+        .flat_map(|s| [s.kind.as_str(), &s.value]);
     let mut digest = Context::new(&SHA256);
-    for part in [&entry.parent_path, &entry.spiffe_path]
+    for part in [entry.parent_path.as_str(), &entry.spiffe_path]
         .into_iter()
         .chain(selectors)
     {

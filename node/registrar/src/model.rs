@@ -302,7 +302,7 @@ impl Model {
         if let Some(old) = self.static_entries.remove(key)
             && let Some(entry) = old.applied()
         {
-            self.withdraw(&old.origin, entry.id.clone());
+            self.withdraw(&old.origin, entry.id.to_string());
         }
         if let Some(new) = &new
             && let Some(entry) = new.applied()
@@ -314,7 +314,7 @@ impl Model {
 
     /// Returns the ID of the entry.
     fn declare(&mut self, origin: &Arc<Origin>, entry: Entry) -> String {
-        let id = entry.id.clone();
+        let id = entry.id.to_string();
         let all = self
             .declared
             .entry(id.clone())

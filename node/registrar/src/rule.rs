@@ -87,10 +87,10 @@ impl Rule {
             base: Entry {
                 x509_svid_ttl: entry::seconds("ttl", &spec.ttl)?,
                 jwt_svid_ttl: entry::seconds("jwtTtl", &spec.jwt_ttl)?,
-                federates_with: entry::trust_domains(&spec.federates_with)?,
+                federates_with: entry::trust_domains(&spec.federates_with)?.into(),
                 admin: spec.admin,
                 downstream: spec.downstream,
-                hint: spec.hint,
+                hint: spec.hint.into(),
                 ..Entry::default()
             },
         })

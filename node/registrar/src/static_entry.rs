@@ -33,11 +33,11 @@ pub(crate) fn parse(settings: &Settings, spec: &Value) -> Result<Entry, String> 
     let base = Entry {
         x509_svid_ttl: entry::seconds("x509SVIDTTL", &spec.x509_svid_ttl)?,
         jwt_svid_ttl: entry::seconds("jwtSVIDTTL", &spec.jwt_svid_ttl)?,
-        federates_with: entry::trust_domains(&spec.federates_with)?,
+        federates_with: entry::trust_domains(&spec.federates_with)?.into(),
         admin: spec.admin,
         downstream: spec.downstream,
         store_svid: spec.store_svid,
-        hint: spec.hint,
+        hint: spec.hint.into(),
         ..Entry::default()
     };
     let Spec {

@@ -45,7 +45,9 @@ pub(crate) fn compute(model: &Model, failures: &BTreeMap<String, String>) -> Sta
     for custom in model.static_entries.values() {
         let entry = custom.applied();
         let masked = entry.is_some_and(|entry| is_masked(model, &custom.origin, &entry.id));
-        let error = custom.error().or_else(|| failures.get(&entry?.id).cloned());
+        let error = custom
+            .error()
+            .or_else(|| failures.get(entry?.id.as_str()).cloned());
         let (rendered, set) = (custom.spec.is_ok(), !masked && error.is_none());
         let status = json!({"rendered": rendered, "masked": masked, "set": set, "error": error});
         add(&mut all, custom, status);

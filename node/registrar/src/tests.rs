@@ -85,7 +85,7 @@ fn entries(model: &Model) -> Vec<Entry> {
 fn paths(model: &Model) -> Vec<String> {
     entries(model)
         .into_iter()
-        .map(|entry| entry.spiffe_path)
+        .map(|entry| entry.spiffe_path.to_string())
         .collect()
 }
 
@@ -114,7 +114,7 @@ fn rule_with_all_fields_renders_them() {
         panic!("not one entry")
     };
     assert_eq!(
-        (&*entry.spiffe_path, &*entry.parent_path),
+        (&*entry.spiffe_path, entry.parent_path.as_str()),
         ("/shop", "/spire/agent/k8s_psat/demo/uid-n")
     );
     assert!(
@@ -125,7 +125,7 @@ fn rule_with_all_fields_renders_them() {
             .eq(["pod-uid:uid-p", "sa:sa"])
     );
     assert_eq!(
-        entry.dns_names,
+        *entry.dns_names,
         [
             "p.cluster.local",
             "front",
@@ -135,10 +135,10 @@ fn rule_with_all_fields_renders_them() {
         ]
     );
     assert_eq!(
-        (entry.x509_svid_ttl, entry.jwt_svid_ttl, &*entry.hint),
+        (entry.x509_svid_ttl, entry.jwt_svid_ttl, entry.hint.as_str()),
         (5_400, 300, "h")
     );
-    assert!(entry.admin && entry.downstream && entry.federates_with == ["b.test"]);
+    assert!(entry.admin && entry.downstream && *entry.federates_with == ["b.test"]);
     // Stored entries have this ID, so it must not change between releases.
     assert_eq!(entry.id, "k8s.demo.7ba316b29e2f794430a38123bdf21ab8");
     assert!(
@@ -208,7 +208,7 @@ fn status_reports_masked_and_invalid_resources() {
     assert!(
         entries(&model)
             .iter()
-            .map(|entry| &entry.hint)
+            .map(|entry| &*entry.hint)
             .eq(["first"])
     );
     let all = statuses(&model);

@@ -69,7 +69,10 @@ impl Writer {
         let directory = self.state.local();
         let stored = directory.entries_after(0).map(|entry| &entry.id);
         let owned = stored.filter(|id| is_owned(&model.settings.name, id));
-        let ids: Vec<_> = owned.chain(model.declared_ids()).cloned().collect();
+        let ids: Vec<_> = owned
+            .map(ToString::to_string)
+            .chain(model.declared_ids().cloned())
+            .collect();
         model.changed_entries.extend(ids);
         model.have_partners_changed = true;
     }
@@ -92,8 +95,8 @@ impl Writer {
                 .extend(waiting.map(|(id, _)| id.clone()));
         }
         let (id, before) = match change {
-            ChangeKind::EntrySet { id, before } => (id, before.as_ref()),
-            ChangeKind::EntryRemoved(entry) => (&entry.id, Some(entry)),
+            ChangeKind::EntrySet { id, before } => (id.as_str(), before.as_ref()),
+            ChangeKind::EntryRemoved(entry) => (entry.id.as_str(), Some(entry)),
             ChangeKind::FederatedBundleSet(name) => {
                 let needs_it = |id: &&String| {
                     model
@@ -115,7 +118,7 @@ impl Writer {
         };
         let cluster = &model.settings.name;
         if is_owned(cluster, id) {
-            model.changed_entries.insert(id.clone());
+            model.changed_entries.insert(id.to_owned());
         }
         // A similar entry may have kept a declared one from being created.
         let similar = before
@@ -148,7 +151,7 @@ impl Writer {
             .get_or_insert_with(|| REGISTRAR_EXCEEDS_LIMITS.scoped(cluster))
             .set(cause);
         // New entries first, so that a pod whose SPIFFE ID changes always has one.
-        let ids = create.iter().map(|entry| entry.id.clone()).collect();
+        let ids = create.iter().map(|entry| entry.id.to_string()).collect();
         self.write_entries(
             cluster,
             "created",
@@ -246,7 +249,7 @@ impl Writer {
         }
         for (id, result) in ids.into_iter().zip(self.propose(command).await?.entries) {
             let entry = result.entry.as_ref();
-            let other = entry.map_or(&result.entry_id, |entry| &entry.id);
+            let other = entry.map_or(result.entry_id.as_str(), |entry| &entry.id);
             let why = match result.refusal() {
                 Refusal::None => {
                     let path = entry.map(|entry| entry.spiffe_path.as_str());

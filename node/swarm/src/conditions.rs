@@ -81,7 +81,7 @@ impl CoveredEntries {
         for entry in rest.by_ref().take(ENTRIES_PER_CHECK) {
             self.position = entry.sequence;
             if self.ids.len() < COVERED_MAX && is_covered(entry) {
-                self.ids.insert(entry.id.clone());
+                self.ids.insert(entry.id.to_string());
             }
         }
         if rest.next().is_none() {
@@ -164,7 +164,7 @@ mod tests {
     fn check_entry_below_a_prefix_is_reported_until_it_moves() -> anyhow::Result<()> {
         let entry = |sequence: u64, path: &str| {
             let entry = Entry {
-                id: sequence.to_string(),
+                id: sequence.to_string().into(),
                 sequence,
                 spiffe_path: path.into(),
                 ..Entry::default()

@@ -41,7 +41,7 @@ pub(crate) fn creation(criterion: &mut Criterion, world: &mut Late) {
                 let started = Instant::now();
                 world.apply_all(vec![created]);
                 taken += started.elapsed();
-                let ids = vec![entry(count).id];
+                let ids = vec![entry(count).id.into()];
                 let deleted = Command::DeleteEntries(DeleteEntries { ids });
                 let deleted = log_entry(world.index(), deleted);
                 world.apply_all(vec![deleted]);
@@ -58,7 +58,7 @@ pub(crate) fn creation(criterion: &mut Criterion, world: &mut Late) {
             let directory = world.get().registry.read();
             let entries = directory.entries_after(0);
             entries
-                .map(|entry| (entry.id.clone(), Arc::clone(entry)))
+                .map(|entry| (entry.id.to_string(), Arc::clone(entry)))
                 .collect()
         });
         bencher.iter(|| {
@@ -67,7 +67,7 @@ pub(crate) fn creation(criterion: &mut Criterion, world: &mut Late) {
                 unreachable!("only creations were encoded")
             };
             for entry in created.entries {
-                map.insert(entry.id.clone(), Arc::new(entry));
+                map.insert(entry.id.to_string(), Arc::new(entry));
             }
         });
     });

@@ -79,13 +79,14 @@ pub(crate) fn entry(number: usize) -> Entry {
     // Ids have no order, like random ones.
     let scattered = (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     Entry {
-        id: format!("{scattered:016x}-3f6a-4b6f-8a51-0d9f"),
-        spiffe_path: format!("/ns/team-{namespace}/sa/service-{account}"),
-        parent_path: agent_path(number / ENTRIES_OF_AGENT),
+        id: format!("{scattered:016x}-3f6a-4b6f-8a51-0d9f").into(),
+        spiffe_path: format!("/ns/team-{namespace}/sa/service-{account}").into(),
+        parent_path: agent_path(number / ENTRIES_OF_AGENT).into(),
         selectors: vec![
             selector("k8s", format!("ns:team-{namespace}")),
             selector("k8s", format!("sa:service-{account}")),
-        ],
+        ]
+        .into(),
         ..Entry::default()
     }
 }

@@ -147,7 +147,7 @@ pub(super) fn enrol(txn: &mut Txn<'_>, command: &EnrolDepartment) -> Ruling {
             return_within: command.return_within,
         });
         match entry::create_one(txn, &mut Confinement::default(), draft)?.refusal() {
-            Refusal::None => department.enrolled.push(draft.id.clone()),
+            Refusal::None => department.enrolled.push(draft.id.to_string()),
             refusal => return Ok(Err(refusal)),
         }
     }
@@ -183,7 +183,7 @@ fn remove_enrolled(txn: &mut Txn<'_>, department: &Department, id: &str) -> Resu
     txn.remove_entry(&entry);
     if let Some(sha256) = token_of_agent(&entry.parent_path) {
         txn.remove_join_token(&sha256);
-        let path = entry.parent_path;
+        let path = entry.parent_path.to_string();
         // There is no agent if the token was not used.
         let _ = agent::delete(txn, &AgentPath { path })?;
     }

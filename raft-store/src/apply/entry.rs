@@ -10,7 +10,7 @@ use crate::command::{
 };
 use crate::model::Entry;
 use crate::store::StoreError;
-use crate::view::{Table, Txn};
+use crate::view::{Similarity, Table, Txn};
 
 /// Each entry succeeds or fails on its own, in order. An entry may be similar to an earlier one of
 /// the same batch.
@@ -22,6 +22,7 @@ pub(super) fn create(
     txn.forget_deleted_entries()?;
     let mut outcome = Outcome::default();
     let mut room = Room::new();
+    outcome.entries.reserve_exact(command.entries.len());
     for draft in &command.entries {
         outcome
             .entries
@@ -52,8 +53,9 @@ pub(super) fn create_in(
     if let Err(stop) = limits.check_new(txn, draft) {
         return stopped(stop);
     }
+    let similarity = Similarity::of(draft);
     // Look for a similar entry first: controllers learn from it that they need not create one.
-    if let Some(existing) = txn.similar_entry(draft)?
+    if let Some(existing) = txn.similar_entry(draft, &similarity)?
         && (set.is_none()
             || txn
                 .set_of(&Table::Entries.key(existing.id.as_bytes()))?
@@ -84,7 +86,7 @@ pub(super) fn create_in(
         created_at: txn.creation_second(&draft.id)?,
         ..draft.clone()
     };
-    txn.insert_entry(&entry);
+    txn.insert_entry(&entry, &similarity);
     Ok(done(entry))
 }
 
@@ -209,7 +211,7 @@ impl Room {
         match self.0.checked_sub(entry.encoded_len()) {
             Some(left) => self.0 = left,
             None => {
-                result.entry_id.clone_from(&entry.id);
+                result.entry_id = entry.id.to_string();
                 result.entry = None;
             }
         }

@@ -306,17 +306,18 @@ pub fn fold_digest(before: &[u8], log_index: u64, writes: &Writes) -> Vec<u8> {
     let mut digest = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
     digest.update(before);
     digest.update(&log_index.to_be_bytes());
+    // One call of the hash function for each row is cheaper than one for each part.
+    let mut row = Vec::with_capacity(512);
     for (key, value) in writes.iter().filter(|(key, _)| **key != digest_key) {
-        digest.update(&(key.len() as u64).to_be_bytes());
-        digest.update(key);
-        match value {
-            Some(value) => {
-                digest.update(&[1]);
-                digest.update(&(value.len() as u64).to_be_bytes());
-                digest.update(value);
-            }
-            None => digest.update(&[0]),
+        row.clear();
+        row.extend_from_slice(&(key.len() as u64).to_be_bytes());
+        row.extend_from_slice(key);
+        row.push(value.is_some().into());
+        if let Some(value) = value {
+            row.extend_from_slice(&(value.len() as u64).to_be_bytes());
+            row.extend_from_slice(value);
         }
+        digest.update(&row);
     }
     digest.finish().as_ref().to_vec()
 }

@@ -177,6 +177,6 @@ fn result_of(ruling: Result<Outcome, Refusal>) -> EntryResult {
 }
 
 fn without_entry(mut result: EntryResult) -> EntryResult {
-    result.entry_id = result.entry.take().unwrap_or_default().id;
+    result.entry_id = result.entry.take().unwrap_or_default().id.into();
     result
 }

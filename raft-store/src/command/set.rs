@@ -139,7 +139,7 @@ impl SetObject {
                 })
             }
             Table::Entries => Self::Entry(Entry {
-                id: name,
+                id: name.into(),
                 ..Entry::default()
             }),
             _ => return None,
@@ -187,7 +187,7 @@ impl SetObject {
                 let role = binding.role().as_str();
                 format!("{role} {department} {}", binding.subject)
             }
-            Self::Entry(entry) => entry.id.clone(),
+            Self::Entry(entry) => entry.id.to_string(),
         }
     }
 

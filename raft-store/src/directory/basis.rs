@@ -20,7 +20,7 @@ pub(super) enum LookupKey<'a> {
     /// Node aliases with a selector of this type and value.
     Aliases(&'a str, &'a str),
     /// Entries whose parent has this path.
-    Children(&'a str),
+    Children(&'a [u8]),
     /// The trust domains of the estate.
     Estate,
     /// The locked SPIFFE IDs.

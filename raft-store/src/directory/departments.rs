@@ -161,21 +161,24 @@ impl Departments {
 
     pub(super) fn add_entry(&mut self, entry: &Entry) {
         if entry.admin || entry.downstream {
-            self.privileged.insert(entry.id.clone());
+            self.privileged.insert(entry.id.to_string());
         }
         self.change(entry, |counted, department| counted.add(department, entry));
     }
 
     pub(super) fn remove_entry(&mut self, entry: &Entry) {
-        self.privileged.remove(&entry.id);
+        self.privileged.remove(entry.id.as_str());
         self.change(entry, |counted, department| {
             counted.count -= usize::from(department.contains(&entry.spiffe_path));
-            counted.guarded.remove(&entry.id);
+            counted.guarded.remove(entry.id.as_str());
         });
     }
 
     /// Calls `change` for the departments of the entry's SPIFFE ID and of its parent.
     fn change(&mut self, entry: &Entry, change: impl Fn(&mut Entries, &Department)) {
+        if self.by_prefix.is_empty() {
+            return;
+        }
         let own = self.of_path(&entry.spiffe_path).cloned();
         let above = self.of_path(&entry.parent_path).cloned();
         let above = above.filter(|above| !above.contains(&entry.spiffe_path));
@@ -191,7 +194,7 @@ impl Entries {
     fn add(&mut self, department: &Department, entry: &Entry) {
         self.count += usize::from(department.contains(&entry.spiffe_path));
         if let Some(path) = department.guarded_path(entry) {
-            self.guarded.insert(entry.id.clone(), path.to_owned());
+            self.guarded.insert(entry.id.to_string(), path.to_owned());
         }
     }
 }

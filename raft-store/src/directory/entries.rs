@@ -6,7 +6,9 @@ use std::sync::Arc;
 use super::SERVER_PATH;
 use super::basis::{Changes, LookupKey};
 use super::by_name::ByName;
+use super::by_sequence::BySequence;
 use super::expiry::Expiry;
+use super::pool::Pool;
 use crate::model::{Entry, Selector};
 
 /// Entries of one SPIFFE ID that are compared with a new entry for similarity. If there are more,
@@ -17,7 +19,7 @@ const LOOKED_AT_MAX: usize = 16;
 #[derive(Debug)]
 pub(super) struct Entries {
     by_id: ByName,
-    pub(super) by_sequence: BTreeMap<u64, Arc<Entry>>,
+    pub(super) by_sequence: BySequence,
     /// Entry ids by expiry.
     pub(super) expiry: Expiry<String>,
     /// By parent path; node aliases are children of the server.
@@ -26,19 +28,27 @@ pub(super) struct Entries {
     pub(super) named: ByName,
     /// Node aliases by their smallest selector, then by sequence: an alias can only apply to an
     /// agent that has that selector.
-    aliases: BTreeMap<Selector, BTreeMap<u64, Arc<Entry>>>,
+    aliases: BTreeMap<Selector, BySequence>,
+    /// Parent paths and hints.
+    texts: Pool<String>,
+    selectors: Pool<Vec<Selector>>,
+    /// Lists of trust domains and of DNS names.
+    names: Pool<Vec<String>>,
     pub(super) changes: Changes,
 }
 
 impl Default for Entries {
     fn default() -> Self {
         Self {
-            by_id: ByName::new(|entry| &entry.id),
-            by_sequence: BTreeMap::new(),
+            by_id: ByName::new(|entry| entry.id.as_bytes()),
+            by_sequence: BySequence::default(),
             expiry: Expiry::default(),
-            children: ByName::new(|entry| &entry.parent_path),
-            named: ByName::new(|entry| &entry.spiffe_path),
+            children: ByName::new(|entry| entry.parent_path.as_bytes()),
+            named: ByName::new(|entry| entry.spiffe_path.as_bytes()),
             aliases: BTreeMap::new(),
+            texts: Pool::default(),
+            selectors: Pool::default(),
+            names: Pool::default(),
             changes: Changes::default(),
         }
     }
@@ -46,40 +56,59 @@ impl Default for Entries {
 
 impl Entries {
     /// Adds an entry with a new id.
-    pub(super) fn insert(&mut self, entry: Arc<Entry>) {
-        self.index(&entry);
-        self.by_sequence.insert(entry.sequence, entry);
+    pub(super) fn insert(&mut self, entry: Entry) {
+        let entry = self.begin_insert(entry);
+        self.finish_insert(entry);
     }
 
-    /// Adds the entry to all indexes but the one by sequence.
-    pub(super) fn index(&mut self, entry: &Arc<Entry>) {
-        self.changes.note(LookupKey::Children(&entry.parent_path));
-        self.by_id.insert(entry);
-        self.named.insert(entry);
-        self.children.insert(entry);
+    /// The part of [`Self::insert`] that can take entries in any order.
+    pub(super) fn begin_insert(&mut self, mut entry: Entry) -> Arc<Entry> {
+        self.texts.share(&mut entry.parent_path);
+        self.texts.share(&mut entry.hint);
+        self.selectors.share(&mut entry.selectors);
+        self.names.share(&mut entry.federates_with);
+        self.names.share(&mut entry.dns_names);
+        let entry = Arc::new(entry);
+        self.by_id.insert(&entry);
+        self.named.insert(&entry);
         if entry.expires_at != 0 {
-            self.expiry.add(entry.expires_at, entry.id.clone());
+            self.expiry.add(entry.expires_at, entry.id.to_string());
         }
-        if let Some(selector) = alias_selector(entry) {
+        entry
+    }
+
+    /// The rest of [`Self::insert`], which is fastest in the order of the sequences.
+    pub(super) fn finish_insert(&mut self, entry: Arc<Entry>) {
+        self.changes
+            .note(LookupKey::Children(entry.parent_path.as_bytes()));
+        self.children.insert(&entry);
+        if let Some(selector) = alias_selector(&entry) {
             self.changes.note(LookupKey::aliases(selector));
             let aliases = self.aliases.entry(selector.clone()).or_default();
-            aliases.insert(entry.sequence, Arc::clone(entry));
+            aliases.insert(Arc::clone(&entry));
         }
+        self.by_sequence.insert(entry);
     }
 
-    pub(super) fn remove(&mut self, id: &str) -> Option<Arc<Entry>> {
+    pub(super) fn remove(&mut self, id: &[u8]) -> Option<Arc<Entry>> {
         let entry = self.get(id).cloned()?;
-        self.changes.note(LookupKey::Children(&entry.parent_path));
+        self.changes
+            .note(LookupKey::Children(entry.parent_path.as_bytes()));
         self.by_id.remove(&entry);
         self.named.remove(&entry);
         self.children.remove(&entry);
-        self.by_sequence.remove(&entry.sequence);
-        self.expiry.remove(entry.expires_at, entry.id.clone());
+        self.by_sequence.remove(entry.sequence);
+        self.expiry.remove(entry.expires_at, entry.id.to_string());
+        self.texts.release(&entry.parent_path);
+        self.texts.release(&entry.hint);
+        self.selectors.release(&entry.selectors);
+        self.names.release(&entry.federates_with);
+        self.names.release(&entry.dns_names);
         if let Some(selector) = alias_selector(&entry) {
             self.changes.note(LookupKey::aliases(selector));
             if let Some(aliases) = self.aliases.get_mut(selector) {
-                aliases.remove(&entry.sequence);
-                if aliases.is_empty() {
+                aliases.remove(entry.sequence);
+                if aliases.first().is_none() {
                     self.aliases.remove(selector);
                 }
             }
@@ -87,14 +116,14 @@ impl Entries {
         Some(entry)
     }
 
-    pub(super) fn get(&self, id: &str) -> Option<&Arc<Entry>> {
+    pub(super) fn get(&self, id: &[u8]) -> Option<&Arc<Entry>> {
         self.by_id.from(id, 0).next()
     }
 
     /// Whether there may be an entry with the same SPIFFE ID, parent and selector set; `false` is
     /// certain.
     pub(super) fn may_have_similar(&self, entry: &Entry) -> bool {
-        let mut named = self.named.from(&entry.spiffe_path, 0);
+        let mut named = self.named.from(entry.spiffe_path.as_bytes(), 0);
         let mut looked_at = named.by_ref().take(LOOKED_AT_MAX);
         looked_at.any(|other| other.parent_path == entry.parent_path) || named.next().is_some()
     }
@@ -102,7 +131,7 @@ impl Entries {
     /// Node aliases that may apply to an agent with this selector.
     pub(super) fn aliases(&self, selector: &Selector) -> impl Iterator<Item = &Arc<Entry>> {
         let aliases = self.aliases.get(selector).into_iter();
-        aliases.flat_map(BTreeMap::values)
+        aliases.flat_map(|aliases| aliases.from(0))
     }
 }
 
@@ -111,4 +140,82 @@ fn alias_selector(entry: &Entry) -> Option<&Selector> {
     (entry.parent_path == SERVER_PATH)
         .then(|| entry.selectors.iter().min())
         .flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::model::Shared;
+
+    /// Hosts have a hundred workloads each.
+    fn entry(number: u64) -> Entry {
+        let (host, workload) = (number / 100, number % 100);
+        Entry {
+            id: format!("{number:036}").into(),
+            sequence: number + 1,
+            spiffe_path: format!("/payments/host-{host}/workload-{workload}").into(),
+            parent_path: format!("/spire/agent/join_token/{host:036}").into(),
+            selectors: Shared::from(vec![Selector {
+                kind: "unix".into(),
+                value: format!("uid:{workload}"),
+            }]),
+            ..Entry::default()
+        }
+    }
+
+    #[test]
+    fn insert_typical_entries_takes_at_most_260_bytes_each() {
+        // At this number the hash tables have just grown, as they have with a million.
+        const COUNT: usize = 64_000;
+        /// The counts of an `Arc`, a string or vector, and what it points to.
+        const SHARED_BYTES: usize = 16 + 24 + 96;
+        let mut entries = Entries::default();
+        (0..COUNT as u64).for_each(|number| entries.insert(entry(number)));
+        let mut copies = BTreeSet::new();
+        for entry in entries.by_sequence.from(0) {
+            copies.insert(entry.parent_path.as_ptr().addr());
+            copies.insert(entry.selectors.as_ptr().addr());
+            let own = std::ptr::from_ref::<Entry>(entry).addr();
+            for name in [&entry.id, &entry.spiffe_path] {
+                assert!((own..own + size_of::<Entry>()).contains(&name.as_ptr().addr()));
+            }
+        }
+        let indexes = [&entries.by_id, &entries.named, &entries.children].map(ByName::bytes);
+        let bytes = COUNT * (16 + size_of::<Entry>())
+            + copies.len() * SHARED_BYTES
+            + indexes.iter().sum::<usize>()
+            + entries.by_sequence.bytes()
+            + entries.texts.bytes()
+            + entries.selectors.bytes();
+        assert!(bytes / COUNT <= 260, "{} bytes", bytes / COUNT);
+    }
+
+    #[test]
+    fn remove_last_entry_frees_shared_values() {
+        let mut entries = Entries::default();
+        for number in [1, 2] {
+            entries.insert(Entry {
+                hint: "hint".into(),
+                federates_with: vec!["other.test".to_owned()].into(),
+                dns_names: vec![format!("{number}.test")].into(),
+                ..entry(number)
+            });
+        }
+        let counts = |entries: &Entries| {
+            (
+                entries.texts.len(),
+                entries.selectors.len(),
+                entries.names.len(),
+            )
+        };
+        assert_eq!(counts(&entries), (2, 2, 3));
+        // A reader that still has an entry keeps nothing in the pools.
+        let held = entries.remove(entry(1).id.as_bytes()).unwrap();
+        assert_eq!(counts(&entries), (2, 1, 2));
+        entries.remove(entry(2).id.as_bytes());
+        assert_eq!(counts(&entries), (0, 0, 0));
+        assert_eq!(held.hint, "hint");
+    }
 }

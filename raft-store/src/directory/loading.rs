@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::{Directory, entry_of};
+use super::Directory;
 use crate::model::Entry;
 use crate::store::StoreError;
-use crate::view::Table;
+use crate::view::{Table, decode};
 
 /// A row; an entry is decoded already, because most rows are entries.
 pub(crate) enum LoadedRow {
-    Entry(Arc<Entry>),
+    Entry(Entry),
     /// Key and value.
     Other(Vec<u8>, Vec<u8>),
 }
@@ -17,7 +17,7 @@ pub(crate) enum LoadedRow {
 impl LoadedRow {
     pub(crate) fn of(key: Vec<u8>, value: Vec<u8>) -> Result<Self, StoreError> {
         match Table::of(&key) {
-            Some((Table::Entries, _)) => entry_of(&value).map(Self::Entry),
+            Some((Table::Entries, _)) => decode(Table::Entries, &value).map(Self::Entry),
             _ => Ok(Self::Other(key, value)),
         }
     }
@@ -29,15 +29,15 @@ pub(crate) struct DirectoryBuilder {
     directory: Directory,
     /// Entries arrive by id. Sorting them once by sequence is cheaper than inserting each in its
     /// place.
-    entries: Vec<Arc<Entry>>,
+    entries: Vec<(u64, Arc<Entry>)>,
 }
 
 impl DirectoryBuilder {
     pub(crate) fn take_in(&mut self, row: LoadedRow) -> Result<(), StoreError> {
         match row {
             LoadedRow::Entry(entry) => {
-                self.directory.entries.index(&entry);
-                self.entries.push(entry);
+                let entry = self.directory.entries.begin_insert(entry);
+                self.entries.push((entry.sequence, entry));
                 Ok(())
             }
             LoadedRow::Other(key, value) => self.directory.absorb_row(&key, Some(&value)),
@@ -45,11 +45,11 @@ impl DirectoryBuilder {
     }
 
     pub(crate) fn finish(mut self) -> Directory {
-        let entries = self.entries.into_iter();
-        self.directory.entries.by_sequence = entries.map(|e| (e.sequence, e)).collect();
-        // The departments were added while there were no entries to count.
-        for entry in self.directory.entries.by_sequence.values() {
-            self.directory.departments.add_entry(entry);
+        self.entries.sort_unstable_by_key(|(sequence, _)| *sequence);
+        for (_, entry) in self.entries {
+            // The departments were added while there were no entries to count.
+            self.directory.departments.add_entry(&entry);
+            self.directory.entries.finish_insert(entry);
         }
         self.directory
     }

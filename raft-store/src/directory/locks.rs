@@ -97,7 +97,9 @@ impl Directory {
     }
 
     pub(super) fn without_locked(&self, mut entries: Vec<Arc<Entry>>) -> Vec<Arc<Entry>> {
-        entries.retain(|entry| !self.is_locked(&entry.spiffe_path));
+        if !self.locks.is_empty() {
+            entries.retain(|entry| !self.is_locked(&entry.spiffe_path));
+        }
         entries
     }
 }

@@ -23,7 +23,7 @@ impl EntryOwners {
         for entry in entries {
             // Entries with the same parent have the same owners.
             let is_alias = entry.parent_path == SERVER_PATH;
-            if !is_alias && !parents.insert(entry.parent_path.clone()) {
+            if !is_alias && !parents.insert(entry.parent_path.to_string()) {
                 continue;
             }
             let above = directory.above(&entry);
@@ -31,7 +31,7 @@ impl EntryOwners {
             for alias in above.aliases {
                 if let Some(first) = alias.selectors.first() {
                     let same = owners.aliases.entry(first.clone()).or_default();
-                    same.insert(alias.selectors.clone());
+                    same.insert(alias.selectors.to_vec());
                 }
             }
         }

@@ -112,7 +112,7 @@ impl Directory {
             Command::CreateInvitation(c) => {
                 let object = match c.invitation.kind() {
                     Invited::Host => SetObject::Entry(Entry {
-                        spiffe_path: c.invitation.name.clone(),
+                        spiffe_path: c.invitation.name.as_str().into(),
                         ..Entry::default()
                     }),
                     _ => SetObject::Binding(c.invitation.binding()),

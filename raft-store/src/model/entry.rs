@@ -1,9 +1,13 @@
 //! Registration entries.
 
+mod wire;
+
 use prost::Message;
 
+use super::{Shared, Text};
+
 /// A selector of an entry or an agent.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Message)]
 pub struct Selector {
     /// Type, without a colon.
     #[prost(string, tag = "1")]
@@ -14,66 +18,53 @@ pub struct Selector {
 }
 
 /// A registration entry.
-#[derive(Clone, PartialEq, Message)]
+///
+/// A node holds millions of them. So short names are inline, and the directory keeps one copy of
+/// each [`Shared`] value. The numbers of the fields are in `entry/wire.rs`.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Entry {
     /// Random UUID, or chosen by the caller; unique.
-    #[prost(string, tag = "1")]
-    pub id: String,
+    pub id: Text,
     /// Insertion sequence: order and page token.
-    #[prost(uint64, tag = "2")]
     pub sequence: u64,
     /// Path of the SPIFFE ID that is issued.
-    #[prost(string, tag = "3")]
-    pub spiffe_path: String,
+    pub spiffe_path: Text,
     /// Path of the parent's SPIFFE ID.
-    #[prost(string, tag = "4")]
-    pub parent_path: String,
+    pub parent_path: Shared<String>,
     /// In the order in which they were given; never empty.
-    #[prost(message, repeated, tag = "5")]
-    pub selectors: Vec<Selector>,
+    pub selectors: Shared<Vec<Selector>>,
     /// Seconds; 0 stands for the cluster's default.
-    #[prost(int32, tag = "6")]
     pub x509_svid_ttl: i32,
     /// Seconds; 0 stands for the cluster's default.
-    #[prost(int32, tag = "7")]
     pub jwt_svid_ttl: i32,
     /// Trust domain names.
-    #[prost(string, repeated, tag = "8")]
-    pub federates_with: Vec<String>,
+    pub federates_with: Shared<Vec<String>>,
     /// The SPIFFE ID may administer the cluster.
-    #[prost(bool, tag = "9")]
     pub admin: bool,
     /// The SPIFFE ID may request a downstream CA certificate.
-    #[prost(bool, tag = "10")]
     pub downstream: bool,
     /// Unix seconds at which the entry may be pruned; 0 is never.
-    #[prost(int64, tag = "11")]
     pub expires_at: i64,
     /// DNS SANs, in order.
-    #[prost(string, repeated, tag = "12")]
-    pub dns_names: Vec<String>,
+    pub dns_names: Shared<Vec<String>>,
     /// SPIRE's counter of updates.
-    #[prost(int64, tag = "13")]
     pub revision_number: i64,
     /// For SVID stores only, not for the Workload API.
-    #[prost(bool, tag = "14")]
     pub store_svid: bool,
     /// At most 1024 bytes.
-    #[prost(string, tag = "15")]
-    pub hint: String,
+    pub hint: Shared<String>,
     /// Unix seconds by the cluster clock.
-    #[prost(int64, tag = "16")]
     pub created_at: i64,
     /// Additional attribute of the same name.
-    #[prost(bool, tag = "17")]
     pub disable_x509_svid_prefetch: bool,
     /// Additional attribute of the same name.
-    #[prost(bool, tag = "18")]
     pub jwt_svid_include_jti: bool,
     /// Seconds; 0 stands for the cluster's default. Since feature level 10.
-    #[prost(int32, tag = "19")]
     pub wit_svid_ttl: i32,
 }
+
+// With the two counts of an `Arc`, an entry fits the allocator's size class of 192 bytes.
+const _: () = assert!(size_of::<Entry>() <= 176);
 
 impl Entry {
     /// Encoded size of an entry at most: each authorized agent keeps it in memory, and a page of

@@ -2,11 +2,11 @@
 
 use std::fs::Permissions;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rocksdb::{
-    BlockBasedOptions, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode,
-    Direction, IteratorMode, Options, ReadOptions, WriteBatch, WriteOptions,
+    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
+    DBRecoveryMode, Direction, IteratorMode, Options, ReadOptions, WriteBatch, WriteOptions,
 };
 
 use super::tail::TrailingZeros;
@@ -20,6 +20,21 @@ const FILTER_BITS: f64 = 10.0;
 const CACHED_SCAN_ROWS_MAX: usize = 1_000;
 /// A start replays the write-ahead log. With fewer bytes than this, that takes under 0.1 s.
 const REPLAYED_BYTES_MAX: u64 = 8 << 20;
+
+/// Bytes of a write buffer of the tables. Their keys are random, so smaller files would need more
+/// compactions.
+const STATE_BUFFER_BYTES: usize = 32 << 20;
+/// Such a buffer is one allocation, and is flushed when three quarters of it are used. The system's
+/// allocator returns a block of more than 32 MiB to the kernel, but keeps smaller ones in the arena
+/// of each thread that wrote.
+const STATE_BLOCK_BYTES: usize = 40 << 20;
+// With a block of 2.5 times the buffer's size, RocksDB would flush after every write.
+const _: () = assert!(STATE_BLOCK_BYTES < 2 * STATE_BUFFER_BYTES);
+/// Bytes of cached blocks of the tables, for both columns together.
+const STATE_CACHE_BYTES: usize = 32 << 20;
+/// Bytes of a write buffer of the other columns, and of their common cache. Their rows are written
+/// in order, and read soon afterwards or never.
+const LOG_BUFFER_BYTES: usize = 8 << 20;
 
 /// A [`Store`] in a RocksDB directory.
 pub struct RocksStore {
@@ -87,17 +102,24 @@ impl RocksStore {
     }
 
     fn open_with(path: &Path, options: &Options) -> Result<Self, StoreError> {
+        let state_cache = Cache::new_lru_cache(STATE_CACHE_BYTES);
+        let log_cache = Cache::new_lru_cache(LOG_BUFFER_BYTES);
         let columns = Column::ALL.map(|c| {
             let mut column = Options::default();
             column.set_compression_type(DBCompressionType::Lz4);
-            column.set_write_buffer_size(32 << 20);
+            let mut blocks = BlockBasedOptions::default();
             if matches!(c, Column::StateA | Column::StateB) {
                 // Commands mostly look for rows that do not exist yet. Filters answer that without
                 // reading the files.
-                let mut blocks = BlockBasedOptions::default();
                 blocks.set_bloom_filter(FILTER_BITS, false);
-                column.set_block_based_table_factory(&blocks);
+                blocks.set_block_cache(&state_cache);
+                column.set_write_buffer_size(STATE_BUFFER_BYTES);
+                column.set_arena_block_size(STATE_BLOCK_BYTES);
+            } else {
+                blocks.set_block_cache(&log_cache);
+                column.set_write_buffer_size(LOG_BUFFER_BYTES);
             }
+            column.set_block_based_table_factory(&blocks);
             ColumnFamilyDescriptor::new(c.name(), column)
         });
         let db = DB::open_cf_descriptors(options, path, columns).map_err(engine("open"))?;
@@ -232,14 +254,8 @@ impl Store for RocksStore {
 
     /// Writes the tables in memory to files, so that the write-ahead log is not needed.
     fn prepare_restart(&self) -> Result<(), StoreError> {
-        let mut bytes = 0;
-        for column in Column::ALL {
-            let property = rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES;
-            let size = self
-                .db
-                .property_int_value_cf(self.handle(column)?, property);
-            bytes += size.map_err(engine("flush"))?.unwrap_or(0);
-        }
+        let logs = write_ahead_logs(self.db.path()).filter_map(|file| file.metadata().ok());
+        let bytes: u64 = logs.map(|log| log.len()).sum();
         if bytes > REPLAYED_BYTES_MAX {
             for column in Column::ALL {
                 let flushed = self.db.flush_cf(self.handle(column)?);
@@ -291,10 +307,7 @@ fn naming_files(error: StoreError, path: &Path) -> StoreError {
     };
     let EngineError(mut text) = cause;
     if text.contains("Corruption") && !text.contains(&*path.to_string_lossy()) {
-        let files = path.read_dir().into_iter().flatten().flatten();
-        let mut logs: Vec<String> = files
-            .map(|file| file.path())
-            .filter(|file| file.extension().is_some_and(|e| e == "log"))
+        let mut logs: Vec<String> = write_ahead_logs(path)
             .map(|file| file.display().to_string())
             .collect();
         logs.sort();
@@ -304,6 +317,13 @@ fn naming_files(error: StoreError, path: &Path) -> StoreError {
         operation,
         cause: EngineError(text),
     }
+}
+
+fn write_ahead_logs(path: &Path) -> impl Iterator<Item = PathBuf> {
+    let files = path.read_dir().into_iter().flatten().flatten();
+    files
+        .map(|file| file.path())
+        .filter(|file| file.extension().is_some_and(|e| e == "log"))
 }
 
 fn engine(operation: &'static str) -> impl Fn(rocksdb::Error) -> StoreError {
@@ -342,6 +362,30 @@ mod tests {
         assert_eq!(log_bytes(), 0);
         let store = RocksStore::open(&path).unwrap();
         assert_eq!(store.get(Column::Raft, b"key").unwrap(), Some(vec![7; 100]));
+    }
+
+    #[test]
+    fn write_to_tables_flushes_only_a_full_buffer() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RocksStore::create(&dir.path().join("store")).unwrap();
+        let write_mebibytes = |keys: std::ops::Range<u32>| {
+            for key in keys {
+                let mut batch = Batch::default();
+                for part in 0..1024u32 {
+                    batch.put(Column::StateA, (key << 10 | part).to_be_bytes(), [7; 1000]);
+                }
+                store.write(batch, Durability::Buffered).unwrap();
+            }
+            let column = store.handle(Column::StateA).unwrap();
+            let rows = rocksdb::properties::NUM_ENTRIES_ACTIVE_MEM_TABLE;
+            store
+                .db
+                .property_int_value_cf(column, rows)
+                .unwrap()
+                .unwrap()
+        };
+        assert_eq!(write_mebibytes(0..24), 24 << 10);
+        assert!(write_mebibytes(24..36) < 12 << 10);
     }
 
     #[test]

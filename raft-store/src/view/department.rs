@@ -135,7 +135,7 @@ impl Txn<'_> {
         };
         for entry in &entries {
             if let Some(path) = department.guarded_path(entry) {
-                guarded.insert(entry.id.clone(), path.to_owned());
+                guarded.insert(entry.id.to_string(), path.to_owned());
             }
         }
         Ok(guarded)
@@ -144,7 +144,7 @@ impl Txn<'_> {
     /// The parents of the entries with this SPIFFE path.
     pub fn parents_of(&self, path: &str) -> Result<BTreeSet<String>, StoreError> {
         let entries = self.entries_named(path)?;
-        Ok(entries.iter().map(|e| e.parent_path.clone()).collect())
+        Ok(entries.iter().map(|e| e.parent_path.to_string()).collect())
     }
 
     /// The entries with this SPIFFE path, in no particular order.

@@ -75,7 +75,7 @@ impl Txn<'_> {
         self.put(Table::Entries, entry.id.as_bytes(), &entry);
         self.index_federation(&entry);
         self.changed(ChangeKind::EntrySet {
-            id: entry.id,
+            id: entry.id.into(),
             before,
         });
     }

@@ -24,7 +24,7 @@ fn id(n: usize) -> String {
 fn large(n: usize) -> Entry {
     let small = entry(&id(n), "/p", &format!("/{n}"), &["a"]);
     Entry {
-        dns_names: vec!["x".repeat(Entry::BYTES_MAX - 1024)],
+        dns_names: vec!["x".repeat(Entry::BYTES_MAX - 1024)].into(),
         expires_at: NOW - 1,
         ..small
     }
@@ -93,7 +93,7 @@ fn outcome_of_largest_entry_batch_fits_a_snapshot() {
         assert_eq!(outcome.entries.len(), ITEMS, "{name}");
         assert!(row < ROW_BYTES_MAX, "{name}: {row} bytes");
         // Omitted entries are listed by id.
-        let named = |r: &EntryResult| r.entry.as_ref().map(|e| e.id.clone());
+        let named = |r: &EntryResult| r.entry.as_ref().map(|e| e.id.to_string());
         let named = |r: &EntryResult| named(r).unwrap_or_else(|| r.entry_id.clone());
         assert_eq!(outcome.entries.iter().map(named).collect::<Vec<_>>(), ids());
     }
@@ -115,17 +115,20 @@ fn outcome_of_largest_agent_pruning_fits_a_snapshot() {
             ..attestation(&path(n), "1")
         }));
         // An administrator may create more entries that look like aliases.
-        aliases.extend((0..20).map(|name| Entry {
-            selectors: vec![Selector {
-                kind: "spiffe_id".into(),
-                value: format!("spiffe://example.org{}", path(n)),
-            }],
-            ..entry(
-                &format!("{n}-{name}"),
-                &path(n),
-                &format!("/{}{name}", "x".repeat(1900)),
-                &[],
-            )
+        aliases.extend((0..20).map(|name| {
+            Entry {
+                selectors: vec![Selector {
+                    kind: "spiffe_id".into(),
+                    value: format!("spiffe://example.org{}", path(n)),
+                }]
+                .into(),
+                ..entry(
+                    &format!("{n}-{name}"),
+                    &path(n),
+                    &format!("/{}{name}", "x".repeat(1900)),
+                    &[],
+                )
+            }
         }));
     }
     world.create(aliases);

@@ -206,7 +206,7 @@ fn create_entries_in_a_department_cluster_obeys_the_record_for_every_caller() {
     let results = world.create(vec![
         entry("1", "/p", "/b/x", &["a"]),
         Entry {
-            dns_names: vec!["b.test".into()],
+            dns_names: vec!["b.test".into()].into(),
             ..entry("2", "/p", "/a/x", &["a"])
         },
         Entry {
@@ -248,7 +248,7 @@ fn create_entries_in_a_department_cluster_obeys_the_record_for_every_caller() {
 fn sync_estate_changes_revisions_only_for_other_trust_domains() {
     let mut world = world();
     let federating = Entry {
-        federates_with: vec![Estate::NAME.into()],
+        federates_with: vec![Estate::NAME.into()].into(),
         ..entry("1", "/p", "/x", &["a"])
     };
     assert_eq!(

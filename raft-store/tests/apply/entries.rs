@@ -48,7 +48,8 @@ fn create_similar_entry_returns_the_existing_one() {
                     value: String::new(),
                 },
                 selector("b"),
-            ],
+            ]
+            .into(),
             ..entry("d5", "/p", "/w", &[])
         },
     ];

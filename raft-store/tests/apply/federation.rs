@@ -253,7 +253,7 @@ fn create_entry_with_unknown_bundle_is_refused() {
     assert_eq!(world.entry("1"), None);
     let again = world.create(vec![Entry {
         id: "other".into(),
-        federates_with: vec!["b.test".into()],
+        federates_with: vec!["b.test".into()].into(),
         ..federating("2", &[])
     }]);
     assert_eq!(
@@ -293,12 +293,12 @@ fn delete_bundle_in_use_follows_the_mode() {
     );
     assert_eq!(world.bundle("a.test"), None);
     let first = world.entry("1").unwrap();
-    assert_eq!(first.federates_with, ["b.test"]);
+    assert_eq!(*first.federates_with, ["b.test"]);
     assert_eq!(first.revision_number, 1, "agents learn of it");
     assert!(world.entry("2").unwrap().federates_with.is_empty());
     assert_eq!(world.entry("3").unwrap().revision_number, 0);
     let [first, second] = before.map(|entry| ChangeKind::EntrySet {
-        id: entry.id.clone(),
+        id: entry.id.to_string(),
         before: Some(Arc::new(entry)),
     });
     let removed = ChangeKind::FederatedBundleRemoved("a.test".into());

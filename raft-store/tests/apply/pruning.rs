@@ -133,7 +133,8 @@ fn prune_agents_removes_alias_entries() {
         selectors: vec![Selector {
             kind: "spiffe_id".into(),
             value: format!("spiffe://example.org{path}"),
-        }],
+        }]
+        .into(),
         ..entry("alias", path, "/host", &[])
     };
     world.ok(Command::CreateJoinToken(CreateJoinToken {

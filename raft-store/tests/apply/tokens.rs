@@ -123,7 +123,7 @@ fn delete_agent_removes_only_its_alias() {
         value: format!("spiffe://example.org{name}"),
     };
     let with = |id: &str, parent: &str, selectors: Vec<Selector>| Entry {
-        selectors,
+        selectors: selectors.into(),
         ..entry(id, parent, &format!("/name-{id}"), &[])
     };
     let alias = with("alias", path, vec![named(path)]);

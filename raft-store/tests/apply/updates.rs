@@ -34,14 +34,14 @@ fn other() -> Entry {
         sequence: 999,
         spiffe_path: "/other".into(),
         parent_path: "/q".into(),
-        selectors: vec![selector("x")],
+        selectors: vec![selector("x")].into(),
         x509_svid_ttl: 1,
         jwt_svid_ttl: 2,
-        federates_with: vec!["other.org".into()],
+        federates_with: vec!["other.org".into()].into(),
         admin: true,
         downstream: true,
         expires_at: 3,
-        dns_names: vec!["other".into()],
+        dns_names: vec!["other".into()].into(),
         revision_number: 999,
         store_svid: true,
         hint: "other".into(),
@@ -228,7 +228,10 @@ fn update_moves_the_indexes() {
     )]);
     let parents = |world: &World, path: &str| {
         let found = world.ask(|t| t.entries_of_parent(path, 10));
-        found.into_iter().map(|e| e.id).collect::<Vec<_>>()
+        found
+            .into_iter()
+            .map(|e| e.id.to_string())
+            .collect::<Vec<_>>()
     };
     assert_eq!(parents(&world, "/p"), [""; 0]);
     assert_eq!(parents(&world, "/q"), ["1"]);
@@ -301,7 +304,7 @@ fn update_store_svid_with_mixed_selectors_is_refused() {
         ..entry("", "", "", &["a"])
     };
     let plain_mixed = Entry {
-        selectors: mixed(),
+        selectors: mixed().into(),
         ..Entry::default()
     };
 
@@ -318,7 +321,7 @@ fn update_store_svid_with_mixed_selectors_is_refused() {
     assert_eq!(world.entry("1"), Some(before), "a refusal changes nothing");
 
     world.create(vec![Entry {
-        selectors: mixed(),
+        selectors: mixed().into(),
         ..entry("2", "/p", "/v", &[])
     }]);
     let result = world.update(vec![update("2", store, stored)]).remove(0);
@@ -352,8 +355,8 @@ fn update_to_too_large_entry_is_refused() {
         ..EntryFields::default()
     };
     let values = Entry {
-        dns_names: large(Entry::BYTES_MAX / 2),
-        federates_with: large(Entry::BYTES_MAX / 2),
+        dns_names: large(Entry::BYTES_MAX / 2).into(),
+        federates_with: large(Entry::BYTES_MAX / 2).into(),
         ..Entry::default()
     };
     let results = world.update(vec![
@@ -373,7 +376,7 @@ fn update_with_unknown_bundle_is_refused() {
         ..EntryFields::default()
     };
     let values = Entry {
-        federates_with: vec!["other.org".into(), "unknown.org".into()],
+        federates_with: vec!["other.org".into(), "unknown.org".into()].into(),
         ..Entry::default()
     };
     let results = world.update(vec![

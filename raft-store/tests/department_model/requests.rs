@@ -324,10 +324,10 @@ fn command(action: &Action) -> Command {
 
 fn entry(wish: &Wish) -> Entry {
     Entry {
-        id: wish.id.clone(),
+        id: wish.id.as_str().into(),
         spiffe_path: wish.path.into(),
-        parent_path: wish.parent.clone(),
-        selectors: vec![selector(&wish.id)],
+        parent_path: wish.parent.as_str().into(),
+        selectors: vec![selector(&wish.id)].into(),
         dns_names: wish.dns.map(String::from).into_iter().collect(),
         federates_with: wish.federates.then(|| PARTNER.into()).into_iter().collect(),
         jwt_svid_ttl: wish.ttl,

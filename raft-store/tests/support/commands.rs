@@ -63,12 +63,12 @@ fn draft() -> impl Strategy<Value = Entry> {
         .prop_map(
             |(id, parent, name, selectors, (admin, store_svid, expires_at), federates_with)| {
                 Entry {
-                    selectors,
+                    selectors: selectors.into(),
                     admin,
                     downstream: admin,
                     store_svid,
                     expires_at,
-                    federates_with: federates_with.unwrap_or_default(),
+                    federates_with: federates_with.unwrap_or_default().into(),
                     ..entry(&id, &parent, &name, &[])
                 }
             },
@@ -190,7 +190,8 @@ fn alias() -> impl Strategy<Value = Entry> {
         selectors: vec![Selector {
             kind: "spiffe_id".into(),
             value: format!("spiffe://example.org{agent}"),
-        }],
+        }]
+        .into(),
         ..entry(&id, &agent, &name, &[])
     })
 }

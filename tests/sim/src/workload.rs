@@ -82,10 +82,10 @@ impl Known {
                 self.entries.push(id.clone());
                 Command::CreateEntries(CreateEntries {
                     entries: vec![Entry {
-                        id,
+                        id: id.into(),
                         parent_path: "/spire/server".into(),
-                        spiffe_path: format!("/w{number}"),
-                        selectors: vec![selector(number)],
+                        spiffe_path: format!("/w{number}").into(),
+                        selectors: vec![selector(number)].into(),
                         ..Entry::default()
                     }],
                 })
@@ -94,7 +94,7 @@ impl Known {
                 updates: vec![EntryUpdate {
                     id,
                     values: Some(Entry {
-                        hint: format!("h{number}"),
+                        hint: format!("h{number}").into(),
                         ..Entry::default()
                     }),
                     fields: Some(EntryFields {
@@ -292,8 +292,8 @@ pub fn create_entry(id: &str) -> Command {
         entries: vec![Entry {
             id: id.into(),
             parent_path: "/spire/server".into(),
-            spiffe_path: format!("/{id}"),
-            selectors: vec![selector(0)],
+            spiffe_path: format!("/{id}").into(),
+            selectors: vec![selector(0)].into(),
             ..Entry::default()
         }],
     })

@@ -74,7 +74,7 @@ fn entries_in(file: &Path) -> anyhow::Result<BTreeMap<String, model::Entry>> {
             if matches!(Table::of(&key), Some((Table::Entries, _))) {
                 let entry = model::Entry::decode(value.unwrap_or_default().as_slice())
                     .expect("an entry decodes");
-                entries.insert(entry.id.clone(), entry);
+                entries.insert(entry.id.to_string(), entry);
             }
         }
         Ok(())

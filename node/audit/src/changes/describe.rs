@@ -153,7 +153,7 @@ impl Describer {
             jwt_svid_include_jti: entry.jwt_svid_include_jti,
             revision: entry.revision_number,
         };
-        (entry.id, value)
+        (entry.id.into(), value)
     }
 
     /// A join token in its ID is used up.

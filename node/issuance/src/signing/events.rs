@@ -144,8 +144,10 @@ fn add_fields(event: &mut Event<'_>, actor: &Actor, signed: &Signed, facts: &Fac
     match &signed.basis {
         Basis::Entry(entry) => {
             let dns_names =
-                Some(&entry.dns_names).filter(|names| is_certificate && !names.is_empty());
-            event.field("caller", caller).field("entry", &entry.id);
+                Some(&*entry.dns_names).filter(|names| is_certificate && !names.is_empty());
+            event
+                .field("caller", caller)
+                .field("entry", entry.id.as_str());
             event
                 .field("revision", entry.revision_number)
                 .optional("dns_names", dns_names);

@@ -57,7 +57,7 @@ impl Returns for ReturnsService {
         let member = DownstreamMember {
             cluster_id,
             node_id,
-            entry_id: entry.id.clone(),
+            entry_id: entry.id.to_string(),
             removed: false,
         };
         let is_known = self

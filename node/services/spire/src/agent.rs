@@ -378,10 +378,10 @@ fn new_join_token(
     let token = JoinToken::parse(trust_domain, &value)
         .map_err(|e| Status::invalid_argument(format!("failed to create join token ID: {e}")))?;
     let alias = alias_id.map(|id| Entry {
-        id: uuid_v4(),
-        spiffe_path: id.path().to_owned(),
-        parent_path: token.agent_id().path().to_owned(),
-        selectors: vec![token.alias_selector()],
+        id: uuid_v4().into(),
+        spiffe_path: id.path().into(),
+        parent_path: token.agent_id().path().into(),
+        selectors: vec![token.alias_selector()].into(),
         ..Entry::default()
     });
     let stored = StoredToken {

@@ -251,7 +251,7 @@ impl Entry for EntryService {
         let created: Vec<_> = results
             .iter()
             .filter(|result| result.status == ok)
-            .filter_map(|result| Some(result.entry.as_ref()?.id.clone()))
+            .filter_map(|result| Some(result.entry.as_ref()?.id.to_string()))
             .collect();
         let response = notice::warn(
             Response::new(api::BatchCreateEntryResponse { results }),
@@ -285,7 +285,7 @@ impl Entry for EntryService {
         .await?;
         let updated: Vec<_> = results
             .iter()
-            .filter_map(|result| Some(result.entry.as_ref()?.id.clone()))
+            .filter_map(|result| Some(result.entry.as_ref()?.id.to_string()))
             .collect();
         let warnings = [self.of_rights(&updated), self.of_sets(&sight, &updated)].concat();
         Ok(notice::warn(

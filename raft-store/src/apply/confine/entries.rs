@@ -134,18 +134,20 @@ impl Member {
         }
         let privileged = self.privileged_in(txn, department)?;
         let mut search = self.search.borrow_mut();
-        if privileged.is_empty() || search.harmless.contains(&entry.spiffe_path) {
+        if privileged.is_empty() || search.harmless.contains(entry.spiffe_path.as_str()) {
             return Ok(());
         }
-        let mut seen = BTreeSet::from([entry.spiffe_path.clone()]);
-        let mut todo = vec![entry.spiffe_path.clone()];
+        let mut seen = BTreeSet::from([entry.spiffe_path.to_string()]);
+        let mut todo = vec![entry.spiffe_path.to_string()];
         while let Some(path) = todo.pop() {
             let children = txn.entries_of_parent(&path, DESCENDANTS_MAX - search.read)?;
             search.read += children.len();
             if search.read == DESCENDANTS_MAX || privileged.contains(&path) {
                 return breach(Rule::Privileged, &entry.spiffe_path);
             }
-            let paths = children.into_iter().map(|child| child.spiffe_path);
+            let paths = children
+                .into_iter()
+                .map(|child| child.spiffe_path.to_string());
             todo.extend(paths.filter(|path| seen.insert(path.clone())));
         }
         search.harmless.extend(seen);

@@ -104,7 +104,7 @@ impl Member {
         count(0)?;
         // One parent for each list of selectors.
         let mut shared = BTreeMap::new();
-        let (mut seen, mut todo) = (BTreeSet::new(), vec![entry.parent_path.clone()]);
+        let (mut seen, mut todo) = (BTreeSet::new(), vec![entry.parent_path.to_string()]);
         while let Some(path) = todo.pop() {
             if department.contains(&path) && seen.insert(path.clone()) {
                 count(1)?;
@@ -118,7 +118,7 @@ impl Member {
             for parent in shared.values() {
                 department.check_selectors(parent, &below)?;
             }
-            if seen.insert(below.spiffe_path.clone()) {
+            if seen.insert(below.spiffe_path.to_string()) {
                 let children = txn.entries_of_parent(&below.spiffe_path, DESCENDANTS_MAX)?;
                 count(children.len())?;
                 // `check_rights` refuses children outside the department, without naming them.

@@ -62,7 +62,7 @@ fn workload(id: &str, path: &str) -> Entry {
         id: id.into(),
         spiffe_path: path.into(),
         parent_path: "/host".into(),
-        selectors: vec![selector(id)],
+        selectors: vec![selector(id)].into(),
         ..Entry::default()
     }
 }

@@ -171,7 +171,7 @@ impl ChildReport {
         let entry = directory.downstream_entry(&self.child.path);
         Child {
             audit_checkpoints: checkpoints_to_keep(directory, &self.child),
-            entry_id: entry.map(|entry| entry.id.clone()).unwrap_or_default(),
+            entry_id: entry.map(|entry| entry.id.to_string()).unwrap_or_default(),
             node_id,
             newest_root: match directory.cluster().feature_level >= Child::NEWEST_ROOT_LEVEL {
                 true => newest_root(directory, &self.root_ids),

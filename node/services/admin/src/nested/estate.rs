@@ -232,7 +232,7 @@ impl EstateStream {
             let bundle = bundle
                 .zip(directory.downstream_entry(path))
                 .map(|(bundle, entry)| SetDepartmentBundle {
-                    entry_id: entry.id.clone(),
+                    entry_id: entry.id.to_string(),
                     bundle: bundle.clone(),
                 });
             // The other stream of the cluster creates its record.

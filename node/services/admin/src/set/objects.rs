@@ -103,7 +103,9 @@ pub(super) fn manager(directory: &Directory, entry: &Entry) -> Option<&'static s
         Some("the Kubernetes registrar")
     } else if entry.is_join_token_alias(&directory.cluster().trust_domain) {
         Some("`chancery token generate`")
-    } else if department.is_some_and(|department| department.enrolled.contains(&entry.id)) {
+    } else if department
+        .is_some_and(|department| department.enrolled.iter().any(|id| *id == entry.id))
+    {
         Some("`chancery department enrol`")
     } else {
         None

@@ -83,7 +83,7 @@ pub(super) async fn update(
     input_mask: Option<&types::EntryMask>,
     output_mask: Option<&types::EntryMask>,
 ) -> Result<Vec<Updated>, Status> {
-    let ids: Vec<_> = entries.iter().map(|entry| entry.id.clone()).collect();
+    let ids: Vec<_> = entries.iter().map(|entry| entry.id.to_string()).collect();
     let batch = Batch::validate(entries, |e| convert::update(trust_domain, e, input_mask));
     let message = |entry: &Entry| convert::message(trust_domain, entry, output_mask);
     check_response_size(response_bytes(
@@ -383,7 +383,7 @@ mod tests {
     fn drop_oversized_omits_existing_entries_only() {
         let large = |refusal| {
             let mut result = result(refusal, Some("a"));
-            result.entry.as_mut().unwrap().dns_names = vec!["x".repeat(1 << 20)];
+            result.entry.as_mut().unwrap().dns_names = vec!["x".repeat(1 << 20)].into();
             created(&domain(), Ok(result), None)
         };
         let results = [
@@ -448,7 +448,7 @@ mod tests {
         let stored = Entry {
             id: "a".into(),
             sequence: 1,
-            hint: "x".repeat(1000),
+            hint: "x".repeat(1000).into(),
             ..Entry::default()
         };
         let key = chancery_raft_store::view::Table::Entries.key(b"a");

@@ -88,7 +88,7 @@ impl StoreError {
 pub fn draft(trust_domain: &TrustDomain, message: types::Entry) -> Result<Entry, Status> {
     let mut entry = convert(trust_domain, message, EntryFields::ALL)?;
     if entry.id.is_empty() {
-        entry.id = uuid_v4();
+        entry.id = uuid_v4().into();
     }
     check(&entry).map_err(|e| e.status(CREATE))?;
     Ok(entry)
@@ -111,9 +111,9 @@ pub(super) fn update(
         return Err(Status::not_found(UPDATE));
     }
     Ok(EntryUpdate {
-        id: values.id.clone(),
+        id: values.id.to_string(),
         values: Some(Entry {
-            id: String::new(),
+            id: Default::default(),
             ..values
         }),
         fields: Some(fields),
@@ -147,22 +147,22 @@ fn convert(
     fields: EntryFields,
 ) -> Result<Entry, ConvertError> {
     let mut entry = Entry {
-        id: message.id,
+        id: message.id.into(),
         ..Entry::default()
     };
     if fields.parent_path {
         let parent = wire::member_id(trust_domain, message.parent_id.as_ref());
-        entry.parent_path = parent.map_err(ConvertError::Parent)?.path().to_owned();
+        entry.parent_path = parent.map_err(ConvertError::Parent)?.path().into();
     }
     if fields.spiffe_path {
         let spiffe_id = wire::workload_id(trust_domain, message.spiffe_id.as_ref());
-        entry.spiffe_path = spiffe_id.map_err(ConvertError::SpiffeId)?.path().to_owned();
+        entry.spiffe_path = spiffe_id.map_err(ConvertError::SpiffeId)?.path().into();
     }
     if fields.dns_names {
         for name in &message.dns_names {
             dns::validate(name).map_err(ConvertError::DnsName)?;
         }
-        entry.dns_names = message.dns_names;
+        entry.dns_names = message.dns_names.into();
     }
     if fields.federates_with {
         let names = message.federates_with.iter();
@@ -171,17 +171,17 @@ fn convert(
             .collect::<Result<Vec<_>, _>>()
             .map_err(ConvertError::FederatesWith)?;
         // Whether their bundles exist is checked when the command is applied.
-        entry.federates_with = deduplicated(others);
+        entry.federates_with = deduplicated(others).into();
     }
     if fields.selectors {
         if message.selectors.is_empty() {
             return Err(ConvertError::NoSelectors);
         }
-        entry.selectors = deduplicated(wire::selectors(&message.selectors)?);
+        entry.selectors = deduplicated(wire::selectors(&message.selectors)?).into();
     }
     if fields.hint {
         validate_hint(&message.hint).map_err(ConvertError::Hint)?;
-        entry.hint = message.hint;
+        entry.hint = message.hint.into();
     }
     if fields.x509_svid_ttl {
         entry.x509_svid_ttl = message.x509_svid_ttl;
@@ -284,7 +284,7 @@ pub fn message(
 ) -> types::Entry {
     let shown = |field: fn(&types::EntryMask) -> bool| mask.is_none_or(field);
     let mut message = types::Entry {
-        id: entry.id.clone(),
+        id: entry.id.as_str().into(),
         ..types::Entry::default()
     };
     if shown(|m| m.spiffe_id) {

@@ -79,7 +79,7 @@ fn draft_without_id_gets_random_id() {
     entry.id.clear();
     let first = draft(&domain(), entry.clone()).unwrap();
     assert_ne!(first.id, draft(&domain(), entry).unwrap().id);
-    assert!(EntryId::parse(first.id).is_ok());
+    assert!(EntryId::parse(first.id.as_str()).is_ok());
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn draft_federated_trust_domains_are_names_without_duplicates() {
         ..full()
     };
     let drafted = draft(&domain(), entry).unwrap();
-    assert_eq!(drafted.federates_with, ["other.org", "a.org"]);
+    assert_eq!(*drafted.federates_with, ["other.org", "a.org"]);
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn draft_longest_id_and_hint_are_accepted() {
 fn message_with_mask_has_only_masked_fields_and_id() {
     let mut entry = draft(&domain(), full()).unwrap();
     (entry.revision_number, entry.created_at) = (7, 8);
-    entry.federates_with = vec!["other.org".into()];
+    entry.federates_with = vec!["other.org".into()].into();
     let full = message(&domain(), &entry, None);
     let none = message(&domain(), &entry, Some(&types::EntryMask::default()));
     assert_eq!(
@@ -428,7 +428,7 @@ fn update_each_mask_field_sets_one_field() {
         let one = shown(&mask);
         // Compare with the original entry, shown with the same mask.
         let mut entry = draft(&domain(), full()).unwrap();
-        entry.id.clear();
+        entry.id = Default::default();
         let empty = types::Spiffeid {
             trust_domain: "example.org".into(),
             path: String::new(),

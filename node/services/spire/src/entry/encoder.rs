@@ -65,12 +65,12 @@ impl EntryEncoder {
             mask,
             body,
         } = self;
-        text(1, &entry.id, body);
+        text(1, entry.id.as_bytes(), body);
         if mask.spiffe_id {
-            id(2, trust_domain, &entry.spiffe_path, body);
+            id(2, trust_domain, entry.spiffe_path.as_bytes(), body);
         }
         if mask.parent_id {
-            id(3, trust_domain, &entry.parent_path, body);
+            id(3, trust_domain, entry.parent_path.as_bytes(), body);
         }
         if mask.selectors {
             // The record of a selector has the same fields as its message.
@@ -104,7 +104,7 @@ impl EntryEncoder {
             int32::encode(13, &entry.jwt_svid_ttl, body);
         }
         if mask.hint {
-            text(14, &entry.hint, body);
+            text(14, entry.hint.as_bytes(), body);
         }
         if mask.created_at && entry.created_at != 0 {
             int64::encode(15, &entry.created_at, body);
@@ -122,19 +122,22 @@ impl EntryEncoder {
     }
 }
 
-fn text(tag: u32, value: &String, body: &mut Vec<u8>) {
+fn text(tag: u32, value: &[u8], body: &mut Vec<u8>) {
     if !value.is_empty() {
-        string::encode(tag, value, body);
+        encoding::encode_key(tag, WireType::LengthDelimited, body);
+        encoding::encode_varint(value.len() as u64, body);
+        body.extend_from_slice(value);
     }
 }
 
 /// A `spire.api.types.SPIFFEID`.
-fn id(tag: u32, trust_domain: &String, path: &String, body: &mut Vec<u8>) {
-    let length = |tag, value: &String| {
+fn id(tag: u32, trust_domain: &str, path: &[u8], body: &mut Vec<u8>) {
+    let trust_domain = trust_domain.as_bytes();
+    let length = |tag, value: &[u8]| {
         if value.is_empty() {
             0
         } else {
-            string::encoded_len(tag, value)
+            encoding::key_len(tag) + encoding::encoded_len_varint(value.len() as u64) + value.len()
         }
     };
     encoding::encode_key(tag, WireType::LengthDelimited, body);
@@ -175,8 +178,9 @@ mod tests {
         ) -> Entry {
             let selectors = selectors.into_iter().map(|(kind, value)| Selector { kind, value }).collect();
             Entry {
-                id, sequence: 7, spiffe_path, parent_path, selectors, x509_svid_ttl, jwt_svid_ttl, wit_svid_ttl, federates_with,
-                admin, downstream, expires_at, dns_names, revision_number, store_svid, hint, created_at,
+                id: id.into(), sequence: 7, spiffe_path: spiffe_path.into(), parent_path: parent_path.into(),
+                selectors, x509_svid_ttl, jwt_svid_ttl, wit_svid_ttl, federates_with: federates_with.into(),
+                admin, downstream, expires_at, dns_names: dns_names.into(), revision_number, store_svid, hint: hint.into(), created_at,
                 disable_x509_svid_prefetch, jwt_svid_include_jti,
             }
         }

@@ -164,8 +164,9 @@ mod tests {
             selectors: vec![Selector {
                 kind: "a".into(),
                 value: "1".into(),
-            }],
-            federates_with: vec!["one.org".into(), "two.org".into()],
+            }]
+            .into(),
+            federates_with: vec!["one.org".into(), "two.org".into()].into(),
             hint: "h".into(),
             downstream: true,
             ..Entry::default()
@@ -247,7 +248,7 @@ mod tests {
         type Change = fn(&mut list_entries_request::Filter);
         let ids = |change: Change, after, limit| {
             let found = parse(change).unwrap().candidates(&directory, after, limit);
-            found.iter().map(|e| e.id.clone()).collect::<Vec<_>>()
+            found.iter().map(|e| e.id.to_string()).collect::<Vec<_>>()
         };
         let all: Change = |_| ();
         assert_eq!(ids(all, 0, 10), ["c", "b", "a", "d"]);

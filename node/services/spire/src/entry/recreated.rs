@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use chancery_cluster::state_handle::StateHandle;
 use chancery_raft_store::ChangeKind;
-use chancery_raft_store::model::Entry;
+use chancery_raft_store::model::{Entry, Text};
 use quick_cache::sync::Cache;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -21,7 +21,7 @@ const REMEMBERED_MAX: usize = 20_000;
 const FEED_DELAY_SECONDS: i64 = 2;
 
 /// The Unix second of recent deletions, by entry ID.
-pub(super) struct Recreated(Arc<Cache<String, i64>>);
+pub(super) struct Recreated(Arc<Cache<Text, i64>>);
 
 impl Recreated {
     /// Follows the change feed on the current runtime.

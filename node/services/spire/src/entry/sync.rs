@@ -163,7 +163,7 @@ impl Snapshot {
         let seen = |entry: &Arc<Entry>| after.is_some_and(|after| entry.id.as_str() <= after);
         let mut rest = self.entries.iter().skip(self.entries.partition_point(seen));
         let one = |entry: &Arc<Entry>| api::EntryRevision {
-            id: entry.id.clone(),
+            id: entry.id.as_str().into(),
             revision_number: entry.revision_number,
             created_at: entry.created_at,
         };
@@ -179,7 +179,9 @@ impl Snapshot {
     fn requested(&self, ids: Vec<String>) -> VecDeque<Arc<Entry>> {
         let ids = BTreeSet::from_iter(ids);
         let named = |id: &String| {
-            let index = self.entries.binary_search_by(|entry| entry.id.cmp(id));
+            let index = self
+                .entries
+                .binary_search_by(|entry| entry.id.as_bytes().cmp(id.as_bytes()));
             index.ok().and_then(|index| self.entries.get(index))
         };
         ids.iter().filter_map(named).cloned().collect()
@@ -221,12 +223,12 @@ mod tests {
     fn snapshot(count: usize, hint_bytes: usize) -> Snapshot {
         let entry = |n: usize| {
             let entry = Entry {
-                id: format!("e{n:05}"),
+                id: format!("e{n:05}").into(),
                 spiffe_path: "/w".into(),
                 parent_path: "/p".into(),
                 revision_number: i64::try_from(n).unwrap(),
                 created_at: 5,
-                hint: "x".repeat(hint_bytes),
+                hint: "x".repeat(hint_bytes).into(),
                 ..Entry::default()
             };
             Arc::new(entry)
@@ -355,7 +357,7 @@ mod tests {
             snapshot
                 .entries
                 .iter()
-                .map(|entry| entry.id.clone())
+                .map(|entry| entry.id.to_string())
                 .collect(),
         );
         let sizes = [(); 3].map(|()| {

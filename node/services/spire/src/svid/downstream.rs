@@ -41,7 +41,7 @@ pub(super) async fn sign(
                 .map_err(Status::failed_precondition)?;
         }
         let entry = directory.downstream_entry(caller.path());
-        entry.ok_or_else(changed_while_signing)?.id.clone()
+        entry.ok_or_else(changed_while_signing)?.id.to_string()
     };
     let key = csr.public_key();
     let ca = signing

@@ -15,7 +15,7 @@ fn agent() -> SpiffeId {
 fn entry(id: &str, parent: &str) -> Arc<Entry> {
     Arc::new(Entry {
         id: id.into(),
-        spiffe_path: format!("/{id}"),
+        spiffe_path: format!("/{id}").into(),
         parent_path: parent.into(),
         ..Entry::default()
     })
@@ -46,7 +46,7 @@ fn directory(serial: Option<&str>, entries: &[Arc<Entry>]) -> Directory {
 fn ids_and_codes(results: Vec<Result<Arc<Entry>, Status>>) -> Vec<Result<String, Code>> {
     results
         .into_iter()
-        .map(|r| r.map(|e| e.id.clone()).map_err(|s| s.code()))
+        .map(|r| r.map(|e| e.id.to_string()).map_err(|s| s.code()))
         .collect()
 }
 

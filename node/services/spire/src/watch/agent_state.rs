@@ -264,23 +264,23 @@ fn entry_messages(trust_domain: &TrustDomain, entries: Vec<&Entry>) -> Vec<api::
 
 /// The items that were added or changed in `new`, and the keys of those removed from `old`. Both
 /// lists are sorted by key.
-fn diff<'a, T: PartialEq>(
+fn diff<'a, T: PartialEq, K: Ord + ToString>(
     old: &[Arc<T>],
     new: &'a [Arc<T>],
-    key: impl Fn(&T) -> &String,
+    key: impl Fn(&T) -> &K,
 ) -> (Vec<&'a T>, Vec<String>) {
     let (mut changed, mut removed) = (Vec::new(), Vec::new());
     let mut old = old.iter().peekable();
     for item in new {
         while let Some(gone) = old.next_if(|old| key(old) < key(item)) {
-            removed.push(key(gone).clone());
+            removed.push(key(gone).to_string());
         }
         let known = old.next_if(|old| key(old) == key(item));
         if !known.is_some_and(|known| Arc::ptr_eq(known, item) || known == item) {
             changed.push(&**item);
         }
     }
-    removed.extend(old.map(|gone| key(gone).clone()));
+    removed.extend(old.map(|gone| key(gone).to_string()));
     (changed, removed)
 }
 
