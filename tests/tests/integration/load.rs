@@ -132,10 +132,8 @@ async fn load_with_retry_after_node_death_completes_writes() -> anyhow::Result<(
     for scenario in ["attest", "register"] {
         let cluster = Cluster::start(&Options::default())?;
         let death = ["--exec", "100ms: kill -9 $FOLLOWER_PID"];
-        // A dead node refuses at once. The client waits for a slow one, which may have used the
-        // token already.
+        // A dead node refuses at once, so the client can wait for a slow one.
         let patience = ["--set", "patience=9s"];
-        // Each of the four agents can lose the one token that the node used just before its death.
         let settings = ["--set", "retry=true", "--set", "rate=100"];
         // Without retries a third of the operations would fail; the test allows a twentieth.
         let output = run(
