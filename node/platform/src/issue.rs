@@ -77,8 +77,10 @@ impl Exchange {
             .map_err(|error| Status::internal(error.to_string()))?;
 
         let over_quota = "the department of this identity has used its quota of signatures";
-        (self.queues.take_signatures(path, 1))
-            .map_err(|_| Status::resource_exhausted(over_quota))?;
+        (self.queues.take_signatures(path, 1)).map_err(|status| match status.code() {
+            Code::ResourceExhausted => Status::resource_exhausted(over_quota),
+            _ => stopped(),
+        })?;
         let (lane, deadline) = (self.queues.lane(path), CallDeadline::in_time(QUEUE_LIMIT));
         let admission = (self.queues.of(kind)).admit_in(lane, Class::Workload, 1, deadline)?;
         let slot = admission.slot().await?;

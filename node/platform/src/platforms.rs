@@ -72,7 +72,8 @@ impl Platforms {
         loop {
             let served = self.served.load_full();
             let refreshed = served.iter().map(|(name, served)| async move {
-                Some((name.clone(), served.keys.refresh().await.err()?))
+                let why = served.keys.refresh().await.err()?;
+                Some((name.clone(), format!("platform {name}: {why}")))
             });
             let failures = join_all(Vec::from_iter(refreshed)).await;
             PLATFORM_FAILING.replace(failures.into_iter().flatten());

@@ -145,7 +145,7 @@ impl Exec {
             Some(source) => (
                 Sources::new(vec![source]),
                 self.timeout.or(Some(PLATFORM_TIMEOUT)),
-                "check that the URL and the platform can be reached",
+                "correct the error above, or raise -timeout",
             ),
             None => (
                 Sources::of_agent(&socket::find(self.socket_path.clone())?, &choice, formats),

@@ -177,22 +177,25 @@ impl Platform {
             .finish();
         let request = Request::post(self.url.clone(), form)
             .header("content-type", "application/x-www-form-urlencoded");
-        let response = match self.client.send(request).await {
-            Ok(response) => response,
+        let (status, body) = match self.client.send(request).await {
+            Ok(response) => (response.status(), response.into_body()),
             Err(error) if error.is_untrusted() => {
                 return Err(Failure::lasting(anyhow!(
                     "{error}; pass its CA with -caFile"
                 )));
             }
-            Err(error) => return Err(anyhow::Error::from(error).into()),
+            Err(error) => match error.throttled() {
+                Some(response) => (response.status, response.body.clone()),
+                None => return Err(anyhow::Error::from(error).into()),
+            },
         };
-        let (url, status) = (&self.url, response.status());
+        let url = &self.url;
         if status.is_success() {
-            let issued = serde_json::from_slice(response.body());
+            let issued = serde_json::from_slice(&body);
             return Ok(issued.with_context(|| format!("the response of {url} is malformed"))?);
         }
         // A response without a description is from a proxy, or from a node that is not upgraded yet.
-        let error: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        let error: Value = serde_json::from_slice(&body).unwrap_or_default();
         let why = error["error_description"].as_str();
         Err(Failure {
             is_final: why.is_some() && matches!(status.as_u16(), 400..=404),

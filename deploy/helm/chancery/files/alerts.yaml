@@ -517,8 +517,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The token endpoint has refused requests at a rate limit in the last minute."
-          description: "Make clients keep their access tokens until they expire, or raise the limit that the cause names."
+          summary: "The token endpoint or a platform's endpoint has refused requests at a rate limit in the last minute."
+          description: "Make clients keep their tokens and SVIDs until they expire, or raise the limit that the cause names."
           runbook_url: docs/access-tokens.md#limits
       - alert: ChanceryDepartmentSuspended
         expr: max by (job) (chancery_condition{name="department_suspended"}) == 1
@@ -608,6 +608,14 @@ groups:
           summary: "A node cannot fetch the keys of an identity provider, so sign-ins may fail."
           description: "Check the provider and its `issuer` and `ca_file` in the configuration. The admin socket works without it."
           runbook_url: docs/sign-in.md
+      - alert: ChanceryPlatformFailing
+        expr: max by (job) (chancery_condition{name="platform_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node cannot fetch the keys of a platform. An hour after the last success, that platform's jobs get no SVIDs from it."
+          description: "Check the platform's `issuer`, `ca_file` or `keys_file`, and the network path to it."
+          runbook_url: docs/platforms.md
       - alert: ChanceryAuditFailing
         expr: max by (job) (chancery_condition{name="audit_failing"}) == 1
         for: 2m

@@ -19,7 +19,11 @@ fn oidc(keys: &str) -> String {
 
 #[test]
 fn check_bundle_endpoint_returns_profile_with_certificate() {
-    assert_eq!(parse(MINIMAL).unwrap().web, Web::default());
+    let nothing = Web {
+        platform_rate_per_source: 1_000,
+        ..Web::default()
+    };
+    assert_eq!(parse(MINIMAL).unwrap().web, nothing);
     let bundle = |keys: &str| parse(&endpoint(keys)).unwrap().web.bundle.unwrap();
     let spiffe = bundle("");
     assert_eq!(spiffe.certificate, ServingCertificate::Svid);

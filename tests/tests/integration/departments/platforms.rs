@@ -122,13 +122,13 @@ impl Scene {
         Ok(said.to_owned())
     }
 
-    fn exec(&self, flags: &str) -> anyhow::Result<Command> {
+    fn exec(&self, platform: &str, flags: &str) -> anyhow::Result<Command> {
         let mut command = Command::new(bin_dir()?.join("chancery-agent"));
         command
             .args([
                 "exec",
                 "-platform",
-                "github",
+                platform,
                 "-caFile",
                 "cert",
                 "-url",
@@ -391,11 +391,23 @@ async fn post_while_a_platform_hangs_is_unavailable_and_limited_by_source() -> a
         status == 503 && body["error"] == "temporarily_unavailable",
         "{body}"
     );
+    // The client shows the cause too.
+    std::fs::write(scene.folder.path().join("token"), &token)?;
+    let mut exec = scene.exec("down", "-tokenFile token -timeout 8s -- true")?;
+    let output = exec.output()?;
+    ensure!(
+        !output.status.success() && text(&output).contains("platform_failing"),
+        "{}",
+        text(&output)
+    );
     let condition = scene
         .cluster
         .condition(&scene.cluster.nodes()[0], "platform_failing")
         .await?;
-    ensure!(condition.to_string().contains("down"), "{condition}");
+    ensure!(
+        condition.to_string().contains("platform down"),
+        "{condition}"
+    );
     eventually("an SVID of the other platform", LIMIT, || async {
         scene.issued(1, &token, &[JWT]).map(Some)
     })
@@ -420,7 +432,7 @@ async fn exec_with_a_platform_writes_and_renews_the_files() -> anyhow::Result<()
         ("-tokenVariable MISSING", "no environment variable"),
         ("", "id-token: write"),
     ] {
-        let mut exec = scene.exec(&format!("{flags} -- true"))?;
+        let mut exec = scene.exec("github", &format!("{flags} -- true"))?;
         let output = exec.env_remove("ACTIONS_ID_TOKEN_REQUEST_URL").output()?;
         ensure!(
             !output.status.success() && text(&output).contains(expected),
@@ -446,7 +458,7 @@ async fn exec_with_a_platform_writes_and_renews_the_files() -> anyhow::Result<()
     });
     let script = "openssl verify -CAfile $SVID_BUNDLE -untrusted $SVID_CERT $SVID_CERT && test -s $SVID_JWT && grep -q kid $SVID_JWKS";
     let output = (scene
-        .exec("-jwtFile jwt=db -jwksFile jwks -- sh -c")?
+        .exec("github", "-jwtFile jwt=db -jwksFile jwks -- sh -c")?
         .arg(script))
     .env(
         "ACTIONS_ID_TOKEN_REQUEST_URL",
@@ -461,7 +473,7 @@ async fn exec_with_a_platform_writes_and_renews_the_files() -> anyhow::Result<()
         "{head}"
     );
 
-    let mut exec = scene.exec("-write . -tokenCommand")?;
+    let mut exec = scene.exec("github", "-write . -tokenCommand")?;
     exec.arg("cat token").stdin(Stdio::null());
     exec.stderr(std::fs::File::create(dir.join("log"))?);
     let _running = tokio::process::Command::from(exec)
