@@ -20,10 +20,8 @@ const COMMANDS_MAX: usize = 256;
 const BYTES_MAX: usize = 1 << 20;
 /// Longest wait for the group before. On a slow disk or link, several groups are under way.
 const WAIT_MAX: Duration = Duration::from_millis(20);
-/// After a group of several commands, the next one begins no earlier than this for each of them but
-/// the first, and [`SPACING_MAX`] in all.
-const SPACING: Duration = Duration::from_millis(1);
-const SPACING_MAX: Duration = Duration::from_millis(8);
+/// Longest time from the start of one group to that of the next, if the first is written sooner.
+const SPACING_MAX: Duration = Duration::from_millis(20);
 
 /// How the groups of one queue are formed.
 pub(super) struct Grouping<T> {
@@ -49,7 +47,7 @@ impl<T> Grouping<T> {
                 return;
             };
             let (group, is_full) = self.take(first, &mut queue);
-            let (begun, others) = (Instant::now(), group.len() as u32 - 1);
+            let (begun, commands) = (Instant::now(), group.len());
             let write = write(group);
             let written = runtime::spawn(async move {
                 write.await;
@@ -60,7 +58,7 @@ impl<T> Grouping<T> {
             }
             // After the time limit the next group begins anyway.
             let _ = tokio::time::timeout(WAIT_MAX, written).await;
-            let next = begun + (SPACING * others).min(SPACING_MAX);
+            let next = begun + spacing(commands, begun.elapsed());
             if self.is_spaced && next > Instant::now() {
                 tokio::time::sleep_until(next).await;
             }
@@ -80,6 +78,19 @@ impl<T> Grouping<T> {
         }
         (group, true)
     }
+}
+
+/// Time from the start of a group of `commands`, which `took` this long, until that of the next.
+///
+/// Several commands show that more are likely to arrive. The factor is at most their number, so callers
+/// that wait for their answers together write no slower than one alone. A large group has little to gain.
+fn spacing(commands: usize, took: Duration) -> Duration {
+    let factor = match commands {
+        2 => 2,
+        3..16 => 3,
+        _ => 0,
+    };
+    (took * factor).min(SPACING_MAX)
 }
 
 #[cfg(test)]
@@ -144,9 +155,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn run_after_a_large_group_collects_for_longer() {
-        let arrivals = [[0; 50].as_slice(), &[2, 7]].concat();
-        assert_eq!(groups(9, 1, 1, &arrivals).await, [(0, 50), (8, 2)]);
+    async fn run_after_a_small_group_collects_for_longer() {
+        let after = |commands: usize| [vec![0; commands], vec![1, 5]].concat();
+        assert_eq!(groups(9, 1, 2, &after(4)).await, [(0, 4), (6, 2)]);
+        assert_eq!(groups(9, 1, 9, &after(4)).await, [(0, 4), (20, 2)]);
+        assert_eq!(groups(9, 1, 2, &after(50)).await, [(0, 50), (2, 1), (5, 1)]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -41,7 +41,10 @@ pub(super) fn table(
             eprintln!("compare: {number} of {}: {}", rows.len(), row.name);
             let round = |_| round(bench, row, &cluster, peers).context(row.name);
             let rounds: Vec<_> = (0..runs.rounds).map(round).collect::<Result<_, _>>()?;
-            writeln!(table, "{}", line(row.name, &rounds).context("no round")?)?;
+            let line = line(row.name, &rounds).context("no round")?;
+            // A later row may fail.
+            eprintln!("compare: {line}");
+            writeln!(table, "{line}")?;
         }
     }
     if rows.iter().any(|row| row.keys != Keys::Memory) {
