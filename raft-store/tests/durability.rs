@@ -502,6 +502,8 @@ async fn open_log_entry_with_wrong_index_is_refused() {
     let model = Arc::new(ModelStore::default());
     let mut log = open_log(model.clone());
     append(&mut log, run_of(1, 0..=3)).await.await.unwrap();
+    // The last group is read from memory.
+    append(&mut log, run_of(1, 4..=4)).await.await.unwrap();
     let (_, second) = model.scan(Column::Log, &[], None, 2).unwrap().remove(1);
     let mut batch = Batch::default();
     batch.put(Column::Log, 2u64.to_be_bytes(), second);

@@ -8,13 +8,12 @@ mod describe;
 mod render;
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_audit_log::read::{self, Change};
 use chancery_audit_log::{Events, LogName};
 use chancery_raft_store::journal::Journal;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -24,8 +23,6 @@ use crate::writer::{Job, STOPPED};
 
 /// How often written records are removed from the journal, and the pause after a failure.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Pause after the journal was read to its end. The records of this time share one read and one write.
-const COLLECT: Duration = Duration::from_millis(200);
 
 /// Records the changes of the replicated state. Cheap to clone.
 #[derive(Clone)]
@@ -35,8 +32,6 @@ pub struct Changes {
     trust_domain: String,
     /// Log index up to which the events are in the files.
     written: watch::Sender<u64>,
-    /// Ends the pause of [`COLLECT`], because somebody waits.
-    hurried: Arc<Notify>,
 }
 
 impl Changes {
@@ -47,7 +42,6 @@ impl Changes {
             journal,
             trust_domain: trust_domain.to_owned(),
             written: watch::Sender::new(0),
-            hurried: Arc::default(),
         }
     }
 
@@ -55,7 +49,6 @@ impl Changes {
     pub async fn written(&self) {
         let newest = *self.journal.newest().borrow();
         let mut written = self.written.subscribe();
-        self.hurried.notify_one();
         let _ = tokio::time::timeout(PAUSE, written.wait_for(|index| *index >= newest)).await;
     }
 
@@ -93,15 +86,11 @@ impl Changes {
             };
             let rendered: Rendered;
             (renderer, rendered) = spawn_blocking(render).await??;
-            let has_records = rendered.through.is_some();
             let is_idle = rendered.through.is_none_or(|through| through >= known);
             self.append_all(rendered, &mut written).await?;
             if removed < written && Instant::now() >= remove_at {
                 self.remove_through(written).await?;
                 (removed, remove_at) = (written, Instant::now() + PAUSE);
-            }
-            if is_idle && has_records {
-                let _ = tokio::time::timeout(COLLECT, self.hurried.notified()).await;
             }
             if is_idle && removed < written {
                 let _ = tokio::time::timeout_at(remove_at, newest.changed()).await;
