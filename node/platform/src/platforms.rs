@@ -34,12 +34,16 @@ pub(crate) struct Served {
 
 impl Platforms {
     /// Continues with these platforms. It calls none of them, so a server starts while one is down.
+    /// An unchanged platform keeps its cached keys and its rate limits.
     ///
     /// # Errors
     /// A file cannot be used. Nothing has changed then.
     pub fn replace(&self, platforms: &[Platform]) -> Result<(), String> {
         let serve = |platform: &Platform| {
             let name = platform.name.clone();
+            if let Some(same) = self.get(&name).filter(|old| *old.platform == *platform) {
+                return Ok((name, same));
+            }
             let served = Served {
                 keys: (platform.keys()).map_err(|why| format!("platform {name:?}: {why}"))?,
                 per_job: Limit::new("platforms.rate_per_job", platform.rate_per_job),

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::entries::Choice;
 use crate::request::{Request, Wanted};
-use crate::{EntryRules, Platform, claims};
+use crate::{EntryRules, Platform, Platforms, claims};
 
 const NOW: i64 = 1_800_000_000;
 const GITHUB: &str = "preset = 'github'\nclaims.repository_owner_id = '42'";
@@ -84,6 +84,30 @@ fn found(entries: &[Entry], choice: &Choice) -> Result<Option<String>, tonic::Co
     Ok(found
         .map_err(|status| status.code())?
         .map(|entry| entry.spiffe_path.to_string()))
+}
+
+#[test]
+fn replace_unchanged_platform_keeps_its_keys() {
+    let named = |name: &str| Platform {
+        name: name.into(),
+        ..read(OWN).unwrap()
+    };
+    let platforms = Platforms::default();
+    platforms
+        .replace(&["same", "changed", "removed"].map(named))
+        .unwrap();
+    let before = platforms.get("same").unwrap();
+
+    let changed = Platform {
+        issuer: "https://other.test".into(),
+        ..named("changed")
+    };
+    platforms
+        .replace(&[changed.clone(), named("same")])
+        .unwrap();
+    assert!(Arc::ptr_eq(&before, &platforms.get("same").unwrap()));
+    assert_eq!(*platforms.get("changed").unwrap().platform, changed);
+    assert!(platforms.get("removed").is_none());
 }
 
 #[test]
