@@ -37,7 +37,7 @@ pub(super) struct Common {
     )]
     socket_path: PathBuf,
     /// Output format
-    #[arg(long, value_enum, default_value_t = Output::Pretty)]
+    #[arg(short, long, value_enum, default_value_t = Output::Pretty)]
     output: Output,
 }
 

@@ -71,7 +71,7 @@ pub(super) struct ConfigFlags {
     #[arg(long = "rebootstrapMode", value_name = "MODE")]
     rebootstrap_mode: Option<String>,
     /// Overrides rebootstrap.delay
-    #[arg(long = "rebootstrapDelay", value_name = "DURATION")]
+    #[arg(long = "rebootstrapDelay", value_name = "DURATION", value_parser = without_days)]
     rebootstrap_delay: Option<String>,
     /// Sets allow_unauthenticated_verifiers
     #[arg(long = "allowUnauthenticatedVerifiers", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
@@ -241,6 +241,14 @@ impl ConfigFlags {
 /// Without a current directory the path stays relative, and its use fails.
 fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+/// The configuration has no unit for days. It checks all other values itself.
+fn without_days(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(chancery_cli::duration(text).map_or_else(
+        |_| text.to_owned(),
+        chancery_base::duration::format_duration,
+    ))
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ pub(super) struct Explain {
     spiffe_id: Option<String>,
     /// Format of the output: pretty or json
     #[arg(
+        short,
         long,
         value_name = "FORMAT",
         default_value = "pretty",

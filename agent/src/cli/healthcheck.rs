@@ -40,6 +40,7 @@ pub(super) struct Healthcheck {
     check: bool,
     /// Format of the output: pretty or json
     #[arg(
+        short,
         long,
         value_name = "FORMAT",
         default_value = "pretty",

@@ -37,7 +37,8 @@ use crate::config::ConfigError;
     long_about = "Serves identities to the workloads of a host.\n\nFlags may be written with one dash, as in SPIRE (-config FILE), or with two.",
     after_help = "Examples:\n  \
         chancery-agent run -config /etc/chancery/agent.toml\n  \
-        chancery-agent api fetch x509"
+        chancery-agent api fetch x509\n\n\
+        `chancery-agent help CONDITION` prints cause and remedy of a condition."
 )]
 struct CommandLine {
     #[command(subcommand)]
@@ -62,6 +63,9 @@ enum Command {
     Migrate(migrate::Migrate),
     /// Takes over the folder of a socket from another agent, and links other names to the socket
     PrepareSocketDir(socket_dir::PrepareSocketDir),
+    /// Prints the version
+    #[command(after_help = "Example:\n  chancery-agent version")]
+    Version,
     /// Prints a script that completes verbs and flags in your shell
     #[command(after_help = "Examples:\n  \
         source <(chancery-agent completion bash)\n  \
@@ -112,13 +116,22 @@ enum ClientCommand {
 pub fn main(line: impl IntoIterator<Item = OsString>, commit: Option<&str>) -> ExitCode {
     // Arguments after "--" belong to the command of `exec`.
     let mut is_ours = true;
-    let line = line.into_iter().map(|word| {
-        is_ours &= word != "--";
-        if is_ours { two_dashes(word) } else { word }
-    });
+    let line: Vec<_> = line
+        .into_iter()
+        .map(|word| {
+            is_ours &= word != "--";
+            if is_ours { two_dashes(word) } else { word }
+        })
+        .collect();
+    if let [_, verb, topic] = &line[..]
+        && verb == "help"
+        && let Some(page) = topic.to_str().and_then(chancery_cli::condition_help)
+    {
+        return print(&page).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     let command = chancery_cli::with_commit(CommandLine::command(), commit);
     let matches = match is_spire_agent() {
-        true => match parse_as_spire(command, line.collect()) {
+        true => match parse_as_spire(command, line) {
             Ok(matches) => matches,
             Err(code) => return code,
         },
@@ -129,7 +142,7 @@ pub fn main(line: impl IntoIterator<Item = OsString>, commit: Option<&str>) -> E
         .enable_all()
         .build()
         .map_err(anyhow::Error::from)
-        .and_then(|runtime| runtime.block_on(line.command.run()));
+        .and_then(|runtime| runtime.block_on(line.command.run(commit)));
     match result {
         Ok(code) => code,
         Err(error) => {
@@ -184,6 +197,7 @@ fn parse_as_spire(
 /// Turns `-config` into `--config`.
 fn two_dashes(word: OsString) -> OsString {
     match word.to_str() {
+        Some(text) if text.starts_with("-o=") => word,
         Some(text) if text.len() > 2 && text.starts_with('-') && !text.starts_with("--") => {
             format!("-{text}").into()
         }
@@ -192,7 +206,7 @@ fn two_dashes(word: OsString) -> OsString {
 }
 
 impl Command {
-    async fn run(self) -> anyhow::Result<ExitCode> {
+    async fn run(self, commit: Option<&str>) -> anyhow::Result<ExitCode> {
         let result = match self {
             Self::Join(join) => join.run().await,
             Self::Run(run) => run.run().await,
@@ -201,6 +215,9 @@ impl Command {
             Self::Migrate(migrate) => migrate.run(),
             Self::Client(ClientCommand::Logger(logger)) => logger.run().await,
             Self::Client(ClientCommand::Debug(debug)) => debug.run().await,
+            Self::Version => {
+                print(&chancery_cli::with_commit(CommandLine::command(), commit).render_version())
+            }
             Self::Completion { shell } => print(&chancery_cli::completion(
                 CommandLine::command(),
                 shell,

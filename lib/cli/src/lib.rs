@@ -3,12 +3,16 @@
 //! programs' own [`clap::Command`].
 
 mod completion;
+mod condition;
+mod duration;
 mod fish;
 mod man;
 mod reference;
 mod version;
 
 pub use completion::{Shell, completion};
+pub use condition::condition_help;
+pub use duration::{duration, seconds, seconds_or_number};
 pub use man::write_man_pages;
 pub use reference::reference;
 pub use version::{commit, with_commit};

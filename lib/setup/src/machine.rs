@@ -8,7 +8,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_base::duration::parse_duration;
 use chancery_base::{NewFile, package};
 use clap::Args;
 
@@ -24,7 +23,7 @@ pub struct SetupFlags {
     #[arg(long = "dryRun")]
     dry_run: bool,
     /// How long to wait until the service serves; 0s does not wait
-    #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = chancery_cli::duration)]
     wait: Duration,
 }
 

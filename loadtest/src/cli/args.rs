@@ -65,6 +65,9 @@ pub(super) enum Command {
         /// Name of a scenario, or path of a file
         name: Option<String>,
     },
+    /// Prints the version
+    #[command(after_help = "Example:\n  chancery-load version")]
+    Version,
     /// Prints a script that completes verbs and flags in your shell
     #[command(after_help = "Example:\n  source <(chancery-load completion bash)")]
     Completion {

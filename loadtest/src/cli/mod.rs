@@ -100,7 +100,7 @@ pub fn main(commit: Option<&str>) -> ExitCode {
     }
     let runtime = runtime.enable_all().build();
     let done = runtime.map_err(Failure::from).and_then(|runtime| {
-        let done = runtime.block_on(run(line.command));
+        let done = runtime.block_on(run(line.command, commit));
         // Does not wait for commands of `--exec` that still run.
         runtime.shutdown_background();
         done
@@ -112,7 +112,7 @@ pub fn main(commit: Option<&str>) -> ExitCode {
     })
 }
 
-async fn run(command: Command) -> Result<ExitCode, Failure> {
+async fn run(command: Command, commit: Option<&str>) -> Result<ExitCode, Failure> {
     match command {
         Command::Run(args) => measure(&args).await,
         Command::Merge(args) => merge_instances(&args),
@@ -137,6 +137,10 @@ async fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Scenarios { name: Some(name) } => {
             let scenario = Scenario::load(&name, &[])?;
             print(&toml::to_string(&scenario).map_err(|e| Failure::new(FAILURE, e))?)?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Version => {
+            print(&chancery_cli::with_commit(CommandLine::command(), commit).render_version())?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Completion { shell } => {

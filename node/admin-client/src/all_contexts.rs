@@ -38,7 +38,7 @@ pub fn run(
 ) -> Result<(), CliError> {
     let mut missed = Missed::default();
     for (at, files) in all(host)?.into_iter().enumerate() {
-        if format == Format::Pretty {
+        if format != Format::Json {
             let gap = if at == 0 { "" } else { "\n" };
             host.out(&format!("{gap}Context {}\n", files.name))?;
         }
@@ -81,7 +81,7 @@ impl Missed {
     ) -> Result<Option<T>, CliError> {
         let mut json = Vec::new();
         let result = match format {
-            Format::Pretty => step(host),
+            Format::Pretty | Format::Table => step(host),
             Format::Json => step(&mut Host {
                 stdin: &mut *host.stdin,
                 stdout: &mut json,

@@ -150,6 +150,7 @@ mod tests {
             stderr_is_terminal: false,
             stdout_is_file: false,
             bar_width: 0,
+            has_plain_errors: false,
             is_spire_server: false,
         };
         socket(Path::new(socket_path), instance, &host)

@@ -131,6 +131,7 @@ impl Connection {
             stderr: &mut stderr,
             stderr_is_terminal: false,
             bar_width: 0,
+            has_plain_errors: false,
             variable: &|_| None,
             now_unix_s: environment::now(),
             commit: None,

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chancery_base::duration::parse_duration;
 use chancery_identity::id::TrustDomain;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
@@ -43,7 +42,7 @@ pub struct Dev {
     #[arg(long = "softhsmModule", value_name = "FILE")]
     pub softhsm_module: Option<PathBuf>,
     /// Time until a node or agent that has ended starts again; with 0s it waits for SIGUSR1
-    #[arg(long = "restartAfter", value_name = "TIME", default_value = "1m", value_parser = parse_duration)]
+    #[arg(long = "restartAfter", value_name = "DURATION", default_value = "1m", value_parser = chancery_cli::duration)]
     pub restart_after: Duration,
     /// Level of the log files of nodes and agents
     #[arg(long = "logLevel", value_name = "LEVEL", default_value = "info",

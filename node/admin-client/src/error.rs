@@ -188,6 +188,24 @@ pub enum CliError {
     Output(#[source] io::Error),
 }
 
+/// Rewrites each line with a [`CliError::Refused`] to `message (Code)`. It works on text, because
+/// warnings and advice contain such errors too.
+pub(crate) fn without_rpc_prefix(text: &str) -> String {
+    let plain = |line: &str| {
+        let (before, rest) = line.split_once("rpc error: code = ")?;
+        Some(match rest.split_once(" desc = ")? {
+            ("Unimplemented", "") => {
+                format!("{before}the server does not support this command (Unimplemented)")
+            }
+            (code, message) => format!("{before}{message} ({code})"),
+        })
+    };
+    let lines = text
+        .split('\n')
+        .map(|line| plain(line).unwrap_or_else(|| line.to_owned()));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
 /// What to do about a disabled feature. The server's messages are SPIRE's, which do not say it.
 fn remedy(status: &tonic::Status) -> &'static str {
     match status.message() {

@@ -8,7 +8,7 @@ use std::os::fd::AsFd as _;
 
 use chancery_base::environment::{Clock as _, SystemClock};
 
-use crate::error::CliError;
+use crate::error::{CliError, without_rpc_prefix};
 use crate::progress::Bar;
 
 /// The streams and variables around one command line.
@@ -36,6 +36,9 @@ pub struct Host<'a> {
     /// Whether the program was called as `spire-server`, by a link. Where the two differ, it then
     /// behaves like SPIRE's command.
     pub is_spire_server: bool,
+    /// Whether [`Host::err`] prints the errors of servers without Go's prefix. Commands that SPIRE
+    /// has keep the prefix.
+    pub has_plain_errors: bool,
 }
 
 impl Host<'_> {
@@ -56,7 +59,10 @@ impl Host<'_> {
     /// [`CliError::Output`].
     pub fn err(&mut self, text: &str) -> Result<(), CliError> {
         self.bar().erase();
-        let written = self.stderr.write_all(text.as_bytes());
+        let written = match self.has_plain_errors {
+            true => self.stderr.write_all(without_rpc_prefix(text).as_bytes()),
+            false => self.stderr.write_all(text.as_bytes()),
+        };
         written.map_err(CliError::Output)
     }
 
@@ -87,6 +93,7 @@ impl Host<'_> {
             stderr: &mut io::stderr(),
             stderr_is_terminal: io::stderr().is_terminal(),
             bar_width: 0,
+            has_plain_errors: false,
             variable: &|name| std::env::var(name).ok(),
             now_unix_s: SystemClock.now_unix_ms().div_euclid(1_000),
             commit,

@@ -49,6 +49,9 @@ pub enum Format {
     #[value(alias = "prettyprint")]
     Pretty,
     Json,
+    // Only lists accept it.
+    #[value(skip)]
+    Table,
 }
 
 /// The connection of one verb.
@@ -208,6 +211,11 @@ impl<'h, 'p> Session<'h, 'p> {
         self.format == Format::Json
     }
 
+    /// Whether the user has asked for a table.
+    pub fn is_table(&self) -> bool {
+        self.format == Format::Table
+    }
+
     /// Seconds since the Unix epoch.
     pub fn now_unix_s(&self) -> i64 {
         self.host.now_unix_s
@@ -245,7 +253,7 @@ impl<'h, 'p> Session<'h, 'p> {
     ) -> Result<(), CliError> {
         let text = match self.format {
             Format::Json => output::message_json(full_name, message)?,
-            Format::Pretty => pretty()?,
+            Format::Pretty | Format::Table => pretty()?,
         };
         self.out(&text)
     }
@@ -261,7 +269,7 @@ impl<'h, 'p> Session<'h, 'p> {
     ) -> Result<(), CliError> {
         let text = match self.format {
             Format::Json => output::struct_json(value)?,
-            Format::Pretty => pretty(),
+            Format::Pretty | Format::Table => pretty(),
         };
         self.out(&text)
     }

@@ -3,14 +3,34 @@
 //! SPIRE uses Go's flag package: `-spiffeID x`, `--spiffeID x` and `-spiffeID=x` are equal, and the
 //! argument after a flag that takes a value is always its value, even if it starts with a dash.
 //! clap reads one dash as a group of short flags, and an argument with a dash as the next flag. So
-//! every flag becomes `--name` or `--name=value`.
+//! every flag becomes `--name` or `--name=value`. Flags before the verb are moved behind it.
 
 use std::ffi::{OsStr, OsString};
-use std::time::Duration;
 
 use clap::{Arg, ArgAction, Command};
 
-use chancery_base::duration::{DurationError, parse_duration};
+pub(crate) use chancery_cli::duration;
+
+/// Flags that may come before the verb. Each takes a value.
+const LEADING: [&str; 9] = [
+    "output",
+    "context",
+    "socketPath",
+    "instance",
+    "server",
+    "trustBundle",
+    "serverTrustDomain",
+    "workloadSocket",
+    "clientSpiffeID",
+];
+
+/// SPIRE's `show` commands name their object with a flag. An argument with this prefix stands for it.
+const OBJECT_FLAGS: [(&str, &str, &str); 4] = [
+    ("entry", "spiffe://", "spiffeID"),
+    ("entry", "", "entryID"),
+    ("agent", "", "spiffeID"),
+    ("federation", "", "trustDomain"),
+];
 
 /// Rewrites `args`, program name first, for the command `root`, which must be built.
 ///
@@ -20,21 +40,39 @@ pub(crate) fn rewrite(root: &Command, args: impl IntoIterator<Item = OsString>) 
     let mut args = Vec::from_iter(args).into_iter();
     let mut rewritten: Vec<OsString> = args.next().into_iter().collect();
     let mut command = root;
+    let (mut leading, mut verb_end) = (Vec::new(), rewritten.len());
+    // The noun of a `show` that has no argument yet.
+    let mut shown = None;
+    let mut wants_help = false;
     while let Some(arg) = args.next() {
         let Some((name, value)) = arg.to_str().and_then(split_flag) else {
             if let Some(found) = arg.to_str().and_then(|word| command.find_subcommand(word)) {
-                command = found;
+                shown = (found.get_name() == "show").then_some(command.get_name());
+                (command, verb_end) = (found, rewritten.len() + 1);
+            } else if arg == "help" && command.has_subcommands() {
+                wants_help = true;
+                continue;
+            } else if let Some(flag) = shown.take().and_then(|noun| object_flag(noun, &arg)) {
+                rewritten.push(flag);
+                continue;
             }
             rewritten.push(arg);
             continue;
         };
-        let mut flag = OsString::from("--");
-        flag.push(match name {
+        let name = match name {
+            "o" => "output",
             "h" => "help",
             "v" if std::ptr::eq(command, root) => "version",
-            name => name,
-        });
-        let value = match (kind(command, name), value) {
+            name => find(command, name).and_then(Arg::get_long).unwrap_or(name),
+        };
+        let mut flag = OsString::from(format!("--{name}"));
+        let is_leading = command.has_subcommands() && LEADING.contains(&name);
+        let kind = if is_leading {
+            Kind::Value
+        } else {
+            kind(command, name)
+        };
+        let value = match (kind, value) {
             (Kind::Switch, Some(value)) if switch(value) == Some(true) => None,
             (Kind::Switch, Some(value)) if switch(value) == Some(false) => {
                 // The last value counts, so an earlier one is removed.
@@ -61,9 +99,31 @@ pub(crate) fn rewrite(root: &Command, args: impl IntoIterator<Item = OsString>) 
             flag.push("=");
             flag.push(value);
         }
-        rewritten.push(flag);
+        match is_leading {
+            true => leading.push(flag),
+            false => rewritten.push(flag),
+        }
+    }
+    // Without a verb, clap must report that, and not these flags.
+    if !command.is_subcommand_required_set() {
+        rewritten.splice(verb_end..verb_end, leading);
+    }
+    if wants_help {
+        rewritten.insert(verb_end, "--help".into());
     }
     rewritten
+}
+
+/// The flag for the argument of `NOUN show`. In `-downstream false`, the last word is a mistake and
+/// not a name. So is an empty word, with which the command would show all objects.
+fn object_flag(noun: &str, argument: &OsStr) -> Option<OsString> {
+    let name = argument
+        .to_str()
+        .filter(|name| !name.is_empty() && !name.starts_with('-') && switch(name).is_none())?;
+    let (.., flag) = OBJECT_FLAGS
+        .iter()
+        .find(|(known, prefix, _)| *known == noun && name.starts_with(prefix))?;
+    Some(format!("--{flag}={name}").into())
 }
 
 fn takes_no_arguments(command: &Command) -> bool {
@@ -76,19 +136,9 @@ fn is_true(rest: &[OsString]) -> bool {
     matches!(rest, [last] if last.to_str().and_then(switch) == Some(true))
 }
 
-/// clap's value parser for durations in Go's notation.
-///
-/// # Errors
-/// If `text` is not a duration.
-pub(crate) fn duration(text: &str) -> Result<Duration, DurationError> {
-    parse_duration(text)
-}
-
 /// clap's value parser for a duration, in seconds and rounded up.
 pub(crate) fn seconds(text: &str) -> Result<u32, String> {
-    let duration = duration(text).map_err(|error| error.to_string())?;
-    let seconds = duration.as_secs() + u64::from(duration.subsec_nanos() > 0);
-    u32::try_from(seconds).map_err(|_| "is too long".to_owned())
+    chancery_cli::seconds(text)
 }
 
 /// The values of a repeated flag; `None` without the flag. An empty value adds nothing, so
@@ -121,9 +171,14 @@ enum Kind {
     Unknown,
 }
 
+fn find<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
+    command.get_arguments().find(|arg| {
+        arg.get_long() == Some(name) || arg.get_all_aliases().unwrap_or_default().contains(&name)
+    })
+}
+
 fn kind(command: &Command, name: &str) -> Kind {
-    let known = |arg: &&Arg| arg.get_long() == Some(name);
-    let arg = command.get_arguments().find(known);
+    let arg = find(command, name);
     let takes_none = arg
         .and_then(Arg::get_num_args)
         .is_some_and(|range| range.min_values() == 0);

@@ -26,10 +26,12 @@ mod batch;
 mod bundle_file;
 mod filter;
 mod flags;
+mod grammar;
 mod local_verb;
 mod long_list;
 mod spool;
 mod verbs;
+mod view;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -41,7 +43,7 @@ use std::path::Path;
 
 use chancery_admin_client::{CliError, Console, Dev, Host, audit, console, contexts};
 use clap::error::ErrorKind;
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{FromArgMatches as _, Parser, Subcommand};
 
 pub use local_verb::{
     BackupFile, BackupRestore, ClusterInit, ClusterRecover, ClusterRejoin, HsmBench, HsmCheck,
@@ -111,7 +113,7 @@ enum Exit {
         chancery dev\n  \
         chancery server run -config /etc/chancery/chancery.toml\n  \
         chancery entry create -parentID spiffe://example.org/node -spiffeID spiffe://example.org/web -selector unix:uid:1000\n  \
-        chancery cluster status"
+        chancery status"
 )]
 struct CommandLine {
     #[command(subcommand)]
@@ -129,6 +131,12 @@ enum Noun {
     Invite(verbs::invite::Verb),
     /// Sets up a further server, or the first of a department, with an invitation
     Join(Join),
+    /// Shows whether all is well, or what is wrong and what to do
+    #[command(
+        after_help = "Examples:\n  chancery status\n  chancery status -allContexts -check\n\n\
+        `chancery cluster status` is the long form."
+    )]
+    Status(cluster::Status),
     /// The settings of all nodes
     #[command(subcommand, after_help = "Example:\n  chancery config show -changed")]
     Config(verbs::config::Verb),
@@ -143,7 +151,7 @@ enum Noun {
     /// Checks a configuration file; the same as `server validate`
     Validate(server::Validate),
     /// Registration entries: which workload gets which identity
-    #[command(subcommand, after_help = "Example:\n  chancery entry show")]
+    #[command(subcommand, after_help = "Example:\n  chancery entry list")]
     Entry(entry::Verb),
     /// Shows how the cluster differs from what files declare
     Plan(set::Plan),
@@ -151,6 +159,9 @@ enum Noun {
     Apply(set::Apply),
     /// Writes entries, departments, role bindings, swarms and federation relationships as a file for `apply`
     Export(set::Export),
+    /// Sets: the objects that `apply` manages together
+    #[command(subcommand, after_help = "Example:\n  chancery set list")]
+    Set(set::Verb),
     /// Prints the JSON Schema of the files for `apply`, for editors
     Schema(set::Schema),
     /// Shows which identities a process gets from an agent, and why it does not get others
@@ -283,6 +294,9 @@ enum Noun {
     /// The cluster and its members
     #[command(subcommand, after_help = "Example:\n  chancery cluster status")]
     Cluster(cluster::Verb),
+    /// The nodes of the cluster; `cluster` changes them
+    #[command(subcommand, after_help = "Example:\n  chancery member list")]
+    Member(cluster::lists::MemberVerb),
     /// Which keys sign X.509-SVIDs
     #[command(
         subcommand,
@@ -316,6 +330,10 @@ enum Noun {
         after_help = "Example:\n  chancery migrate config server.conf -out chancery.toml"
     )]
     Migrate(migrate::Verb),
+    /// Explains a command or a condition
+    Help(verbs::help::Help),
+    /// Prints the version of this program
+    Version(verbs::version::Version),
     /// Prints a script that completes verbs and flags in your shell
     Completion(completion::Completion),
     /// Writes the manual pages
@@ -328,7 +346,7 @@ fn run(
     host: &mut Host<'_>,
     run_local: RunLocal<'_>,
 ) -> Exit {
-    let mut command = chancery_cli::with_commit(CommandLine::command(), host.commit);
+    let mut command = chancery_cli::with_commit(grammar::command(), host.commit);
     command.build();
     let args = flags::rewrite(&command, args);
     host.is_spire_server = args.first().is_some_and(|name| is_spire_server(name));
@@ -338,10 +356,12 @@ fn run(
         .is_some_and(|word| command.find_subcommand(word).is_some());
     let parsed = command
         .try_get_matches_from(args)
-        .and_then(|matches| CommandLine::from_arg_matches(&matches));
+        .and_then(|matches| Ok((CommandLine::from_arg_matches(&matches)?, matches)));
     match parsed {
-        Ok(command_line) => {
-            let result = dispatch(command_line.noun, host, run_local);
+        Ok((command_line, matches)) => {
+            let result = grammar::run(&matches, host, |host| {
+                dispatch(command_line.noun, host, run_local)
+            });
             report(host, result)
         }
         Err(error) => match report_parser(host, &error) {
@@ -358,6 +378,7 @@ fn is_spire_server(name: &OsStr) -> bool {
 
 fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<(), CliError> {
     match noun {
+        Noun::Status(verb) => verb.run_short(host),
         Noun::Dev(flags) => LocalVerb::Dev(flags).run(host, run_local),
         Noun::Init(verb) => LocalVerb::Init(verb).run(host, run_local),
         Noun::Invite(verb) => verb.run(host),
@@ -370,6 +391,7 @@ fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<
         Noun::Plan(verb) => verb.run(host),
         Noun::Apply(verb) => verb.run(host),
         Noun::Export(verb) => verb.run(host),
+        Noun::Set(verb) => verb.run(host),
         Noun::Schema(verb) => verb.run(host),
         Noun::Explain(verb) => verb.run(host),
         Noun::Console(flags) => LocalVerb::Console(flags.resolve(host)?).run(host, run_local),
@@ -401,11 +423,14 @@ fn dispatch(noun: Noun, host: &mut Host<'_>, run_local: RunLocal<'_>) -> Result<
         Noun::Debug(verb) => verb.run(host),
         Noun::Healthcheck(verb) => verb.run(host),
         Noun::Cluster(verb) => verb.run(host, run_local),
+        Noun::Member(verb) => verb.run(host),
         Noun::Issuance(verb) => verb.run(host),
         Noun::Audit(verb) => verb.run(host),
         Noun::Backup(verb) => verb.run(host, run_local),
         Noun::Hsm(verb) => verb.run(host, run_local),
         Noun::Migrate(verb) => verb.run(host, run_local),
+        Noun::Help(verb) => verb.run(host),
+        Noun::Version(verb) => verb.run(host),
         Noun::Completion(verb) => verb.run(host),
         Noun::Man(verb) => verb.run(),
     }

@@ -236,10 +236,21 @@ pub struct HsmBench {
     /// Key types; by default the configured one (issuance.ca_key_type)
     #[arg(long = "keyType", value_name = "TYPE,TYPE", value_delimiter = ',', value_parser = key_type)]
     pub key_types: Vec<String>,
-    /// How long each measurement lasts, in seconds, 1 to 600
-    #[arg(long, value_name = "SECONDS", default_value_t = 3,
-          value_parser = clap::value_parser!(u64).range(1..=600))]
+    /// How long each measurement lasts, in seconds or such as 1m; at most 10m
+    #[arg(long, value_name = "DURATION", default_value_t = 3,
+          value_parser = measuring_time)]
     pub seconds: u64,
+    /// Output format; json prints one line for each measurement
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Pretty)]
+    pub output: Format,
+}
+
+fn measuring_time(text: &str) -> Result<u64, String> {
+    match chancery_cli::seconds_or_number(text)? {
+        seconds @ 1..=600 => Ok(seconds),
+        0 => Err("must be at least 1s".to_owned()),
+        _ => Err("is longer than 10m".to_owned()),
+    }
 }
 
 fn key_type(name: &str) -> Result<String, String> {

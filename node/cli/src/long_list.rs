@@ -2,11 +2,16 @@
 
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::output::ListJson;
+use chancery_admin_client::paint::Tone;
 use chancery_admin_client::session::Session;
+use chancery_base::printable;
 use prost::Message;
 
 /// Bytes that are collected for one write.
 const WRITE_BYTES: usize = 64 << 10;
+
+/// A longer cell does not widen its column, so that one item cannot pad all rows.
+const COLUMN_CHARS_MAX: usize = 100;
 
 /// Prints the JSON of a response whose list has `count` items.
 ///
@@ -23,6 +28,45 @@ pub(crate) fn json<M: Message>(
         .map(|(at, item)| response.item(at, &item?));
     text(session, &response.head, count, items)?;
     session.out(&response.tail)
+}
+
+/// Prints a table. It calls `items` twice: to measure the columns, and to print them.
+///
+/// # Errors
+/// The first error of `items`; [`CliError::Output`].
+pub(crate) fn table<M, I: Iterator<Item = Result<M, CliError>>, const N: usize>(
+    session: &mut Session<'_, '_>,
+    headings: [&str; N],
+    items: impl Fn() -> Result<I, CliError>,
+    row: impl Fn(M) -> [String; N],
+) -> Result<(), CliError> {
+    let (mut widths, mut count) = (headings.map(str::len), 0);
+    for item in items()? {
+        for (width, cell) in widths.iter_mut().zip(row(item?)) {
+            *width = printable(&cell)
+                .chars()
+                .count()
+                .clamp(*width, COLUMN_CHARS_MAX);
+        }
+        count += 1;
+    }
+    let line = |cells: [String; N]| {
+        let padded = cells
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{:<width$}", printable(cell)));
+        Vec::from_iter(padded).join("  ").trim_end().to_owned()
+    };
+    let head = session
+        .paint()
+        .apply(Tone::Strong, &line(headings.map(str::to_owned)))
+        + "\n";
+    text(
+        session,
+        &head,
+        count,
+        items()?.map(|item| Ok(line(row(item?)) + "\n")),
+    )
 }
 
 /// Prints `head`, and the texts of `count` items.

@@ -314,6 +314,7 @@ pub(crate) fn run_in(
         stderr_is_terminal: false,
         stdout_is_file: false,
         bar_width: 0,
+        has_plain_errors: false,
         is_spire_server: false,
     };
     let args = std::iter::once(&program).chain(words).map(Into::into);

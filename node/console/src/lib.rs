@@ -44,7 +44,7 @@ pub fn run(console: Console, host: &mut Host<'_>) -> anyhow::Result<()> {
             let server = Server::bind(console.clusters, console.port).await?;
             let address = server.address();
             host.out(&match console.output {
-                Format::Pretty => format!(
+                Format::Pretty | Format::Table => format!(
                     "Open {address}\nKeep this address to yourself. Press Ctrl-C to stop.\n"
                 ),
                 Format::Json => format!("{}\n", serde_json::json!({"url": address})),

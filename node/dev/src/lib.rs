@@ -110,7 +110,9 @@ async fn run_until_stopped(flags: &Dev, host: &mut Host<'_>) -> anyhow::Result<(
             issuers.spawn(issuer::bind(cluster).await?);
         }
         host.out(&match flags.output {
-            Format::Pretty => summary::text(&setup, &clusters, &address, uptime.elapsed()),
+            Format::Pretty | Format::Table => {
+                summary::text(&setup, &clusters, &address, uptime.elapsed())
+            }
             Format::Json => summary::json(&setup, &clusters, &address, uptime.elapsed()),
         })?;
         tokio::select! {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use chancery_admin_client::Host;
+use chancery_admin_client::{Format, Host, output};
 use chancery_hsm::pkcs11::{InitOutcome, Pace, init_token, pace};
 use chancery_hsm::{KeyId, KeyRef, KeyType, Pkcs11Config, SignerError};
 use chancery_server_cli::{HsmBench, HsmInit};
@@ -45,9 +45,15 @@ pub(super) fn bench(verb: &HsmBench, host: &mut Host<'_>) -> anyhow::Result<()> 
                 label: format!("chancery-bench/{}", hex::encode(id)),
             };
             let duration = Duration::from_secs(verb.seconds);
-            let measured = runtime.block_on(pace(&token, &key, key_type, duration));
-            let row = row(key_type, &measured.map_err(with_advice)?);
-            host.out(&format!("{}{row}", std::mem::take(&mut head)))?;
+            let measured = runtime
+                .block_on(pace(&token, &key, key_type, duration))
+                .map_err(with_advice)?;
+            host.out(&match verb.output {
+                Format::Json => output::value_json(&row_json(key_type, &measured))?,
+                Format::Pretty | Format::Table => {
+                    std::mem::take(&mut head).to_owned() + &row(key_type, &measured)
+                }
+            })?;
         }
     }
     Ok(())
@@ -103,6 +109,17 @@ fn row(key_type: KeyType, pace: &Pace) -> String {
         millis(pace.percentile(99)),
         millis(pace.percentile(100)),
     )
+}
+
+fn row_json(key_type: KeyType, pace: &Pace) -> serde_json::Value {
+    serde_json::json!({
+        "key_type": key_type.as_str(),
+        "sessions": pace.sessions,
+        "signatures_per_second": pace.per_second(),
+        "p50_ms": millis(pace.percentile(50)),
+        "p99_ms": millis(pace.percentile(99)),
+        "worst_ms": millis(pace.percentile(100)),
+    })
 }
 
 fn initialised(outcome: &InitOutcome) -> String {

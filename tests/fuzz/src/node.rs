@@ -104,7 +104,10 @@ pub fn invitation(data: &[u8]) {
 /// A duration that parses can be written and read back.
 pub fn duration(data: &[u8]) {
     let Ok(text) = from_utf8(data) else { return };
-    if let Ok(duration) = parse_duration(text) {
+    for duration in parse_duration(text)
+        .into_iter()
+        .chain(chancery_cli::duration(text))
+    {
         assert_eq!(parse_duration(&format_duration(duration)), Ok(duration));
     }
 }

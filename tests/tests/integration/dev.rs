@@ -1,5 +1,6 @@
 //! `chancery dev`, as its users run it.
 
+mod commands;
 mod explain;
 mod run;
 mod tutorial;

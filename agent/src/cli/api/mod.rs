@@ -9,7 +9,7 @@ mod wit;
 mod wpt;
 mod x509;
 
-use chancery_base::duration::parse_duration;
+pub(super) use chancery_cli::duration;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -94,7 +94,7 @@ struct Common {
     #[arg(long, default_value = default_timeout(), value_parser = duration)]
     timeout: Duration,
     /// Output format
-    #[arg(long, alias = "format", value_enum, default_value_t = Output::Pretty)]
+    #[arg(short, long, alias = "format", value_enum, default_value_t = Output::Pretty)]
     output: Output,
 }
 
@@ -135,11 +135,6 @@ impl Common {
     fn is_json(&self) -> bool {
         self.output == Output::Json
     }
-}
-
-/// Parses a duration, for clap.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    parse_duration(text).map_err(|error| error.to_string())
 }
 
 /// One line, with the keys in alphabetical order.

@@ -20,7 +20,7 @@ pub(super) struct Watch {
     #[arg(long = "socketPath", value_name = "PATH")]
     socket_path: Option<PathBuf>,
     /// Output format
-    #[arg(long, alias = "format", value_enum, default_value_t = Output::Pretty)]
+    #[arg(short, long, alias = "format", value_enum, default_value_t = Output::Pretty)]
     output: Output,
 }
 

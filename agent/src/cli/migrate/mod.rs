@@ -25,7 +25,7 @@ pub(super) enum Migrate {
         /// Configuration file of spiffe-helper
         file: PathBuf,
         /// pretty: a shell script; json: a list of arguments, such as a container's "command"
-        #[arg(long, value_enum, default_value_t = Output::Pretty)]
+        #[arg(short, long, value_enum, default_value_t = Output::Pretty)]
         output: Output,
     },
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use chancery_audit_log::Timestamp;
-use chancery_base::duration::parse_duration;
 
 const DAY_MICROS: i64 = 24 * 3_600 * 1_000_000;
 
@@ -19,17 +18,13 @@ pub(super) enum Moment {
 impl Moment {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let days = text
-            .strip_suffix('d')
-            .and_then(|days| days.parse::<u16>().ok());
-        let ago = days.map(|days| Duration::from_secs(u64::from(days) * 24 * 3_600));
         let time = text.to_uppercase().replacen(' ', "T", 1);
         let at = ["", "Z", ":00Z"]
             .iter()
             .find_map(|end| Timestamp::parse(&format!("{time}{end}")));
         (at.map(Self::At))
             .or_else(|| Timestamp::parse(&format!("{text}T00:00:00Z")).map(Self::Day))
-            .or_else(|| ago.or(parse_duration(text).ok()).map(Self::Ago))
+            .or_else(|| chancery_cli::duration(text).ok().map(Self::Ago))
             .ok_or_else(|| {
                 "write a time like 2026-01-31T12:00:00Z, a day like 2026-01-31, or an age like 90m or 7d".into()
             })

@@ -69,7 +69,7 @@ impl Verify {
         let report = report.map_err(CliError::Message)?;
         host.out(&match self.output {
             Format::Json => output::value_json(&as_json(&report))?,
-            Format::Pretty => self.pretty(&report),
+            Format::Pretty | Format::Table => self.pretty(&report),
         })?;
         match report.problems.len() {
             0 => Ok(()),

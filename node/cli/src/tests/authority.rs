@@ -736,7 +736,7 @@ fn localauthority_wit_and_wag_use_their_own_methods_and_holders() {
         assert!(shown.starts_with(&active), "{shown}");
         let json = run("prepare -output json").out;
         assert!(json.starts_with(r#"{"prepared_authority":{"authority_id":"k2""#));
-        let failed = format!("Error: could not prepare {name} authority: rpc error");
+        let failed = format!("Error: could not prepare {name} authority: off (FailedPrecondition)");
         assert!(run("prepare").err.starts_with(&failed));
         let held = format!("Error: 2 holders still have {signed} of authority k1");
         assert!(run("revoke -authorityID k1").err.starts_with(&held));

@@ -27,6 +27,7 @@ fn socket_of(cluster: &Cluster, program: &str, flags: &[&str]) -> Option<String>
         stderr_is_terminal: false,
         stdout_is_file: false,
         bar_width: 0,
+        has_plain_errors: false,
         variable: &|name| (name == "XDG_CONFIG_HOME").then(|| folder.clone()),
         now_unix_s: 0,
         commit: None,

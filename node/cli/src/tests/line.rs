@@ -121,7 +121,7 @@ fn run_unknown_noun_exits_with_127() {
 
 #[test]
 fn command_line_has_every_verb_of_spire() {
-    let root = <crate::CommandLine as clap::CommandFactory>::command();
+    let root = crate::grammar::command();
     for line in [
         "agent ban",
         "agent count",
@@ -195,7 +195,7 @@ fn run_invalid_flag_value_fails() {
         "entry show -downstream=maybe",
         "entry show -downstream false",
         "token generate -ttl soon",
-        "agent purge -expiredFor 5d",
+        "agent purge -expiredFor 5w",
         "x509 mint -ttl -1h",
         "entry update -jwtSVIDIncludeJTI=maybe",
         "server run -serverPort 70000",
@@ -240,10 +240,7 @@ fn help_of_every_verb_has_an_example() {
             words.pop();
         }
     }
-    visit(
-        &<crate::CommandLine as clap::CommandFactory>::command(),
-        &mut Vec::new(),
-    );
+    visit(&crate::grammar::command(), &mut Vec::new());
 }
 
 #[test]

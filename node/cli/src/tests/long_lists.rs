@@ -51,6 +51,7 @@ fn progress(server: &FakeServer, line: &str, input: &str, stdout_is_file: bool) 
         stderr: &mut err,
         stderr_is_terminal: true,
         bar_width: 0,
+        has_plain_errors: false,
         variable: &|_| None,
         now_unix_s: 0,
         commit: None,

@@ -514,10 +514,9 @@ fn migrate_data_lost_server_prints_the_results_so_far() {
     assert!(!outcome.success);
     assert!(outcome.out.contains("not copied"), "{}", outcome.out);
     assert!(
-        outcome.err.ends_with(
-            "Error: the target server, banning an agent: rpc error: code = Unavailable desc = no \
-             quorum\n"
-        ),
+        outcome
+            .err
+            .ends_with("Error: the target server, banning an agent: no quorum (Unavailable)\n"),
         "{}",
         outcome.err
     );

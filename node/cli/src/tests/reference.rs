@@ -1,9 +1,8 @@
 //! Generates `docs/reference/chancery.md`. `CHANCERY_BLESS=1` writes the page.
 
 use chancery_cli::{Flags, reference};
-use clap::CommandFactory as _;
 
-use crate::CommandLine;
+use crate::grammar;
 
 const ENVIRONMENT: &[(&str, &str)] = &[
     (
@@ -67,6 +66,6 @@ const ENVIRONMENT: &[(&str, &str)] = &[
 
 #[test]
 fn command_reference_matches_help() {
-    let page = reference(CommandLine::command(), Flags::OneDash, ENVIRONMENT);
+    let page = reference(grammar::command(), Flags::OneDash, ENVIRONMENT);
     chancery_base::golden::check_file("docs/reference/chancery.md", &page);
 }

@@ -227,7 +227,7 @@ fn swarm_update_always_aborted_fails() {
     };
     let server = FakeServer::start((0..5).flat_map(attempt));
     let outcome = server.run("swarm update research -live 5");
-    assert!(outcome.err.contains("code = Aborted"), "{}", outcome.err);
+    assert!(outcome.err.contains("(Aborted)"), "{}", outcome.err);
     server.all_answered();
 }
 

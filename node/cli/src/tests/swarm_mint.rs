@@ -132,7 +132,7 @@ fn swarm_mint_later_call_fails_prints_the_earlier_identities() {
         assert!(outcome.out.starts_with(&printed), "{}", outcome.out);
         assert_eq!(
             outcome.err,
-            "Error: minted only 1 of 3: rpc error: code = ResourceExhausted desc = limit\n"
+            "Error: minted only 1 of 3: limit (ResourceExhausted)\n"
         );
     }
 }

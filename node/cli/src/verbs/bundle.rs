@@ -190,6 +190,9 @@ impl List {
                 output_mask: None,
             }));
             let bundle = session.call(call).await?;
+            if session.is_table() {
+                return print_table(session, &[bundle]);
+            }
             return session.print("spire.api.types.Bundle", &bundle, || {
                 bundle_file::written(&bundle, form)
             });
@@ -207,12 +210,33 @@ impl List {
             listed.bundles.extend(page.bundles);
             pages.advance(page.next_page_token)?;
         }
+        if session.is_table() {
+            return print_table(session, &listed.bundles);
+        }
         session.print(
             "spire.api.server.bundle.v1.ListFederatedBundlesResponse",
             &listed,
             || list_text(&listed.bundles, form),
         )
     }
+}
+
+fn print_table(session: &mut Session<'_, '_>, bundles: &[Bundle]) -> Result<(), CliError> {
+    let headings = [
+        "TRUST DOMAIN",
+        "X.509 AUTHORITIES",
+        "JWT AUTHORITIES",
+        "SEQUENCE",
+    ];
+    let rows = bundles.iter().map(|bundle| {
+        vec![
+            bundle.trust_domain.clone(),
+            bundle.x509_authorities.len().to_string(),
+            bundle.jwt_authorities.len().to_string(),
+            bundle.sequence_number.to_string(),
+        ]
+    });
+    session.out(&text::headed_table(&headings, rows, session.paint()))
 }
 
 fn list_text(bundles: &[Bundle], form: Form) -> Result<String, CliError> {

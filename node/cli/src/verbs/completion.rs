@@ -3,9 +3,9 @@
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_cli::{Flags, Shell};
-use clap::{Args, CommandFactory as _};
+use clap::Args;
 
-use crate::CommandLine;
+use crate::grammar;
 
 /// `completion`.
 #[derive(Debug, Args)]
@@ -22,7 +22,7 @@ pub(crate) struct Completion {
 
 impl Completion {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
-        let script = chancery_cli::completion(CommandLine::command(), self.shell, Flags::OneDash);
+        let script = chancery_cli::completion(grammar::command(), self.shell, Flags::OneDash);
         host.stdout
             .write_all(script.as_bytes())
             .map_err(CliError::Output)

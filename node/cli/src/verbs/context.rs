@@ -18,6 +18,8 @@ use chancery_admin_client::{input, output, text};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use crate::view::View;
+
 /// The verbs of `context`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
@@ -36,6 +38,9 @@ pub(crate) enum Verb {
         after_help = "Examples:\n  chancery context list\n  chancery context list -output json"
     )]
     List(Output),
+    /// Shows a context
+    #[command(after_help = "Example:\n  chancery context show prod")]
+    Show(Named),
     /// Deletes a context and the key of its sign-in
     #[command(after_help = "Example:\n  chancery context delete prod")]
     Delete(Named),
@@ -104,15 +109,29 @@ impl Verb {
                     "Commands now use the admin socket.\n".to_owned(),
                 )
             }
-            Self::List(format) => (format.output, table(&contexts, host)?),
+            Self::List(format) => (
+                format.output,
+                page(&contexts, contexts.all(), View::List, host)?,
+            ),
+            Self::Show(Named { name, format }) => {
+                let files = contexts.named(&name)?;
+                files.load()?;
+                let text = match format.output {
+                    Format::Json => list_json(&contexts, &[files])?,
+                    Format::Pretty | Format::Table => {
+                        page(&contexts, vec![files], View::Show(&name), host)?
+                    }
+                };
+                return host.out(&text);
+            }
             Self::Delete(Named { name, format }) => {
                 contexts.named(&name)?.delete()?;
                 (format.output, format!("Deleted the context {name}.\n"))
             }
         };
         let text = match format {
-            Format::Pretty => text,
-            Format::Json => list_json(&contexts)?,
+            Format::Pretty | Format::Table => text,
+            Format::Json => list_json(&contexts, &contexts.all())?,
         };
         host.out(&text)
     }
@@ -172,10 +191,15 @@ fn make_current(contexts: &Contexts, name: &str, host: &mut Host<'_>) -> Result<
     input::warn(warning.as_slice(), host)
 }
 
-fn table(contexts: &Contexts, host: &mut Host<'_>) -> Result<String, CliError> {
+fn page(
+    contexts: &Contexts,
+    listed: Vec<ContextFiles>,
+    view: View<'_>,
+    host: &mut Host<'_>,
+) -> Result<String, CliError> {
     let current = contexts.current()?;
     let mut rows = Vec::new();
-    for files in contexts.all() {
+    for files in listed {
         match files.load() {
             Ok(context) => rows.push(vec![
                 if current.as_ref() == Some(&files.name) {
@@ -207,10 +231,10 @@ fn table(contexts: &Contexts, host: &mut Host<'_>) -> Result<String, CliError> {
         "NODES",
         "CREDENTIALS",
     ];
-    Ok(text::headed_table(&headings, rows, Paint::of(host)))
+    Ok(view.text(&headings, rows, Paint::of(host)))
 }
 
-fn list_json(contexts: &Contexts) -> Result<String, CliError> {
+fn list_json(contexts: &Contexts, listed: &[ContextFiles]) -> Result<String, CliError> {
     let item = |files: &ContextFiles| {
         let context = files.load().ok()?;
         let mut item = serde_json::to_value(&context).ok()?;
@@ -218,7 +242,7 @@ fn list_json(contexts: &Contexts) -> Result<String, CliError> {
         item["credentials"] = json!(credentials(&context, files));
         Some(item)
     };
-    let items: Vec<_> = contexts.all().iter().filter_map(item).collect();
+    let items: Vec<_> = listed.iter().filter_map(item).collect();
     output::value_json(&json!({ "current": contexts.current()?, "contexts": items }))
 }
 

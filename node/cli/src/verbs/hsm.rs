@@ -159,9 +159,7 @@ mod tests {
         let outcome = server.run("hsm retry -samePin");
         assert!(!outcome.success);
         assert!(
-            outcome
-                .err
-                .contains("FailedPrecondition desc = nothing was tried"),
+            outcome.err.contains("Error: nothing was tried"),
             "{}",
             outcome.err
         );

@@ -14,6 +14,7 @@ use chancery_config::HostPort;
 use clap::{Args, Subcommand};
 
 use crate::flags::seconds;
+use crate::view::{Named, View};
 
 /// The verbs of `invite`.
 #[derive(Debug, Subcommand)]
@@ -72,8 +73,8 @@ pub(crate) enum Verb {
         /// Department in which the role applies; by default all
         #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         department: Option<String>,
-        /// Lifetime of the sign-in, at most 2160h
-        #[arg(long = "for", value_name = "DURATION", default_value = "168h", value_parser = lifetime)]
+        /// Lifetime of the sign-in, at most 90d
+        #[arg(long = "for", value_name = "DURATION", default_value = "7d", value_parser = lifetime)]
         sign_in_ttl: u32,
         #[command(flatten)]
         new: New,
@@ -84,6 +85,9 @@ pub(crate) enum Verb {
         #[command(flatten)]
         common: Common,
     },
+    /// Shows an invitation or a token, without its secret
+    #[command(after_help = "Example:\n  chancery invite show 4f1c9a07d2b35e68")]
+    Show(Named),
     /// Revokes an invitation, a join token or a node token
     #[command(after_help = "Example:\n  chancery invite revoke 4f1c9a07d2b35e68")]
     Revoke {
@@ -97,7 +101,7 @@ pub(crate) enum Verb {
 
 #[derive(Debug, Args)]
 pub(crate) struct New {
-    /// Lifetime of the invitation, at most 168h
+    /// Lifetime of the invitation, at most 7d
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = lifetime)]
     ttl: u32,
     /// Addresses at which the joiner reaches this cluster, separated by commas; by default those of the members
@@ -144,9 +148,12 @@ impl Verb {
                 },
                 host,
             ),
-            Self::List { common } => {
-                Session::run(&common, host, async |session| list(session).await)
-            }
+            Self::List { common } => Session::run(&common, host, async |session| {
+                list(session, View::List).await
+            }),
+            Self::Show(Named { name, common }) => Session::run(&common, host, async |session| {
+                list(session, View::Show(&name)).await
+            }),
             Self::Revoke { id, common } => Session::run(&common, host, async |session| {
                 let mut client = InvitationsClient::new(session.channel().await?);
                 let revoked = session
@@ -244,7 +251,9 @@ async fn ensure_department(session: &mut Session<'_, '_>, name: &str) -> Result<
     ))
 }
 
-async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
+pub(super) async fn all_pages(
+    session: &mut Session<'_, '_>,
+) -> Result<api::ListInvitationsResponse, CliError> {
     let mut client = InvitationsClient::new(session.channel().await?);
     let (mut all, mut pages) = (api::ListInvitationsResponse::default(), Pages::default());
     while let Some(page_token) = pages.token() {
@@ -254,6 +263,14 @@ async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
         all.invitations.extend(page.invitations);
         pages.advance(page.next_page_token)?;
     }
+    Ok(all)
+}
+
+async fn list(session: &mut Session<'_, '_>, view: View<'_>) -> Result<(), CliError> {
+    let mut all = all_pages(session).await?;
+    view.select("invite", &mut all.invitations, |invitation, name| {
+        invitation.id == name || invitation.name == name
+    })?;
     let (now, paint) = (session.now_unix_s(), session.paint());
     session.print("chancery.invite.v1.ListInvitationsResponse", &all, || {
         let rows = all.invitations.iter().map(|i| {
@@ -272,7 +289,7 @@ async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
         });
         Ok(match all.invitations.is_empty() {
             true => "There are no unused invitations or tokens.\n".to_owned(),
-            false => text::headed_table(
+            false => view.text(
                 &[
                     "ID",
                     "KIND",

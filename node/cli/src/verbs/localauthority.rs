@@ -18,10 +18,18 @@ use prost::Message;
 
 use self::holders::Holders;
 use self::migrate::Migrate;
+use crate::verbs::cluster::lists::authorities;
+use crate::view::{Named, View};
 
 /// The subcommands of `localauthority`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Kind {
+    /// Lists the authorities of all kinds and nodes
+    #[command(after_help = "Example:\n  chancery localauthority list")]
+    List(Common),
+    /// Shows an authority
+    #[command(after_help = "Example:\n  chancery localauthority show 1a2b3c")]
+    Show(Named),
     /// Authorities that sign X.509-SVIDs
     #[command(
         subcommand,
@@ -186,6 +194,7 @@ impl One {
 impl Kind {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
         let common = match &self {
+            Kind::List(common) | Kind::Show(Named { common, .. }) => common,
             Kind::Migrate(verb) => &verb.common,
             Kind::X509(X509Verb::Request(verb)) => &verb.common,
             Kind::X509(X509Verb::Certify(verb)) => &verb.common,
@@ -200,12 +209,17 @@ impl Kind {
             },
         };
         let target = match &self {
-            Kind::Migrate(_) | Kind::X509(X509Verb::Request(_) | X509Verb::Certify(_)) => {
+            Kind::List(_)
+            | Kind::Show(_)
+            | Kind::Migrate(_)
+            | Kind::X509(X509Verb::Request(_) | X509Verb::Certify(_)) => {
                 common.target.resolve(Scope::Cluster, host)?
             }
             _ => node::target(common, host)?,
         };
         Session::run_at(target, common.output, host, async |session| match &self {
+            Kind::List(_) => authorities(session, View::List).await,
+            Kind::Show(verb) => authorities(session, View::Show(&verb.name)).await,
             Kind::Migrate(verb) => verb.run(session).await,
             Kind::X509(X509Verb::Request(verb)) => verb.run(session).await,
             Kind::X509(X509Verb::Certify(verb)) => verb.run(session).await,

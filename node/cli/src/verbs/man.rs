@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use chancery_admin_client::error::CliError;
 use chancery_cli::Flags;
-use clap::{Args, CommandFactory as _};
+use clap::Args;
 
-use crate::CommandLine;
+use crate::grammar;
 
 /// `man`.
 #[derive(Debug, Args)]
@@ -19,7 +19,7 @@ pub(crate) struct Man {
 
 impl Man {
     pub(crate) fn run(self) -> Result<(), CliError> {
-        chancery_cli::write_man_pages(CommandLine::command(), &self.dir, Flags::OneDash).map_err(
+        chancery_cli::write_man_pages(grammar::command(), &self.dir, Flags::OneDash).map_err(
             |source| CliError::Write {
                 path: self.dir,
                 source,

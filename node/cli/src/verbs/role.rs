@@ -14,6 +14,8 @@ use chancery_identity::id::SpiffeId;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 
+use crate::view::{Named, View};
+
 /// The verbs of `role`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
@@ -30,6 +32,9 @@ pub(crate) enum Verb {
     Unbind(Change),
     /// Lists role bindings
     List(List),
+    /// Shows the bindings of a subject, or of a role
+    #[command(after_help = "Example:\n  chancery role show group:corp:team-a")]
+    Show(Named),
 }
 
 /// `role bind` and `role unbind`.
@@ -94,9 +99,12 @@ impl Verb {
                     .await?;
                 print(session, &unbound, "no longer has")
             }),
-            Self::List(verb) => {
-                Session::run(&verb.common, host, async |session| verb.list(session).await)
-            }
+            Self::Show(Named { name, common }) => Session::run(&common, host, async |session| {
+                list(session, String::new(), View::Show(&name)).await
+            }),
+            Self::List(verb) => Session::run(&verb.common, host, async |session| {
+                list(session, verb.department.unwrap_or_default(), View::List).await
+            }),
         }
     }
 }
@@ -125,32 +133,32 @@ impl Change {
     }
 }
 
-impl List {
-    async fn list(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        let mut client = client(session).await?;
-        let department = self.department.clone().unwrap_or_default();
-        let list = session
-            .call(client.list_bindings(request(ListBindingsRequest { department })))
-            .await?;
-        let paint = session.paint();
-        session.print("chancery.access.v1.ListBindingsResponse", &list, || {
-            if list.bindings.is_empty() {
-                return Ok("There are no role bindings.\n".to_owned());
-            }
-            let rows = list.bindings.iter().map(|binding| {
-                vec![
-                    binding.subject.clone(),
-                    binding.role.clone(),
-                    text::or(&binding.department, "(all)"),
-                ]
-            });
-            Ok(text::headed_table(
-                &["SUBJECT", "ROLE", "DEPARTMENT"],
-                rows,
-                paint,
-            ))
-        })
-    }
+async fn list(
+    session: &mut Session<'_, '_>,
+    department: String,
+    view: View<'_>,
+) -> Result<(), CliError> {
+    let mut client = client(session).await?;
+    let mut list = session
+        .call(client.list_bindings(request(ListBindingsRequest { department })))
+        .await?;
+    view.select("role", &mut list.bindings, |binding, name| {
+        binding.subject == name || binding.role == name
+    })?;
+    let paint = session.paint();
+    session.print("chancery.access.v1.ListBindingsResponse", &list, || {
+        if list.bindings.is_empty() {
+            return Ok("There are no role bindings.\n".to_owned());
+        }
+        let rows = list.bindings.iter().map(|binding| {
+            vec![
+                binding.subject.clone(),
+                binding.role.clone(),
+                text::or(&binding.department, "(all)"),
+            ]
+        });
+        Ok(view.text(&["SUBJECT", "ROLE", "DEPARTMENT"], rows, paint))
+    })
 }
 
 async fn client(session: &Session<'_, '_>) -> Result<RolesClient<Channel>, CliError> {

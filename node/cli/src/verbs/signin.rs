@@ -13,11 +13,16 @@ use chancery_api::chancery::access::v1::{
 };
 use clap::{ArgGroup, Args, Subcommand};
 
+use crate::view::{Named, View};
+
 /// The verbs of `signin`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
     /// Lists the sign-ins that have not ended
     List(List),
+    /// Shows one sign-in, or all of a subject
+    #[command(after_help = "Example:\n  chancery signin show user:corp:alice")]
+    Show(Named),
     /// Ends one sign-in, or all of a person or CI job
     End(End),
 }
@@ -55,9 +60,12 @@ pub(crate) struct End {
 impl Verb {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
         match self {
-            Self::List(verb) => {
-                Session::run(&verb.common, host, async |session| list(session).await)
-            }
+            Self::List(verb) => Session::run(&verb.common, host, async |session| {
+                list(session, View::List).await
+            }),
+            Self::Show(Named { name, common }) => Session::run(&common, host, async |session| {
+                list(session, View::Show(&name)).await
+            }),
             Self::End(verb) if verb.all_contexts.is_set => {
                 let mut total = 0;
                 all_contexts::run(verb.common.output, host, async |session| {
@@ -106,8 +114,11 @@ pub(super) async fn client(session: &Session<'_, '_>) -> Result<SignInsClient<Ch
     Ok(client.max_decoding_message_size(ANSWER_BYTES_MAX))
 }
 
-async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
-    let all = all_pages(session).await?;
+async fn list(session: &mut Session<'_, '_>, view: View<'_>) -> Result<(), CliError> {
+    let mut all = all_pages(session).await?;
+    view.select("signin", &mut all.sign_ins, |sign_in, name| {
+        sign_in.id == name || sign_in.subject == name
+    })?;
     let (now, paint) = (session.now_unix_s(), session.paint());
     session.print("chancery.access.v1.ListSignInsResponse", &all, || {
         if all.sign_ins.is_empty() {
@@ -122,7 +133,7 @@ async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
                 text::relative(sign_in.expires_at, now),
             ]
         });
-        Ok(text::headed_table(
+        Ok(view.text(
             &["ID", "SUBJECT", "FROM", "CREATED", "EXPIRES"],
             rows,
             paint,

@@ -3,27 +3,36 @@
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::session::{Common, Session, request};
+use chancery_admin_client::text;
 use chancery_api::spire::api::server::agent::v1::CreateJoinTokenRequest;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use clap::{Args, Subcommand};
 
+use super::invite;
 use crate::filter;
+use crate::view::{Named, View};
 
 /// The verbs of `token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
     /// Generates a join token
     Generate(Generate),
+    /// Lists the unused join tokens, without their secrets; `invite revoke` revokes one
+    #[command(after_help = "Example:\n  chancery token list")]
+    List(Common),
+    /// Shows an unused join token, without its secret
+    #[command(after_help = "Example:\n  chancery token show 4f1c9a07d2b35e68")]
+    Show(Named),
 }
 
 /// `token`: join tokens.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Example:\n  chancery token generate -spiffeID spiffe://example.org/node -ttl 600"
+    after_help = "Example:\n  chancery token generate -spiffeID spiffe://example.org/node -ttl 1h"
 )]
 pub(crate) struct Generate {
-    /// Token TTL in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+    /// Lifetime of the token, in seconds or such as 1h
+    #[arg(long, value_name = "DURATION", value_parser = chancery_cli::seconds_or_number::<i64>, default_value_t = 600)]
     ttl: i64,
     /// Additional SPIFFE ID for the agent that uses the token; entries can name it as their parent
     #[arg(
@@ -39,10 +48,17 @@ pub(crate) struct Generate {
 
 impl Verb {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
-        let Verb::Generate(verb) = self;
-        Session::run(&verb.common, host, async |session| {
-            verb.generate(session).await
-        })
+        match self {
+            Self::Generate(verb) => Session::run(&verb.common, host, async |session| {
+                verb.generate(session).await
+            }),
+            Self::List(common) => Session::run(&common, host, async |session| {
+                list(session, View::List).await
+            }),
+            Self::Show(Named { name, common }) => Session::run(&common, host, async |session| {
+                list(session, View::Show(&name)).await
+            }),
+        }
     }
 }
 
@@ -70,4 +86,30 @@ impl Generate {
             Ok(text)
         })
     }
+}
+
+async fn list(session: &mut Session<'_, '_>, view: View<'_>) -> Result<(), CliError> {
+    let mut all = invite::all_pages(session).await?;
+    all.invitations
+        .retain(|invitation| invitation.kind == "join-token");
+    view.select("token", &mut all.invitations, |token, name| {
+        token.id == name || token.name == name
+    })?;
+    let (now, paint) = (session.now_unix_s(), session.paint());
+    let rows = all.invitations.iter().map(|token| {
+        [
+            &token.id,
+            &token.name,
+            &token.department,
+            &text::relative(token.expires_at, now),
+        ]
+        .map(|cell| text::or(cell, "-"))
+        .to_vec()
+    });
+    session.print("chancery.invite.v1.ListInvitationsResponse", &all, || {
+        Ok(match all.invitations.is_empty() {
+            true => "There are no unused join tokens.\n".to_owned(),
+            false => view.text(&["ID", "NAME", "DEPARTMENT", "EXPIRES"], rows, paint),
+        })
+    })
 }

@@ -40,7 +40,7 @@ fn check(file: &BackupFile, depth: Depth, host: &mut Host<'_>) -> anyhow::Result
 fn print(report: &Report, format: Format, host: &mut Host<'_>) -> anyhow::Result<()> {
     let text = match format {
         Format::Json => output::value_json(report)?,
-        Format::Pretty => report.pretty(),
+        Format::Pretty | Format::Table => report.pretty(),
     };
     host.out(&text)?;
     Ok(())
@@ -80,7 +80,7 @@ pub(super) fn print_renewed(
             "discarded_join_tokens": begun.discarded_join_tokens,
             "commands_to_repeat": undone.as_deref().ok(),
         }))?,
-        Format::Pretty => {
+        Format::Pretty | Format::Table => {
             let kept = aside.map_or_else(String::new, |dir| {
                 format!("What was there is kept in {dir}; nothing reads it.\n")
             });

@@ -26,7 +26,8 @@ const ROOTS_IN_FILES: &str = "\nThe CA keys are in encrypted files, and their pa
     of its disk,\nis enough to sign any identity until you revoke the keys. An HSM prevents such copies: see docs/keys.md.";
 const NEXT_AFTER_FIRST: &str =
     "\nNext, invite two more servers:\n  chancery invite server -count 2";
-const NEXT: &str = "\nNext, check the cluster and invite a host:\n  chancery cluster status\n  chancery invite host NAME";
+const NEXT: &str =
+    "\nNext, check the cluster and invite a host:\n  chancery status\n  chancery invite host NAME";
 const NEXT_OFFLINE: &str = "\nNext, get a certificate from your offline CA. The cluster cannot sign without one:\n  \
     chancery localauthority x509 request > next.csr\n  chancery localauthority x509 certify -chain FILE";
 

@@ -87,7 +87,7 @@ fn backup_save_incomplete_stream_leaves_no_file() {
         ),
         (
             Answer::refusal(SAVE, 14, "no quorum"),
-            "code = Unavailable desc = no quorum",
+            "no quorum (Unavailable)",
         ),
     ] {
         let server = FakeServer::start([answer]);

@@ -227,6 +227,26 @@ impl Matching {
                 agents.iter(),
             );
         }
+        if session.is_table() {
+            let headings = ["SPIFFE ID", "ATTESTATION", "VERSION", "EXPIRES"];
+            let now = session.now_unix_s();
+            return long_list::table(
+                session,
+                headings,
+                || Ok(agents.iter()),
+                |agent| {
+                    [
+                        text::id(agent.id.as_ref()),
+                        agent.attestation_type,
+                        text::or(&agent.agent_version, "-"),
+                        match agent.banned {
+                            true => "banned".to_owned(),
+                            false => text::relative(agent.x509svid_expires_at, now),
+                        },
+                    ]
+                },
+            );
+        }
         let page = Page::of(session);
         let texts = agents.iter().map(|agent| Ok(agent_text(&agent?, &page)));
         long_list::text(session, &list_heading(count, page.paint), count, texts)

@@ -19,8 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Flags of every change.
 #[derive(Debug, Args)]
 struct Change {
-    /// Seconds to wait until the change is complete; 0 returns once it is written
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    /// How long to wait until the change is complete, in seconds or such as 5m; 0 returns once it is written
+    #[arg(long, value_name = "DURATION", value_parser = chancery_cli::seconds_or_number::<u64>, default_value_t = 60)]
     wait: u64,
     #[command(flatten)]
     common: Common,

@@ -37,7 +37,7 @@ pub(crate) struct Set {
     /// New time, in seconds since 1970; by default the node's clock
     #[arg(
         long,
-        value_name = "SECONDS",
+        value_name = "UNIX-TIME",
         default_value_t = 0,
         hide_default_value = true
     )]

@@ -10,9 +10,7 @@ use chancery_base::printable;
 /// The last lines of the output.
 pub(super) fn verdict(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {
     if status.conditions.is_empty() && status.advice.is_empty() {
-        let mut members = status.members.iter();
-        let are_ready = members.all(|member| member.reachable && member.not_ready.is_empty());
-        let line = match are_ready && status.ready && status.leader.is_some() {
+        let line = match is_well(status) {
             true => paint.apply(Tone::Good, "All is well."),
             false => {
                 let text =
@@ -33,6 +31,15 @@ pub(super) fn verdict(status: &StatusResponse, now_unix_s: i64, paint: Paint) ->
         }
     }
     page
+}
+
+pub(super) fn is_well(status: &StatusResponse) -> bool {
+    let mut members = status.members.iter();
+    members.all(|member| member.reachable && member.not_ready.is_empty())
+        && status.ready
+        && status.leader.is_some()
+        && status.conditions.is_empty()
+        && status.advice.is_empty()
 }
 
 fn paragraph(condition: &Condition, now_unix_s: i64, paint: Paint) -> String {

@@ -8,8 +8,10 @@ mod change;
 mod children;
 mod clock;
 mod conditions;
+pub(crate) mod lists;
 mod pretty;
 mod report;
+mod summary;
 pub(crate) mod tree;
 
 use chancery_admin_client::all_contexts::{self, AllContexts};
@@ -99,13 +101,13 @@ pub(crate) struct Members {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     chancery cluster token > /etc/chancery/join-token\n  \
-    chancery cluster token -ttl 600 -learner\n  \
+    chancery cluster token -ttl 10m -learner\n  \
     chancery cluster token -replaces 3\n\n\
     Save the token in a file that only its owner can read, and set [cluster] join_token_file of the new node to that \
     file.")]
 pub(crate) struct Token {
-    /// Lifetime in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 3_600)]
+    /// Lifetime, in seconds or such as 10m
+    #[arg(long, value_name = "DURATION", value_parser = chancery_cli::seconds_or_number::<i64>, default_value_t = 3_600)]
     ttl: i64,
     /// The node stays a learner until it is promoted
     #[arg(long)]

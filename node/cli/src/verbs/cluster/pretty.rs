@@ -242,7 +242,7 @@ pub(super) fn painted(
     })
 }
 
-fn state(member: &Member) -> &'static str {
+pub(super) fn state(member: &Member) -> &'static str {
     match (member.reachable, member.not_ready.is_empty()) {
         (false, _) => "unreachable",
         (true, false) => "not ready",

@@ -88,7 +88,7 @@ pub(super) struct MemberReport<'a> {
 }
 
 #[derive(Debug, Serialize)]
-struct AuthorityReport<'a> {
+pub(super) struct AuthorityReport<'a> {
     kind: &'a str,
     authority_id: &'a str,
     status: &'a str,

@@ -6,7 +6,7 @@ use chancery_admin_client::error::CliError;
 use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::spire::api::server::entry::v1::BatchCreateEntryRequest;
 use chancery_api::spire::api::types::{Entry, Spiffeid, entry::AdditionalAttributes};
-use chancery_base::duration::parse_duration;
+use chancery_base::duration::format_duration;
 use clap::Args;
 use tonic::metadata::AsciiMetadataValue;
 
@@ -34,7 +34,7 @@ pub(crate) struct Create {
     #[arg(long = "jwtSVIDIncludeJTI")]
     jwt_svid_include_jti: bool,
     /// Longest wait until connected agents have received the entries, such as 5s
-    #[arg(long = "waitAgents", value_name = "TIME", value_parser = wait)]
+    #[arg(long = "waitAgents", value_name = "DURATION", value_parser = wait)]
     wait_agents: Option<AsciiMetadataValue>,
     #[command(flatten)]
     common: Common,
@@ -43,13 +43,15 @@ pub(crate) struct Create {
 /// Longest wait for agents; it fits into a call's deadline.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 
-/// Checks the duration, and returns the text as it was given.
+/// Checks the duration, and returns it in Go's notation.
 fn wait(text: &str) -> Result<AsciiMetadataValue, String> {
-    let wait = parse_duration(text).map_err(|error| error.to_string())?;
+    let wait = chancery_cli::duration(text)?;
     if wait > WAIT_MAX {
         return Err(format!("is longer than {WAIT_MAX:?}"));
     }
-    text.parse().map_err(|_| "is not valid text".to_owned())
+    format_duration(wait)
+        .parse()
+        .map_err(|_| "is not valid text".to_owned())
 }
 
 impl Create {

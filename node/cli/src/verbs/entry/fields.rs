@@ -34,14 +34,14 @@ pub(super) struct Fields {
         hide_default_value = true
     )]
     pub(super) spiffe_id: String,
-    /// Lifetime of X.509-SVIDs in seconds; 0 takes the server's default
-    #[arg(long = "x509SVIDTTL", value_name = "SECONDS", default_value_t = 0)]
+    /// Lifetime of X.509-SVIDs, in seconds or such as 1h; 0 takes the server's default
+    #[arg(long = "x509SVIDTTL", value_name = "DURATION", value_parser = chancery_cli::seconds_or_number::<i64>, default_value_t = 0)]
     x509_svid_ttl: i64,
-    /// Lifetime of JWT-SVIDs in seconds; 0 takes the server's default
-    #[arg(long = "jwtSVIDTTL", value_name = "SECONDS", default_value_t = 0)]
+    /// Lifetime of JWT-SVIDs, in seconds or such as 1h; 0 takes the server's default
+    #[arg(long = "jwtSVIDTTL", value_name = "DURATION", value_parser = chancery_cli::seconds_or_number::<i64>, default_value_t = 0)]
     jwt_svid_ttl: i64,
-    /// Lifetime of WIT-SVIDs in seconds; 0 takes the server's default
-    #[arg(long = "witSVIDTTL", value_name = "SECONDS", default_value_t = 0)]
+    /// Lifetime of WIT-SVIDs, in seconds or such as 1h; 0 takes the server's default
+    #[arg(long = "witSVIDTTL", value_name = "DURATION", value_parser = chancery_cli::seconds_or_number::<i64>, default_value_t = 0)]
     wit_svid_ttl: i64,
     /// File with registration JSON, in place of the other flags; - reads standard input
     #[arg(
@@ -70,7 +70,7 @@ pub(super) struct Fields {
     #[arg(long)]
     downstream: bool,
     /// When the entry expires, in seconds since the Unix epoch; 0 means never
-    #[arg(long = "entryExpiry", value_name = "SECONDS", default_value_t = 0)]
+    #[arg(long = "entryExpiry", value_name = "UNIX-TIME", default_value_t = 0)]
     entry_expiry: i64,
     /// A DNS name for the SVIDs; may be repeated
     #[arg(long, value_name = "NAME")]

@@ -41,7 +41,12 @@ pub(crate) enum Verb {
     Create(Box<create::Create>),
     /// Updates registration entries
     Update(Box<update::Update>),
-    /// Displays registration entries
+    /// Lists registration entries in a table
+    #[command(after_help = "Examples:\n  \
+        chancery entry list\n  \
+        chancery entry list -spiffeIDPrefix spiffe://example.org/shop")]
+    List(Show),
+    /// Shows all fields of registration entries
     Show(Show),
     /// Deletes registration entries
     Delete(Delete),
@@ -49,12 +54,13 @@ pub(crate) enum Verb {
     Count(Count),
 }
 
-/// `entry show`.
+/// `entry list` and `entry show`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     chancery entry show -spiffeID spiffe://example.org/web\n  \
     chancery entry show -spiffeIDPrefix spiffe://example.org/shop\n  \
-    chancery entry show -selector unix:uid:1000 -output json")]
+    chancery entry show -selector unix:uid:1000 -output json\n\n\
+    An argument stands for -entryID or -spiffeID: `chancery entry show ID`.")]
 pub(crate) struct Show {
     /// Entry ID of the one entry to show
     #[arg(
@@ -170,14 +176,15 @@ impl Verb {
         let common = match &self {
             Verb::Create(verb) => verb.common(),
             Verb::Update(verb) => verb.common(),
-            Verb::Show(verb) => &verb.common,
+            Verb::List(verb) | Verb::Show(verb) => &verb.common,
             Verb::Delete(verb) => &verb.common,
             Verb::Count(verb) => &verb.common,
         };
         Session::run(common, host, async |session| match &self {
             Verb::Create(verb) => verb.create(session).await,
             Verb::Update(verb) => verb.update(session).await,
-            Verb::Show(verb) => verb.show(session).await,
+            Verb::List(verb) => verb.show(session, true).await,
+            Verb::Show(verb) => verb.show(session, session.is_table()).await,
             Verb::Delete(verb) => verb.delete(session).await,
             Verb::Count(verb) => verb.count(session).await,
         })
@@ -246,7 +253,7 @@ impl Matching {
 }
 
 impl Show {
-    async fn show(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+    async fn show(&self, session: &mut Session<'_, '_>, as_table: bool) -> Result<(), CliError> {
         let mut sorter = Sorter::new(&spool::folder(session.host()));
         if self.entry_id.is_empty() {
             self.list(session, &mut sorter).await?;
@@ -263,6 +270,22 @@ impl Show {
                 &ListJson::new(name, &(), "entries")?,
                 count,
                 entries,
+            );
+        }
+        if as_table {
+            let headings = ["ENTRY ID", "SPIFFE ID", "PARENT ID", "SELECTORS"];
+            return long_list::table(
+                session,
+                headings,
+                || sorted.entries(),
+                |entry| {
+                    [
+                        entry.id,
+                        text::id(entry.spiffe_id.as_ref()),
+                        text::id(entry.parent_id.as_ref()),
+                        Vec::from_iter(entry.selectors.iter().map(text::selector)).join(","),
+                    ]
+                },
             );
         }
         let paint = session.paint();

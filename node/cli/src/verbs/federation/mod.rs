@@ -266,6 +266,10 @@ async fn status(
             )));
         }
     }
+    if session.is_table() {
+        chancery_admin_client::input::warn(&found.differences, session.host())?;
+        return session.out(&pretty::status_table(&found, session.paint()));
+    }
     session.print("chancery.federation.v1.GetStatusResponse", &found, || {
         Ok(format!("{done}{}", pretty::status(&found)))
     })
@@ -291,6 +295,12 @@ async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
             .federation_relationships
             .extend(page.federation_relationships);
         pages.advance(page.next_page_token)?;
+    }
+    if session.is_table() {
+        return session.out(&pretty::table(
+            &listed.federation_relationships,
+            session.paint(),
+        ));
     }
     session.print(
         "spire.api.server.trustdomain.v1.ListFederationRelationshipsResponse",

@@ -2,10 +2,13 @@
 
 use std::fmt::Write as _;
 
+use chancery_admin_client::paint::Paint;
 use chancery_admin_client::text;
 use chancery_api::chancery::federation::v1::GetStatusResponse;
 use chancery_api::spire::api::types::FederationRelationship;
 use chancery_api::spire::api::types::federation_relationship::BundleEndpointProfile;
+
+const HEADINGS: [&str; 3] = ["TRUST DOMAIN", "PROFILE", "URL"];
 
 /// The output of `federation list`.
 pub(super) fn list(relationships: &[FederationRelationship]) -> String {
@@ -76,6 +79,38 @@ pub(super) fn status(found: &GetStatusResponse) -> String {
         let _ = writeln!(text, "\nWarning: {difference}");
     }
     text
+}
+
+/// The output of `federation list -o table`.
+pub(super) fn table(relationships: &[FederationRelationship], paint: Paint) -> String {
+    text::headed_table(&HEADINGS, relationships.iter().map(row), paint)
+}
+
+/// The [`table`] with `-status`.
+pub(super) fn status_table(found: &GetStatusResponse, paint: Paint) -> String {
+    let rows = found.relationships.iter().filter_map(|status| {
+        let mut cells = row(status.relationship.as_ref()?);
+        cells.extend([moment(status.last_success), text::or(&status.error, "-")]);
+        Some(cells)
+    });
+    text::headed_table(
+        &[&HEADINGS[..], &["LAST SUCCESS", "ERROR"]].concat(),
+        rows,
+        paint,
+    )
+}
+
+fn row(relationship: &FederationRelationship) -> Vec<String> {
+    let profile = match relationship.bundle_endpoint_profile {
+        Some(BundleEndpointProfile::HttpsWeb(_)) => "https_web",
+        Some(BundleEndpointProfile::HttpsSpiffe(_)) => "https_spiffe",
+        None => "-",
+    };
+    vec![
+        relationship.trust_domain.clone(),
+        profile.to_owned(),
+        relationship.bundle_endpoint_url.clone(),
+    ]
 }
 
 fn moment(seconds: i64) -> String {

@@ -25,8 +25,8 @@ pub(crate) struct Migrate {
     /// shared or per-node; without it the state is shown
     #[arg(value_name = "SCOPE", value_parser = ["shared", "per-node"])]
     scope: Option<String>,
-    /// Seconds to wait until the change is complete; 0 does not wait
-    #[arg(long, value_name = "SECONDS", default_value_t = 900)]
+    /// How long to wait until the change is complete, in seconds or such as 5m; 0 does not wait
+    #[arg(long, value_name = "DURATION", value_parser = chancery_cli::seconds_or_number::<u64>, default_value_t = 900)]
     wait: u64,
     #[command(flatten)]
     pub(super) common: Common,

@@ -1,4 +1,4 @@
-//! `lock`, `unlock`, `lock list` and `rekey`.
+//! `lock`, `unlock`, `lock list`, `lock show` and `rekey`.
 
 mod effect;
 
@@ -15,6 +15,7 @@ use clap::{Args, Subcommand};
 use tonic::Code;
 
 use crate::flags;
+use crate::view::{Named, View};
 
 /// `lock`.
 #[derive(Debug, Args)]
@@ -50,6 +51,9 @@ enum Verb {
     /// Lists the locks and rekeys that are in force
     #[command(after_help = "Example:\n  chancery lock list")]
     List(Common),
+    /// Shows the locks and rekeys of a host, a SPIFFE ID or a person
+    #[command(after_help = "Example:\n  chancery lock show web-1")]
+    Show(Named),
 }
 
 /// `unlock`.
@@ -104,8 +108,12 @@ struct Target {
 
 impl Lock {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
-        if let Some(Verb::List(common)) = &self.verb {
-            return Session::run(common, host, async |session| list(session).await);
+        if let Some(verb) = &self.verb {
+            let (common, view) = match verb {
+                Verb::List(common) => (common, View::List),
+                Verb::Show(Named { name, common }) => (common, View::Show(name)),
+            };
+            return Session::run(common, host, async |session| list(session, view).await);
         }
         let target = self.target.message()?;
         let reason = self.reason.filter(|text| !text.trim().is_empty());
@@ -213,7 +221,7 @@ fn print(session: &mut Session<'_, '_>, of: &api::Effect, dry_run: bool) -> Resu
     session.print("chancery.lock.v1.Effect", of, || Ok(report.text()))
 }
 
-async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
+async fn list(session: &mut Session<'_, '_>, view: View<'_>) -> Result<(), CliError> {
     let mut client = client(session).await?;
     let (mut all, mut pages) = (api::ListLocksResponse::default(), Pages::default());
     while let Some(page_token) = pages.token() {
@@ -222,6 +230,13 @@ async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
         all.locks.extend(page.locks);
         pages.advance(page.next_page_token)?;
     }
+    view.select("lock", &mut all.locks, |lock, wanted| {
+        name(lock) == wanted
+            || lock
+                .target
+                .as_ref()
+                .is_some_and(|target| target.name == wanted)
+    })?;
     let (now, paint) = (session.now_unix_s(), session.paint());
     session.print("chancery.lock.v1.ListLocksResponse", &all, || {
         if all.locks.is_empty() {
@@ -245,11 +260,7 @@ async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> {
             .to_vec()
         };
         let headings = ["KIND", "NAME", "OWNER", "BY", "BEGAN", "ENDS", "REASON"];
-        Ok(text::headed_table(
-            &headings,
-            all.locks.iter().map(row),
-            paint,
-        ))
+        Ok(view.text(&headings, all.locks.iter().map(row), paint))
     })
 }
 

@@ -83,9 +83,7 @@ impl Login {
                 match contexts.current()? {
                     None if contexts.all().len() == 1 => {
                         contexts.set_current(Some(name))?;
-                        session.err(
-                            "Commands use this context now. Next: chancery cluster status\n",
-                        )?;
+                        session.err("Commands use this context now. Next: chancery status\n")?;
                     }
                     Some(current) if current == *name => {}
                     _ => session.err(&format!(

@@ -22,14 +22,14 @@ use super::source::Source;
 /// `migrate trust`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
-    chancery migrate trust --from-socket /tmp/spire-server/private/api.sock -socketPath /run/chancery/api.sock --dry-run\n  \
+    chancery migrate trust --from-socket /tmp/spire-server/private/api.sock -socketPath /run/chancery/api.sock -dryRun\n  \
     chancery migrate trust --from-socket /tmp/spire-server/private/api.sock -socketPath /run/chancery/api.sock\n  \
     spire-server x509 mint -spiffeID spiffe://example.org/admin | chancery migrate trust --from-server spire:8081 --from-svid -")]
 pub(crate) struct Trust {
     #[command(flatten)]
     source: Source,
     /// Prints what each bundle lacks, without adding it
-    #[arg(long = "dry-run")]
+    #[arg(long = "dryRun")]
     dry_run: bool,
     #[command(flatten)]
     common: Common,

@@ -27,6 +27,9 @@ pub(crate) struct Apply {
     /// Applies the plan without asking
     #[arg(long)]
     yes: bool,
+    /// Only prints the plan; unlike `plan`, it exits with 0 if there are differences
+    #[arg(long = "dryRun")]
+    dry_run: bool,
     #[command(flatten)]
     flags: PlanFlags,
 }
@@ -34,6 +37,7 @@ pub(crate) struct Apply {
 impl Apply {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
         if !self.yes
+            && !self.dry_run
             && self
                 .flags
                 .paths
@@ -49,6 +53,9 @@ impl Apply {
             let mut plans = plan::make(session, &manifest, &self.flags).await?;
             print::plans(session, &plans, self.flags.all)?;
             let left = undeclared::report(session, &manifest, &self.flags).await?;
+            if self.dry_run {
+                return session.err("Nothing was changed, because of -dryRun.\n");
+            }
             plans.retain(|plan| !plan.changes.is_empty());
             if !plans.is_empty() && !self.yes {
                 confirm(session)?;

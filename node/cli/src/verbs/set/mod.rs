@@ -3,6 +3,7 @@
 mod apply;
 mod export;
 mod files;
+mod list;
 mod plan;
 mod print;
 mod steps;
@@ -24,6 +25,7 @@ use tonic::Code;
 
 pub(crate) use self::apply::Apply;
 pub(crate) use self::export::Export;
+pub(crate) use self::list::Verb;
 
 /// `plan`.
 #[derive(Debug, Args)]
@@ -98,7 +100,7 @@ impl Plan {
         );
         host.out(&match self.flags.common.output {
             Format::Json => output::value_json(&serde_json::json!({"sets": sets, "objects": objects}))?,
-            Format::Pretty => format!(
+            Format::Pretty | Format::Table => format!(
                 "The files declare {} in {}. Only a cluster can check roles, limits and references.\n",
                 text::count(objects, "object", "objects"),
                 text::count(sets, "set", "sets")

@@ -26,14 +26,14 @@ use crate::filter;
 /// `migrate data`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
-    chancery migrate data --from-socket /tmp/spire-server/private/api.sock -socketPath /run/chancery/api.sock --dry-run\n  \
+    chancery migrate data --from-socket /tmp/spire-server/private/api.sock -socketPath /run/chancery/api.sock -dryRun\n  \
     chancery migrate data --from-socket /run/old/api.sock -socketPath /run/chancery/api.sock --update\n  \
     chancery migrate data --from-socket /run/a/api.sock -socketPath /run/b/api.sock -parentID spiffe://example.org/host-7")]
 pub(crate) struct Data {
     #[command(flatten)]
     source: Source,
     /// Prints what a run would change, without changing it
-    #[arg(long = "dry-run")]
+    #[arg(long = "dryRun")]
     dry_run: bool,
     /// Overwrites items that differ at the target
     #[arg(long)]

@@ -1,0 +1,72 @@
+//! `status`.
+
+use chancery_api::spire::api::server::agent::v1::CountAgentsResponse;
+use chancery_api::spire::api::server::entry::v1::CountEntriesResponse;
+
+use super::{COUNT, refused};
+use crate::testing::{Answer, FakeServer, cluster_status};
+
+const STATUS: &str = "/chancery.cluster.v1.Cluster/Status";
+
+fn with_counts(status: Answer) -> FakeServer {
+    FakeServer::start([
+        status,
+        Answer::ok(
+            "/spire.api.server.agent.v1.Agent/CountAgents",
+            &CountAgentsResponse { count: 4 },
+        ),
+        Answer::ok(COUNT, &CountEntriesResponse { count: 9 }),
+    ])
+}
+
+#[test]
+fn status_healthy_cluster_prints_a_summary() {
+    let mut status = cluster_status();
+    status.members.truncate(2);
+    status.authorities[0].expires_at += 7_200;
+    let expected = "Trust domain : example.org
+Nodes        : 2 of 2 ready; node 1 is the leader
+Version      : 0.1.0
+CA keys      : in an HSM
+Active CA    : expires in 2 h
+Hosts        : 4
+Entries      : 9
+
+All is well.
+";
+    assert_eq!(
+        with_counts(Answer::ok(STATUS, &status)).run("status").out,
+        expected
+    );
+}
+
+#[test]
+fn status_without_leader_does_not_wait_for_counts() {
+    let mut status = cluster_status();
+    status.members.truncate(2);
+    status.leader = None;
+    let server = with_counts(Answer::ok(STATUS, &status));
+    let outcome = server.run("status -check");
+    assert_eq!((outcome.code, server.raw_requests().len()), (1, 1));
+    assert!(
+        outcome
+            .out
+            .contains("Details: chancery cluster status -socketPath "),
+        "{outcome:?}"
+    );
+}
+
+#[test]
+fn status_role_in_one_department_has_counts_but_no_health() {
+    let run = |line| with_counts(Answer::refusal(STATUS, 7, "no")).run(line);
+    assert_eq!(
+        run("status -o json").out,
+        "{\"entries\":9,\"healthy\":null,\"hosts\":4}\n"
+    );
+    assert_eq!(run("status -check").code, 1);
+}
+
+#[test]
+fn status_without_server_names_the_next_commands() {
+    assert!(refused("status").contains("chancery dev"));
+}
