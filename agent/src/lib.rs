@@ -27,7 +27,16 @@
 //! `chancery-client` has the connections to nodes, their messages, and the state on disk.
 //! `chancery-identity` has the rules for SVIDs.
 //!
-//! Data flows in one direction: the manager publishes snapshots, and the Workload API reads them.
+//! Invariants:
+//!
+//! - Settings flow from `config` to the modules that declare their types; those never import
+//!   `config`. Data flows from the manager to the services and SVID stores in immutable snapshots.
+//!   They only report back which SVIDs they need.
+//! - The agent checks each SVID against its own entry and bundle, because the state of the node
+//!   that signed it can be newer.
+//! - An agent explains only with its own entries, and only to root and its own user.
+//! - Delegates and brokers receive only entries that a server has marked as neither `admin` nor
+//!   `downstream`.
 
 mod acceptance;
 mod admin;

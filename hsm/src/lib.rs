@@ -8,6 +8,11 @@
 //! signature is verified before it is returned; every wait has a deadline, and every queue a limit.
 //!
 //! This crate signs bytes with named keys. It knows nothing about SPIFFE, certificates or clusters.
+//!
+//! Invariants:
+//!
+//! - Every template of a new key has `CKA_SENSITIVE` true and, without `wrappable_keys`,
+//!   `CKA_EXTRACTABLE` false. The key is checked for both before it is used.
 
 mod ckr;
 pub mod disk;

@@ -10,6 +10,10 @@
 //!
 //! [`app`] starts and stops all parts. The `chancery` command line is the crate
 //! `chancery_server_cli`; [`local_verbs`] has those of its verbs that need the server's code.
+//!
+//! Invariants:
+//!
+//! - `[recovery]` applies only to nodes of the cluster that it names, so it never applies twice.
 
 pub mod app;
 pub mod backup;

@@ -11,6 +11,41 @@
 //!
 //! This crate has no access to the network, the clock, randomness, keys or the contents of
 //! certificates: time, ids and serials are fields of commands.
+//!
+//! Invariants:
+//!
+//! - `apply` is pure. Time, IDs, serial numbers and random values are fields of the command.
+//!   Refusals are replicated results. An error from `apply` means broken storage, and the process
+//!   ends.
+//! - The log is synced before Raft learns of it; vote and log share one queue. Tables, applied
+//!   position, membership and digest change in one batch. A failed write is never retried: the node
+//!   exits.
+//! - A restore or a recovery begins an epoch: another cluster ID, one member with a new ID and key,
+//!   and all numbers far ahead of those in use before. A data directory changes from one epoch to
+//!   the next completely or not at all.
+//! - A change and its journal record are stored in one batch. The record is removed only after its
+//!   events are synced. Consensus never waits for the audit log.
+//! - Of a command's actor, `apply` reads only the principal. It looks up that caller's sign-in and
+//!   bindings itself, and refuses every command that `confine` does not name, unless the caller
+//!   administers the whole cluster.
+//! - The state machine checks the inviter's role again when an invitation is used.
+//! - A refusal is a replicated rule with values, never a text, so that versions with other wording
+//!   keep the same digest.
+//! - An object is in at most one set. A command names the revision of the set that it is based on,
+//!   and makes all its changes or none.
+//! - A change in a set passes the same rules as that change alone. `plan` checks a command by
+//!   running `apply` without storing the result.
+//! - An object that does not differ keeps its revision, also when it joins a set.
+//! - A revocation lasts until all shares that it covers have ended, also those that a restore has
+//!   lost. A withdrawn revocation stays in the state until then, so that agents learn of the
+//!   withdrawal.
+//! - `apply` refuses a swarm's prefix and an entry's SPIFFE ID that overlap.
+//! - `apply` makes every decision that depends on state: it consumes join tokens, finds similar
+//!   entries, checks bans and decides trust on first use.
+//! - The record of a join token has only its SHA-256. But an agent's ID contains its token, so an
+//!   entry that names this ID, such as the alias of `token generate -spiffeID`, has the token in
+//!   clear text. The agents of an enrolment have the digest in their IDs instead, from feature
+//!   level 17 on.
 
 pub mod apply;
 pub mod codec;

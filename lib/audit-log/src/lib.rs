@@ -25,6 +25,12 @@
 //! | [`redact`] | removes secrets from text |
 //!
 //! This crate starts no threads and uses no network. Callers supply the time of events.
+//!
+//! Invariants:
+//!
+//! - A node signs only events that extend its last checkpoint, and it signs the event about a
+//!   deletion before it deletes.
+//! - In a copy, unsigned events never excuse or replace signed ones.
 
 pub mod archive;
 mod bundle;

@@ -21,6 +21,10 @@
 //! | [`verify_handshake_signatures`] | what verifiers of TLS certificates have in common |
 //!
 //! It depends on no other crate of the workspace and knows no configuration.
+//!
+//! Invariants:
+//!
+//! - All crates get time and random bytes only from [`environment`]; clippy enforces this.
 
 pub mod cidr;
 pub mod duration;

@@ -16,6 +16,10 @@
 //! | [`workload`] | client of the Workload API |
 //!
 //! The crate reads no configuration. The caller decides what to do, and when.
+//!
+//! Invariants:
+//!
+//! - A client uses a change of a bundle only if the result has the sender's digest.
 
 pub mod attest;
 pub mod bundle_change;

@@ -13,6 +13,10 @@
 //!
 //! The list belongs to the process, as its metrics do. It is only for reports: no decision may
 //! depend on it.
+//!
+//! Invariants:
+//!
+//! - A warning that can repeat belongs to a condition; a test checks that for each file.
 
 pub mod catalogue;
 #[cfg(test)]

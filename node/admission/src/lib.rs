@@ -9,6 +9,14 @@
 //! | [`pacing`] | the queue for signatures |
 //!
 //! No other crate can create an [`authz::Permit`].
+//!
+//! Invariants:
+//!
+//! - Rights of a registration entry (`admin`, `downstream`) count only for SVIDs that this cluster
+//!   or a root signed: the CA of any other cluster can sign the same SPIFFE ID.
+//! - A method without a row in the tables of `authz` and `ratelimit` does not compile. The first
+//!   also decides how the method is audited. `node/admission/src/authz/golden.txt` and
+//!   `golden_roles.txt` list who may call what; a test compares the first with a real node.
 
 mod activator;
 pub mod authz;

@@ -7,6 +7,11 @@
 //!
 //! The service handles join tokens, because they need the registry. All other methods implement
 //! [`NodeAttestor`] and are in [`Attestors`], by the name that agents send.
+//!
+//! Invariants:
+//!
+//! - An attestor checks bans and first use before it calls an API with a quota, if it knows the
+//!   agent's ID by then. That only saves calls; `apply` decides.
 
 pub mod aws_iid;
 pub mod azure_imds;

@@ -11,6 +11,14 @@
 //!
 //! Two threads do all work on files, so a disk that hangs blocks neither calls nor consensus: `writer`
 //! appends, and `upkeep` syncs, signs and deletes.
+//!
+//! Invariants:
+//!
+//! - An audit event is written before the SVID that it is about is returned, unless events cannot
+//!   be written.
+//! - Only administrators and the cluster itself can cause the events that
+//!   `node/audit/src/protected.rs` retains.
+//! - Recording a checkpoint causes no event that needs another checkpoint in the Raft log.
 
 pub mod calls;
 mod changes;

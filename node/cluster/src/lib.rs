@@ -3,6 +3,16 @@
 //!
 //! Only this crate and `raft-store` use openraft. The Raft core, its log writer and the peer
 //! network run on their own tokio runtime, so that a signing load cannot delay heartbeats.
+//!
+//! Invariants:
+//!
+//! - A node whose disk is older than its peers remember runs no Raft until it has copied their
+//!   state. Every start has a random number beside its count. Nothing that must be unique depends
+//!   on a counter from one disk alone.
+//! - A node never discards a log entry that it knows is committed. It compares every append and
+//!   snapshot with its own log first. After a contradiction it runs no Raft on that data again.
+//! - Nodes identify each other by the public keys in the membership. Each call between nodes names
+//!   its target, and any other node refuses it.
 
 pub mod absence;
 pub mod addresses;

@@ -9,6 +9,7 @@
 //!
 //! Invariants:
 //!
+//! - Servers have no web sessions. They decide what the console may read, as for any client.
 //! - Every text reaches a page through maud, which escapes it. Nothing uses `PreEscaped`.
 //! - A request without the token learns nothing, and causes no call to a cluster.
 //! - Pages do not make calls that the user's roles forbid, because each would be an audit event.

@@ -15,6 +15,16 @@
 //! | [`observe`] | metrics and conditions |
 //!
 //! `raft-store` decides what a caller may change, and `issuance` what may be signed.
+//!
+//! Invariants:
+//!
+//! - For a member of other departments, an object is the same as a missing one: in results, counts,
+//!   page tokens and errors. On a shared host, `explain` says only that another department's entry
+//!   collides with the member's.
+//! - An isolated department gets no key in its parent's trust domain, and sets no bundle but that
+//!   of its own.
+//! - A parent sends the estate only from state that a quorum confirms. A downstream cluster keeps
+//!   the last one that it has recorded.
 
 pub mod enrol;
 pub mod estate;

@@ -9,6 +9,15 @@
 //!
 //! `apply` decides who may lock what. A rekey's record has the deadlines of its later steps, so the leader takes them
 //! if the call that began it is lost.
+//!
+//! Invariants:
+//!
+//! - A lock is in force for as long as its record exists. Only a command ends one, so no verifier
+//!   compares it with a clock.
+//! - A rekey's cutoff is ahead of every member's clock. If a member has not applied the rekey by
+//!   then, the leader repeats it after that member's staleness limit.
+//! - Locks have their own table and streams. A watcher of revocations would mistake a lock for a
+//!   revoked prefix.
 
 mod effect;
 mod rekey;

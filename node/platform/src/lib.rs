@@ -13,6 +13,11 @@
 //!
 //! A platform's SPIFFE ID is below `/spire/`, but not below `/spire/agent/`. So no entry and no agent can
 //! have it, and no agent receives its entries. No node remembers a token: it works until it expires.
+//!
+//! Invariants:
+//!
+//! - A token gets only direct children of its platform that have an identifying selector, and no
+//!   SPIFFE ID with `admin` or `downstream`. If several IDs match, the job chooses.
 
 mod bundles;
 mod claims;

@@ -20,6 +20,11 @@
 //! | `check` | explains which identities a pod has |
 //!
 //! The registrar adds nothing to the replicated state but entries: the ID of an entry shows that it owns the entry.
+//!
+//! Invariants:
+//!
+//! - The registrar changes only entries with its IDs, and only while it has a complete list of
+//!   every kind of object.
 
 mod check;
 mod custom;

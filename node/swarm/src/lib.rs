@@ -9,6 +9,16 @@
 //! | `single_use` | the leader's check that a proof token is used once in the whole cluster |
 //! | `users` | keeps the keys of the users' identity providers current |
 //! | `conditions` | reports entries below a prefix, and used-up limits of revocations |
+//!
+//! Invariants:
+//!
+//! - The log has templates, quotas, revocations and long-lived proof tokens, and nothing per
+//!   identity. An AI agent's rights and TTL are in its WIT-SVID. It can pass on the same rights or
+//!   fewer.
+//! - A node mints only from a share of the quota that the log has granted to it, and only for 5 s
+//!   after it *sent* its claim. It checks the lease and the revocations again after signing.
+//! - A proof token is bound to a request for credentials that need a private key, or the leader
+//!   accepts it once.
 
 mod conditions;
 mod identities;

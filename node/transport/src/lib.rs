@@ -11,6 +11,11 @@
 //! extensions of each request. `scheduler` decides what runs when.
 //!
 //! What a caller may do is decided elsewhere (`authz`).
+//!
+//! Invariants:
+//!
+//! - Only this crate creates a `Caller`.
+//! - A sign-in is a key without a SPIFFE ID. No certificate of an authority counts as one.
 
 mod accept;
 mod admin;

@@ -6,7 +6,7 @@
 //! - It reads state through [`StateHandle`], whose methods name how fresh the state is.
 //! - Every method requires the `Permit` of its call, so an unauthorized call cannot be served.
 //! - An error that makes an agent drop its identity is returned only after a read barrier. Without
-//!   a quorum the call fails with UNAVAILABLE instead.
+//!   a quorum the call fails with UNAVAILABLE instead. Success may come from local state.
 //!
 //! Authentication is in `chancery_transport`, authorization in `chancery_admission`, signing in
 //! `chancery_issuance`.

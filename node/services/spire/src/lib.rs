@@ -1,6 +1,14 @@
 //! SPIRE's server APIs, and what Chancery adds to them for its agent: `Watch` and `Signing`.
 //!
 //! `chancery_service` has the rules that every service follows.
+//!
+//! Invariants:
+//!
+//! - A node with a quorum signs for an agent, and answers its syncs, only from state that is no
+//!   older than what the agent has seen (`StateHandle::ensure_seen`).
+//! - Watching agents receive the difference between what they have and the current state, never
+//!   replayed events. A stream begins after a read barrier; an agent that is still ahead then
+//!   receives the whole state.
 
 pub mod agent;
 pub mod bundle;

@@ -2,6 +2,15 @@
 //!
 //! A mint call passes `minter` (who calls), `rights` (what it gets), `chancery_swarm` (the quota) and
 //! `sign`. It writes nothing to the Raft log unless this node needs more quota.
+//!
+//! Invariants:
+//!
+//! - Every certificate and token of an identity expires by the end of that identity. The identity
+//!   ends no later than the time that the log records for the share from which it was minted.
+//! - The token endpoint uses the checks, quotas and signing of `Renew`. No key signs both access
+//!   tokens and another kind of token.
+//! - The ID of an agent that acts for a user has that user's hash, so a verifier needs only the ID
+//!   to apply the user's revocation. The user's token is never stored, logged or passed on.
 
 mod admin;
 mod minter;
