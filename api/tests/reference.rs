@@ -16,7 +16,7 @@ const INTRODUCTION: &str = "\
 
 <!-- Generated from api/proto/chancery by a test. Run it with CHANCERY_BLESS=1 to update this page. -->
 
-These are the methods that Chancery adds to the APIs of SPIFFE and SPIRE. For those of SPIRE, see [compatibility](../compatibility.md). Generate a
+These are the methods that Chancery adds to the APIs of SPIFFE and SPIRE. For those of SPIRE, see [compatibility](../reference/compatibility.md). Generate a
 client from the files in [`api/proto`](../../api/proto). Times are seconds since the Unix epoch, unless a field says otherwise.";
 
 /// Columns of the authorization table, and the names of their callers on the page.

@@ -1,5 +1,5 @@
 # Envoy in front of a tool: it verifies the access tokens of the swarm `research`, checks their scopes, and passes the
-# caller on in headers. See docs/mcp-clients.md. In production, add TLS to the listener.
+# caller on in headers. See docs/guides/mcp-clients.md. In production, add TLS to the listener.
 static_resources:
   listeners:
     - address: {socket_address: {address: 127.0.0.1, port_value: 8080}}

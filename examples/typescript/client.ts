@@ -1,4 +1,4 @@
-// Calls a tool of an MCP server as an agent of a swarm, with only the official SDK. See docs/mcp-clients.md.
+// Calls a tool of an MCP server as an agent of a swarm, with only the official SDK. See docs/guides/mcp-clients.md.
 
 import { readFileSync } from "node:fs";
 import { parseArgs } from "node:util";

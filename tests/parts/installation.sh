@@ -79,7 +79,7 @@ build_packages() {
     dpkg-deb --root-owner-group --build "$1/newer" "$1/newer.deb" >/dev/null
 }
 
-# What docs/production.md begins with: packages, and an HSM. A shared SoftHSM folder stands for one on the network.
+# What docs/getting-started/production.md begins with: packages, and an HSM. A shared SoftHSM folder stands for one on the network.
 prepare_production() { # the folder of build_packages, shared or per-node, the servers
     local from=$1 scope=$2 host package
     shift 2

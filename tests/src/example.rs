@@ -1,4 +1,4 @@
-//! Runs the example on a page of `docs/agent/`: one node and one agent, with paths and ports of its
+//! Runs the example on a page of `docs/guides/agent/`: one node and one agent, with paths and ports of its
 //! own.
 
 use std::os::unix::process::CommandExt as _;
@@ -73,13 +73,13 @@ pub fn wheel_program(name: &str) -> anyhow::Result<PathBuf> {
 }
 
 impl Example {
-    /// Starts the cluster and the agent for `docs/agent/NAME.md`. The agent's configuration ends with
+    /// Starts the cluster and the agent for a page of `docs/guides/agent`. The agent's configuration ends with
     /// the page's block for it, if there is one, and `more`.
     ///
     /// # Errors
     /// They do not start.
     pub async fn start(name: &str, more: &str) -> anyhow::Result<Self> {
-        let page = format!("docs/agent/{name}.md");
+        let page = format!("docs/guides/agent/{name}.md");
         let mut pages = Pages::read(std::slice::from_ref(&page))?;
         let place = Place {
             dir: tempfile::tempdir()?,

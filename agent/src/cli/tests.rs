@@ -18,7 +18,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[
     ("`NO_COLOR`", "Any value turns colours in the log off."),
     (
         "`HTTPS_PROXY`, `HTTP_PROXY`, `NO_PROXY`",
-        "Proxies for connections to the servers and to [outside services](../outside-services.md).",
+        "Proxies for connections to the servers and to [outside services](../reference/outside-services.md).",
     ),
     (
         "`SSL_CERT_FILE`, `SSL_CERT_DIR`",
@@ -31,7 +31,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[
     ),
     (
         "`NOTIFY_SOCKET`",
-        "Set by systemd: the socket to which the agent [reports its state](../systemd.md).",
+        "Set by systemd: the socket to which the agent [reports its state](../reference/installation.md#under-systemd).",
     ),
 ];
 

@@ -36,7 +36,7 @@ pub(super) fn check_private(
 pub(super) fn delegates(file: &mut ConfigFile, trust_domain: Option<&TrustDomain>, has_socket: bool) -> Vec<String> {
     let key = "authorized_delegates";
     let ids: Vec<String> = file.or(key, texts(64), "[]",
-        "SPIFFE IDs of the workloads that may [fetch the identities of all others](agent/delegation.md) on this host.");
+        "SPIFFE IDs of the workloads that may [fetch the identities of all others](guides/agent/delegation.md) on this host.");
     for id in &ids {
         let checked = SpiffeId::parse(id).and_then(|id| trust_domain.map_or(Ok(()), |own| id.require_member(own)));
         file.check(key, checked.map_err(|error| format!("{id:?}: {error}")));
@@ -50,7 +50,7 @@ pub(super) fn delegates(file: &mut ConfigFile, trust_domain: Option<&TrustDomain
 #[rustfmt::skip]
 pub(super) fn sds(file: &mut ConfigFile) -> Option<SdsSettings> {
     let is_disabled = file.or("disable_sds_api", boolean(), "false",
-        "Whether the socket of the Workload API serves no [SDS for Envoy](agent/envoy.md).");
+        "Whether the socket of the Workload API serves no [SDS for Envoy](guides/agent/envoy.md).");
     let settings = SdsSettings {
         default_svid_name: file.or("sds.default_svid_name", text(256), "\"default\"",
             "Resource name of a workload's first SVID."),
@@ -81,7 +81,7 @@ const BROKER_KEYS: &[Key] = &[
 #[rustfmt::skip]
 pub(super) fn broker(file: &mut ConfigFile, public: Option<&Path>, admin: Option<&Path>, has_k8s: bool, has_plugins: bool) -> Option<BrokerSettings> {
     let socket_path = file.optional("broker.socket_path", absolute_path(), "none",
-        "Socket of the [Broker API](agent/delegation.md#broker-api), with mode 0770; not in or below the folder of `socket_path`.");
+        "Socket of the [Broker API](reference/agent-integrations.md#broker-api), with mode 0770; not in or below the folder of `socket_path`.");
     let bind_address = file.optional("broker.bind_address", bind(), "none",
         "TCP address of the Broker API.");
     let policy: Option<String> = file.optional("broker.access_policy", one_of(&["enforced", "permissive"]), "required with the `k8s` workload attestor",
@@ -140,7 +140,7 @@ pub(super) fn telemetry(file: &mut ConfigFile) -> TelemetrySettings {
     let path = || other("path of a URL", |value| Ok(parse_path(&super::read::text(value)?)?));
     TelemetrySettings {
         metrics_address: file.optional("metrics.address", bind(), "no listener",
-            "Address that serves [`/metrics`](agent/monitoring.md) over HTTP. May be the same as `health.address`."),
+            "Address that serves [`/metrics`](guides/agent/monitoring.md) over HTTP. May be the same as `health.address`."),
         has_spire_names: file.or("metrics.spire_names", boolean(), "true",
             "Also serves metrics under the names of SPIRE's agent."),
         health_address: file.optional("health.address", bind(), "no listener",

@@ -61,15 +61,15 @@ fn metadata(value: Value) -> Result<Metadata, String> {
 
 #[rustfmt::skip]
 fn aws_iid(file: &mut ConfigFile) -> Option<BuiltIn> {
-    let metadata = file.optional("node_attestor.aws_iid.ec2_metadata_endpoint", other("`http` URL", metadata), "[as in AWS's SDKs](node-attestation.md#endpoints-of-aws)",
-        "EC2's instance metadata service. The section `[node_attestor.aws_iid]`, even if empty, selects [this attestor](node-attestation.md#aws_iid).");
+    let metadata = file.optional("node_attestor.aws_iid.ec2_metadata_endpoint", other("`http` URL", metadata), "[as in AWS's SDKs](reference/node-attestation.md#endpoints-of-aws)",
+        "EC2's instance metadata service. The section `[node_attestor.aws_iid]`, even if empty, selects [this attestor](reference/node-attestation.md#aws_iid).");
     file.has_section("node_attestor.aws_iid").then_some(BuiltIn::AwsIid(metadata))
 }
 
 #[rustfmt::skip]
 fn gcp_iit(file: &mut ConfigFile) -> Option<BuiltIn> {
     let metadata = file.or("node_attestor.gcp_iit.identity_token_host", other("`host` or `host:port`", metadata), "\"metadata.google.internal\"",
-        "Google's metadata server. The section `[node_attestor.gcp_iit]`, even if empty, selects [this attestor](node-attestation.md#gcp_iit).");
+        "Google's metadata server. The section `[node_attestor.gcp_iit]`, even if empty, selects [this attestor](reference/node-attestation.md#gcp_iit).");
     let service_account: String = file.or("node_attestor.gcp_iit.service_account", text(256), "\"default\"",
         "Service account of the instance that the token names.");
     if !service_account.chars().all(|c| c.is_ascii_alphanumeric() || "@._-".contains(c)) {
@@ -80,7 +80,7 @@ fn gcp_iit(file: &mut ConfigFile) -> Option<BuiltIn> {
 
 #[rustfmt::skip]
 fn azure_imds(file: &mut ConfigFile) -> Option<BuiltIn> {
-    let tenant_domain = file.optional("node_attestor.azure_imds.tenant_domain", text(253), "required for [`azure_imds`](node-attestation.md#azure_imds)",
+    let tenant_domain = file.optional("node_attestor.azure_imds.tenant_domain", text(253), "required for [`azure_imds`](reference/node-attestation.md#azure_imds)",
         "Domain of the tenant, as in the servers' `node_attestors.azure_imds.tenants`.");
     let metadata = file.or("node_attestor.azure_imds.metadata_endpoint", other("`http` URL", metadata), "\"http://169.254.169.254\"",
         "Azure's instance metadata service.");
@@ -93,7 +93,7 @@ fn azure_imds(file: &mut ConfigFile) -> Option<BuiltIn> {
 
 #[rustfmt::skip]
 fn tpm_devid(file: &mut ConfigFile) -> Option<BuiltIn> {
-    const REQUIRED: &str = "required for [`tpm_devid`](node-attestation.md#tpm_devid)";
+    const REQUIRED: &str = "required for [`tpm_devid`](reference/node-attestation.md#tpm_devid)";
     let certificate = file.optional("node_attestor.tpm_devid.devid_cert_path", absolute_path(), REQUIRED,
         "PEM file with the DevID certificate, optionally followed by intermediates.");
     let public_blob = file.optional("node_attestor.tpm_devid.devid_pub_path", absolute_path(), REQUIRED,
@@ -123,7 +123,7 @@ fn tpm_devid(file: &mut ConfigFile) -> Option<BuiltIn> {
 #[rustfmt::skip]
 fn sshpop(file: &mut ConfigFile) -> Option<BuiltIn> {
     let host_key = file.or("node_attestor.sshpop.host_key_path", absolute_path(), "\"/etc/ssh/ssh_host_rsa_key\"",
-        "Private host key: RSA, ECDSA or Ed25519. The section `[node_attestor.sshpop]`, even if empty, selects [this attestor](node-attestation.md#sshpop).");
+        "Private host key: RSA, ECDSA or Ed25519. The section `[node_attestor.sshpop]`, even if empty, selects [this attestor](reference/node-attestation.md#sshpop).");
     let host_cert = file.or("node_attestor.sshpop.host_cert_path", absolute_path(), "\"/etc/ssh/ssh_host_rsa_key-cert.pub\"",
         "Its OpenSSH host certificate.");
     file.has_section("node_attestor.sshpop").then_some(BuiltIn::SshPop(sshpop::Files { host_key, host_cert }))
@@ -132,7 +132,7 @@ fn sshpop(file: &mut ConfigFile) -> Option<BuiltIn> {
 #[rustfmt::skip]
 fn http_challenge(file: &mut ConfigFile) -> Option<BuiltIn> {
     let hostname = file.optional("node_attestor.http_challenge.hostname", text(253), "the host's name",
-        "DNS name that the agent proves. The section `[node_attestor.http_challenge]`, even if empty, selects [this attestor](node-attestation.md#http_challenge).");
+        "DNS name that the agent proves. The section `[node_attestor.http_challenge]`, even if empty, selects [this attestor](reference/node-attestation.md#http_challenge).");
     let agent_name: String = file.or("node_attestor.http_challenge.agentname", text(32), "\"default\"",
         "Part of the challenge's URL; distinguishes agents behind one reverse proxy.");
     let bind_address = file.optional("node_attestor.http_challenge.bind_address", other("IP address", ip_address), "all addresses",

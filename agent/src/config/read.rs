@@ -29,18 +29,18 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     let servers = file.required("servers", other("`host:port`, or a list of 1 to 64", servers),
         "Nodes of the cluster. A name stands for all its addresses.");
     let region = file.optional("region", chancery_config::text(63), "none: the agent prefers nodes that are clearly nearer",
-        "The agent prefers the nodes with this [`region`](regions.md#how-agents-select-nodes) while one of them is healthy.");
+        "The agent prefers the nodes with this [`region`](guides/regions.md#how-agents-select-nodes) while one of them is healthy.");
     let bootstrap = bootstrap(file, overrides);
     let data_dir = file.required("data_dir", absolute_path(),
         "Where the agent stores its SVID, key and trust bundle (mode 0700, files 0600). Each agent needs its own folder.");
     let socket_path = file.required("socket_path", absolute_path(),
         "Socket of the Workload API.");
     let admin_socket_path = file.optional("admin_socket_path", absolute_path(), "none",
-        "Socket of the [Delegated Identity API](agent/delegation.md) and of [`logger` and `debug`](agent/monitoring.md#log-level-and-state), with mode 0770; not in or below the folder of `socket_path`.");
+        "Socket of the [Delegated Identity API](guides/agent/delegation.md) and of [`logger` and `debug`](guides/agent/monitoring.md#log-level-and-state), with mode 0770; not in or below the folder of `socket_path`.");
     endpoints::check_private(file, "admin_socket_path", admin_socket_path.as_deref(), socket_path.as_deref());
     let authorized_delegates = endpoints::delegates(file, trust_domain.as_ref(), admin_socket_path.is_some());
     let join_token_file = file.optional("join_token_file", absolute_path(), "none",
-        "File with a join token, as `chancery token generate` prints it or the token alone. The flag `-joinTokenFile` overrides it, and also reads a pipe such as `/dev/stdin`. The agent attests again with [a new token](agent.md#new-trust-bundle-or-join-token).");
+        "File with a join token, as `chancery token generate` prints it or the token alone. The flag `-joinTokenFile` overrides it, and also reads a pipe such as `/dev/stdin`. The agent attests again with [a new token](reference/agent.md#new-trust-bundle-or-join-token).");
     let keys: String = file.or("keys", one_of(&["disk", "memory"]), "\"disk\"",
         "Where the agent's key is. `memory`: the agent never writes it, and attests again at each start.");
     let sync_interval = file.or("sync_interval", duration(SECOND, HOUR), "\"5s\"",
@@ -54,7 +54,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     let built_in_attestor = super::node_attestors::read(file, other_attestor);
     let rebootstrap = Rebootstrap {
         mode: file.or("rebootstrap.mode", other("\"never\", \"auto\" or \"always\"", mode), "\"never\"",
-            "Whether the agent attests again, trusting the configured bundle, if no server has a certificate that it trusts: `never`, `auto` (if its node attestor can attest again), or `always` (also with a join token). [A new bundle](agent.md#after-the-loss-of-all-ca-keys) is used in every mode."),
+            "Whether the agent attests again, trusting the configured bundle, if no server has a certificate that it trusts: `never`, `auto` (if its node attestor can attest again), or `always` (also with a join token). [A new bundle](reference/agent.md#after-the-loss-of-all-ca-keys) is used in every mode."),
         delay: file.or("rebootstrap.delay", duration(Duration::ZERO, DAY), "\"10m\"",
             "How long the agent waits before it attests again by `rebootstrap.mode`."),
     };
@@ -63,7 +63,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         file.report("rebootstrap.mode", what);
     }
     let has_unix = file.or("workload_attestor.unix.enabled", boolean(), "true",
-        "Whether workloads have [`unix` selectors](agent.md#workload-attestation).");
+        "Whether workloads have [`unix` selectors](reference/agent.md#workload-attestation).");
     let unix = Unix {
         discover_workload_path: file.or("workload_attestor.unix.discover_workload_path", boolean(), "false",
             "Whether workloads have the selectors `path` and `sha256`."),
@@ -91,18 +91,18 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     let allowed_foreign_jwt_claims = file.or("allowed_foreign_jwt_claims", other("list of strings", texts), "[]",
         "Claims that ValidateJWTSVID returns for tokens of other trust domains, besides `sub`, `exp` and `aud`.");
     let enable_wit_svids = file.or("enable_wit_svids", boolean(), "false",
-        "Whether the Workload API serves [WIT-SVIDs](agent/wit.md). The servers need `issuance.enable_wit_svids`.");
+        "Whether the Workload API serves [WIT-SVIDs](guides/agent/wit.md). The servers need `issuance.enable_wit_svids`.");
     let enable_proof_tokens = file.or("enable_proof_tokens", boolean(), "false",
-        "Whether the agent creates [proof tokens](agent/wit.md#proof-tokens) for workloads. Needs `enable_wit_svids`.");
+        "Whether the agent creates [proof tokens](guides/agent/wit.md) for workloads. Needs `enable_wit_svids`.");
     if enable_proof_tokens && !enable_wit_svids && !file.has_problem("enable_wit_svids") {
         file.report("enable_proof_tokens", "needs enable_wit_svids = true");
     }
     let watch_revocations = file.or("watch_revocations", boolean(), "false",
-        "Whether the agent receives the [revocations of swarms](agent/revocations.md), sends them to workloads, and refuses revoked JWT-SVIDs.");
+        "Whether the agent receives the [revocations of swarms](guides/agent/revocations.md), sends them to workloads, and refuses revoked JWT-SVIDs.");
     let allow_open_socket_dir = file.or("allow_open_socket_dir", boolean(), "false",
         "Whether the agent's sockets may be in a directory that other users can write to, such as an `emptyDir` of Kubernetes. Those users can replace a socket and give workloads a false trust bundle.");
     let log_level: String = file.or("log_level", one_of(&["panic", "fatal", "error", "warn", "info", "debug", "trace"]), "\"info\"",
-        "Lowest severity that is logged at the start; `panic` and `fatal` log nothing. The variable `RUST_LOG` overrides it, and [`logger set`](agent/monitoring.md#log-level-and-state) changes it.");
+        "Lowest severity that is logged at the start; `panic` and `fatal` log nothing. The variable `RUST_LOG` overrides it, and [`logger set`](guides/agent/monitoring.md#log-level-and-state) changes it.");
     let log_level = ["error", "warn", "info", "debug", "trace"].into_iter().find(|level| *level == log_level).unwrap_or("off");
     let log_format = file.or("log_format", one_of(&["text", "json"]), "\"text\"",
         "Format of the log. `json`: one object for each line.");
@@ -159,7 +159,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
 #[rustfmt::skip]
 fn bootstrap(file: &mut ConfigFile, overrides: &Overrides) -> Option<Bootstrap> {
     let path: Option<PathBuf> = file.optional("trust_bundle_path", absolute_path(), "one of these three is required",
-        "File with the roots that the first connection trusts; the flag `-trustBundle` overrides it. [A new bundle](agent.md#new-trust-bundle-or-join-token) replaces the stored roots.");
+        "File with the roots that the first connection trusts; the flag `-trustBundle` overrides it. [A new bundle](reference/agent.md#new-trust-bundle-or-join-token) replaces the stored roots.");
     let url = file.optional("trust_bundle_url", other("`https` URL", https), "none",
         "URL of these roots, instead of a file; at most 10 s, 4 MiB and 10 redirects. Each server must use `https` and have a certificate that this host trusts.");
     let is_insecure = file.or("insecure_bootstrap", boolean(), "false",

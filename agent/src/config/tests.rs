@@ -249,7 +249,7 @@ fn every_key_is_in_the_sample_and_the_manual() {
         .iter()
         .map(|key| key.path)
         .filter(|path| !path.contains(".k8s"))
-        // An agent has one node attestor; docs/node-attestation.md shows the others.
+        // An agent has one node attestor; docs/reference/node-attestation.md shows the others.
         .filter(|path| !path.starts_with("node_attestor.") || path.contains(".x509pop."))
     {
         // The sample shows one of the three bootstrap methods.

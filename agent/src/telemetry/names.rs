@@ -1,4 +1,4 @@
-//! The agent's own metrics. A test compares them with the table in `docs/agent/monitoring.md`.
+//! The agent's own metrics. A test compares them with the table in `docs/guides/agent/monitoring.md`.
 
 /// Type of a metric.
 #[derive(Debug, Clone, Copy)]
@@ -57,6 +57,6 @@ mod tests {
             let (kind, labels) = (format!("{kind:?}").to_lowercase(), labels.join(", "));
             table.push_str(&format!("| `{name}` | {kind} | {labels} | {help} |\n"));
         }
-        chancery_base::golden::check_table("docs/agent/monitoring.md", &table);
+        chancery_base::golden::check_table("docs/guides/agent/monitoring.md", &table);
     }
 }

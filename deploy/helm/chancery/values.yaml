@@ -250,7 +250,7 @@ monitoring:
   grafanaDashboard: false
   # Labels by which Prometheus selects these objects.
   labels: {}
-  # Where the folder docs/ is published, for the runbook links of alerts.
+  # Where the folder docs/ or the site of `make docs` is published, for the runbook links of alerts.
   docsUrl: docs
 
 # More objects for the release. A map is used as it is; a string is a Helm template.

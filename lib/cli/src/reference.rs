@@ -25,7 +25,7 @@ pub fn reference(command: Command, flags: Flags, environment: &[(&str, &str)]) -
             .to_owned(),
         description(&root, name),
         format!(
-            "`{dashes}help` after any command prints its help. [Command lines](../command-line.md) covers \
+            "`{dashes}help` after any command prints its help. [Command lines](../reference/command-line.md) covers \
              shell completion, manual pages and `{dashes}version`."
         ),
         index(&root),

@@ -21,7 +21,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No server reports metrics.
-          runbook_url: docs/kubernetes.md#troubleshooting
+          runbook_url: docs/guides/kubernetes.md#troubleshooting
       - alert: ChanceryClusterDown
         expr: group by (job) (max_over_time(chancery_ready[1d])) unless group by (job) (chancery_ready)
           or group by (job) (ALERTS{alertname='ChanceryClusterDown'}) and max by (job) (up) == 0
@@ -49,14 +49,14 @@ const OTHER_AGENT_ALERTS: &str = "  - name: chancery-agent
         labels: {severity: critical}
         annotations:
           summary: All agents of a job have stopped reporting metrics.
-          runbook_url: docs/agent.md#outages
+          runbook_url: docs/reference/agent.md#outages
       - alert: ChanceryAgentEntriesOld
         expr: time() - (chancery_agent_last_sync_timestamp_seconds > 0) > 600
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: An agent has not confirmed its registration entries for ten minutes.
-          runbook_url: docs/agent.md#outages
+          runbook_url: docs/reference/agent.md#outages
 ";
 
 fn table(heading: &str, kinds: impl Iterator<Item = &'static Kind>) -> String {
@@ -65,7 +65,7 @@ fn table(heading: &str, kinds: impl Iterator<Item = &'static Kind>) -> String {
     for kind in kinds {
         let (name, severity) = (kind.name, kind.severity.as_str());
         let (meaning, remedy, runbook) = (kind.meaning, kind.remedy, kind.runbook);
-        let row = format!("`{name}` | {severity} | {meaning} | {remedy} [More]({runbook})");
+        let row = format!("`{name}` | {severity} | {meaning} | {remedy} [More](../{runbook})");
         writeln!(table, "| {row} |").unwrap();
     }
     table
@@ -108,8 +108,11 @@ fn alerts(
 
 #[test]
 fn docs_list_every_kind() {
-    check_table("docs/conditions.md", &table("server", of_server()));
-    check_table("docs/conditions.md", &table("agent", of_agent()));
+    check_table(
+        "docs/reference/conditions.md",
+        &table("server", of_server()),
+    );
+    check_table("docs/reference/conditions.md", &table("agent", of_agent()));
 }
 
 #[test]

@@ -111,7 +111,7 @@ pub fn read_config(file: &mut ConfigFile, program: Program) -> Vec<PluginConfig>
         Program::Server => SERVER_KEYS,
         Program::Agent => AGENT_KEYS,
     };
-    let meaning = "[External plugins of SPIRE](plugins.md), each in a table `[[plugins]]`.";
+    let meaning = "[External plugins of SPIRE](guides/plugins.md), each in a table `[[plugins]]`.";
     let found: Vec<Table> = file.or("plugins", tables(32, keys), "[]", meaning);
     let mut seen = BTreeSet::new();
     let mut plugins = Vec::new();

@@ -1,8 +1,7 @@
 //! Join tokens: secrets that an administrator creates and one agent uses once.
 //!
-//! The registry stores only a digest, so neither a backup nor a member's disk has a usable token.
-//! The exception is a token with an alias: the alias entry has the ID of the future agent, which
-//! includes the token.
+//! A token's record has only its digest. But an alias entry has the ID of the future agent, which
+//! includes the token. So a backup or a member's disk can have usable tokens.
 //!
 //! As in SPIRE, the token is the last segment of the agent's path, so it must be a valid path
 //! segment. This is checked when the token is created.

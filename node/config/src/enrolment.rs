@@ -24,7 +24,7 @@ pub(super) fn read(
 ) -> Option<IsolatedParent> {
     #[rustfmt::skip]
     let path = file.optional(KEY, path(), "none",
-        "File that `chancery department enrol` wrote at the parent ([departments](departments.md#a-cluster-of-its-own)). It replaces `upstream.authority` and `upstream.parent`; an isolated department may have another upstream CA beside it. Keep the file.")?;
+        "File that `chancery department enrol` wrote at the parent ([departments](reference/departments.md#a-cluster-of-its-own)). It replaces `upstream.authority` and `upstream.parent`; an isolated department may have another upstream CA beside it. Keep the file.")?;
     let enrolment = file.check(KEY, Enrolment::read(&path))?;
     if own?.as_str() != enrolment.trust_domain {
         let (name, wanted) = (&enrolment.department, &enrolment.trust_domain);

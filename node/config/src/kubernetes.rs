@@ -86,7 +86,7 @@ const REGISTRAR_KEYS: &[Key] = &[
     KUBECONFIG,
     key("cluster_domain", TEXT, Absent("`\"cluster.local\"`"), "DNS domain of the cluster."),
     key("class_name", TEXT, Absent("resources without a class"), "Only custom resources with this `className` apply."),
-    key("enforce_departments", Kind::Bool, Absent("`false`"), "Writes no entry that breaks the [limits of its department](kubernetes/registrar.md#departments). Otherwise such an entry only causes a warning."),
+    key("enforce_departments", Kind::Bool, Absent("`false`"), "Writes no entry that breaks the [limits of its department](reference/registrar.md#departments). Otherwise such an entry only causes a warning."),
     key("watch_classless", Kind::Bool, Absent("`false`"), "Resources without a `className` apply too."),
     key("ignore_namespaces", TEXTS, Absent("`kube-system`, `kube-public`, `spire-system`"), "Pods get no entries if one of these regular expressions matches a part of the name of their namespace."),
     key("parent_id_template", Kind::Text { bytes_max: 4_096 }, Absent("the `k8s_psat` agent of the pod's node"), "Template of the parent ID of a pod's entries."),
@@ -128,12 +128,12 @@ impl Kubernetes {
 #[rustfmt::skip]
 pub(super) fn read(file: &mut ConfigFile, trust_domain: Option<&TrustDomain>, own: Option<&HostPort>, cluster: &Cluster) -> Kubernetes {
     let attested_clusters: Vec<ClusterSettings> = file.or(ATTESTED, tables(CLUSTERS_MAX, ATTESTED_KEYS), "[]",
-        "Kubernetes clusters whose agents [attest by service account tokens](kubernetes/attestation.md).");
+        "Kubernetes clusters whose agents [attest by service account tokens](reference/kubernetes-attestation.md).");
     file.check(ATTESTED, check_names(attested_clusters.iter().map(|cluster| &cluster.name)));
     file.check(ATTESTED, attested_clusters.iter().try_for_each(check_accounts));
 
     let registrars = file.or(REGISTRARS, tables(CLUSTERS_MAX, REGISTRAR_KEYS), "[]",
-        "Kubernetes clusters whose pods get [entries from custom resources](kubernetes/registrar.md). Must be the same on every node, because the leader runs the registrars.");
+        "Kubernetes clusters whose pods get [entries from custom resources](reference/registrar.md). Must be the same on every node, because the leader runs the registrars.");
     let registrars = registrars.into_iter().filter_map(|raw| file.check(REGISTRARS, Settings::new(raw, trust_domain?)));
     let registrars: Vec<_> = registrars.collect();
     file.check(REGISTRARS, check_names(registrars.iter().map(|registrar| &registrar.name)));
@@ -147,7 +147,7 @@ pub(super) fn read(file: &mut ConfigFile, trust_domain: Option<&TrustDomain>, ow
     })).collect();
 
     let name = file.optional(STATEFUL_SET, text(320), "none",
-        "`NAMESPACE/NAME` of the StatefulSet that runs the servers. [Its pods become the members](kubernetes.md#members-and-volumes), without tokens.");
+        "`NAMESPACE/NAME` of the StatefulSet that runs the servers. [Its pods become the members](reference/helm-chart.md#members-and-volumes), without tokens.");
     let kubeconfig = file.optional("kubernetes.stateful_set.kube_config_file", path(), "the pod's service account", KUBECONFIG.meaning);
     let stateful_set = name.and_then(|name| file.check(STATEFUL_SET, stateful_set(&name, kubeconfig, own?, cluster)));
     Kubernetes { attested_clusters, registrars, bundle_config_maps, stateful_set }

@@ -85,7 +85,7 @@ fn x509pop(file: &mut ConfigFile) -> Option<X509PopConfig> {
     let spiffe_prefix = file.optional("node_attestors.x509pop.spiffe_prefix", text(1_024), "`\"/spire-exchange/\"`",
         "Mode `spiffe`: prefix that the path of an X.509-SVID must have to be exchanged. A slash is added at the end. `/` accepts every SVID.");
     let agent_path_template = file.optional("node_attestors.x509pop.agent_path_template", text(4_096), "`/{{ .PluginName }}/{{ .Fingerprint }}`, or `/{{ .PluginName }}/{{ .SVIDPathTrimmed }}` in mode `spiffe`",
-        "Template of the agent's path below `/spire/agent`; see [path templates](#path-templates).");
+        "Template of the agent's path below `/spire/agent`; see [path templates](reference/configuration.md#path-templates).");
     let max_intermediates = file.optional("node_attestors.x509pop.max_intermediates", integer(1, 32), "`4`",
         "Most intermediate certificates that a node may send.");
     let max_rsa_key_size = file.optional("node_attestors.x509pop.max_rsa_key_size", integer(1, 8_192), "`8192`",

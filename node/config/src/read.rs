@@ -51,7 +51,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     let data_dir = file.required("data_dir", path(),
         "Directory of this node's state. Created with mode 0700, with its parents. Only one process can use it at a time.");
     let region = file.optional("region", text(63), "none",
-        "Name of the [region](regions.md) that this node is in. Agents with the same `region` prefer it.");
+        "Name of the [region](guides/regions.md) that this node is in. Agents with the same `region` prefer it.");
     let log_level = file.or("log_level", one_of(&["panic", "fatal", "error", "warn", "info", "debug", "trace"]), "\"info\"",
         "Lowest severity that is logged. Nothing is logged as `panic` or `fatal`, so these two silence the log.");
     let log_format = file.or("log_format", one_of(&["text", "json"]), "\"text\"",
@@ -72,7 +72,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     let ratelimit = ratelimit::read(file);
     let pacing = Pacing {
         waiting_max: file.or("pacing.waiting_max", integer(1, 1_000_000), "20000",
-            "Most SVIDs that may wait to be signed, for each of: renewals of agents, SVIDs of workloads, attestations. Further calls are refused, with the time after which to retry ([overload](pacing.md))."),
+            "Most SVIDs that may wait to be signed, for each of: renewals of agents, SVIDs of workloads, attestations. Further calls are refused, with the time after which to retry ([overload](reference/pacing.md))."),
         renewal_window: RenewalWindow {
             share_percent: file.or("pacing.renewal_share", integer(1, 100), "25",
                 "Percentage of this node's signing capacity that agents may use to replace the SVIDs of a tainted authority."),
@@ -88,7 +88,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     let cluster = cluster(file);
     let raft = Raft {
         profile: file.or("raft.profile", one_of(&["lan", "wan"]), "\"lan\"",
-            "Raft timers. `lan`: the leader sends a heartbeat every 250 ms, and the others elect a new leader 750 to 900 ms after the last one. `wan`: ten times as long. `lan` also suits [voters in several regions](regions.md#latency-and-bandwidth). Must be the same on every node."),
+            "Raft timers. `lan`: the leader sends a heartbeat every 250 ms, and the others elect a new leader 750 to 900 ms after the last one. `wan`: ten times as long. `lan` also suits [voters in several regions](guides/regions.md#latency-and-bandwidth). Must be the same on every node."),
         snapshot_after_entries: file.or("raft.snapshot_after_entries", integer(100, 10_000_000), "20000",
             "Number of log entries after which the next snapshot is taken."),
         entries_kept_after_snapshot: file.or("raft.entries_kept_after_snapshot", integer(0, 10_000_000), "5000",
@@ -105,7 +105,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     let issuance = issuance(file);
     let agents = Agents {
         return_within: file.optional("agents.return_within", duration(Duration::ZERO, 365 * DAY), "agents cannot return",
-            "For this long after its SVID has expired, `chancery-agent` may [return](agent.md#return-after-an-outage) with the key of that SVID, without a new join token. Set the same on every node.")
+            "For this long after its SVID has expired, `chancery-agent` may [return](guides/agent/return.md) with the key of that SVID, without a new join token. Set the same on every node.")
             .map_or(0, |window| u32::try_from(window.as_secs()).unwrap_or(u32::MAX)),
         prune_expired_for: file.optional("agents.prune_expired_for", duration(SECOND, 3_653 * DAY), "agents are not pruned",
             "Evicts agents whose SVID expired this long ago; checked every hour. Banned agents stay. Must be the same on every node, because the leader evicts. SPIRE: `prune_attested_nodes_expired_for`."),
@@ -126,7 +126,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     let metrics = file.optional("metrics.address", bind(), "no listener",
         "Address that serves `/metrics` over HTTP. May be the same as `health.address`.");
     let spire_metric_names = file.or("metrics.spire_names", boolean(), "true",
-        "Also serves metrics under SPIRE's names, as far as SPIRE has them ([list](telemetry.md#spires-names)).");
+        "Also serves metrics under SPIRE's names, as far as SPIRE has them ([list](reference/telemetry.md#spires-names)).");
     let health = file.optional("health.address", bind(), "no listener",
         "Address that serves health checks over HTTP. May be the same as `metrics.address`.");
     let health_paths = HealthPaths {
@@ -200,11 +200,11 @@ fn api(file: &mut ConfigFile, listen: SocketAddr) -> Option<Api> {
     let max_connections: u32 = file.or("api.max_connections", integer(1, 1_000_000), "10000",
         "Most open connections on the agent port; further ones are closed at once. The server raises its limit of open files as far as it may, and accepts only as many connections as that limit allows, even if it is lowered later. It refuses agents while fewer than 64 descriptors are left (with a limit below 256: a quarter of it).");
     let max_per_source: u32 = file.or("api.max_connections_per_source", integer(1, 1_000_000), "2000",
-        "Most open connections from one IP address. Agents behind the same NAT share it. An IPv6 /64 has [a larger limit](pacing.md#rate-limits).");
+        "Most open connections from one IP address. Agents behind the same NAT share it. An IPv6 /64 has [a larger limit](reference/pacing.md#rate-limits).");
     let max_anonymous: u32 = file.or("api.max_anonymous_connections_per_source", integer(1, 1_000_000), "200",
         "Most of these connections without a client certificate: agents that attest, and clients that read the bundle. At most `api.max_connections_per_source`.");
     let max_memory_mib: u64 = file.or("api.max_memory_mib", integer(0, 1_048_576), "0",
-        "Memory of this process, in MiB, above which new agents are refused. 64 agents are always accepted, and a new agent may replace one that disconnected. This bounds memory when many agents connect at once ([memory](pacing.md#memory)). 0: no limit.");
+        "Memory of this process, in MiB, above which new agents are refused. 64 agents are always accepted, and a new agent may replace one that disconnected. This bounds memory when many agents connect at once ([memory](reference/pacing.md#memory)). 0: no limit.");
     let limits = AgentPortLimits {
         max_connections,
         // One source cannot have more than all.
@@ -239,7 +239,7 @@ fn cluster(file: &mut ConfigFile) -> Cluster {
         auto_promote: file.or("cluster.auto_promote", boolean(), "true",
             "Promotes this node to a voter after it has joined and caught up, as soon as that gives an odd number of voters. `false`: it stays a learner until `chancery cluster promote`."),
         leader_region: file.optional("cluster.leader_region", text(63), "none: any voter may lead",
-            "[Keeps the leader](regions.md#keep-the-leader-in-a-region) among the voters with this `region`, while one of them is healthy. Must be the same on every voter."),
+            "[Keeps the leader](guides/regions.md#keep-the-leader-in-a-region) among the voters with this `region`, while one of them is healthy. Must be the same on every voter."),
     };
     let peers = &cluster.peers;
     for (at, peer) in peers.iter().enumerate() {
@@ -265,9 +265,9 @@ fn issuance(
     file: &mut ConfigFile,
 ) -> impl FnOnce(&mut ConfigFile, Option<&Keys>, Option<&Upstream>) -> Issuance + use<> {
     let mode: Option<String> = file.optional("issuance.mode", one_of(&["direct", "intermediate"]), "`\"direct\"`",
-        "Which key signs X.509-SVIDs. `direct`: the authority's key. `intermediate`: a short-lived CA key in each node's memory, so that nodes can sign X.509-SVIDs while the HSM is unavailable ([issuance modes](authorities.md#issuance-modes)). Used when the cluster is created; later change it with `chancery issuance mode`.");
+        "Which key signs X.509-SVIDs. `direct`: the authority's key. `intermediate`: a short-lived CA key in each node's memory, so that nodes can sign X.509-SVIDs while the HSM is unavailable ([issuance modes](concepts/authorities.md#issuance-modes)). Used when the cluster is created; later change it with `chancery issuance mode`.");
     let authority_scope: Option<String> = file.optional("issuance.authority_scope", one_of(&["shared", "per-node"]), "`\"shared\"` with keys in an HSM or with `keys.plugin.shared`, otherwise `\"per-node\"`",
-        "`shared`: all nodes use the same authorities, with keys in an HSM or a plugin that each node can reach. `per-node`: each node has its own ([authority scope](authorities.md#authority-scope)). Used when the cluster is created; later change it with `chancery localauthority migrate`.");
+        "`shared`: all nodes use the same authorities, with keys in an HSM or a plugin that each node can reach. `per-node`: each node has its own ([authority scope](concepts/authorities.md#authority-scope)). Used when the cluster is created; later change it with `chancery localauthority migrate`.");
     let intermediate_ttl = file.optional("issuance.intermediate_ttl", duration(5 * SECOND, 7 * DAY), "`\"24h\"`, or a sixth of `issuance.ca_ttl` if that is shorter",
         "Lifetime of a node's intermediate CA, which is renewed after 40 to 50 % of it. At most 168h and a sixth of `issuance.ca_ttl`.");
     let agent_ttl = file.or("issuance.agent_ttl", duration(5 * SECOND, 30 * DAY), "\"1h\"",
@@ -285,13 +285,13 @@ fn issuance(
     let ca_key_type = file.or("issuance.ca_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "\"ec-p256\"",
         "Key type of new authorities. For JWT authorities, `issuance.jwt_key_type` can name another one. A change applies from the next authority. Set the same on every node, because the node that creates a key uses its own configuration.");
     let jwt_key_type = file.optional("issuance.jwt_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "`issuance.ca_key_type`",
-        "Key type of new JWT authorities, which decides whether JWT-SVIDs are signed with ES256, ES384 or RS256. Some relying parties, such as Microsoft Entra ID, accept RS256 only. A change applies from the next JWT authority ([change it](oidc.md#key-type)). Set the same on every node.");
+        "Key type of new JWT authorities, which decides whether JWT-SVIDs are signed with ES256, ES384 or RS256. Some relying parties, such as Microsoft Entra ID, accept RS256 only. A change applies from the next JWT authority ([change it](reference/oidc.md#key-type)). Set the same on every node.");
     let jwt_issuer: Option<String> = file.optional("issuance.jwt_issuer", text(2_048), "no `iss` claim",
         "`iss` claim of JWT-SVIDs; for OIDC discovery, the provider's URL.");
     let disable_jwt_svids = file.or("issuance.disable_jwt_svids", boolean(), "false",
         "Disables JWT-SVIDs: requests for them are refused, and no JWT authority is created. Must be the same on every node.");
     let enable_wit_svids = file.or("issuance.enable_wit_svids", boolean(), "false",
-        "Issues [WIT-SVIDs](wit.md), with authorities of their own. Experimental: the standard may change. Must be the same on every node.");
+        "Issues [WIT-SVIDs](reference/wit.md), with authorities of their own. Experimental: the standard may change. Must be the same on every node.");
     let default_wit_svid_ttl = file.or("issuance.default_wit_svid_ttl", duration(5 * SECOND, 30 * DAY), "\"1h\"",
         "Lifetime of a WIT-SVID if its entry sets none.");
     let wit_key_type = file.optional("issuance.wit_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "`issuance.ca_key_type`",
@@ -299,11 +299,11 @@ fn issuance(
     let wit_issuer = file.optional("issuance.wit_issuer", text(2_048), "no `iss` claim",
         "`iss` claim of WIT-SVIDs. Those of a swarm have the swarm's issuer.");
     let enable_wags = file.or("issuance.enable_wags", boolean(), "false",
-        "Issues Workload Authorization Grants for [swarms](swarms.md), with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Experimental: the draft may change. Must be the same on every node.");
+        "Issues Workload Authorization Grants for [swarms](reference/swarms.md), with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Experimental: the draft may change. Must be the same on every node.");
     let enable_access_tokens = file.or("issuance.enable_access_tokens", boolean(), "false",
-        "Issues [OAuth access tokens](access-tokens.md) for swarms, with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Must be the same on every node.");
+        "Issues [OAuth access tokens](reference/access-tokens.md) for swarms, with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Must be the same on every node.");
     let user_issuer_ca_file = file.optional("issuance.user_issuer_ca_file", path(), "the system's CAs",
-        "PEM file with the CA certificates of the [identity providers of swarms](access-tokens.md#the-identity-provider). Restart the server after a change.");
+        "PEM file with the CA certificates of the [identity providers of swarms](reference/access-tokens.md#the-identity-provider). Restart the server after a change.");
     let ca_subject = ca_subject(file);
     let mode = mode.map(|mode| match &*mode {
         "intermediate" => IssuanceMode::Intermediate,

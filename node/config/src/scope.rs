@@ -213,6 +213,6 @@ mod tests {
                 names.replace(' ', "`, `")
             );
         }
-        chancery_base::golden::check_table("docs/settings.md", &table);
+        chancery_base::golden::check_table("docs/guides/settings.md", &table);
     }
 }

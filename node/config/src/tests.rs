@@ -527,7 +527,9 @@ fn schema_and_raw_web_have_the_same_keys() {
 
 #[test]
 fn documentation_lists_the_keys_of_the_schema() {
-    chancery_base::golden::check_table("docs/configuration.md", &chancery_config::manual(&KEYS));
+    // The links in the descriptions are relative to `docs`.
+    let table = chancery_config::manual(&KEYS).replace("](", "](../");
+    chancery_base::golden::check_table("docs/reference/configuration.md", &table);
 }
 
 #[test]

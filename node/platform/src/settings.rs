@@ -44,7 +44,7 @@ pub struct Platform {
 #[rustfmt::skip]
 const KEYS: &[Key] = &[
     key("name", Kind::Text { bytes_max: NAME_BYTES_MAX }, Required, "Name in its URL and in the parent ID `/spire/platform/NAME`: lower-case letters, digits and hyphens."),
-    key("preset", Kind::Choice { of: NAMES }, Absent("none"), "Sets the [defaults for a known platform](platforms.md#other-platforms)."),
+    key("preset", Kind::Choice { of: NAMES }, Absent("none"), "Sets the [defaults for a known platform](reference/platforms.md#presets)."),
     key("issuer", Kind::Text { bytes_max: 1_024 }, Absent("that of the preset"), "URL of the issuer, exactly as in the `iss` claim."),
     key("audience", Kind::Text { bytes_max: 1_024 }, Absent("`/platforms/NAME` below `issuance.jwt_issuer`"), "Value of the `aud` claim. Use one that nothing else accepts."),
     key("claims", Kind::Other("table of strings or lists of strings"), Absent("required, except with the presets `aws` and `kubernetes`"), "Claims that every token must have, each with one of these values."),
@@ -90,7 +90,7 @@ impl Platform {
         jwt_issuer: Option<&str>,
         sign_in: &chancery_sign_in::Settings,
     ) -> Vec<Self> {
-        let meaning = "Issuers whose OIDC tokens get SVIDs for [CI jobs and functions](platforms.md), each in a table `[[platforms]]`. Must be the same on every node.";
+        let meaning = "Issuers whose OIDC tokens get SVIDs for [CI jobs and functions](guides/platforms.md), each in a table `[[platforms]]`. Must be the same on every node.";
         let raw: Vec<Raw> = file.or(SECTION, tables(256, KEYS), "[]", meaning);
         let own = jwt_issuer.map(|issuer| issuer.trim_end_matches('/'));
         let (mut all, mut names) = (Vec::new(), BTreeSet::new());

@@ -142,7 +142,7 @@ impl Settings {
     #[rustfmt::skip]
     pub fn read(file: &mut ConfigFile) -> Self {
         let default_ttl = file.optional("sign_in.default_ttl", duration(SECOND, DAY), "`\"1h\"`, or `sign_in.max_ttl` if that is shorter",
-            "Lifetime of a [sign-in](sign-in.md) if `chancery login` has no `-ttl`.");
+            "Lifetime of a [sign-in](guides/sign-in.md) if `chancery login` has no `-ttl`.");
         let max_ttl = file.or("sign_in.max_ttl", duration(SECOND, DAY), "\"12h\"",
             "Longest lifetime of a sign-in. A person keeps the groups of the ID token for this long at most.");
         let people: Vec<RawPeople> = file.or(PEOPLE, tables(16, PEOPLE_KEYS), "[]",

@@ -1,4 +1,4 @@
-//! The one list of metrics. The recorder's help texts and the table in `docs/telemetry.md` come
+//! The one list of metrics. The recorder's help texts and the table in `docs/reference/telemetry.md` come
 //! from it.
 //!
 //! Labels have few values, because they never come from requests.
@@ -632,7 +632,7 @@ mod tests {
             )
             .unwrap();
         }
-        chancery_base::golden::check_table("docs/telemetry.md", &table);
+        chancery_base::golden::check_table("docs/reference/telemetry.md", &table);
     }
 
     #[test]

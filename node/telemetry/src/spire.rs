@@ -401,7 +401,7 @@ mod tests {
         for (name, kind, labels, meaning) in DECLARED {
             writeln!(table, "| `{name}` | {kind} | {labels} | {meaning} |").unwrap();
         }
-        chancery_base::golden::check_table("docs/telemetry.md", &table);
+        chancery_base::golden::check_table("docs/reference/telemetry.md", &table);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Runs the fuzz targets on their corpora and on seeded mutations.
 //!
-//! `docs/testing.md` describes longer, coverage-guided runs.
+//! `docs/contributing/testing.md` describes longer, coverage-guided runs.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -143,11 +143,11 @@ fn fuzz_targets_have_corpus_and_documentation() -> anyhow::Result<()> {
     };
     let bodies: BTreeSet<String> = targets().map(|(name, _)| (*name).to_owned()).collect();
     ensure!(named("corpus")? == bodies, "tests/fuzz/corpus");
-    let page = std::fs::read_to_string(root().join("docs/testing.md"))?;
+    let page = std::fs::read_to_string(root().join("docs/contributing/testing.md"))?;
     for name in bodies {
         ensure!(
             page.contains(&format!("| `{name}` |")),
-            "docs/testing.md has no row for the fuzz target {name}"
+            "docs/contributing/testing.md has no row for the fuzz target {name}"
         );
     }
     Ok(())

@@ -1,4 +1,4 @@
-"""Runs Envoy with the settings that docs/kubernetes/istio.md gives an Istio sidecar. Istio itself does not run.
+"""Runs Envoy with the settings that docs/guides/kubernetes/istio.md gives an Istio sidecar. Istio itself does not run.
 
 Needs curl, and programs in CHANCERY_BIN_DIR or from `make build`.
 """
@@ -21,7 +21,7 @@ PARTNER = "spiffe://partner.test"
 
 
 def main() -> None:
-    page = Page("docs/kubernetes/istio.md", {})
+    page = Page("docs/guides/kubernetes/istio.md", {})
     for check in (check_own_trust_domain, check_federation):
         with workspace() as shell:
             check(page, shell)

@@ -1,4 +1,4 @@
-"""Runs docs/agent/kafka.md with Kafka. Needs Java, Maven, jq, and programs in CHANCERY_BIN_DIR or from `make build`."""
+"""Runs docs/guides/agent/kafka.md with Kafka. Needs Java, Maven, jq, and programs in CHANCERY_BIN_DIR or from `make build`."""
 
 import base64
 import json
@@ -48,7 +48,7 @@ def main() -> None:
             "unix:user:kafka": f"{selector} -x509SVIDTTL 90",
             "unix:user:shop": f"{selector} -jwtSVIDTTL {TOKEN_TTL}",
         }
-        page = Page("docs/agent/kafka.md", replacements)
+        page = Page("docs/guides/agent/kafka.md", replacements)
         shell = with_tools(start_cluster(shell, 'issuance.jwt_issuer = "https://oidc.example.org"', [OTHER]))
         shell.run(page.block("# On a node of the cluster"))
         broker = start_broker(page, shell, controller, mutual)

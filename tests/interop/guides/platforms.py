@@ -13,7 +13,7 @@ def main() -> None:
     url = f"https://127.0.0.1:{oidc}"
     with workspace() as shell:
         folder = shell.folder
-        page = Page("docs/platforms.md", {"https://oidc.example.org": url, "id.example.org": f"127.0.0.1:{keycloak}"})
+        page = Page("docs/guides/platforms.md", {"https://oidc.example.org": url, "id.example.org": f"127.0.0.1:{keycloak}"})
         config = f"""
             issuance.jwt_issuer = "{url}"
             oidc.address = "127.0.0.1:{oidc}"

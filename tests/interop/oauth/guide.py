@@ -1,11 +1,11 @@
-"""The code blocks of docs/mcp-clients.md."""
+"""The code blocks of docs/guides/mcp-clients.md."""
 
 import re
 from types import SimpleNamespace
 
 from processes import ROOT
 
-PAGE = ROOT / "docs/mcp-clients.md"
+PAGE = ROOT / "docs/guides/mcp-clients.md"
 
 
 def blocks(language: str) -> list[str]:

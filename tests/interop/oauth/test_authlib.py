@@ -1,4 +1,4 @@
-"""Authlib as a client and as a verifier, with the code of docs/mcp-clients.md."""
+"""Authlib as a client and as a verifier, with the code of docs/guides/mcp-clients.md."""
 
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

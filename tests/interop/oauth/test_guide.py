@@ -1,4 +1,4 @@
-"""The commands and excerpts of docs/mcp-clients.md."""
+"""The commands and excerpts of docs/guides/mcp-clients.md."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""Runs deploy/load-job.yaml with the commands of docs/load.md, but shorter and with less CPU."""
+"""Runs deploy/load-job.yaml with the commands of docs/guides/load.md, but shorter and with less CPU."""
 
 import re
 from pathlib import Path
@@ -11,7 +11,7 @@ def load_job() -> None:
     manifest = Path("deploy/load-job.yaml").read_text().replace("--duration=1m", "--duration=5s").replace('cpu: "1"', "cpu: 10m")
     (DIR / "load-job.yaml").write_text(manifest)
     tag = get("-n chancery pod chancery-server-0")["spec"]["containers"][0]["image"].rpartition(":")[2]
-    script = examples("load.md", "sh", "**In Kubernetes**")[0].replace("deploy/load-job.yaml", "load-job.yaml").replace("+3 min", "+45 sec")
+    script = examples("guides/load.md", "sh", "**In Kubernetes**")[0].replace("deploy/load-job.yaml", "load-job.yaml").replace("+3 min", "+45 sec")
     script = re.sub(r"registry.example.org/chancery-load:[0-9.]+", f"localhost/chancery-load:{tag}", script)
     print(Release("chancery-load").shell(script.replace("-n chancery-load", "--namespace=chancery-load")), end="")
     assert list((DIR / "results").iterdir())

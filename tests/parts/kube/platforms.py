@@ -55,7 +55,7 @@ def restricted_pod() -> None:
     def create(example: str) -> str:
         return run("kubectl", "-n", "tenant", "create", "-f", "-", stdin=re.sub("image: .*", "image: localhost/busybox:1", example))
 
-    with_host_path, with_csi = examples("kubernetes.md", "yaml")[1:3]
+    with_host_path, with_csi = examples("guides/kubernetes.md", "yaml")[1:3]
     assert "hostPath" in failure(lambda: create(with_host_path))
     create(with_csi)
     kubectl("-n tenant wait pod/web --for condition=Ready --timeout 2m")
@@ -74,14 +74,14 @@ def agent_endpoints() -> None:
 
 
 def endpoints(servers: Release) -> None:
-    """Follows docs/oidc.md. The cluster has no ingress controller, so the requests go to the Services."""
+    """Follows docs/guides/oidc.md. The cluster has no ingress controller, so the requests go to the Services."""
 
     def address(name: str) -> str:
         return socket.gethostbyname(f"chancery-{name}.platform.svc.cluster.local")
 
     request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=oidc -addext subjectAltName=DNS:oidc.example.org"
     run("openssl", *request.split(), "-addext", "basicConstraints=CA:FALSE", "-keyout", DIR / "tls.key", "-out", DIR / "tls.crt")
-    install, fetch = examples("oidc.md", "sh", "## On Kubernetes")[:2]
+    install, fetch = examples("guides/oidc.md", "sh", "## On Kubernetes")[:2]
     servers.shell(install)
     page = servers.shell(fetch.replace("curl ", f"curl --cacert tls.crt --resolve oidc.example.org:443:{address('oidc')} "))
     assert json.loads(page)["jwks_uri"] == "https://oidc.example.org/keys"

@@ -70,10 +70,10 @@ def install() -> None:
 
 def first_pod() -> None:
     image = f"image: localhost/busybox:1\n      command: {json.dumps(['sh', '-c', WORKLOAD])}"
-    run("kubectl", "apply", "-f", "-", stdin=re.sub("image: .*", lambda _: image, documented("kubernetes.md", 1)))
+    run("kubectl", "apply", "-f", "-", stdin=re.sub("image: .*", lambda _: image, documented("guides/kubernetes.md", 1)))
     kubectl("wait pod/web --for condition=Ready --timeout 2m")
     assert "No ClusterSPIFFEID exists" in failure(lambda: chancery("k8s check web"))
-    run("kubectl", "apply", "-f", "-", stdin=documented("kubernetes.md") + "  ttl: 80s\n  autoPopulateDNSNames: true\n")
+    run("kubectl", "apply", "-f", "-", stdin=documented("guides/kubernetes.md") + "  ttl: 80s\n  autoPopulateDNSNames: true\n")
     check_workload()
     print(chancery("k8s check default/web"), end="")
     apply("Service", "front", spec={"selector": {"app": "web"}, "ports": [{"port": 443}]})
@@ -244,7 +244,7 @@ def hsm() -> None:
     with process(folder / "log", "p11-kit", "server", "--foreground", "--name", socket, "--provider", module, "pkcs11:token=chancery"):
         until("socket", socket.exists)
         os.chown(socket, 65532, 65532)
-        values = documented("kubernetes/production.md").replace("path: /run/p11-kit", f"path: {socket.parent}")
+        values = documented("guides/kubernetes/production.md").replace("path: /run/p11-kit", f"path: {socket.parent}")
         flags = "trustDomain=hsm.test,agent.enabled=false,registrar.enabled=false"
         run("helm", "install", "hsm", CHART, "-n", "hsm", "--wait", "--set", flags, "-f", "-", stdin=values)
         assert chancery("bundle show", "hsm").count("BEGIN CERTIFICATE") == 1

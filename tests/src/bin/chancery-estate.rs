@@ -1,4 +1,4 @@
-//! Runs a whole estate on this machine (`make estate`), as `docs/load.md` describes.
+//! Runs a whole estate on this machine (`make estate`), as `docs/contributing/load-tests.md` describes.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! Injects the faults of `docs/testing.md` into clusters of real processes.
+//! Injects the faults of `docs/contributing/testing.md` into clusters of real processes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

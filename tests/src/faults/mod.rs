@@ -3,7 +3,7 @@
 //! that they received.
 //!
 //! Promises: the harness leaves nothing behind; a round whose fault took no effect does not count;
-//! if a client received no answer, the outcome is treated as unknown. `docs/testing.md` describes
+//! if a client received no answer, the outcome is treated as unknown. `docs/contributing/testing.md` describes
 //! the faults and what is checked.
 
 mod audit;

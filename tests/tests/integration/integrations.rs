@@ -1,4 +1,4 @@
-//! The agent with real programs, by the blocks of the pages in `docs/agent/`.
+//! The agent with real programs, by the blocks of the pages in `docs/guides/agent/`.
 
 mod containers;
 mod delegation;

@@ -324,7 +324,8 @@ fn chart_names_existing_metrics_runbooks_and_version() -> anyhow::Result<()> {
     let chart = |file: &str| read(&format!("deploy/helm/chancery/{file}"));
     ensure!(chart("Chart.yaml")?.contains(concat!("appVersion: ", env!("CARGO_PKG_VERSION"))));
     let alerts = chart("files/alerts.yaml")?;
-    let documented = read("docs/telemetry.md")? + &read("docs/agent/monitoring.md")?;
+    let documented =
+        read("docs/reference/telemetry.md")? + &read("docs/guides/agent/monitoring.md")?;
     let queries = chart("files/dashboard.json")? + &alerts;
     for word in queries
         .split(|c: char| !c.is_ascii_lowercase() && c != '_')

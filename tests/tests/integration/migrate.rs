@@ -1,6 +1,6 @@
 //! Runs `chancery migrate` from one running cluster to another.
 //!
-//! docs/compatibility.md covers migration from SPIRE; two Chancery clusters test both sides of the
+//! docs/reference/compatibility.md covers migration from SPIRE; two Chancery clusters test both sides of the
 //! calls.
 
 use std::process::Output;

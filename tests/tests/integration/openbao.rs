@@ -1,5 +1,5 @@
 //! Programs that do not know SPIFFE accept its identities: OpenBao, by each block of
-//! `docs/oidc/vault.md`, and a Python program with an OIDC library.
+//! `docs/guides/oidc/vault.md`, and a Python program with an OIDC library.
 
 mod upstream;
 
@@ -15,7 +15,7 @@ use chancery_tests::host::Host;
 use chancery_tests::library;
 use chancery_tests::pages::Pages;
 
-const PAGE: &str = "docs/oidc/vault.md";
+const PAGE: &str = "docs/guides/oidc/vault.md";
 const WEB: &str = "spiffe://example.org/web";
 const OTHER: &str = "spiffe://example.org/other";
 const LIMIT: Duration = Duration::from_secs(60);

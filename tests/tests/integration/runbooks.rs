@@ -26,7 +26,8 @@ const STOLEN_CA_KEY: &str = "a-stolen-ca-key.md";
 const INCIDENTS: [&str; 2] = ["a-leaked-key.md", "a-stolen-host.md"];
 /// tests/parts/kube/recovery.py runs this page.
 const KUBERNETES: &str = "recovery-on-kubernetes.md";
-/// Files that the servers share or need before their first start, as docs/install.md creates them.
+/// Files that the servers share or need before their first start, as
+/// docs/guides/install-by-hand.md creates them.
 const SECRETS: [&str; 2] = ["chancery.cluster-secret", "chancery.keys-passphrase"];
 
 fn create_secrets(servers: &Servers) -> anyhow::Result<()> {

@@ -1,5 +1,5 @@
-//! Opens data that released versions wrote. `docs/releases.md` names the commit of each released
-//! feature level.
+//! Opens data that released versions wrote. `docs/contributing/releasing.md` names the commit of
+//! each released feature level.
 
 use std::fs::File;
 use std::process::{Child, Command, Stdio};
@@ -731,12 +731,12 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
             ],
         "{archives:?}"
     );
-    let page = std::fs::read_to_string(root().join("docs/releases.md"))?;
+    let page = std::fs::read_to_string(root().join("docs/reference/releases.md"))?;
     // The first release has level 6.
     for level in 6..=FEATURE_LEVEL {
         ensure!(
             page.contains(&format!("\n| {level} | ")),
-            "docs/releases.md has no row for feature level {level}"
+            "docs/reference/releases.md has no row for feature level {level}"
         );
     }
     Ok(())

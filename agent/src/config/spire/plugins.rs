@@ -141,7 +141,7 @@ fn built_in(work: &mut Work, plugin: Plugin<'_>) {
         }
         ("KeyManager", "disk") => disk_keys(work, data),
         _ if TYPES.contains(&kind) => {
-            let why = "not carried over: it is not built in; remove it, or run it as an external plugin (docs/plugins.md)";
+            let why = "not carried over: it is not built in; remove it, or run it as an external plugin (docs/guides/plugins.md)";
             work.remark(at.0, &at.1, why);
         }
         _ => work.remark(

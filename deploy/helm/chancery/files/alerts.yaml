@@ -8,7 +8,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No server reports metrics.
-          runbook_url: docs/kubernetes.md#troubleshooting
+          runbook_url: docs/guides/kubernetes.md#troubleshooting
       - alert: ChanceryClusterDown
         expr: group by (job) (max_over_time(chancery_ready[1d])) unless group by (job) (chancery_ready)
           or group by (job) (ALERTS{alertname='ChanceryClusterDown'}) and max by (job) (up) == 0
@@ -55,7 +55,7 @@ groups:
         annotations:
           summary: "A node cannot issue X.509-SVIDs; its `/ready` fails."
           description: "Correct the cause. Until then, agents use the other nodes that they know."
-          runbook_url: docs/telemetry.md#health
+          runbook_url: docs/reference/telemetry.md#health
       - alert: ChancerySigningLimited
         expr: max by (job) (chancery_condition{name="signing_limited"}) == 1
         for: 2m
@@ -63,7 +63,7 @@ groups:
         annotations:
           summary: "A node issues X.509-SVIDs, but cannot sign something else, such as JWT-SVIDs."
           description: "Correct the cause; `chancery localauthority jwt show` shows the node's JWT authorities."
-          runbook_url: docs/authorities.md
+          runbook_url: docs/runbooks/hsm.md#if-signing-stops
       - alert: ChanceryDiskFull
         expr: max by (job) (chancery_condition{name="disk_full"}) == 1
         for: 2m
@@ -87,7 +87,7 @@ groups:
         annotations:
           summary: "Agents and enrolled nodes with an expired SVID cannot return, because a restore or a recovery may have lost bans."
           description: "Repeat the bans and evictions since the backup, then run `chancery agent allow-returns`."
-          runbook_url: docs/agent.md#return-after-an-outage
+          runbook_url: docs/guides/agent/return.md
       - alert: ChanceryPeerNameUnresolved
         expr: max by (job) (chancery_condition{name="peer_name_unresolved"}) == 1
         for: 5m
@@ -103,7 +103,7 @@ groups:
         annotations:
           summary: "A member answers much more slowly than usual."
           description: "Check the network between the nodes for delays and lost packets, and the load of both."
-          runbook_url: docs/capacity.md
+          runbook_url: docs/guides/capacity.md
       - alert: ChanceryVoterMissing
         expr: max by (job) (chancery_condition{name="voter_missing"}) == 1
         for: 5m
@@ -127,7 +127,7 @@ groups:
         annotations:
           summary: "The leader is not in `cluster.leader_region`, and cannot hand over to a voter there."
           description: "Repair the voters of that region, or correct `region` and `cluster.leader_region`."
-          runbook_url: docs/regions.md#keep-the-leader-in-a-region
+          runbook_url: docs/guides/regions.md#keep-the-leader-in-a-region
       - alert: ChanceryLeaderRegionDiffers
         expr: max by (job) (chancery_condition{name="leader_region_differs"}) == 1
         for: 5m
@@ -135,7 +135,7 @@ groups:
         annotations:
           summary: "Members have different values of `cluster.leader_region`, so the leader may stay in another region."
           description: "Set the same value on every voter, and restart them one after the other."
-          runbook_url: docs/regions.md#keep-the-leader-in-a-region
+          runbook_url: docs/guides/regions.md#keep-the-leader-in-a-region
       - alert: ChanceryClockWrong
         expr: max by (job) (chancery_condition{name="clock_wrong"}) == 1
         for: 5m
@@ -199,7 +199,7 @@ groups:
         annotations:
           summary: "The node has a quorum, but applies changes too late. It refuses agents that may have seen newer entries, and they use other nodes."
           description: "Check the node's disk, its processor load, and its link to the leader."
-          runbook_url: docs/guarantees.md#identities-of-workloads
+          runbook_url: docs/concepts/guarantees.md#identities-of-workloads
       - alert: ChanceryLeftBehind
         expr: max by (job) (chancery_condition{name="left_behind"}) == 1
         for: 2m
@@ -239,7 +239,7 @@ groups:
         annotations:
           summary: "A node cannot sign a kind of credential: it has no valid authority for it, or cannot use that authority's key."
           description: "Resolve the node's other conditions first. If the key is lost, run `chancery localauthority KIND prepare`, then `activate`."
-          runbook_url: docs/authorities.md#if-signing-stops
+          runbook_url: docs/runbooks/hsm.md#if-signing-stops
       - alert: ChanceryIssuanceFailing
         expr: max by (job) (chancery_condition{name="issuance_failing"}) == 1
         for: 5m
@@ -247,7 +247,7 @@ groups:
         annotations:
           summary: "A request for an SVID failed in the last 15 seconds because of the key backend, a CredentialComposer plugin or an internal error."
           description: "Check the part that the cause names. The node's log has every failure."
-          runbook_url: docs/authorities.md#if-signing-stops
+          runbook_url: docs/runbooks/hsm.md#if-signing-stops
       - alert: ChanceryServerSvidRenewalFailing
         expr: max by (job) (chancery_condition{name="server_svid_renewal_failing"}) == 1
         for: 5m
@@ -255,7 +255,7 @@ groups:
         annotations:
           summary: "A node cannot renew its server SVID. Its agent port closes when the current one expires."
           description: "Check the node's access to its keys, and its CredentialComposer plugins."
-          runbook_url: docs/authorities.md#if-signing-stops
+          runbook_url: docs/runbooks/hsm.md#if-signing-stops
       - alert: ChanceryIntermediateRenewalFailing
         expr: max by (job) (chancery_condition{name="intermediate_renewal_failing"}) == 1
         for: 5m
@@ -263,7 +263,7 @@ groups:
         annotations:
           summary: "A node cannot get a new intermediate CA. It signs X.509-SVIDs until the current one expires."
           description: "Restore access to the HSM. Do not restart the node until then, because it would lose its intermediate CA."
-          runbook_url: docs/authorities.md#if-the-hsm-is-unavailable
+          runbook_url: docs/runbooks/hsm.md#if-the-hsm-is-unavailable
       - alert: ChanceryKeysUnusable
         expr: max by (job) (chancery_condition{name="keys_unusable"}) == 1
         for: 2m
@@ -271,7 +271,7 @@ groups:
         annotations:
           summary: "A node's HSM or KeyManager plugin fails, does not answer, has rejected the PIN, or has lost the key of an active authority."
           description: "Check the HSM or the plugin, and the connection to it. After a rejected PIN, correct it and run `chancery hsm retry`. If a call hangs for good, restart the node."
-          runbook_url: docs/keys.md#if-the-hsm-is-unavailable
+          runbook_url: docs/runbooks/hsm.md#if-the-hsm-is-unavailable
       - alert: ChanceryHsmCallHanging
         expr: max by (job) (chancery_condition{name="hsm_call_hanging"}) == 1
         for: 5m
@@ -279,7 +279,7 @@ groups:
         annotations:
           summary: "A call to the HSM has passed its time limit and still holds a session. The node stops signing when all sessions hang."
           description: "Check the HSM and the network to it. If the call does not return, restart the node."
-          runbook_url: docs/keys.md#if-the-hsm-is-unavailable
+          runbook_url: docs/runbooks/hsm.md#if-the-hsm-is-unavailable
       - alert: ChanceryKeysOfAnotherCluster
         expr: max by (job) (chancery_condition{name="keys_of_another_cluster"}) == 1
         for: 2m
@@ -287,7 +287,7 @@ groups:
         annotations:
           summary: "A single server has keys on disk that its data does not know. It has probably started on an empty data directory, with a new CA that no agent trusts."
           description: "Stop the server, and mount its volume or restore a backup. If the data is the right one, move the other cluster's key files away."
-          runbook_url: docs/keys.md#keys-of-another-cluster
+          runbook_url: docs/runbooks/hsm.md#keys-of-another-cluster
       - alert: ChanceryKeyLimitNear
         expr: max by (job) (chancery_condition{name="key_limit_near"}) == 1
         for: 5m
@@ -295,7 +295,7 @@ groups:
         annotations:
           summary: "A node's key backend holds three quarters of the keys that it can hold or list."
           description: "Run `chancery hsm keys` on the node. Delete orphans with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first."
-          runbook_url: docs/keys.md#list-and-delete-keys
+          runbook_url: docs/reference/keys.md#list-and-delete-keys
       - alert: ChanceryKeyLimitReached
         expr: max by (job) (chancery_condition{name="key_limit_reached"}) == 1
         for: 2m
@@ -303,7 +303,7 @@ groups:
         annotations:
           summary: "A node cannot create another key. It stops signing when its authorities expire."
           description: "Run `chancery hsm keys` on the node. Delete orphans with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first."
-          runbook_url: docs/keys.md#list-and-delete-keys
+          runbook_url: docs/reference/keys.md#list-and-delete-keys
       - alert: ChanceryKeyDeletionFailing
         expr: max by (job) (chancery_condition{name="key_deletion_failing"}) == 1
         for: 5m
@@ -311,7 +311,7 @@ groups:
         annotations:
           summary: "A node cannot delete a key that no authority uses."
           description: "Check that the node may delete keys in its directory or HSM, then run `chancery hsm keys -sweep -yes`."
-          runbook_url: docs/keys.md#expired-keys
+          runbook_url: docs/reference/keys.md#expired-keys
       - alert: ChanceryRotationFailing
         expr: max by (job) (chancery_condition{name="rotation_failing"}) == 1
         for: 5m
@@ -319,7 +319,7 @@ groups:
         annotations:
           summary: "A node keeps failing to create a new authority, or to use its key."
           description: "Check the key backend or the upstream CA that the cause names. The node retries by itself."
-          runbook_url: docs/authorities.md#if-a-rotation-fails-or-stalls
+          runbook_url: docs/runbooks/hsm.md#if-a-rotation-fails-or-stalls
       - alert: ChanceryRotationOverdue
         expr: max by (job) (chancery_condition{name="rotation_overdue"}) == 1
         for: 5m
@@ -327,7 +327,7 @@ groups:
         annotations:
           summary: "The next authority is due, but it does not exist or a member cannot use it. Signing stops when the active authority expires."
           description: "Check the named node's access to the HSM. With `chancery cluster transfer-leader`, another node creates a shared key."
-          runbook_url: docs/authorities.md#if-a-rotation-fails-or-stalls
+          runbook_url: docs/runbooks/hsm.md#if-a-rotation-fails-or-stalls
       - alert: ChanceryAuthoritiesExpired
         expr: max by (job) (chancery_condition{name="authorities_expired"}) == 1
         for: 5m
@@ -351,7 +351,7 @@ groups:
         annotations:
           summary: "Federation partners may fetch a new authority only after it has begun to sign. Until then they reject its SVIDs."
           description: "Lower `federation.bundle_endpoint.refresh_hint` or raise `issuance.ca_ttl`. If the authority signs already, ask partners to fetch the bundle now."
-          runbook_url: docs/authorities.md#federation-partners
+          runbook_url: docs/concepts/authorities.md#federation-partners
       - alert: ChanceryLedgerFailing
         expr: max by (job) (chancery_condition{name="ledger_failing"}) == 1
         for: 5m
@@ -367,7 +367,7 @@ groups:
         annotations:
           summary: "The leader could not remove expired records."
           description: "Resolve the other conditions: pruning needs a quorum, free disk space and a valid authority. The leader retries by itself."
-          runbook_url: docs/authorities.md#what-is-removed-automatically
+          runbook_url: docs/concepts/authorities.md#what-is-removed-automatically
       - alert: ChanceryUpstreamBundleIncomplete
         expr: max by (job) (chancery_condition{name="upstream_bundle_incomplete"}) == 1
         for: 5m
@@ -375,7 +375,7 @@ groups:
         annotations:
           summary: "The trust bundle may lack a root or a key of the upstream CA."
           description: "Correct the file or the plugin that the cause names."
-          runbook_url: docs/nested.md#if-a-cluster-loses-its-upstream
+          runbook_url: docs/runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream
       - alert: ChanceryChainUnusable
         expr: max by (job) (chancery_condition{name="chain_unusable"}) == 1
         for: 2m
@@ -383,7 +383,7 @@ groups:
         annotations:
           summary: "A constraint of an upstream CA makes agents and most verifiers refuse the SVIDs of the active or the prepared authority."
           description: "Get a CA certificate without that constraint, and rotate the authority. For a path length, `chancery issuance mode direct` may be enough."
-          runbook_url: docs/company-pki.md#what-a-chain-allows
+          runbook_url: docs/reference/upstream.md#what-a-chain-allows
       - alert: ChanceryChainIncompatible
         expr: max by (job) (chancery_condition{name="chain_incompatible"}) == 1
         for: 5m
@@ -391,7 +391,7 @@ groups:
         annotations:
           summary: "Agents and Go accept the SVIDs below an upstream CA, but OpenSSL or Java refuse them."
           description: "If workloads use that library, get a CA certificate without that constraint, and rotate the authority."
-          runbook_url: docs/company-pki.md#what-a-chain-allows
+          runbook_url: docs/reference/upstream.md#what-a-chain-allows
       - alert: ChanceryDnsNameNotPermitted
         expr: max by (job) (chancery_condition{name="dns_name_not_permitted"}) == 1
         for: 5m
@@ -399,7 +399,7 @@ groups:
         annotations:
           summary: "An entry has a DNS name that an upstream CA does not permit. If all verifiers would refuse the name, its SVIDs leave it out."
           description: "Remove the name from the entry, or get a CA certificate that permits it."
-          runbook_url: docs/company-pki.md#what-a-chain-allows
+          runbook_url: docs/reference/upstream.md#what-a-chain-allows
       - alert: ChanceryCertificateWanted
         expr: max by (job) (chancery_condition{name="certificate_wanted"}) == 1
         for: 5m
@@ -423,7 +423,7 @@ groups:
         annotations:
           summary: "A node reaches no server of the parent cluster. The cluster signs until its CA certificate expires."
           description: "Check the parent cluster, the network, and `upstream.parent.servers`."
-          runbook_url: docs/nested.md#if-a-cluster-loses-its-upstream
+          runbook_url: docs/runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream
       - alert: ChanceryParentLockedOut
         expr: max by (job) (chancery_condition{name="parent_locked_out"}) == 1
         for: 5m
@@ -431,7 +431,7 @@ groups:
         annotations:
           summary: "The parent cluster refuses a node, or the node does not trust the parent's servers. The cluster signs until its CA certificate expires."
           description: "Put the parent's current bundle into `upstream.parent.trust_bundle_path` and a new join token into `join_token_file`, and check the downstream entry. No restart is needed."
-          runbook_url: docs/nested.md#if-a-cluster-loses-its-upstream
+          runbook_url: docs/runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream
       - alert: ChanceryParentIdentityNotStored
         expr: max by (job) (chancery_condition{name="parent_identity_not_stored"}) == 1
         for: 5m
@@ -447,7 +447,7 @@ groups:
         annotations:
           summary: "A downstream cluster is not attached: it is down, cut off or locked out."
           description: "Run `chancery cluster status` in that cluster. If it is gone for good, delete its downstream entry and run `chancery cluster retire-child`."
-          runbook_url: docs/nested.md#if-a-cluster-loses-its-upstream
+          runbook_url: docs/runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream
       - alert: ChanceryDownstreamNotRecorded
         expr: max by (job) (chancery_condition{name="downstream_not_recorded"}) == 1
         for: 5m
@@ -455,7 +455,7 @@ groups:
         annotations:
           summary: "The report of a downstream cluster was refused, so `chancery cluster children` is incomplete."
           description: "Retire downstream clusters that are gone, with `chancery cluster retire-child`."
-          runbook_url: docs/nested.md#retiring-a-department
+          runbook_url: docs/runbooks/downstream-clusters.md#retiring-a-department
       - alert: ChanceryDownstreamKeyLimitNear
         expr: max by (job) (chancery_condition{name="downstream_key_limit_near"}) == 1
         for: 5m
@@ -463,7 +463,7 @@ groups:
         annotations:
           summary: "Downstream servers have published nine tenths of the keys that they may publish. At the limit their JWT authorities cannot rotate."
           description: "Retire downstream clusters that are gone. In the others, raise `issuance.ca_ttl` or let the nodes share authorities."
-          runbook_url: docs/nested.md#jwt-keys-of-downstream-servers
+          runbook_url: docs/reference/nested.md#jwt-keys-of-downstream-servers
       - alert: ChanceryRootWaitsForPartners
         expr: max by (job) (chancery_condition{name="root_waits_for_partners"}) == 1
         for: 5m
@@ -471,7 +471,7 @@ groups:
         annotations:
           summary: "A new member does not sign until federation partners can have fetched its root."
           description: "Wait. It signs at once if no other member can."
-          runbook_url: docs/authorities.md#federation-partners
+          runbook_url: docs/concepts/authorities.md#federation-partners
       - alert: ChancerySwarmPrefixOverlap
         expr: max by (job) (chancery_condition{name="swarm_prefix_overlap"}) == 1
         for: 5m
@@ -479,7 +479,7 @@ groups:
         annotations:
           summary: "The SPIFFE ID of a registration entry is below the prefix of a swarm, so a revocation there can lock the workload out."
           description: "Give the entry another SPIFFE ID, or replace the swarm by one with another prefix."
-          runbook_url: docs/swarms.md#prefixes
+          runbook_url: docs/reference/swarms.md#prefixes
       - alert: ChanceryRegisteredWorkloadRevoked
         expr: max by (job) (chancery_condition{name="registered_workload_revoked"}) == 1
         for: 2m
@@ -487,7 +487,7 @@ groups:
         annotations:
           summary: "A revocation of a swarm covers the SPIFFE ID of a registration entry, so verifiers refuse the workload."
           description: "Withdraw the revocation with `chancery swarm unrevoke -id ID`, or give the entry another SPIFFE ID."
-          runbook_url: docs/swarms.md#withdraw-a-revocation
+          runbook_url: docs/reference/swarms.md#withdraw-a-revocation
       - alert: ChanceryRevocationLimitNear
         expr: max by (job) (chancery_condition{name="revocation_limit_near"}) == 1
         for: 5m
@@ -495,7 +495,7 @@ groups:
         annotations:
           summary: "The cluster, a department or a minter has used 80 % of its limit of revocations."
           description: "Revoke tasks instead of single agents, and shorten the swarm's `-lifetime`. Remove a minter that revokes without cause."
-          runbook_url: docs/swarms.md#limits-of-revocations
+          runbook_url: docs/reference/swarms.md#limits-of-revocations
       - alert: ChanceryRevocationLimitReached
         expr: max by (job) (chancery_condition{name="revocation_limit_reached"}) == 1
         for: 2m
@@ -503,7 +503,7 @@ groups:
         annotations:
           summary: "The cluster, a department or a minter has reached its limit of revocations, and cannot revoke more tasks or agents."
           description: "Withdraw revocations that are not needed with `chancery swarm unrevoke`, or wait until some end. `chancery swarm revoke -all` always works."
-          runbook_url: docs/swarms.md#limits-of-revocations
+          runbook_url: docs/reference/swarms.md#limits-of-revocations
       - alert: ChanceryUserIssuerFailing
         expr: max by (job) (chancery_condition{name="user_issuer_failing"}) == 1
         for: 5m
@@ -511,7 +511,7 @@ groups:
         annotations:
           summary: "This node cannot fetch the keys of a swarm's identity provider. An hour after the last success it mints nothing for that provider's users."
           description: "Check the swarm's `-userIssuer`, the network path to it, and `issuance.user_issuer_ca_file`."
-          runbook_url: docs/access-tokens.md#the-identity-provider
+          runbook_url: docs/reference/access-tokens.md#the-identity-provider
       - alert: ChanceryTokenRequestsLimited
         expr: max by (job) (chancery_condition{name="token_requests_limited"}) == 1
         for: 5m
@@ -519,7 +519,7 @@ groups:
         annotations:
           summary: "The token endpoint or a platform's endpoint has refused requests at a rate limit in the last minute."
           description: "Make clients keep their tokens and SVIDs until they expire, or raise the limit that the cause names."
-          runbook_url: docs/access-tokens.md#limits
+          runbook_url: docs/reference/access-tokens.md#limits
       - alert: ChanceryDepartmentSuspended
         expr: max by (job) (chancery_condition{name="department_suspended"}) == 1
         for: 5m
@@ -527,7 +527,7 @@ groups:
         annotations:
           summary: "A department is suspended, so its workloads get no new SVIDs."
           description: "When the cause is resolved, run `chancery department resume NAME` in the cluster that defines the department."
-          runbook_url: docs/departments.md#suspending-a-department
+          runbook_url: docs/reference/departments.md#suspending-a-department
       - alert: ChanceryDepartmentFull
         expr: max by (job) (chancery_condition{name="department_full"}) == 1
         for: 5m
@@ -535,7 +535,7 @@ groups:
         annotations:
           summary: "A department has reached its quota of entries or agents, so it cannot add more."
           description: "Delete what the department no longer needs, or raise the quota with `chancery department update`."
-          runbook_url: docs/departments.md#limits
+          runbook_url: docs/reference/departments.md#limits
       - alert: ChanceryDepartmentThrottled
         expr: max by (job) (chancery_condition{name="department_throttled"}) == 1
         for: 5m
@@ -543,7 +543,7 @@ groups:
         annotations:
           summary: "A node refused SVIDs in the last 15 seconds because a department reached its quota of signatures."
           description: "Find the cause of the load, or raise the quota with `chancery department update -maxSignatures`."
-          runbook_url: docs/departments.md#limits
+          runbook_url: docs/reference/departments.md#limits
       - alert: ChanceryDepartmentChangesLimited
         expr: max by (job) (chancery_condition{name="department_changes_limited"}) == 1
         for: 5m
@@ -551,7 +551,7 @@ groups:
         annotations:
           summary: "A node refused changes in the last minute because a department reached its quota of changes."
           description: "Find who writes with `chancery audit search -department NAME`, or raise the quota with `chancery department update -maxChanges`."
-          runbook_url: docs/departments.md#limits
+          runbook_url: docs/reference/departments.md#limits
       - alert: ChanceryAdminIdShared
         expr: max by (job) (chancery_condition{name="admin_id_shared"}) == 1
         for: 5m
@@ -559,7 +559,7 @@ groups:
         annotations:
           summary: "A SPIFFE ID of a department has `admin` or `downstream` by one entry. Other entries give the same ID, and so these rights, to other processes."
           description: "Delete the other entries, or give the rights to an ID outside all departments."
-          runbook_url: docs/departments.md#roles
+          runbook_url: docs/reference/departments.md#roles
       - alert: ChanceryRegistrarExceedsLimits
         expr: max by (job) (chancery_condition{name="registrar_exceeds_limits"}) == 1
         for: 5m
@@ -567,7 +567,7 @@ groups:
         annotations:
           summary: "Resources in Kubernetes declare entries that break the limits of their department."
           description: "Correct the resources or the department. With `enforce_departments`, the registrar does not write such entries."
-          runbook_url: docs/kubernetes/registrar.md#departments
+          runbook_url: docs/reference/registrar.md#departments
       - alert: ChanceryDepartmentUnhealthy
         expr: max by (job) (chancery_condition{name="department_unhealthy"}) == 1
         for: 5m
@@ -575,7 +575,7 @@ groups:
         annotations:
           summary: "The cluster of a department reports a critical condition."
           description: "Run `chancery cluster children` here, and `chancery cluster status` in that cluster."
-          runbook_url: docs/departments.md#health-of-departments
+          runbook_url: docs/reference/departments.md#health-of-departments
       - alert: ChanceryDepartmentBundleRefused
         expr: max by (job) (chancery_condition{name="department_bundle_refused"}) == 1
         for: 5m
@@ -583,7 +583,7 @@ groups:
         annotations:
           summary: "The trust bundle of an isolated department was refused, so the estate keeps its earlier one."
           description: "Correct what the cause names in the department's cluster."
-          runbook_url: docs/departments.md#isolated-departments
+          runbook_url: docs/reference/departments.md#isolated-departments
       - alert: ChanceryEstateOutdated
         expr: max by (job) (chancery_condition{name="estate_outdated"}) == 1
         for: 5m
@@ -591,15 +591,15 @@ groups:
         annotations:
           summary: "This cluster does not receive its department's limits and the estate's bundles from its parent, so it would miss a suspension."
           description: "Check that the parent has a quorum and can be reached, and that the department still exists there."
-          runbook_url: docs/departments.md#if-the-parent-cannot-be-reached
+          runbook_url: docs/reference/departments.md#if-the-parent-cannot-be-reached
       - alert: ChanceryLocksNotEnforced
         expr: max by (job) (chancery_condition{name="locks_not_enforced"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "The parent has locked or rekeyed something, but this cluster cannot enforce that yet."
-          description: "Upgrade all servers of this cluster. Its feature level rises ten minutes later."
-          runbook_url: docs/locks.md#nested-clusters
+          description: "Upgrade all servers of this cluster. It enforces locks ten minutes later."
+          runbook_url: docs/reference/locks.md#nested-clusters
       - alert: ChancerySignInProviderFailing
         expr: max by (job) (chancery_condition{name="sign_in_provider_failing"}) == 1
         for: 5m
@@ -607,7 +607,7 @@ groups:
         annotations:
           summary: "A node cannot fetch the keys of an identity provider, so sign-ins may fail."
           description: "Check the provider and its `issuer` and `ca_file` in the configuration. The admin socket works without it."
-          runbook_url: docs/sign-in.md
+          runbook_url: docs/guides/sign-in.md
       - alert: ChanceryPlatformFailing
         expr: max by (job) (chancery_condition{name="platform_failing"}) == 1
         for: 5m
@@ -615,7 +615,7 @@ groups:
         annotations:
           summary: "A node cannot fetch the keys of a platform. An hour after the last success, that platform's jobs get no SVIDs from it."
           description: "Check the platform's `issuer`, `ca_file` or `keys_file`, and the network path to it."
-          runbook_url: docs/platforms.md
+          runbook_url: docs/guides/platforms.md#if-the-job-gets-no-svid
       - alert: ChanceryAuditFailing
         expr: max by (job) (chancery_condition{name="audit_failing"}) == 1
         for: 2m
@@ -623,7 +623,7 @@ groups:
         annotations:
           summary: "Audit events cannot be written. They are lost, or with `audit.on_failure = \"refuse\"` the node refuses calls."
           description: "Free disk space for `audit.directory`, or correct its permissions. The node tries again every second."
-          runbook_url: docs/audit.md#if-events-cannot-be-written
+          runbook_url: docs/reference/audit.md#if-events-cannot-be-written
       - alert: ChanceryAuditCheckpointsFailing
         expr: max by (job) (chancery_condition{name="audit_checkpoints_failing"}) == 1
         for: 5m
@@ -631,7 +631,7 @@ groups:
         annotations:
           summary: "Audit events are not synced, signed or deleted in time, or their checkpoints do not reach the Raft log."
           description: "Check the disk of `audit.directory`, and whether the cluster takes writes."
-          runbook_url: docs/audit.md#if-events-cannot-be-written
+          runbook_url: docs/reference/audit.md#if-events-cannot-be-written
       - alert: ChanceryAuditCheckpointsRefused
         expr: max by (job) (chancery_condition{name="audit_checkpoints_refused"}) == 1
         for: 5m
@@ -639,7 +639,7 @@ groups:
         annotations:
           summary: "A downstream server reports checkpoints with unknown keys for a cluster that attached with another SPIFFE ID. They are not kept."
           description: "If both IDs belong to one cluster, give all its nodes the same ID and delete the entries of the other. Otherwise treat that server as compromised."
-          runbook_url: docs/audit.md#checkpoints-of-downstream-clusters
+          runbook_url: docs/reference/audit.md#checkpoints-of-downstream-clusters
       - alert: ChanceryAuditRetentionCut
         expr: max by (job) (chancery_condition{name="audit_retention_cut"}) == 1
         for: 5m
@@ -647,7 +647,7 @@ groups:
         annotations:
           summary: "Audit events were deleted before their time within the last hour, to leave room for the store on the same disk."
           description: "Enlarge the disk, lower `audit.issuance.max_size_mib`, or move `audit.directory` to another disk."
-          runbook_url: docs/audit.md#retention
+          runbook_url: docs/reference/audit.md#retention
       - alert: ChanceryAuditLogTooSmall
         expr: max by (job) (chancery_condition{name="audit_log_too_small"}) == 1
         for: 5m
@@ -655,7 +655,7 @@ groups:
         annotations:
           summary: "Within the last day, a log reached its `max_size_mib` and lost events that were younger than its `max_age`."
           description: "Find who writes so much with `chancery audit tail`. If the load is normal, raise `max_size_mib`, or export the log and lower `max_age`."
-          runbook_url: docs/audit.md#retention
+          runbook_url: docs/reference/audit.md#retention
       - alert: ChanceryAuditDiskLow
         expr: max by (job) (chancery_condition{name="audit_disk_low"}) == 1
         for: 5m
@@ -663,7 +663,7 @@ groups:
         annotations:
           summary: "The disk of the audit log is nearly full. Soon old events are deleted early, or new ones cannot be written."
           description: "Enlarge the disk, or export old events and lower `max_size_mib` of the logs."
-          runbook_url: docs/audit.md#retention
+          runbook_url: docs/reference/audit.md#retention
       - alert: ChanceryAuditAdminLogCut
         expr: max by (job) (chancery_condition{name="audit_admin_log_cut"}) == 1
         for: 2m
@@ -671,7 +671,7 @@ groups:
         annotations:
           summary: "Records of changes were deleted before their time within the last day, because the store would have stopped taking writes."
           description: "Export the `admin` log. Enlarge the disk, or move `audit.directory` to another disk."
-          runbook_url: docs/audit.md#retention
+          runbook_url: docs/reference/audit.md#retention
       - alert: ChanceryAuditDamaged
         expr: max by (job) (chancery_condition{name="audit_damaged"}) == 1
         for: 2m
@@ -679,7 +679,7 @@ groups:
         annotations:
           summary: "Files of the audit log were changed or deleted by something other than the server. The condition ends after a day or a restart."
           description: "Copy the audit directory, and run `chancery audit verify` on the copy. The node continues in a new segment."
-          runbook_url: docs/audit.md#verify-a-copy
+          runbook_url: docs/guides/audit.md#verify-a-copy
       - alert: ChanceryUpstreamFailing
         expr: max by (job) (chancery_condition{name="upstream_failing"}) == 1
         for: 5m
@@ -687,7 +687,7 @@ groups:
         annotations:
           summary: "Requests to the upstream CA fail. Issuance stops when its certificate for this cluster expires."
           description: "Bring the upstream CA back, or correct the credentials for it."
-          runbook_url: docs/nested.md
+          runbook_url: docs/reference/upstream.md
       - alert: ChanceryAgentCloned
         expr: max by (job) (chancery_condition{name="agent_cloned"}) == 1
         for: 5m
@@ -695,7 +695,7 @@ groups:
         annotations:
           summary: "Two hosts have attested as the same agent within the last 15 minutes. Each attestation locks the other host out."
           description: "Give each host its own key and certificate. If you do not know one of the addresses, ban the agent."
-          runbook_url: docs/node-attestation.md#cloned-hosts
+          runbook_url: docs/reference/node-attestation.md#cloned-hosts
       - alert: ChanceryDiskSlow
         expr: max by (job) (chancery_condition{name="disk_slow"}) == 1
         for: 5m
@@ -711,7 +711,7 @@ groups:
         annotations:
           summary: "A node refuses calls because too many SVIDs wait to be signed."
           description: "Add nodes or a faster HSM, or use issuance mode `intermediate`."
-          runbook_url: docs/pacing.md#signing-order
+          runbook_url: docs/reference/pacing.md#signing-order
       - alert: ChanceryOpenFilesLow
         expr: max by (job) (chancery_condition{name="open_files_low"}) == 1
         for: 2m
@@ -719,7 +719,7 @@ groups:
         annotations:
           summary: "A node is close to its limit of open files and refuses agents."
           description: "Raise the limit, for example with `LimitNOFILE`."
-          runbook_url: docs/pacing.md#memory
+          runbook_url: docs/reference/pacing.md#memory
       - alert: ChanceryMemoryLimitReached
         expr: max by (job) (chancery_condition{name="memory_limit_reached"}) == 1
         for: 5m
@@ -727,7 +727,7 @@ groups:
         annotations:
           summary: "A node has reached `api.max_memory_mib` and refuses more agents."
           description: "Raise the limit, or add nodes."
-          runbook_url: docs/pacing.md#memory
+          runbook_url: docs/reference/pacing.md#memory
       - alert: ChanceryAdminSocketExposed
         expr: max by (job) (chancery_condition{name="admin_socket_exposed"}) == 1
         for: 5m
@@ -735,7 +735,7 @@ groups:
         annotations:
           summary: "Other users can replace the admin socket, because they can write to its directory or one above it."
           description: "Set `api.admin_socket` to a path below a directory that only root and the server can change."
-          runbook_url: docs/install.md#ports-and-files-to-protect
+          runbook_url: docs/reference/installation.md#ports-and-files-to-protect
       - alert: ChanceryFederationFailing
         expr: max by (job) (chancery_condition{name="federation_failing"}) == 1
         for: 5m
@@ -743,7 +743,7 @@ groups:
         annotations:
           summary: "The bundle of another trust domain cannot be fetched. Its SVIDs will be refused after its next rotation."
           description: "Correct the relationship or the endpoint, then run `chancery federation refresh -id TRUST_DOMAIN`."
-          runbook_url: docs/federation.md#when-bundles-are-fetched
+          runbook_url: docs/reference/federation.md#when-bundles-are-fetched
       - alert: ChanceryFederationKeysIgnored
         expr: max by (job) (chancery_condition{name="federation_keys_ignored"}) == 1
         for: 5m
@@ -751,7 +751,7 @@ groups:
         annotations:
           summary: "The bundle of another trust domain has keys that cannot be used."
           description: "Send the cause to the operator of that trust domain."
-          runbook_url: docs/federation.md#fetch-the-bundles-of-other-trust-domains
+          runbook_url: docs/guides/federation.md#fetch-the-bundles-of-other-trust-domains
       - alert: ChanceryFederationConfigDiffers
         expr: max by (job) (chancery_condition{name="federation_config_differs"}) == 1
         for: 5m
@@ -759,7 +759,7 @@ groups:
         annotations:
           summary: "A member's `federation.federates_with` differs from the leader's."
           description: "Set the same on every node."
-          runbook_url: docs/federation.md#relationships-in-the-configuration
+          runbook_url: docs/reference/federation.md#relationships-in-the-configuration
       - alert: ChanceryWebCertificateFailing
         expr: max by (job) (chancery_condition{name="web_certificate_failing"}) == 1
         for: 5m
@@ -767,7 +767,7 @@ groups:
         annotations:
           summary: "The certificate of the bundle endpoint or of OIDC discovery cannot be renewed or loaded."
           description: "Correct the cause before the current certificate expires."
-          runbook_url: docs/federation.md#publish-the-trust-bundle
+          runbook_url: docs/reference/federation.md#the-bundle-endpoint
       - alert: ChanceryOidcKeySetLarge
         expr: max by (job) (chancery_condition{name="oidc_key_set_large"}) == 1
         for: 5m
@@ -775,7 +775,7 @@ groups:
         annotations:
           summary: "The key set of OIDC discovery has 80 keys or more. AWS and Microsoft Entra ID read at most 100."
           description: "Give each cluster its own issuer and set `oidc.own_keys_only`, or revoke old JWT authorities."
-          runbook_url: docs/oidc.md#size-of-the-key-set
+          runbook_url: docs/reference/oidc.md#size-of-the-key-set
       - alert: ChanceryBundleNotPublished
         expr: max by (job) (chancery_condition{name="bundle_not_published"}) == 1
         for: 5m
@@ -783,7 +783,7 @@ groups:
         annotations:
           summary: "The trust bundle cannot be written to a ConfigMap or sent to a plugin."
           description: "Correct the cause before the next authority is activated."
-          runbook_url: docs/plugins.md#notifier-and-bundlepublisher
+          runbook_url: docs/reference/plugins.md#notifier-and-bundlepublisher
       - alert: ChancerySshAuthorityIgnored
         expr: max by (job) (chancery_condition{name="ssh_authority_ignored"}) == 1
         for: 5m
@@ -791,7 +791,7 @@ groups:
         annotations:
           summary: "`sshpop` ignores a key, because its line is for certain hosts only or has restrictions."
           description: "List only CAs that may vouch for every host, each as in its `.pub` file, and restart."
-          runbook_url: docs/node-attestation.md#sshpop
+          runbook_url: docs/reference/node-attestation.md#sshpop
       - alert: ChanceryCloudApiThrottled
         expr: max by (job) (chancery_condition{name="cloud_api_throttled"}) == 1
         for: 5m
@@ -799,7 +799,7 @@ groups:
         annotations:
           summary: "The API of a cloud throttles a node attestor. New agents wait."
           description: "If it lasts, ask the cloud for a higher quota, or give Chancery credentials that nothing else uses."
-          runbook_url: docs/node-attestation.md#quotas-of-clouds
+          runbook_url: docs/reference/node-attestation.md#quotas-of-clouds
       - alert: ChanceryAwsAccountsNotListed
         expr: max by (job) (chancery_condition{name="aws_accounts_not_listed"}) == 1
         for: 5m
@@ -807,7 +807,7 @@ groups:
         annotations:
           summary: "`aws_iid` cannot list the accounts of the organization. After `org_account_map_ttl`, no instance attests at this node."
           description: "Check the server's credentials, and that `assume_org_role` may call `organizations:ListAccounts`."
-          runbook_url: docs/node-attestation.md#accounts-of-an-organization
+          runbook_url: docs/reference/node-attestation.md#accounts-of-an-organization
       - alert: ChanceryRegistrarCannotWatch
         expr: max by (job) (chancery_condition{name="registrar_cannot_watch"}) == 1
         for: 2m
@@ -815,7 +815,7 @@ groups:
         annotations:
           summary: "The registrar cannot list or watch objects of Kubernetes. New pods get no identity."
           description: "Check the API server, the server's role there, and the CustomResourceDefinitions."
-          runbook_url: docs/kubernetes/registrar.md#outages
+          runbook_url: docs/reference/registrar.md#outages
       - alert: ChanceryRegistrarCannotWrite
         expr: max by (job) (chancery_condition{name="registrar_cannot_write"}) == 1
         for: 5m
@@ -823,7 +823,7 @@ groups:
         annotations:
           summary: "The registrar cannot write entries, or the status of custom resources."
           description: "Correct the cause. The registrar retries."
-          runbook_url: docs/kubernetes/registrar.md#outages
+          runbook_url: docs/reference/registrar.md#outages
       - alert: ChanceryResourceInvalid
         expr: max by (job) (chancery_condition{name="resource_invalid"}) == 1
         for: 5m
@@ -831,7 +831,7 @@ groups:
         annotations:
           summary: "A custom resource of Kubernetes has an error."
           description: "Correct the resource; `kubectl describe` shows the error too."
-          runbook_url: docs/kubernetes/registrar.md#status
+          runbook_url: docs/reference/registrar.md#status
       - alert: ChanceryReplicasNotFollowed
         expr: max by (job) (chancery_condition{name="replicas_not_followed"}) == 1
         for: 5m
@@ -839,7 +839,7 @@ groups:
         annotations:
           summary: "The members cannot follow `spec.replicas` of the StatefulSet."
           description: "Check the API server and the server's role there."
-          runbook_url: docs/kubernetes.md#members-and-volumes
+          runbook_url: docs/reference/helm-chart.md#members-and-volumes
       - alert: ChancerySettingsDiffer
         expr: max by (job) (chancery_condition{name="settings_differ"}) == 1
         for: 5m
@@ -847,7 +847,7 @@ groups:
         annotations:
           summary: "Members have different values for a setting of the cluster."
           description: "Compare them with `chancery config show -changed`, correct the files, and run `chancery config reload`."
-          runbook_url: docs/settings.md
+          runbook_url: docs/guides/settings.md
       - alert: ChanceryKeysExposed
         expr: max by (job) (chancery_condition{name="keys_exposed"}) == 1
         for: 5m
@@ -855,7 +855,7 @@ groups:
         annotations:
           summary: "Other users of the machine can read a private key, or replace the folder with it."
           description: "Correct the permissions that the cause names. Replace a key that others may have read."
-          runbook_url: docs/install.md#ports-and-files-to-protect
+          runbook_url: docs/reference/installation.md#ports-and-files-to-protect
       - alert: ChanceryLogBlocked
         expr: max by (job) (chancery_condition{name="log_blocked"}) == 1
         for: 2m
@@ -863,7 +863,7 @@ groups:
         annotations:
           summary: "The log cannot be written: nothing reads its pipe, or its disk is full. Lines wait in memory or are lost."
           description: "Restart the program that reads the log, or free disk space."
-          runbook_url: docs/telemetry.md#if-the-log-is-blocked
+          runbook_url: docs/reference/telemetry.md#if-the-log-is-blocked
       - alert: ChanceryLogNotReopened
         expr: max by (job) (chancery_condition{name="log_not_reopened"}) == 1
         for: 5m
@@ -871,7 +871,7 @@ groups:
         annotations:
           summary: "The log file could not be opened again; the log continues in the old file."
           description: "Correct the path or its permissions, and send SIGHUP again."
-          runbook_url: docs/telemetry.md#logs
+          runbook_url: docs/reference/telemetry.md#logs
       - alert: ChanceryConnectionsRefused
         expr: max by (job) (chancery_condition{name="connections_refused"}) == 1
         for: 5m
@@ -879,7 +879,7 @@ groups:
         annotations:
           summary: "A port or socket has reached its limit of connections, or cannot accept any."
           description: "Raise the limit, or look for a client that does not close its connections."
-          runbook_url: docs/pacing.md#refused-calls
+          runbook_url: docs/reference/pacing.md#refused-calls
       - alert: ChanceryServerNameUnresolved
         expr: max by (job) (chancery_condition{name="server_name_unresolved"}) == 1
         for: 5m
@@ -887,7 +887,7 @@ groups:
         annotations:
           summary: "The name of a server, or of a server of the parent cluster, cannot be resolved."
           description: "Correct `servers`, or the name in DNS."
-          runbook_url: docs/agent.md#nodes
+          runbook_url: docs/reference/agent.md#nodes
       - alert: ChanceryPluginFails
         expr: max by (job) (chancery_condition{name="plugin_fails"}) == 1
         for: 5m
@@ -895,7 +895,7 @@ groups:
         annotations:
           summary: "An external plugin does not run, or refuses its new configuration."
           description: "Read the plugin's lines in the log. It is restarted automatically."
-          runbook_url: docs/plugins.md#failures
+          runbook_url: docs/reference/plugins.md#failures
   - name: chancery-agent
     rules:
       - alert: ChanceryAgentsDown
@@ -905,14 +905,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: All agents of a job have stopped reporting metrics.
-          runbook_url: docs/agent.md#outages
+          runbook_url: docs/reference/agent.md#outages
       - alert: ChanceryAgentEntriesOld
         expr: time() - (chancery_agent_last_sync_timestamp_seconds > 0) > 600
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: An agent has not confirmed its registration entries for ten minutes.
-          runbook_url: docs/agent.md#outages
+          runbook_url: docs/reference/agent.md#outages
       - alert: ChanceryAgentSvidsMissing
         expr: chancery_agent_condition{name="svids_missing"} == 1
         for: 2m
@@ -920,7 +920,7 @@ groups:
         annotations:
           summary: "Some identities have no valid SVID, and the agent cannot get one from any server."
           description: "Look at the other conditions, and run `chancery cluster status` on a server."
-          runbook_url: docs/agent.md#outages
+          runbook_url: docs/reference/agent.md#outages
       - alert: ChanceryAgentClusterCallFailing
         expr: chancery_agent_condition{name="cluster_call_failing"} == 1
         for: 5m
@@ -928,7 +928,7 @@ groups:
         annotations:
           summary: "The agent cannot receive entries, get SVIDs signed, or renew its own SVID. Workloads keep their SVIDs until they expire."
           description: "Check the network to the servers, and run `chancery cluster status` on one of them."
-          runbook_url: docs/agent.md#outages
+          runbook_url: docs/reference/agent.md#outages
       - alert: ChanceryAgentRegionUnavailable
         expr: chancery_agent_condition{name="region_unavailable"} == 1
         for: 5m
@@ -936,7 +936,7 @@ groups:
         annotations:
           summary: "No node of the agent's `region` is available, so the agent calls other nodes."
           description: "Run `chancery cluster status` on a server. Start the nodes of this region, or correct `region`."
-          runbook_url: docs/regions.md#how-agents-select-nodes
+          runbook_url: docs/guides/regions.md#how-agents-select-nodes
       - alert: ChanceryAgentSvidRefused
         expr: chancery_agent_condition{name="svid_refused"} == 1
         for: 5m
@@ -944,7 +944,7 @@ groups:
         annotations:
           summary: "A server refuses to sign the SVID of an entry."
           description: "Correct the entry, or the cause on the server."
-          runbook_url: docs/agent.md#serving-workloads
+          runbook_url: docs/reference/agent.md#serving-workloads
       - alert: ChanceryAgentSvidUnusable
         expr: chancery_agent_condition{name="svid_unusable"} == 1
         for: 5m
@@ -952,7 +952,7 @@ groups:
         annotations:
           summary: "No server returns an SVID that passes the agent's checks. Workloads keep their valid SVIDs."
           description: "Check the clock of this host, and run `chancery cluster status` on a server."
-          runbook_url: docs/agent.md#checks-of-new-svids
+          runbook_url: docs/reference/agent.md#checks-of-new-svids
       - alert: ChanceryAgentHostClockWrong
         expr: chancery_agent_condition{name="host_clock_wrong"} == 1
         for: 5m
@@ -968,7 +968,7 @@ groups:
         annotations:
           summary: "Another host attests as this agent again and again. Until its own next attestation, this agent receives no changes and no SVIDs."
           description: "Give each host its own key and certificate. `chancery cluster status` on a server shows both addresses."
-          runbook_url: docs/node-attestation.md#cloned-hosts
+          runbook_url: docs/reference/node-attestation.md#cloned-hosts
       - alert: ChanceryAgentHostLocked
         expr: chancery_agent_condition{name="host_locked"} == 1
         for: 2m
@@ -976,7 +976,7 @@ groups:
         annotations:
           summary: "This host is locked, so the agent serves no SVIDs."
           description: "`chancery lock list` shows why. The agent continues after `chancery unlock -host NAME`."
-          runbook_url: docs/locks.md#hosts
+          runbook_url: docs/reference/locks.md#hosts
       - alert: ChanceryAgentLocksNotStored
         expr: chancery_agent_condition{name="locks_not_stored"} == 1
         for: 5m
@@ -984,7 +984,7 @@ groups:
         annotations:
           summary: "The agent cannot read or write its list of locks. After a restart without a quorum it would accept locked SPIFFE IDs."
           description: "Check the disk of `data_dir`, its free space and its permissions."
-          runbook_url: docs/locks.md#verifiers
+          runbook_url: docs/reference/locks.md#verifiers
       - alert: ChanceryAgentStateNotSaved
         expr: chancery_agent_condition{name="state_not_saved"} == 1
         for: 5m
@@ -992,7 +992,7 @@ groups:
         annotations:
           summary: "The agent cannot write its state. After a restart it may need a new join token."
           description: "Check the disk of `data_dir`, its free space and its permissions."
-          runbook_url: docs/agent.md#what-it-does
+          runbook_url: docs/reference/agent.md#what-it-does
       - alert: ChanceryAgentWorkloadAttestorFailing
         expr: chancery_agent_condition{name="workload_attestor_failing"} == 1
         for: 5m
@@ -1000,7 +1000,7 @@ groups:
         annotations:
           summary: "A workload attestor fails, so workloads may lack identities."
           description: "Check the kubelet, container engine or plugin that the cause names."
-          runbook_url: docs/agent.md#workload-attestation
+          runbook_url: docs/reference/agent.md#workload-attestation
       - alert: ChanceryAgentSvidStoreFailing
         expr: chancery_agent_condition{name="svid_store_failing"} == 1
         for: 5m
@@ -1008,7 +1008,7 @@ groups:
         annotations:
           summary: "SVIDs cannot be written to an SVID store, or the store is not configured."
           description: "Correct the store or the entry; the log has each error."
-          runbook_url: docs/agent/svid-stores.md#rules
+          runbook_url: docs/reference/agent-integrations.md#svid-stores
       - alert: ChanceryAgentEnvoyRejectsSecrets
         expr: chancery_agent_condition{name="envoy_rejects_secrets"} == 1
         for: 5m
@@ -1016,7 +1016,7 @@ groups:
         annotations:
           summary: "Envoy rejected an SDS response."
           description: "Read Envoy's log."
-          runbook_url: docs/agent/envoy.md#streams
+          runbook_url: docs/reference/agent-integrations.md#sds
       - alert: ChanceryAgentEntryInvalid
         expr: chancery_agent_condition{name="entry_invalid"} == 1
         for: 5m
@@ -1024,7 +1024,7 @@ groups:
         annotations:
           summary: "The agent skips a registration entry that it cannot read."
           description: "Correct the entry with `chancery entry update`, or delete it."
-          runbook_url: docs/agent.md#what-it-does
+          runbook_url: docs/reference/agent.md#what-it-does
       - alert: ChanceryAgentSocketExposed
         expr: chancery_agent_condition{name="socket_exposed"} == 1
         for: 5m
@@ -1032,7 +1032,7 @@ groups:
         annotations:
           summary: "Other users can write to the folder of the agent's socket, and so replace the socket."
           description: "Run `chmod go-w` on the folder and restart the agent. If you trust those users, set `allow_open_socket_dir = true`."
-          runbook_url: docs/install.md#ports-and-files-to-protect
+          runbook_url: docs/reference/installation.md#ports-and-files-to-protect
       - alert: ChanceryAgentRevocationsNotReceived
         expr: chancery_agent_condition{name="revocations_not_received"} == 1
         for: 5m
@@ -1040,7 +1040,7 @@ groups:
         annotations:
           summary: "The agent has `watch_revocations`, but receives no revocations from the cluster."
           description: "Check that the agent reaches a node with a quorum. If the server has no swarms, upgrade it or unset `watch_revocations`."
-          runbook_url: docs/agent/revocations.md#failures
+          runbook_url: docs/reference/agent-integrations.md#revocations
       - alert: ChanceryAgentRevocationsDropped
         expr: chancery_agent_condition{name="revocations_dropped"} == 1
         for: 2m
@@ -1048,7 +1048,7 @@ groups:
         annotations:
           summary: "The agent has dropped revocations, because they were invalid or too many."
           description: "Restart the agent, which then fetches the cluster's list again."
-          runbook_url: docs/agent/revocations.md#failures
+          runbook_url: docs/reference/agent-integrations.md#revocations
       - alert: ChanceryAgentLogBlocked
         expr: chancery_agent_condition{name="log_blocked"} == 1
         for: 2m
@@ -1056,7 +1056,7 @@ groups:
         annotations:
           summary: "The log cannot be written: nothing reads its pipe, or its disk is full. Lines wait in memory or are lost."
           description: "Restart the program that reads the log, or free disk space."
-          runbook_url: docs/telemetry.md#if-the-log-is-blocked
+          runbook_url: docs/reference/telemetry.md#if-the-log-is-blocked
       - alert: ChanceryAgentLogNotReopened
         expr: chancery_agent_condition{name="log_not_reopened"} == 1
         for: 5m
@@ -1064,7 +1064,7 @@ groups:
         annotations:
           summary: "The log file could not be opened again; the log continues in the old file."
           description: "Correct the path or its permissions, and send SIGHUP again."
-          runbook_url: docs/telemetry.md#logs
+          runbook_url: docs/reference/telemetry.md#logs
       - alert: ChanceryAgentConnectionsRefused
         expr: chancery_agent_condition{name="connections_refused"} == 1
         for: 5m
@@ -1072,7 +1072,7 @@ groups:
         annotations:
           summary: "A port or socket has reached its limit of connections, or cannot accept any."
           description: "Raise the limit, or look for a client that does not close its connections."
-          runbook_url: docs/pacing.md#refused-calls
+          runbook_url: docs/reference/pacing.md#refused-calls
       - alert: ChanceryAgentServerNameUnresolved
         expr: chancery_agent_condition{name="server_name_unresolved"} == 1
         for: 5m
@@ -1080,7 +1080,7 @@ groups:
         annotations:
           summary: "The name of a server, or of a server of the parent cluster, cannot be resolved."
           description: "Correct `servers`, or the name in DNS."
-          runbook_url: docs/agent.md#nodes
+          runbook_url: docs/reference/agent.md#nodes
       - alert: ChanceryAgentPluginFails
         expr: chancery_agent_condition{name="plugin_fails"} == 1
         for: 5m
@@ -1088,4 +1088,4 @@ groups:
         annotations:
           summary: "An external plugin does not run, or refuses its new configuration."
           description: "Read the plugin's lines in the log. It is restarted automatically."
-          runbook_url: docs/plugins.md#failures
+          runbook_url: docs/reference/plugins.md#failures

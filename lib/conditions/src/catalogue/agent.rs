@@ -4,27 +4,27 @@ kinds! {
     SVIDS_MISSING: "svids_missing", Critical,
         meaning: "Some identities have no valid SVID, and the agent cannot get one from any server.",
         remedy: "Look at the other conditions, and run `chancery cluster status` on a server.",
-        runbook: "agent.md#outages";
+        runbook: "reference/agent.md#outages";
 
     CLUSTER_CALL_FAILING: "cluster_call_failing", Warning,
         meaning: "The agent cannot receive entries, get SVIDs signed, or renew its own SVID. Workloads keep their SVIDs until they expire.",
         remedy: "Check the network to the servers, and run `chancery cluster status` on one of them.",
-        runbook: "agent.md#outages";
+        runbook: "reference/agent.md#outages";
 
     REGION_UNAVAILABLE: "region_unavailable", Warning,
         meaning: "No node of the agent's `region` is available, so the agent calls other nodes.",
         remedy: "Run `chancery cluster status` on a server. Start the nodes of this region, or correct `region`.",
-        runbook: "regions.md#how-agents-select-nodes";
+        runbook: "guides/regions.md#how-agents-select-nodes";
 
     SVID_REFUSED: "svid_refused", Warning,
         meaning: "A server refuses to sign the SVID of an entry.",
         remedy: "Correct the entry, or the cause on the server.",
-        runbook: "agent.md#serving-workloads";
+        runbook: "reference/agent.md#serving-workloads";
 
     SVID_UNUSABLE: "svid_unusable", Warning,
         meaning: "No server returns an SVID that passes the agent's checks. Workloads keep their valid SVIDs.",
         remedy: "Check the clock of this host, and run `chancery cluster status` on a server.",
-        runbook: "agent.md#checks-of-new-svids";
+        runbook: "reference/agent.md#checks-of-new-svids";
 
     HOST_CLOCK_WRONG: "host_clock_wrong", Warning,
         meaning: "The clock of the agent's host differs from that of the servers by more than 30 s. Workloads may refuse valid SVIDs, or accept expired ones.",
@@ -34,42 +34,42 @@ kinds! {
     AGENT_DISPLACED: "agent_displaced", Warning,
         meaning: "Another host attests as this agent again and again. Until its own next attestation, this agent receives no changes and no SVIDs.",
         remedy: "Give each host its own key and certificate. `chancery cluster status` on a server shows both addresses.",
-        runbook: "node-attestation.md#cloned-hosts";
+        runbook: "reference/node-attestation.md#cloned-hosts";
 
     HOST_LOCKED: "host_locked", Critical,
         meaning: "This host is locked, so the agent serves no SVIDs.",
         remedy: "`chancery lock list` shows why. The agent continues after `chancery unlock -host NAME`.",
-        runbook: "locks.md#hosts";
+        runbook: "reference/locks.md#hosts";
     LOCKS_NOT_STORED: "locks_not_stored", Warning,
         meaning: "The agent cannot read or write its list of locks. After a restart without a quorum it would accept locked SPIFFE IDs.",
         remedy: "Check the disk of `data_dir`, its free space and its permissions.",
-        runbook: "locks.md#verifiers";
+        runbook: "reference/locks.md#verifiers";
     STATE_NOT_SAVED: "state_not_saved", Warning,
         meaning: "The agent cannot write its state. After a restart it may need a new join token.",
         remedy: "Check the disk of `data_dir`, its free space and its permissions.",
-        runbook: "agent.md#what-it-does";
+        runbook: "reference/agent.md#what-it-does";
 
     WORKLOAD_ATTESTOR_FAILING: "workload_attestor_failing", Warning,
         meaning: "A workload attestor fails, so workloads may lack identities.",
         remedy: "Check the kubelet, container engine or plugin that the cause names.",
-        runbook: "agent.md#workload-attestation";
+        runbook: "reference/agent.md#workload-attestation";
 
     SVID_STORE_FAILING: "svid_store_failing", Warning,
         meaning: "SVIDs cannot be written to an SVID store, or the store is not configured.",
         remedy: "Correct the store or the entry; the log has each error.",
-        runbook: "agent/svid-stores.md#rules";
+        runbook: "reference/agent-integrations.md#svid-stores";
 
     ENVOY_REJECTS_SECRETS: "envoy_rejects_secrets", Warning,
         meaning: "Envoy rejected an SDS response.",
         remedy: "Read Envoy's log.",
-        runbook: "agent/envoy.md#streams";
+        runbook: "reference/agent-integrations.md#sds";
 
     ENTRY_INVALID: "entry_invalid", Warning,
         meaning: "The agent skips a registration entry that it cannot read.",
         remedy: "Correct the entry with `chancery entry update`, or delete it.",
-        runbook: "agent.md#what-it-does";
+        runbook: "reference/agent.md#what-it-does";
     SOCKET_EXPOSED: "socket_exposed", Warning,
         meaning: "Other users can write to the folder of the agent's socket, and so replace the socket.",
         remedy: "Run `chmod go-w` on the folder and restart the agent. If you trust those users, set `allow_open_socket_dir = true`.",
-        runbook: "install.md#ports-and-files-to-protect";
+        runbook: "reference/installation.md#ports-and-files-to-protect";
 }

@@ -4,51 +4,51 @@ kinds! {
     SIGNING_STOPPED: "signing_stopped", Critical,
         meaning: "A node cannot sign a kind of credential: it has no valid authority for it, or cannot use that authority's key.",
         remedy: "Resolve the node's other conditions first. If the key is lost, run `chancery localauthority KIND prepare`, then `activate`.",
-        runbook: "authorities.md#if-signing-stops";
+        runbook: "runbooks/hsm.md#if-signing-stops";
     ISSUANCE_FAILING: "issuance_failing", Warning,
         meaning: "A request for an SVID failed in the last 15 seconds because of the key backend, a CredentialComposer plugin or an internal error.",
         remedy: "Check the part that the cause names. The node's log has every failure.",
-        runbook: "authorities.md#if-signing-stops";
+        runbook: "runbooks/hsm.md#if-signing-stops";
     SERVER_SVID_RENEWAL_FAILING: "server_svid_renewal_failing", Warning,
         meaning: "A node cannot renew its server SVID. Its agent port closes when the current one expires.",
         remedy: "Check the node's access to its keys, and its CredentialComposer plugins.",
-        runbook: "authorities.md#if-signing-stops";
+        runbook: "runbooks/hsm.md#if-signing-stops";
     INTERMEDIATE_RENEWAL_FAILING: "intermediate_renewal_failing", Warning,
         meaning: "A node cannot get a new intermediate CA. It signs X.509-SVIDs until the current one expires.",
         remedy: "Restore access to the HSM. Do not restart the node until then, because it would lose its intermediate CA.",
-        runbook: "authorities.md#if-the-hsm-is-unavailable";
+        runbook: "runbooks/hsm.md#if-the-hsm-is-unavailable";
     KEYS_UNUSABLE: "keys_unusable", Critical,
         meaning: "A node's HSM or KeyManager plugin fails, does not answer, has rejected the PIN, or has lost the key of an active authority.",
         remedy: "Check the HSM or the plugin, and the connection to it. After a rejected PIN, correct it and run `chancery hsm retry`. If a call hangs for good, restart the node.",
-        runbook: "keys.md#if-the-hsm-is-unavailable";
+        runbook: "runbooks/hsm.md#if-the-hsm-is-unavailable";
     HSM_CALL_HANGING: "hsm_call_hanging", Warning,
         meaning: "A call to the HSM has passed its time limit and still holds a session. The node stops signing when all sessions hang.",
         remedy: "Check the HSM and the network to it. If the call does not return, restart the node.",
-        runbook: "keys.md#if-the-hsm-is-unavailable";
+        runbook: "runbooks/hsm.md#if-the-hsm-is-unavailable";
     KEYS_OF_ANOTHER_CLUSTER: "keys_of_another_cluster", Critical,
         meaning: "A single server has keys on disk that its data does not know. It has probably started on an empty data directory, with a new CA that no agent trusts.",
         remedy: "Stop the server, and mount its volume or restore a backup. If the data is the right one, move the other cluster's key files away.",
-        runbook: "keys.md#keys-of-another-cluster";
+        runbook: "runbooks/hsm.md#keys-of-another-cluster";
     KEY_LIMIT_NEAR: "key_limit_near", Warning,
         meaning: "A node's key backend holds three quarters of the keys that it can hold or list.",
         remedy: "Run `chancery hsm keys` on the node. Delete orphans with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first.",
-        runbook: "keys.md#list-and-delete-keys";
+        runbook: "reference/keys.md#list-and-delete-keys";
     KEY_LIMIT_REACHED: "key_limit_reached", Critical,
         meaning: "A node cannot create another key. It stops signing when its authorities expire.",
         remedy: "Run `chancery hsm keys` on the node. Delete orphans with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first.",
-        runbook: "keys.md#list-and-delete-keys";
+        runbook: "reference/keys.md#list-and-delete-keys";
     KEY_DELETION_FAILING: "key_deletion_failing", Warning,
         meaning: "A node cannot delete a key that no authority uses.",
         remedy: "Check that the node may delete keys in its directory or HSM, then run `chancery hsm keys -sweep -yes`.",
-        runbook: "keys.md#expired-keys";
+        runbook: "reference/keys.md#expired-keys";
     ROTATION_FAILING: "rotation_failing", Warning,
         meaning: "A node keeps failing to create a new authority, or to use its key.",
         remedy: "Check the key backend or the upstream CA that the cause names. The node retries by itself.",
-        runbook: "authorities.md#if-a-rotation-fails-or-stalls";
+        runbook: "runbooks/hsm.md#if-a-rotation-fails-or-stalls";
     ROTATION_OVERDUE: "rotation_overdue", Warning,
         meaning: "The next authority is due, but it does not exist or a member cannot use it. Signing stops when the active authority expires.",
         remedy: "Check the named node's access to the HSM. With `chancery cluster transfer-leader`, another node creates a shared key.",
-        runbook: "authorities.md#if-a-rotation-fails-or-stalls";
+        runbook: "runbooks/hsm.md#if-a-rotation-fails-or-stalls";
     AUTHORITIES_EXPIRED: "authorities_expired", Warning,
         meaning: "All X.509 authorities expired before a successor existed, for example while the cluster was off. Agents that attested before then cannot connect.",
         remedy: "Give agents and partners the output of `chancery bundle show`, and agents with a join token a new token. Evict agents that will not return.",
@@ -60,7 +60,7 @@ kinds! {
     PARTNERS_LEARN_LATE: "partners_learn_late", Warning,
         meaning: "Federation partners may fetch a new authority only after it has begun to sign. Until then they reject its SVIDs.",
         remedy: "Lower `federation.bundle_endpoint.refresh_hint` or raise `issuance.ca_ttl`. If the authority signs already, ask partners to fetch the bundle now.",
-        runbook: "authorities.md#federation-partners";
+        runbook: "concepts/authorities.md#federation-partners";
     LEDGER_FAILING: "ledger_failing", Warning,
         meaning: "A node cannot record who holds its SVIDs. If it also loses the quorum, it stops issuing SVIDs.",
         remedy: "Check the free space and the permissions of the node's data directory.",
@@ -68,23 +68,23 @@ kinds! {
     PRUNING_FAILING: "pruning_failing", Warning,
         meaning: "The leader could not remove expired records.",
         remedy: "Resolve the other conditions: pruning needs a quorum, free disk space and a valid authority. The leader retries by itself.",
-        runbook: "authorities.md#what-is-removed-automatically";
+        runbook: "concepts/authorities.md#what-is-removed-automatically";
     UPSTREAM_BUNDLE_INCOMPLETE: "upstream_bundle_incomplete", Warning,
         meaning: "The trust bundle may lack a root or a key of the upstream CA.",
         remedy: "Correct the file or the plugin that the cause names.",
-        runbook: "nested.md#if-a-cluster-loses-its-upstream";
+        runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     CHAIN_UNUSABLE: "chain_unusable", Critical,
         meaning: "A constraint of an upstream CA makes agents and most verifiers refuse the SVIDs of the active or the prepared authority.",
         remedy: "Get a CA certificate without that constraint, and rotate the authority. For a path length, `chancery issuance mode direct` may be enough.",
-        runbook: "company-pki.md#what-a-chain-allows";
+        runbook: "reference/upstream.md#what-a-chain-allows";
     CHAIN_INCOMPATIBLE: "chain_incompatible", Warning,
         meaning: "Agents and Go accept the SVIDs below an upstream CA, but OpenSSL or Java refuse them.",
         remedy: "If workloads use that library, get a CA certificate without that constraint, and rotate the authority.",
-        runbook: "company-pki.md#what-a-chain-allows";
+        runbook: "reference/upstream.md#what-a-chain-allows";
     DNS_NAME_NOT_PERMITTED: "dns_name_not_permitted", Warning,
         meaning: "An entry has a DNS name that an upstream CA does not permit. If all verifiers would refuse the name, its SVIDs leave it out.",
         remedy: "Remove the name from the entry, or get a CA certificate that permits it.",
-        runbook: "company-pki.md#what-a-chain-allows";
+        runbook: "reference/upstream.md#what-a-chain-allows";
     CERTIFICATE_WANTED: "certificate_wanted", Warning,
         meaning: "The cluster needs its next certificate from the offline CA.",
         remedy: "Have the CA sign the output of `chancery localauthority x509 request`, then run `chancery localauthority x509 certify`.",
@@ -96,11 +96,11 @@ kinds! {
     PARENT_UNREACHABLE: "parent_unreachable", Warning,
         meaning: "A node reaches no server of the parent cluster. The cluster signs until its CA certificate expires.",
         remedy: "Check the parent cluster, the network, and `upstream.parent.servers`.",
-        runbook: "nested.md#if-a-cluster-loses-its-upstream";
+        runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     PARENT_LOCKED_OUT: "parent_locked_out", Warning,
         meaning: "The parent cluster refuses a node, or the node does not trust the parent's servers. The cluster signs until its CA certificate expires.",
         remedy: "Put the parent's current bundle into `upstream.parent.trust_bundle_path` and a new join token into `join_token_file`, and check the downstream entry. No restart is needed.",
-        runbook: "nested.md#if-a-cluster-loses-its-upstream";
+        runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     PARENT_IDENTITY_NOT_STORED: "parent_identity_not_stored", Warning,
         meaning: "A node cannot store its identity at the parent cluster. After a restart it must attest again.",
         remedy: "Check the free space and the permissions of the node's data directory.",
@@ -108,17 +108,17 @@ kinds! {
     DOWNSTREAM_DETACHED: "downstream_detached", Warning,
         meaning: "A downstream cluster is not attached: it is down, cut off or locked out.",
         remedy: "Run `chancery cluster status` in that cluster. If it is gone for good, delete its downstream entry and run `chancery cluster retire-child`.",
-        runbook: "nested.md#if-a-cluster-loses-its-upstream";
+        runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     DOWNSTREAM_NOT_RECORDED: "downstream_not_recorded", Warning,
         meaning: "The report of a downstream cluster was refused, so `chancery cluster children` is incomplete.",
         remedy: "Retire downstream clusters that are gone, with `chancery cluster retire-child`.",
-        runbook: "nested.md#retiring-a-department";
+        runbook: "runbooks/downstream-clusters.md#retiring-a-department";
     DOWNSTREAM_KEY_LIMIT_NEAR: "downstream_key_limit_near", Warning,
         meaning: "Downstream servers have published nine tenths of the keys that they may publish. At the limit their JWT authorities cannot rotate.",
         remedy: "Retire downstream clusters that are gone. In the others, raise `issuance.ca_ttl` or let the nodes share authorities.",
-        runbook: "nested.md#jwt-keys-of-downstream-servers";
+        runbook: "reference/nested.md#jwt-keys-of-downstream-servers";
     ROOT_WAITS_FOR_PARTNERS: "root_waits_for_partners", Warning,
         meaning: "A new member does not sign until federation partners can have fetched its root.",
         remedy: "Wait. It signs at once if no other member can.",
-        runbook: "authorities.md#federation-partners";
+        runbook: "concepts/authorities.md#federation-partners";
 }

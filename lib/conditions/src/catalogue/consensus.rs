@@ -20,7 +20,7 @@ kinds! {
     STATE_BEHIND: "state_behind", Warning,
         meaning: "The node has a quorum, but applies changes too late. It refuses agents that may have seen newer entries, and they use other nodes.",
         remedy: "Check the node's disk, its processor load, and its link to the leader.",
-        runbook: "guarantees.md#identities-of-workloads";
+        runbook: "concepts/guarantees.md#identities-of-workloads";
 
     LEFT_BEHIND: "left_behind", Critical,
         meaning: "The cluster was restored or recovered without this node.",

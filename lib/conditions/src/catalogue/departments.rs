@@ -4,49 +4,49 @@ kinds! {
     DEPARTMENT_SUSPENDED: "department_suspended", Warning,
         meaning: "A department is suspended, so its workloads get no new SVIDs.",
         remedy: "When the cause is resolved, run `chancery department resume NAME` in the cluster that defines the department.",
-        runbook: "departments.md#suspending-a-department";
+        runbook: "reference/departments.md#suspending-a-department";
     DEPARTMENT_FULL: "department_full", Warning,
         meaning: "A department has reached its quota of entries or agents, so it cannot add more.",
         remedy: "Delete what the department no longer needs, or raise the quota with `chancery department update`.",
-        runbook: "departments.md#limits";
+        runbook: "reference/departments.md#limits";
     DEPARTMENT_THROTTLED: "department_throttled", Warning,
         meaning: "A node refused SVIDs in the last 15 seconds because a department reached its quota of signatures.",
         remedy: "Find the cause of the load, or raise the quota with `chancery department update -maxSignatures`.",
-        runbook: "departments.md#limits";
+        runbook: "reference/departments.md#limits";
     DEPARTMENT_CHANGES_LIMITED: "department_changes_limited", Warning,
         meaning: "A node refused changes in the last minute because a department reached its quota of changes.",
         remedy: "Find who writes with `chancery audit search -department NAME`, or raise the quota with `chancery department update -maxChanges`.",
-        runbook: "departments.md#limits";
+        runbook: "reference/departments.md#limits";
     ADMIN_ID_SHARED: "admin_id_shared", Warning,
         meaning: "A SPIFFE ID of a department has `admin` or `downstream` by one entry. Other entries give the same ID, and so these rights, to other processes.",
         remedy: "Delete the other entries, or give the rights to an ID outside all departments.",
-        runbook: "departments.md#roles";
+        runbook: "reference/departments.md#roles";
     REGISTRAR_EXCEEDS_LIMITS: "registrar_exceeds_limits", Warning,
         meaning: "Resources in Kubernetes declare entries that break the limits of their department.",
         remedy: "Correct the resources or the department. With `enforce_departments`, the registrar does not write such entries.",
-        runbook: "kubernetes/registrar.md#departments";
+        runbook: "reference/registrar.md#departments";
     DEPARTMENT_UNHEALTHY: "department_unhealthy", Warning,
         meaning: "The cluster of a department reports a critical condition.",
         remedy: "Run `chancery cluster children` here, and `chancery cluster status` in that cluster.",
-        runbook: "departments.md#health-of-departments";
+        runbook: "reference/departments.md#health-of-departments";
     DEPARTMENT_BUNDLE_REFUSED: "department_bundle_refused", Warning,
         meaning: "The trust bundle of an isolated department was refused, so the estate keeps its earlier one.",
         remedy: "Correct what the cause names in the department's cluster.",
-        runbook: "departments.md#isolated-departments";
+        runbook: "reference/departments.md#isolated-departments";
     ESTATE_OUTDATED: "estate_outdated", Warning,
         meaning: "This cluster does not receive its department's limits and the estate's bundles from its parent, so it would miss a suspension.",
         remedy: "Check that the parent has a quorum and can be reached, and that the department still exists there.",
-        runbook: "departments.md#if-the-parent-cannot-be-reached";
+        runbook: "reference/departments.md#if-the-parent-cannot-be-reached";
     LOCKS_NOT_ENFORCED: "locks_not_enforced", Critical,
         meaning: "The parent has locked or rekeyed something, but this cluster cannot enforce that yet.",
-        remedy: "Upgrade all servers of this cluster. Its feature level rises ten minutes later.",
-        runbook: "locks.md#nested-clusters";
+        remedy: "Upgrade all servers of this cluster. It enforces locks ten minutes later.",
+        runbook: "reference/locks.md#nested-clusters";
     SIGN_IN_PROVIDER_FAILING: "sign_in_provider_failing", Warning,
         meaning: "A node cannot fetch the keys of an identity provider, so sign-ins may fail.",
         remedy: "Check the provider and its `issuer` and `ca_file` in the configuration. The admin socket works without it.",
-        runbook: "sign-in.md";
+        runbook: "guides/sign-in.md";
     PLATFORM_FAILING: "platform_failing", Warning,
         meaning: "A node cannot fetch the keys of a platform. An hour after the last success, that platform's jobs get no SVIDs from it.",
         remedy: "Check the platform's `issuer`, `ca_file` or `keys_file`, and the network path to it.",
-        runbook: "platforms.md";
+        runbook: "guides/platforms.md#if-the-job-gets-no-svid";
 }

@@ -20,12 +20,12 @@ kinds! {
     NOT_ISSUING: "not_issuing", Critical,
         meaning: "A node cannot issue X.509-SVIDs; its `/ready` fails.",
         remedy: "Correct the cause. Until then, agents use the other nodes that they know.",
-        runbook: "telemetry.md#health";
+        runbook: "reference/telemetry.md#health";
 
     SIGNING_LIMITED: "signing_limited", Critical,
         meaning: "A node issues X.509-SVIDs, but cannot sign something else, such as JWT-SVIDs.",
         remedy: "Correct the cause; `chancery localauthority jwt show` shows the node's JWT authorities.",
-        runbook: "authorities.md";
+        runbook: "runbooks/hsm.md#if-signing-stops";
 
     DISK_FULL: "disk_full", Critical,
         meaning: "A node refuses writes because its disk is nearly full.",
@@ -40,7 +40,7 @@ kinds! {
     RETURNS_PAUSED: "returns_paused", Warning,
         meaning: "Agents and enrolled nodes with an expired SVID cannot return, because a restore or a recovery may have lost bans.",
         remedy: "Repeat the bans and evictions since the backup, then run `chancery agent allow-returns`.",
-        runbook: "agent.md#return-after-an-outage";
+        runbook: "guides/agent/return.md";
     PEER_NAME_UNRESOLVED: "peer_name_unresolved", Warning,
         meaning: "A node could not resolve the name of a peer within the last minute. It uses the last address, which it forgets when it restarts.",
         remedy: "Repair DNS, and restart no node until then. If the peer moved, run `chancery cluster update ID -peerAddress HOST:PORT`.",
@@ -49,7 +49,7 @@ kinds! {
     MEMBER_SLOW: "member_slow", Warning,
         meaning: "A member answers much more slowly than usual.",
         remedy: "Check the network between the nodes for delays and lost packets, and the load of both.",
-        runbook: "capacity.md";
+        runbook: "guides/capacity.md";
 
     VOTER_MISSING: "voter_missing", Warning,
         meaning: "The cluster has fewer voters than its peer list names.",
@@ -64,12 +64,12 @@ kinds! {
     LEADER_OUTSIDE_REGION: "leader_outside_region", Warning,
         meaning: "The leader is not in `cluster.leader_region`, and cannot hand over to a voter there.",
         remedy: "Repair the voters of that region, or correct `region` and `cluster.leader_region`.",
-        runbook: "regions.md#keep-the-leader-in-a-region";
+        runbook: "guides/regions.md#keep-the-leader-in-a-region";
 
     LEADER_REGION_DIFFERS: "leader_region_differs", Warning,
         meaning: "Members have different values of `cluster.leader_region`, so the leader may stay in another region.",
         remedy: "Set the same value on every voter, and restart them one after the other.",
-        runbook: "regions.md#keep-the-leader-in-a-region";
+        runbook: "guides/regions.md#keep-the-leader-in-a-region";
 
     CLOCK_WRONG: "clock_wrong", Warning,
         meaning: "A node's clock differs from the clocks of the majority by more than a second.",

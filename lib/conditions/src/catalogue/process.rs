@@ -4,25 +4,25 @@ kinds! {
     LOG_BLOCKED: "log_blocked", Critical,
         meaning: "The log cannot be written: nothing reads its pipe, or its disk is full. Lines wait in memory or are lost.",
         remedy: "Restart the program that reads the log, or free disk space.",
-        runbook: "telemetry.md#if-the-log-is-blocked";
+        runbook: "reference/telemetry.md#if-the-log-is-blocked";
 
     LOG_NOT_REOPENED: "log_not_reopened", Warning,
         meaning: "The log file could not be opened again; the log continues in the old file.",
         remedy: "Correct the path or its permissions, and send SIGHUP again.",
-        runbook: "telemetry.md#logs";
+        runbook: "reference/telemetry.md#logs";
 
     CONNECTIONS_REFUSED: "connections_refused", Warning,
         meaning: "A port or socket has reached its limit of connections, or cannot accept any.",
         remedy: "Raise the limit, or look for a client that does not close its connections.",
-        runbook: "pacing.md#refused-calls";
+        runbook: "reference/pacing.md#refused-calls";
 
     SERVER_NAME_UNRESOLVED: "server_name_unresolved", Warning,
         meaning: "The name of a server, or of a server of the parent cluster, cannot be resolved.",
         remedy: "Correct `servers`, or the name in DNS.",
-        runbook: "agent.md#nodes";
+        runbook: "reference/agent.md#nodes";
 
     PLUGIN_FAILS: "plugin_fails", Warning,
         meaning: "An external plugin does not run, or refuses its new configuration.",
         remedy: "Read the plugin's lines in the log. It is restarted automatically.",
-        runbook: "plugins.md#failures";
+        runbook: "reference/plugins.md#failures";
 }

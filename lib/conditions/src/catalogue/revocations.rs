@@ -4,9 +4,9 @@ kinds! {
     REVOCATIONS_NOT_RECEIVED: "revocations_not_received", Warning,
         meaning: "The agent has `watch_revocations`, but receives no revocations from the cluster.",
         remedy: "Check that the agent reaches a node with a quorum. If the server has no swarms, upgrade it or unset `watch_revocations`.",
-        runbook: "agent/revocations.md#failures";
+        runbook: "reference/agent-integrations.md#revocations";
     REVOCATIONS_DROPPED: "revocations_dropped", Critical,
         meaning: "The agent has dropped revocations, because they were invalid or too many.",
         remedy: "Restart the agent, which then fetches the cluster's list again.",
-        runbook: "agent/revocations.md#failures";
+        runbook: "reference/agent-integrations.md#revocations";
 }

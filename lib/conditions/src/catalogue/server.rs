@@ -4,12 +4,12 @@ kinds! {
     UPSTREAM_FAILING: "upstream_failing", Warning,
         meaning: "Requests to the upstream CA fail. Issuance stops when its certificate for this cluster expires.",
         remedy: "Bring the upstream CA back, or correct the credentials for it.",
-        runbook: "nested.md";
+        runbook: "reference/upstream.md";
 
     AGENT_CLONED: "agent_cloned", Warning,
         meaning: "Two hosts have attested as the same agent within the last 15 minutes. Each attestation locks the other host out.",
         remedy: "Give each host its own key and certificate. If you do not know one of the addresses, ban the agent.",
-        runbook: "node-attestation.md#cloned-hosts";
+        runbook: "reference/node-attestation.md#cloned-hosts";
 
     DISK_SLOW: "disk_slow", Warning,
         meaning: "Three synced writes in a row took 100 ms or more each, or two took 400 ms. Writes of the cluster may wait as long.",
@@ -19,93 +19,93 @@ kinds! {
     OVERLOADED: "overloaded", Warning,
         meaning: "A node refuses calls because too many SVIDs wait to be signed.",
         remedy: "Add nodes or a faster HSM, or use issuance mode `intermediate`.",
-        runbook: "pacing.md#signing-order";
+        runbook: "reference/pacing.md#signing-order";
 
     OPEN_FILES_LOW: "open_files_low", Critical,
         meaning: "A node is close to its limit of open files and refuses agents.",
         remedy: "Raise the limit, for example with `LimitNOFILE`.",
-        runbook: "pacing.md#memory";
+        runbook: "reference/pacing.md#memory";
 
     MEMORY_LIMIT_REACHED: "memory_limit_reached", Warning,
         meaning: "A node has reached `api.max_memory_mib` and refuses more agents.",
         remedy: "Raise the limit, or add nodes.",
-        runbook: "pacing.md#memory";
+        runbook: "reference/pacing.md#memory";
 
     ADMIN_SOCKET_EXPOSED: "admin_socket_exposed", Warning,
         meaning: "Other users can replace the admin socket, because they can write to its directory or one above it.",
         remedy: "Set `api.admin_socket` to a path below a directory that only root and the server can change.",
-        runbook: "install.md#ports-and-files-to-protect";
+        runbook: "reference/installation.md#ports-and-files-to-protect";
 
     FEDERATION_FAILING: "federation_failing", Warning,
         meaning: "The bundle of another trust domain cannot be fetched. Its SVIDs will be refused after its next rotation.",
         remedy: "Correct the relationship or the endpoint, then run `chancery federation refresh -id TRUST_DOMAIN`.",
-        runbook: "federation.md#when-bundles-are-fetched";
+        runbook: "reference/federation.md#when-bundles-are-fetched";
 
     FEDERATION_KEYS_IGNORED: "federation_keys_ignored", Warning,
         meaning: "The bundle of another trust domain has keys that cannot be used.",
         remedy: "Send the cause to the operator of that trust domain.",
-        runbook: "federation.md#fetch-the-bundles-of-other-trust-domains";
+        runbook: "guides/federation.md#fetch-the-bundles-of-other-trust-domains";
 
     FEDERATION_CONFIG_DIFFERS: "federation_config_differs", Warning,
         meaning: "A member's `federation.federates_with` differs from the leader's.",
         remedy: "Set the same on every node.",
-        runbook: "federation.md#relationships-in-the-configuration";
+        runbook: "reference/federation.md#relationships-in-the-configuration";
 
     WEB_CERTIFICATE_FAILING: "web_certificate_failing", Warning,
         meaning: "The certificate of the bundle endpoint or of OIDC discovery cannot be renewed or loaded.",
         remedy: "Correct the cause before the current certificate expires.",
-        runbook: "federation.md#publish-the-trust-bundle";
+        runbook: "reference/federation.md#the-bundle-endpoint";
 
     OIDC_KEY_SET_LARGE: "oidc_key_set_large", Warning,
         meaning: "The key set of OIDC discovery has 80 keys or more. AWS and Microsoft Entra ID read at most 100.",
         remedy: "Give each cluster its own issuer and set `oidc.own_keys_only`, or revoke old JWT authorities.",
-        runbook: "oidc.md#size-of-the-key-set";
+        runbook: "reference/oidc.md#size-of-the-key-set";
 
     BUNDLE_NOT_PUBLISHED: "bundle_not_published", Warning,
         meaning: "The trust bundle cannot be written to a ConfigMap or sent to a plugin.",
         remedy: "Correct the cause before the next authority is activated.",
-        runbook: "plugins.md#notifier-and-bundlepublisher";
+        runbook: "reference/plugins.md#notifier-and-bundlepublisher";
 
     SSH_AUTHORITY_IGNORED: "ssh_authority_ignored", Warning,
         meaning: "`sshpop` ignores a key, because its line is for certain hosts only or has restrictions.",
         remedy: "List only CAs that may vouch for every host, each as in its `.pub` file, and restart.",
-        runbook: "node-attestation.md#sshpop";
+        runbook: "reference/node-attestation.md#sshpop";
 
     CLOUD_API_THROTTLED: "cloud_api_throttled", Warning,
         meaning: "The API of a cloud throttles a node attestor. New agents wait.",
         remedy: "If it lasts, ask the cloud for a higher quota, or give Chancery credentials that nothing else uses.",
-        runbook: "node-attestation.md#quotas-of-clouds";
+        runbook: "reference/node-attestation.md#quotas-of-clouds";
 
     AWS_ACCOUNTS_NOT_LISTED: "aws_accounts_not_listed", Warning,
         meaning: "`aws_iid` cannot list the accounts of the organization. After `org_account_map_ttl`, no instance attests at this node.",
         remedy: "Check the server's credentials, and that `assume_org_role` may call `organizations:ListAccounts`.",
-        runbook: "node-attestation.md#accounts-of-an-organization";
+        runbook: "reference/node-attestation.md#accounts-of-an-organization";
 
     REGISTRAR_CANNOT_WATCH: "registrar_cannot_watch", Critical,
         meaning: "The registrar cannot list or watch objects of Kubernetes. New pods get no identity.",
         remedy: "Check the API server, the server's role there, and the CustomResourceDefinitions.",
-        runbook: "kubernetes/registrar.md#outages";
+        runbook: "reference/registrar.md#outages";
 
     REGISTRAR_CANNOT_WRITE: "registrar_cannot_write", Warning,
         meaning: "The registrar cannot write entries, or the status of custom resources.",
         remedy: "Correct the cause. The registrar retries.",
-        runbook: "kubernetes/registrar.md#outages";
+        runbook: "reference/registrar.md#outages";
 
     RESOURCE_INVALID: "resource_invalid", Warning,
         meaning: "A custom resource of Kubernetes has an error.",
         remedy: "Correct the resource; `kubectl describe` shows the error too.",
-        runbook: "kubernetes/registrar.md#status";
+        runbook: "reference/registrar.md#status";
 
     REPLICAS_NOT_FOLLOWED: "replicas_not_followed", Warning,
         meaning: "The members cannot follow `spec.replicas` of the StatefulSet.",
         remedy: "Check the API server and the server's role there.",
-        runbook: "kubernetes.md#members-and-volumes";
+        runbook: "reference/helm-chart.md#members-and-volumes";
     SETTINGS_DIFFER: "settings_differ", Warning,
         meaning: "Members have different values for a setting of the cluster.",
         remedy: "Compare them with `chancery config show -changed`, correct the files, and run `chancery config reload`.",
-        runbook: "settings.md";
+        runbook: "guides/settings.md";
     KEYS_EXPOSED: "keys_exposed", Warning,
         meaning: "Other users of the machine can read a private key, or replace the folder with it.",
         remedy: "Correct the permissions that the cause names. Replace a key that others may have read.",
-        runbook: "install.md#ports-and-files-to-protect";
+        runbook: "reference/installation.md#ports-and-files-to-protect";
 }

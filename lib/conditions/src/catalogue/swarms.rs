@@ -4,25 +4,25 @@ kinds! {
     SWARM_PREFIX_OVERLAP: "swarm_prefix_overlap", Warning,
         meaning: "The SPIFFE ID of a registration entry is below the prefix of a swarm, so a revocation there can lock the workload out.",
         remedy: "Give the entry another SPIFFE ID, or replace the swarm by one with another prefix.",
-        runbook: "swarms.md#prefixes";
+        runbook: "reference/swarms.md#prefixes";
     REGISTERED_WORKLOAD_REVOKED: "registered_workload_revoked", Critical,
         meaning: "A revocation of a swarm covers the SPIFFE ID of a registration entry, so verifiers refuse the workload.",
         remedy: "Withdraw the revocation with `chancery swarm unrevoke -id ID`, or give the entry another SPIFFE ID.",
-        runbook: "swarms.md#withdraw-a-revocation";
+        runbook: "reference/swarms.md#withdraw-a-revocation";
     REVOCATION_LIMIT_NEAR: "revocation_limit_near", Warning,
         meaning: "The cluster, a department or a minter has used 80 % of its limit of revocations.",
         remedy: "Revoke tasks instead of single agents, and shorten the swarm's `-lifetime`. Remove a minter that revokes without cause.",
-        runbook: "swarms.md#limits-of-revocations";
+        runbook: "reference/swarms.md#limits-of-revocations";
     REVOCATION_LIMIT_REACHED: "revocation_limit_reached", Critical,
         meaning: "The cluster, a department or a minter has reached its limit of revocations, and cannot revoke more tasks or agents.",
         remedy: "Withdraw revocations that are not needed with `chancery swarm unrevoke`, or wait until some end. `chancery swarm revoke -all` always works.",
-        runbook: "swarms.md#limits-of-revocations";
+        runbook: "reference/swarms.md#limits-of-revocations";
     USER_ISSUER_FAILING: "user_issuer_failing", Warning,
         meaning: "This node cannot fetch the keys of a swarm's identity provider. An hour after the last success it mints nothing for that provider's users.",
         remedy: "Check the swarm's `-userIssuer`, the network path to it, and `issuance.user_issuer_ca_file`.",
-        runbook: "access-tokens.md#the-identity-provider";
+        runbook: "reference/access-tokens.md#the-identity-provider";
     TOKEN_REQUESTS_LIMITED: "token_requests_limited", Warning,
         meaning: "The token endpoint or a platform's endpoint has refused requests at a rate limit in the last minute.",
         remedy: "Make clients keep their tokens and SVIDs until they expire, or raise the limit that the cause names.",
-        runbook: "access-tokens.md#limits";
+        runbook: "reference/access-tokens.md#limits";
 }

@@ -16,7 +16,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[
     ),
     (
         "`CHANCERY_SERVER`, `CHANCERY_CONTEXT`, `CHANCERY_TRUST_BUNDLE`",
-        "Defaults of `-server`, `-context` and `-trustBundle`; see [which server a command calls](../sign-in.md#which-server-a-command-calls).",
+        "Defaults of `-server`, `-context` and `-trustBundle`; see [which server a command calls](../reference/sign-in.md#which-server-a-command-calls).",
     ),
     (
         "`CHANCERY_CONFIG_SHA256`",
@@ -44,12 +44,12 @@ const ENVIRONMENT: &[(&str, &str)] = &[
     ),
     (
         "`TMPDIR`, `XDG_RUNTIME_DIR`",
-        "Where [`chancery dev`](../dev.md#the-folder) creates its temporary folder.",
+        "Where [`chancery dev`](../guides/dev.md#the-folder) creates its temporary folder.",
     ),
     ("`TZ`", "Time zone of dates that are printed in local time."),
     (
         "`HTTPS_PROXY`, `HTTP_PROXY`, `NO_PROXY`",
-        "Proxies for the server's requests to [outside services](../outside-services.md), and for commands that call a cluster or an identity provider.",
+        "Proxies for the server's requests to [outside services](../reference/outside-services.md), and for commands that call a cluster or an identity provider.",
     ),
     (
         "`SSL_CERT_FILE`, `SSL_CERT_DIR`",
@@ -61,7 +61,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[
     ),
     (
         "`NOTIFY_SOCKET`",
-        "Set by systemd: the socket to which the server [reports its state](../systemd.md).",
+        "Set by systemd: the socket to which the server [reports its state](../reference/installation.md#under-systemd).",
     ),
 ];
 

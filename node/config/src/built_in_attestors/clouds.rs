@@ -37,7 +37,7 @@ fn endpoint(value: Value) -> Result<Endpoint, String> {
 #[rustfmt::skip]
 pub(super) fn aws_iid(file: &mut ConfigFile) -> Option<(aws_iid::Settings, Option<PathBuf>)> {
     let partition = or(file, "node_attestors.aws_iid.partition", || one_of(&aws_iid::PARTITIONS), "`\"aws\"`",
-        "Partition of the roles that the server assumes, and of the organization. The section, even if empty, enables [`aws_iid`](node-attestation.md#aws_iid).");
+        "Partition of the roles that the server assumes, and of the organization. The section, even if empty, enables [`aws_iid`](reference/node-attestation.md#aws_iid).");
     let id = file.optional("node_attestors.aws_iid.access_key_id", text(128), "credentials of the environment or the instance",
         "Access key with which the server calls AWS.");
     let secret_file = file.optional("node_attestors.aws_iid.secret_access_key_file", path(), "required with `access_key_id`",
@@ -54,7 +54,7 @@ pub(super) fn aws_iid(file: &mut ConfigFile) -> Option<(aws_iid::Settings, Optio
         "`\"/{{ .PluginName }}/{{ .AccountID }}/{{ .Region }}/{{ .InstanceID }}\"`");
     let certificates = file.optional("node_attestors.aws_iid.certificates_path", path(), "AWS's certificate of each region",
         "PEM file with the certificates that sign instance identity documents, for regions that this version does not know. Replaces all built-in ones.");
-    let endpoint = file.optional("node_attestors.aws_iid.endpoint", other(URL, endpoint), "[AWS's endpoints](node-attestation.md#endpoints-of-aws)",
+    let endpoint = file.optional("node_attestors.aws_iid.endpoint", other(URL, endpoint), "[AWS's endpoints](reference/node-attestation.md#endpoints-of-aws)",
         "One URL for EC2, IAM, STS and Organizations.");
     let organization = organization(file);
     if !file.has_section("node_attestors.aws_iid") {
@@ -81,7 +81,7 @@ fn organization(file: &mut ConfigFile) -> Option<Organization> {
     let role = file.optional("node_attestors.aws_iid.verify_organization.assume_org_role", text(512), "required with `management_account_id`",
         "Name of a role in that account that may call `organizations:ListAccounts`.");
     let ttl = or(file, "node_attestors.aws_iid.verify_organization.org_account_map_ttl", || duration(MINUTE, 30 * DAY), "`\"3m\"`",
-        "How long an account counts as active after AWS has [listed](node-attestation.md#accounts-of-an-organization) it. Has no effect on the file.");
+        "How long an account counts as active after AWS has [listed](reference/node-attestation.md#accounts-of-an-organization) it. Has no effect on the file.");
     match (file.has_section(SECTION), list, account, role) {
         (false, ..) => None,
         (_, Some(list), None, None) => Some(Organization::File(list)),
@@ -96,7 +96,7 @@ fn organization(file: &mut ConfigFile) -> Option<Organization> {
 #[rustfmt::skip]
 pub(super) fn gcp_iit(file: &mut ConfigFile) -> Option<gcp_iit::Settings> {
     const PROJECTS: &str = "node_attestors.gcp_iit.projectid_allow_list";
-    let projects: Option<Vec<String>> = file.optional(PROJECTS, texts(ITEMS_MAX), "required for [`gcp_iit`](node-attestation.md#gcp_iit)",
+    let projects: Option<Vec<String>> = file.optional(PROJECTS, texts(ITEMS_MAX), "required for [`gcp_iit`](reference/node-attestation.md#gcp_iit)",
         "Projects whose instances may attest.");
     let use_instance_metadata = or(file, "node_attestors.gcp_iit.use_instance_metadata", boolean, "`false`",
         "Whether the server reads tags, labels and metadata of the instance from the Compute Engine API, for selectors.");
@@ -130,7 +130,7 @@ pub(super) fn gcp_iit(file: &mut ConfigFile) -> Option<gcp_iit::Settings> {
 pub(super) fn azure_imds(file: &mut ConfigFile) -> Option<(azure_imds::Settings, Option<PathBuf>)> {
     const TENANTS: &str = "node_attestors.azure_imds.tenants";
     let tenants: Vec<TenantSettings> = or(file, TENANTS, || tables(256, TENANT_KEYS), "`[]`",
-        "Tenants whose machines attest by [`azure_imds`](node-attestation.md#azure_imds).");
+        "Tenants whose machines attest by [`azure_imds`](reference/node-attestation.md#azure_imds).");
     let allowed_metadata_domains = or(file, "node_attestors.azure_imds.allowed_metadata_domains", || texts(64), "`[\"metadata.azure.com\"]`",
         "The certificate that signs a document must be for one of these domains or a subdomain.");
     let roots = file.optional("node_attestors.azure_imds.trust_bundle_path", path(), "none",

@@ -61,7 +61,7 @@ fn read_authorities(path: &Path) -> Result<Vec<Line>, String> {
 
 #[rustfmt::skip]
 pub(super) fn tpm_devid(file: &mut ConfigFile) -> Option<(PathBuf, PathBuf)> {
-    const REQUIRED: &str = "required for [`tpm_devid`](node-attestation.md#tpm_devid)";
+    const REQUIRED: &str = "required for [`tpm_devid`](reference/node-attestation.md#tpm_devid)";
     let devid = file.optional("node_attestors.tpm_devid.devid_ca_path", path(), REQUIRED,
         "PEM file with the roots of DevID certificates. Read when the server starts.");
     let endorsement = file.optional("node_attestors.tpm_devid.endorsement_ca_path", path(), REQUIRED,
@@ -77,7 +77,7 @@ pub(super) fn tpm_devid(file: &mut ConfigFile) -> Option<(PathBuf, PathBuf)> {
 pub(super) fn sshpop(file: &mut ConfigFile) -> Option<SshPop> {
     const AUTHORITIES: &str = "node_attestors.sshpop.cert_authorities";
     let lines: Vec<String> = or(file, AUTHORITIES, || texts(256), "`[]`",
-        "Public keys of the CAs that sign host certificates, each as in its `.pub` file. [`sshpop`](node-attestation.md#sshpop) needs this or the next key.");
+        "Public keys of the CAs that sign host certificates, each as in its `.pub` file. [`sshpop`](reference/node-attestation.md#sshpop) needs this or the next key.");
     let authorities_path = file.optional("node_attestors.sshpop.cert_authorities_path", path(), "none",
         "File with one such key on each line. Read when the server starts.");
     let canonical_domain = file.optional("node_attestors.sshpop.canonical_domain", text(253), "none",
@@ -102,13 +102,13 @@ pub(super) fn sshpop(file: &mut ConfigFile) -> Option<SshPop> {
 pub(super) fn http_challenge(file: &mut ConfigFile) -> Option<Settings> {
     const PATTERNS: &str = "node_attestors.http_challenge.allowed_dns_patterns";
     let patterns: Vec<String> = or(file, PATTERNS, || texts(256), "`[]`",
-        "Regular expressions, of which a host name must match one; anchor them with `^` and `$`. Empty: any name. The section, even if empty, enables [`http_challenge`](node-attestation.md#http_challenge).");
+        "Regular expressions, of which a host name must match one; anchor them with `^` and `$`. Empty: any name. The section, even if empty, enables [`http_challenge`](reference/node-attestation.md#http_challenge).");
     let required_port: Option<u16> = file.optional("node_attestors.http_challenge.required_port", integer(1, 65_535), "any port",
         "The only port that agents may name.");
     let allow_non_root_ports: bool = or(file, "node_attestors.http_challenge.allow_non_root_ports", boolean, "`true`",
         "Whether agents may name ports from 1024, on which any user of a host can listen.");
     let tofu: bool = or(file, "node_attestors.http_challenge.tofu", boolean, "`true`",
-        "Whether a host name attests [only once](node-attestation.md#trust-on-first-use). `false` needs ports below 1024.");
+        "Whether a host name attests [only once](reference/node-attestation.md#trust-on-first-use). `false` needs ports below 1024.");
     if !file.has_section("node_attestors.http_challenge") {
         return None;
     }

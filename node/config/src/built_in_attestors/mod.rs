@@ -163,7 +163,7 @@ fn agent_path(
     method: Method,
     default: &'static str,
 ) -> Option<AgentPath> {
-    let meaning = "Template of the agent's path below `/spire/agent`; see [its fields](node-attestation.md#agent-ids-and-selectors).";
+    let meaning = "Template of the agent's path below `/spire/agent`; see [its fields](reference/node-attestation.md#agent-ids-and-selectors).";
     let source: String = or(file, key, || text(4_096), default, meaning);
     file.check(key, AgentPath::parse(method, &source))
 }

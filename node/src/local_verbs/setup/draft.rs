@@ -18,7 +18,7 @@ use tempfile::NamedTempFile;
 use toml::{Table, Value};
 use zeroize::Zeroizing;
 
-const HEAD: &str = "# All keys: docs/configuration.md. After a change on every server, run `chancery config reload`.\n";
+const HEAD: &str = "# All keys: docs/reference/configuration.md. After a change on every server, run `chancery config reload`.\n";
 
 /// The comment above each line that begins with this.
 #[rustfmt::skip]

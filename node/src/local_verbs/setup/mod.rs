@@ -23,7 +23,7 @@ use super::server::errors;
 use crate::app;
 
 const ROOTS_IN_FILES: &str = "\nThe CA keys are in encrypted files, and their passphrase is on this machine. Its root user, or a copy \
-    of its disk,\nis enough to sign any identity until you revoke the keys. An HSM prevents such copies: see docs/keys.md.";
+    of its disk,\nis enough to sign any identity until you revoke the keys. An HSM prevents such copies: see docs/guides/keys.md.";
 const NEXT_AFTER_FIRST: &str =
     "\nNext, invite two more servers:\n  chancery invite server -count 2";
 const NEXT: &str = "\nNext, check the cluster and invite a host:\n  chancery cluster status\n  chancery invite host NAME";

@@ -1,4 +1,4 @@
-"""Identities and OAuth access tokens for AI agents, from a Chancery cluster. The manual is docs/python.md.
+"""Identities and OAuth access tokens for AI agents, from a Chancery cluster. The manual is docs/reference/python.md.
 
 `chancery_sdk.mcp` has the parts for the official MCP SDK. It needs the extra `mcp`.
 """

@@ -214,7 +214,7 @@ async def test_auth_after_401_without_wit_keeps_its_only_token(minter):
 async def test_server_of_the_manual_answers_only_under_its_host_name(cluster):
     url = "https://tools.example.org/mcp"
     swarm = cluster.create_swarm("-resource", url, "-scope", "read")
-    [code] = re.findall(r"```python\n(from chancery_sdk import AccessTokenVerifier\n.*?)```", (ROOT / "docs/python.md").read_text(), re.DOTALL)
+    [code] = re.findall(r"```python\n(from chancery_sdk import AccessTokenVerifier\n.*?)```", (ROOT / "docs/reference/python.md").read_text(), re.DOTALL)
     names = {"server": MCPServer("test")}
     exec(code.replace("https://oidc.example.org/oauth/research", cluster.issuer(swarm)), names)  # noqa: S102 - runs the page's code
     transport = httpx2.ASGITransport(names["app"])

@@ -70,7 +70,7 @@ async def test_code_of_the_manual_gets_svids_in_github_actions(node, monkeypatch
         token = PLATFORM.token(audience, repository_owner_id="42", repository_id="1")
         return (200, {"value": token}) if request.headers["Authorization"] == "Bearer of-the-job" else (401, {})
 
-    [code] = re.findall(r"```python\n(from chancery_sdk import PlatformSource\n.*?)```", (ROOT / "docs/python.md").read_text(), re.DOTALL)
+    [code] = re.findall(r"```python\n(from chancery_sdk import PlatformSource\n.*?)```", (ROOT / "docs/reference/python.md").read_text(), re.DOTALL)
     code, names = code.replace("https://oidc.example.org", node.url), {}
     with https_server(node.certificate, node.key, answer) as github:
         monkeypatch.setenv("SSL_CERT_FILE", str(node.certificate))

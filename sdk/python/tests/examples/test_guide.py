@@ -1,4 +1,4 @@
-"""Runs the commands of docs/ai-agents.md, and compares their output with what the page shows."""
+"""Runs the commands of docs/guides/ai-agents.md, and compares their output with what the page shows."""
 
 import os
 import re
@@ -12,7 +12,7 @@ BUILD_COMMAND = "make setup-demo-swarm servers"
 
 
 def test_guide_commands_print_what_the_page_shows():
-    page = (ROOT / "docs/ai-agents.md").read_text()
+    page = (ROOT / "docs/guides/ai-agents.md").read_text()
     ports = {port: str(free_port()) for port in ("8000", "8443", "9000")}
     page = re.sub(rf"\b({'|'.join(ports)})\b", lambda match: ports[match[1]], page)
     blocks = re.findall(r"^```(\w*)\n(.*?)^```", page, re.MULTILINE | re.DOTALL)

@@ -1,4 +1,4 @@
-//! Runs the seeds of the simulation (`docs/testing.md`).
+//! Runs the seeds of the simulation (`docs/contributing/testing.md`).
 //!
 //! `CHANCERY_SIM_SEED=n` runs one seed and prints its events; `CHANCERY_SIM_SEEDS=n` runs n seeds,
 //! after the first `CHANCERY_SIM_SKIP`.

@@ -1,4 +1,4 @@
-//! Clusters whose regions are far apart: the figures of `docs/regions.md`.
+//! Clusters whose regions are far apart: the figures of `docs/contributing/regions.md`.
 //!
 //! A scenario fails if calls fail or go to the wrong nodes. It only reports times.
 

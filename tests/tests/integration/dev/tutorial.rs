@@ -1,4 +1,4 @@
-//! Runs the commands of docs/tutorial.md, and compares their output with what the page shows.
+//! Runs the commands of docs/getting-started/tutorial.md, and compares their output with what the page shows.
 //!
 //! Every code block of the page is a transcript. A line `...` in it stands for any number of lines.
 
@@ -35,7 +35,7 @@ struct Step {
 
 #[tokio::test]
 async fn tutorial_commands_print_what_the_page_shows() -> anyhow::Result<()> {
-    let page = std::fs::read_to_string(root().join("docs/tutorial.md"))?;
+    let page = std::fs::read_to_string(root().join("docs/getting-started/tutorial.md"))?;
     let (ports, home) = (Ports::reserve()?, Home::new()?);
     let mut steps = steps(&page.replace(PORT, &ports.first().to_string())).into_iter();
 
@@ -159,7 +159,7 @@ fn compare(step: &Step, real: &str) -> anyhow::Result<()> {
     let pattern: String = lines(&step.output).into_iter().map(pattern).collect();
     ensure!(
         Regex::new(&format!("^{pattern}$"))?.is_match(&lines(real).concat()),
-        "$ {}docs/tutorial.md shows:\n{}but the output is:\n{real}",
+        "$ {}docs/getting-started/tutorial.md shows:\n{}but the output is:\n{real}",
         step.command,
         step.output
     );

@@ -20,7 +20,7 @@ pub(crate) enum Verb {
     /// Writes the state of the running cluster to a file
     ///
     /// The file has all writes that were acknowledged before the call, up to one log position. It
-    /// includes digests of join tokens, and who may do what, so protect it like a secret. It has no
+    /// says who may do what and can contain usable join tokens, so protect it like a secret. It has no
     /// private keys.
     Save(save::Save),
     /// Copies a backup, and verifies the copy before it gets its name

@@ -74,7 +74,7 @@ mod tests {
             since: 1_000,
             cause: "node 4 does not answer\nAll is well.".into(),
             remedy: "Start it.".into(),
-            runbook: "docs/members.md".into(),
+            runbook: "docs/runbooks/change-members.md".into(),
             node_ids: vec!["1".into(), "2".into()],
         };
         let status = StatusResponse {
@@ -86,7 +86,7 @@ mod tests {
 - node 4 does not answer\\nAll is well.
   member_down (warning) for 1 min, reported by nodes 1, 2
   Start it.
-  See docs/members.md
+  See docs/runbooks/change-members.md
 ";
         assert_eq!(verdict(&status, 1_060, Paint::Plain), expected);
     }

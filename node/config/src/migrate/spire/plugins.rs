@@ -11,11 +11,11 @@ use super::config_maps::ConfigMaps;
 /// Types of plugins, with the remark for one that cannot be converted.
 #[rustfmt::skip]
 const TYPES: &[(&str, &str)] = &[
-    ("NodeAttestor", "not carried over: it is not built in; run it as an external plugin (docs/plugins.md)"),
-    ("CredentialComposer", "not carried over: it is not built in; run it as an external plugin (docs/plugins.md)"),
-    ("Notifier", "not carried over: it is not built in; use kubernetes.bundle_config_maps, or run it as an external plugin (docs/plugins.md)"),
-    ("BundlePublisher", "not carried over: it is not built in; use kubernetes.bundle_config_maps, or run it as an external plugin (docs/plugins.md)"),
-    ("UpstreamAuthority", "not carried over: it is not built in; run it as an external plugin (docs/plugins/keys-and-authorities.md), \
+    ("NodeAttestor", "not carried over: it is not built in; run it as an external plugin (docs/guides/plugins.md)"),
+    ("CredentialComposer", "not carried over: it is not built in; run it as an external plugin (docs/guides/plugins.md)"),
+    ("Notifier", "not carried over: it is not built in; use kubernetes.bundle_config_maps, or run it as an external plugin (docs/guides/plugins.md)"),
+    ("BundlePublisher", "not carried over: it is not built in; use kubernetes.bundle_config_maps, or run it as an external plugin (docs/guides/plugins.md)"),
+    ("UpstreamAuthority", "not carried over: it is not built in; run it as an external plugin (docs/guides/plugins.md), \
                            or the cluster's own authority is the root"),
 ];
 
@@ -61,7 +61,7 @@ fn one(work: &mut Work, plugin: Plugin<'_>, config_maps: &mut ConfigMaps) {
         }
         ("KeyManager", _) => {
             pkcs11_placeholders(work);
-            let why = "not carried over: it is not built in; run it as an external plugin (docs/plugins/keys-and-authorities.md), \
+            let why = "not carried over: it is not built in; run it as an external plugin (docs/guides/plugins.md), \
                        or fill in [keys.pkcs11] and set keys.backend = \"pkcs11\". Otherwise keys are lost when the server stops";
             work.remark(at.0, &at.1, why);
         }

@@ -116,7 +116,7 @@ fn logging(work: &mut Work, section: &mut Section<'_>) {
             "not carried over: the audit log is always on; audit.to_log = false keeps it out of the ordinary log"
         };
         let severity = if is_enabled { Warning } else { Info };
-        work.add_on(severity, &found, format!("{how} (docs/audit.md)"));
+        work.add_on(severity, &found, format!("{how} (docs/guides/audit.md)"));
     }
 }
 
