@@ -1,7 +1,7 @@
 # Every target first installs missing tools and libraries (scripts/setup), which takes a
 # fraction of a second when nothing is missing.
 
-.PHONY: help setup setup-build setup-release setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test test-programs full-counts fault-programs is-root test-integrations test-long faults regions reliability sim planted fuzz release-check bench figure-programs cluster-bench compare compare-release estate token-rate scaling lint fmt clean
+.PHONY: help setup setup-build setup-release setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic build servers dist bin-dir demo demo-nested demo-swarm demo-departments test test-programs full-counts fault-programs is-root test-integrations test-long faults regions reliability sim planted fuzz release-check bench figure-programs cluster-bench compare compare-release estate token-rate scaling docs lint fmt clean
 
 # One feature set for every development build: cargo then builds nothing twice.
 # `faults` is among them, and never part of `make build`. The only default feature is jemalloc.
@@ -116,7 +116,7 @@ fuzz: setup-build ## libFuzzer on every target for TIME seconds each (60); resum
 release-check: ## all long checks, in steps of at most 30 minutes; resumes (ARGS="--list": what is left)
 	@MAKEFLAGS= ARGS= scripts/release-check $(ARGS)
 
-bench: build ## benchmarks of every component and the machine's limits, into docs/capacity.md
+bench: build ## benchmarks of every component and the machine's limits, into docs/contributing/benchmarks.md
 	@scripts/progress $(CARGO) bench $(BENCHES) --no-run
 	@records="$$(dirname "$$(scripts/bin-dir)")/criterion"; rm -rf "$$records"; \
 		CRITERION_HOME="$$records" $(CARGO) bench $(BENCHES) && \
@@ -128,10 +128,10 @@ ifeq ($(GIVEN_FIGURES),)
 	@scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED) --bin chancery-figures
 endif
 
-cluster-bench: figure-programs ## benchmark three nodes of `make dist` and the machine's limits, into docs/capacity.md
+cluster-bench: figure-programs ## benchmark three nodes of `make dist` and the machine's limits, into docs/contributing/benchmarks.md
 	@$(FIGURES) cluster $(ARGS)
 
-compare: ## processor time beside stock SPIRE's, into docs/capacity.md (SPIRE_BIN_DIR=folder with its programs)
+compare: ## processor time beside stock SPIRE's, into docs/contributing/benchmarks.md (SPIRE_BIN_DIR=folder with its programs)
 	@[ -n "$(SPIRE_BIN_DIR)" ] || { echo "error: set SPIRE_BIN_DIR to the folder with spire-server and spire-agent" >&2; exit 1; }
 	@$(MAKE) --no-print-directory figure-programs
 	@$(FIGURES) spire --spire "$(abspath $(SPIRE_BIN_DIR))" $(ARGS)
@@ -150,8 +150,14 @@ scaling: setup-release setup ## signing rate of 1, 2 and 4 downstream clusters o
 estate: build setup-demo ## ten million workloads in ten departments, and a rotation of their root; 16 GiB of memory (ARGS="--help": sizes)
 	@$$(scripts/bin-dir)/chancery-estate $(ARGS)
 
-lint: setup-lint ## rustfmt, dependencies (licences, advisories, unused ones), shell, Python and Go files, clippy, rustdoc
+docs: ## the manual as a site with search, into dist/site
+	@scripts/packages python3:python3
+	@mdbook=$$(command -v mdbook || scripts/cargo-tool mdbook) && python3 -B scripts/manual/build.py "$$mdbook" dist/site
+
+lint: setup-lint ## rustfmt, links and size of the manual, dependencies (licences, advisories, unused ones), shell, Python and Go files, clippy, rustdoc
 	@$(CARGO) fmt --all --check
+	@python3 -B -m unittest discover --quiet --start-directory scripts/manual
+	@python3 -B scripts/manual/check.py
 	@scripts/deny
 	@shear=$$(scripts/cargo-tool shear) && "$$shear"
 	@scripts/lint-scripts

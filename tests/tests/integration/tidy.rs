@@ -216,30 +216,6 @@ fn unsafe_code_is_allowed_only_in_pkcs11_modules() -> anyhow::Result<()> {
     Ok(())
 }
 
-#[test]
-fn markdown_links_point_to_existing_files() -> anyhow::Result<()> {
-    for path in files()?.iter().filter(|p| ends_with(p, &["md"])) {
-        let text = std::fs::read_to_string(path)?;
-        let folder = path.parent().context("a folder")?;
-        for link in text
-            .split("](")
-            .skip(1)
-            .filter_map(|rest| rest.split(')').next())
-        {
-            let target = link.split('#').next().unwrap_or_default();
-            if target.is_empty() || target.contains("://") {
-                continue;
-            }
-            ensure!(
-                folder.join(target).exists(),
-                "{}: {link} does not exist",
-                path.display()
-            );
-        }
-    }
-    Ok(())
-}
-
 /// `config` fills in the settings that these modules declare, so they must not import it.
 #[test]
 fn agent_config_imports_no_module_that_imports_it() -> anyhow::Result<()> {

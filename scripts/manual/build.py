@@ -1,0 +1,97 @@
+"""Builds the manual as a site: build.py MDBOOK OUT.
+
+mdBook reads a copy of the pages. The copy also has the files outside `docs` that they link to, so the site needs no repository.
+"""
+
+import html
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from pages import DOCS, SUMMARY, headings, is_forwarding, links, read
+
+REDIRECT = """<!DOCTYPE html>
+<html lang="en">
+<meta charset="utf-8">
+<title>Chancery manual</title>
+<script>
+const targets = {targets};
+location.replace(targets[location.hash] || targets[""].split("#")[0] + location.hash);
+</script>
+<a href="{default}">Continue to the page</a>
+</html>
+"""
+
+
+def main(mdbook: str, out: Path) -> None:
+    with tempfile.TemporaryDirectory() as book:
+        shutil.copy(Path(__file__).with_name("book.toml"), book)
+        copy_pages(Path(book, "src"))
+        subprocess.run([mdbook, "build", book, "--dest-dir", out.resolve()], check=True)
+    for page in DOCS.rglob("*.md"):
+        if page != SUMMARY:
+            write_redirect(page, out)
+    print(out / "index.html")
+
+
+def copy_pages(source: Path) -> None:
+    """Copies the table of contents, and everything that its links lead to."""
+    queue = [SUMMARY]
+    more_chapters = "\n# Repository\n\n"
+    for path in queue:
+        copy = source / place(path)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        if path.is_dir():
+            copy.write_text("".join(f"{file}\n" for file in sorted(path.rglob("*")) if file.is_file()), encoding="utf-8")
+        elif path.suffix != ".md":
+            shutil.copyfile(path, copy)
+        else:
+            text = read(path)
+            for link in reversed(list(links(path, text))):
+                target = link.path / "README.md" if (link.path / "README.md").exists() else link.path
+                if target not in queue:
+                    queue.append(target)
+                # The table of contents is no chapter; the site shows it beside each page.
+                to = place(DOCS / "README.md" if target == SUMMARY else target)
+                text = text[: link.start] + address(place(path).parent, to, link.anchor) + text[link.end :]
+            copy.write_text(text, encoding="utf-8")
+            if not path.is_relative_to(DOCS):
+                more_chapters += f"- [{path}]({place(path)})\n"
+    with (source / place(SUMMARY)).open("a", encoding="utf-8") as summary:
+        summary.write(more_chapters)
+
+
+def write_redirect(page: Path, out: Path) -> None:
+    """Alerts link to `PAGE.md#anchor`. A folder of that name leads to the HTML page on any static web server."""
+    folder = page.relative_to(DOCS)
+    text = read(page)
+    targets = {"": (page, "")}
+    if is_forwarding(text):
+        # Each heading is followed by one link. That of the title is the default.
+        for (anchor, offset), link in zip(headings(text).items(), links(page, text), strict=True):
+            targets[f"#{anchor}" if offset else ""] = (link.path, link.anchor)
+    addresses = {old: address(folder, place(path).with_suffix(".html"), anchor) for old, (path, anchor) in targets.items()}
+    redirect = REDIRECT.format(targets=json.dumps(addresses), default=html.escape(addresses[""]))
+    (out / folder).mkdir(parents=True, exist_ok=True)
+    (out / folder / "index.html").write_text(redirect, encoding="utf-8")
+
+
+def place(path: Path) -> Path:
+    """Where a file of the repository is in the book. Source files end in `.txt`, so that browsers show them."""
+    if path.name == "README.md":
+        path = path.with_name("index.md")
+    if path.is_relative_to(DOCS):
+        return path.relative_to(DOCS)
+    return Path("repository", path if path.suffix == ".md" else f"{path}.txt")
+
+
+def address(folder: Path, target: Path, anchor: str) -> str:
+    return os.path.relpath(target, folder) + (f"#{anchor}" if anchor else "")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], Path(sys.argv[2]))

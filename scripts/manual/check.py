@@ -1,0 +1,77 @@
+"""Checks the links, the table of contents and the size of the manual, as docs/contributing/manual.md describes."""
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from pages import DOCS, SUMMARY, Link, headings, is_forwarding, links, read, resolve
+
+WORDS_MAX = 80_000
+RELEASED = Path(".config/released-doc-paths.txt")
+# Stored data, other projects' text, and the broken links that test this program.
+UNCHECKED = ("tests/fuzz/corpus/", "tests/samples/", "raft-store/tests/samples/", "tests/vectors/", "scripts/advisories.txt", "scripts/manual/test_")
+
+PAGE = r"([\w/.-]+\.(?:md|json)\b(?:#[\w-]+)?)"
+# A path below `docs`: written out, in a condition, or in the chart. Addresses of other sites match too, without the group.
+NAMED = re.compile(rf"https?://\S+|(?:\bdocs/|runbook: \"(?!docs/)|docsUrl }}}}/){PAGE}")
+GENERATED_TABLE = re.compile(r"<!-- The table is generated .*\n+(?:\|.*\n)+")
+
+
+def main() -> int:
+    listed = subprocess.check_output(["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"], text=True).split("\0")
+    files = [Path(name) for name in listed if name.endswith(".md") or not name.startswith(UNCHECKED)]
+    texts = {file: read(file) for file in files if file.is_file()}
+    manual = {file: text for file, text in texts.items() if file.is_relative_to(DOCS) and file.suffix == ".md"}
+    problems = [*broken_links(texts), *unlisted_pages(manual, texts[RELEASED])]
+    words = sum(words_for_users(page, text) for page, text in manual.items())
+    if words > WORDS_MAX:
+        problems.append(f"{DOCS}: {words:,} words for users exceed the limit of {WORDS_MAX:,}; remove what the manual says twice")
+    for problem in problems:
+        print(problem, file=sys.stderr)
+    print(f"manual: {words:,} words for users, {len(problems)} problems")
+    return 1 if problems else 0
+
+
+def broken_links(texts: dict[Path, str]) -> Iterator[str]:
+    anchors = {file: headings(text) for file, text in texts.items() if file.suffix == ".md"}
+    for file, text in texts.items():
+        found = [*named_paths(text), *(links(file, text) if file.suffix == ".md" else [])]
+        for link in {link.end: link for link in found}.values():
+            if not link.path.exists():
+                problem = "does not exist; correct the link"
+            elif file != RELEASED and is_forwarding(texts.get(link.path, "")):
+                problem = "has moved; link to the page that it names"
+            elif link.anchor and link.path in anchors and link.anchor not in anchors[link.path]:
+                problem = f"has no heading #{link.anchor}; correct the link or restore the heading"
+            else:
+                continue
+            line = text.count("\n", 0, link.start) + 1
+            yield f"{file}:{line}: {link.path} {problem}"
+
+
+def named_paths(text: str) -> Iterator[Link]:
+    return (resolve(DOCS, match[1], match.span(1)) for match in NAMED.finditer(text) if match[1])
+
+
+def unlisted_pages(manual: dict[Path, str], released: str) -> Iterator[str]:
+    chapters = {SUMMARY, *(link.path for link in links(SUMMARY, manual[SUMMARY]))}
+    printed = {link.path for link in named_paths(released)}
+    for page, text in manual.items():
+        if is_forwarding(text):
+            if page not in printed:
+                yield f"{page}: this forwarding page is not in {RELEASED}; delete it, or list it if a release prints its path"
+        elif page not in chapters:
+            yield f"{page}: the page is missing from {SUMMARY}; add it there"
+
+
+def words_for_users(page: Path, text: str) -> int:
+    """Counts as `wc -w` does."""
+    if page.is_relative_to(DOCS / "contributing") or "\n<!-- Generated from " in text:
+        return 0
+    return len(GENERATED_TABLE.sub("", text).split())
+
+
+if __name__ == "__main__":
+    sys.exit(main())

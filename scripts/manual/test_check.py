@@ -1,0 +1,55 @@
+"""Runs check.py on small repositories."""
+
+import os
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+VALID = {
+    ".config/released-doc-paths.txt": "docs/old.md#keys\n",
+    "docs/SUMMARY.md": "[A](a.md)\n[B](b.md)\n[C](contributing/c.md)\n",
+    "docs/a.md": "# A\n## The `CA`'s keys\n## A\n[1](#a-1) `[2](no.md)` [3](https://example.org/docs/no.md)\n```sh\n# comment\n[4](no.md)\n```\n",
+    "docs/b.md": "",
+    "docs/contributing/c.md": "",
+    "docs/old.md": "# This page has moved\n[A](a.md)\n## Keys\n[Keys](a.md#the-cas-keys)\n",
+}
+LONG = "word " * 80_001
+
+
+def check(changes: dict[str, str]) -> tuple[int, str]:
+    # In a git hook, these variables name the real repository.
+    env = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
+    with tempfile.TemporaryDirectory() as root:
+        subprocess.run(["git", "init", root], env=env, check=True, capture_output=True)
+        for name, text in (VALID | changes).items():
+            Path(root, name).parent.mkdir(parents=True, exist_ok=True)
+            Path(root, name).write_text(text)
+        command = [sys.executable, "-B", str(Path(__file__).with_name("check.py"))]
+        result = subprocess.run(command, cwd=root, env=env, check=False, capture_output=True, text=True)
+        return result.returncode, result.stderr
+
+
+class CheckTest(unittest.TestCase):
+    def test_check_long_text_that_does_not_count_passes(self) -> None:
+        for generated in [f"# B\n<!-- Generated from code -->\n{LONG}", f"<!-- The table is generated from code -->\n\n| {LONG} |\n"]:
+            self.assertEqual(check({"docs/b.md": generated, "docs/contributing/c.md": LONG}), (0, ""))
+
+    def test_check_each_problem_fails_with_its_place(self) -> None:
+        for name, text, expected in [
+            ("docs/b.md", "\n[x](no.md)", "docs/b.md:2: docs/no.md does not exist"),
+            ("docs/b.md", "[x]: ../no.rs", "docs/b.md:1: no.rs does not exist"),
+            ("docs/b.md", "[x](a.md#comment)", "docs/a.md has no heading #comment"),
+            ("main.rs", '"see docs/no.md."', "main.rs:1: docs/no.md does not exist"),
+            ("main.rs", 'runbook: "a.md#no";', "main.rs:1: docs/a.md has no heading #no"),
+            ("chart.yaml", "{{ .docsUrl }}/old.md", "chart.yaml:1: docs/old.md has moved"),
+            ("docs/old.md", "# This page has moved\n", "paths.txt:1: docs/old.md has no heading #keys"),
+            ("docs/new.md", "# This page has moved\n", "docs/new.md: this forwarding page is not in"),
+            ("docs/new.md", "# New\n", "docs/new.md: the page is missing from"),
+            ("docs/b.md", LONG, "exceed the limit of 80,000"),
+        ]:
+            with self.subTest(expected):
+                code, errors = check({name: text})
+                self.assertEqual(code, 1)
+                self.assertIn(expected, errors)
