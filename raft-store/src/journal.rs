@@ -20,8 +20,13 @@ const RECORDS: &[u8] = b"journal/";
 const NEXT: &[u8] = b"journal-next";
 /// While this many bytes wait for the audit log, further changes become a gap.
 const BYTES_MAX: usize = 64 << 20;
-/// Records that are read at a time.
+/// Most records that are read at a time, and the bytes after which no further one is.
 const READ_RECORDS: usize = 64;
+const READ_BYTES: usize = 256 << 10;
+/// Most bytes of new records that also stay in memory.
+const RECENT_BYTES_MAX: usize = 64 << 10;
+/// Fewer records are removed one by one, because each removed range slows down reads.
+const RANGE_RECORDS_MIN: usize = 64;
 
 /// What one log entry changed, or a gap.
 #[derive(Clone, PartialEq, Message)]
@@ -90,6 +95,23 @@ struct State {
     /// Log index and size of each stored record.
     stored: VecDeque<(u64, usize)>,
     bytes: usize,
+    recent: Recent,
+}
+
+/// Copies of all stored records after a log index.
+#[derive(Default)]
+struct Recent {
+    after: u64,
+    records: Vec<Record>,
+    bytes: usize,
+}
+
+impl Recent {
+    fn take(&mut self) -> Vec<Record> {
+        self.after = self.records.last().map_or(self.after, |r| r.log_index);
+        self.bytes = 0;
+        std::mem::take(&mut self.records)
+    }
 }
 
 impl Journal {
@@ -98,12 +120,22 @@ impl Journal {
         self.newest.subscribe()
     }
 
+    /// All records after this log index, without reading the store. `None` if they are many or were
+    /// taken before; [`Journal::after`] has them then.
+    pub fn take_recent(&self, log_index: u64) -> Option<Vec<Record>> {
+        let recent = &mut self.state().recent;
+        let mut records = (recent.after <= log_index).then(|| recent.take())?;
+        records.retain(|record| record.log_index > log_index);
+        Some(records)
+    }
+
     /// Some records after this log index, in order. Empty if there are none.
     pub fn after(&self, log_index: u64) -> Result<Vec<Record>, StoreError> {
         let (from, until) = (key(log_index.saturating_add(1)), prefix_end(RECORDS));
+        let limit = self.state().read_limit(log_index);
         let rows = self
             .store
-            .scan(Column::Raft, &from, until.as_deref(), READ_RECORDS)?;
+            .scan(Column::Raft, &from, until.as_deref(), limit)?;
         let decode = |(_, value): (_, Vec<u8>)| {
             Record::decode(value.as_slice())
                 .map_err(|e| StoreError::corrupt(format!("a journal record does not decode: {e}")))
@@ -113,16 +145,26 @@ impl Journal {
 
     /// Removes the records up to this log index. Call it when their events are on disk.
     pub fn remove_through(&self, log_index: u64) -> Result<(), StoreError> {
-        let mut batch = Batch::default();
+        let (mut batch, mut removed) = (Batch::default(), Vec::new());
         let mut state = self.state();
         while let Some((index, bytes)) = state.stored.front().copied()
             && index <= log_index
         {
-            batch.delete(Column::Raft, key(index));
+            removed.push(index);
             state.bytes -= bytes;
             state.stored.pop_front();
         }
         drop(state);
+        match removed[..] {
+            [first, .., last] if removed.len() >= RANGE_RECORDS_MIN => {
+                batch.delete_range(Column::Raft, key(first), key(last + 1));
+            }
+            _ => {
+                for index in removed {
+                    batch.delete(Column::Raft, key(index));
+                }
+            }
+        }
         self.store.write(batch, Durability::Buffered)
     }
 
@@ -148,6 +190,7 @@ impl Journal {
                 break;
             }
         }
+        journal.state().recent.after = last;
         journal.skip_through(applied)?;
         Ok(journal)
     }
@@ -155,21 +198,28 @@ impl Journal {
     /// Records a gap if the state has reached `applied` without applying each log entry.
     pub(crate) fn skip_through(&self, applied: Option<u64>) -> Result<(), StoreError> {
         let (mut batch, applied) = (Batch::default(), applied.unwrap_or(0));
+        let mut added = Vec::new();
         if self.state().next <= applied {
-            self.add(&mut batch, applied + 1, applied, &[]);
+            added = self.add(&mut batch, applied + 1, applied, added);
             self.store.write(batch, Durability::Buffered)?;
         }
-        self.stored();
+        self.stored(added);
         Ok(())
     }
 
     /// Adds the records of the log entries from `first` to `last` to the batch that stores their
-    /// changes. Call [`Journal::stored`] after that is written.
-    pub(crate) fn add(&self, batch: &mut Batch, first: u64, last: u64, records: &[Record]) {
+    /// changes. Pass the result to [`Journal::stored`] after that is written.
+    pub(crate) fn add(
+        &self,
+        batch: &mut Batch,
+        first: u64,
+        last: u64,
+        mut records: Vec<Record>,
+    ) -> Vec<Record> {
         let mut state = self.state();
         if state.bytes >= BYTES_MAX && (state.next < first || !records.is_empty()) {
             state.was_full = true;
-            return;
+            return Vec::new();
         }
         let gap = (state.next < first).then(|| Record {
             log_index: first - 1,
@@ -179,17 +229,26 @@ impl Journal {
             }),
             ..Record::default()
         });
-        for record in gap.iter().chain(records) {
+        records.splice(..0, gap);
+        for record in &records {
             batch.put(Column::Raft, key(record.log_index), record.encode_to_vec());
             state.count(record);
         }
         state.next = last + 1;
         batch.put(Column::Raft, NEXT, state.next.to_be_bytes());
+        records
     }
 
     /// Wakes the reader if there are new records.
-    pub(crate) fn stored(&self) {
-        let newest = self.state().stored.back().map_or(0, |(index, _)| *index);
+    pub(crate) fn stored(&self, added: Vec<Record>) {
+        let mut state = self.state();
+        state.recent.bytes += added.iter().map(Message::encoded_len).sum::<usize>();
+        state.recent.records.extend(added);
+        if state.recent.bytes > RECENT_BYTES_MAX {
+            state.recent.take();
+        }
+        let newest = state.stored.back().map_or(0, |(index, _)| *index);
+        drop(state);
         self.newest.send_if_modified(|known| {
             let is_newer = newest > *known;
             *known = newest.max(*known);
@@ -203,6 +262,19 @@ impl Journal {
 }
 
 impl State {
+    /// How many records to read after this log index.
+    fn read_limit(&self, log_index: u64) -> usize {
+        let first = self
+            .stored
+            .partition_point(|(index, _)| *index <= log_index);
+        let (mut next, mut sum) = (self.stored.range(first..).take(READ_RECORDS), 0);
+        let last = next.position(|(_, bytes)| {
+            sum += bytes;
+            sum >= READ_BYTES
+        });
+        last.map_or(READ_RECORDS, |last| last + 1)
+    }
+
     fn count(&mut self, record: &Record) {
         let bytes = record.encoded_len();
         self.stored.push_back((record.log_index, bytes));

@@ -477,7 +477,7 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
         }
         if let Some(journal) = &self.journal {
             let first = (applied.index + 1).saturating_sub(group.entries as u64);
-            journal.add(&mut batch, first, applied.index, &group.records);
+            group.records = journal.add(&mut batch, first, applied.index, group.records);
         }
         // Not synced: the log is synced, and kept until a durable snapshot covers it. Still, the
         // store may delay this write until a synced one has ended.
@@ -486,7 +486,9 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
             self.shared.store.write(batch, Durability::Buffered)?;
             faults::point("apply.after").map_err(broken)
         })?;
-        self.journal.iter().for_each(Journal::stored);
+        if let Some(journal) = &self.journal {
+            journal.stored(group.records);
+        }
         {
             let mut directory = self
                 .shared

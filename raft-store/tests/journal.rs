@@ -132,6 +132,7 @@ async fn apply_journal_full_records_a_gap_when_there_is_room() {
     }
     let last = *journal.newest().borrow();
     assert_eq!(last, 270, "64 MiB");
+    assert_eq!(listed(&journal, 9), [(10, None), (11, None)], "256 KiB");
     journal.remove_through(last).unwrap();
     apply_all(&mut machine, vec![create(300, "z", 0)])
         .await
@@ -140,4 +141,39 @@ async fn apply_journal_full_records_a_gap_when_there_is_room() {
         listed(&journal, 0),
         [(299, gap(last + 1, true)), (300, None)]
     );
+}
+
+#[tokio::test]
+async fn take_recent_returns_all_stored_records_or_none() {
+    let node = Node::new();
+    let (mut machine, journal) = node.start();
+    apply_all(&mut machine, founding()).await.unwrap();
+    let mut apply = async |entry| apply_all(&mut machine, vec![entry]).await.unwrap();
+    let assert_recent = |after, count| {
+        let stored = journal.after(after).unwrap();
+        assert_eq!(stored.len(), count);
+        assert_eq!(journal.take_recent(after), Some(stored));
+    };
+    apply(create(2, "a", 0)).await;
+    assert_recent(0, 2);
+    assert_eq!(journal.take_recent(1), None, "taken before");
+    assert_recent(2, 0);
+
+    apply(create(3, "b", 100_000)).await;
+    apply(create(4, "c", 0)).await;
+    apply(create(5, "d", 0)).await;
+    assert_eq!(journal.take_recent(2), None, "too large");
+    assert_recent(4, 1);
+    assert_eq!(node.start().1.take_recent(4), None, "before the start");
+}
+
+#[tokio::test]
+async fn remove_through_many_records_keeps_the_later_ones() {
+    let node = Node::new();
+    let (mut machine, journal) = node.start();
+    let mut log = founding();
+    log.extend((2..=100).map(|index| create(index, &format!("e{index}"), 0)));
+    apply_all(&mut machine, log).await.unwrap();
+    journal.remove_through(99).unwrap();
+    assert_eq!(listed(&node.start().1, 0), [(100, None)]);
 }

@@ -46,6 +46,13 @@ impl Events {
         }
     }
 
+    /// Adds the events of `later`.
+    pub fn append(&mut self, later: &Self) {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(&later.bytes);
+        self.ends.extend(later.ends.iter().map(|end| start + end));
+    }
+
     /// Number of events.
     pub fn len(&self) -> usize {
         self.ends.len()

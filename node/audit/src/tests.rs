@@ -115,3 +115,27 @@ fn check_writer_hanging_disk_without_a_waiting_caller_is_an_obstacle() {
         audit.inner.outages(Outages::check_writer);
     }
 }
+
+#[tokio::test]
+async fn submit_waiting_jobs_keep_their_order_their_logs_and_their_answers() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut file = ConfigFile::new(Default::default());
+    let audit = Audit::new(Settings::read(&mut file, Some(dir.path()), 0));
+    let (issuance, admin) = (LogName::Issuance, LogName::Admin);
+    let jobs = [
+        (issuance, "a"),
+        (issuance, "bb"),
+        (admin, "c"),
+        (issuance, "d"),
+    ];
+    let answers = jobs.map(|(log, name)| {
+        let (job, done) = Job::awaited(log, one(name));
+        audit.inner.submit(job).unwrap();
+        done
+    });
+    audit.start("c1", 1, b"secret").unwrap();
+    for done in answers {
+        done.await.unwrap().unwrap();
+    }
+    assert_eq!(names(dir.path()), ["segment_started", "a", "bb", "d"]);
+}

@@ -20,6 +20,8 @@ use crate::{Inner, lock, now, upkeep};
 /// Most jobs, and most bytes of events, that wait for the disk.
 const JOBS_MAX: usize = 32_768;
 const BYTES_MAX: usize = 32 << 20;
+/// Most bytes of jobs that are merged into one write.
+const MERGED_BYTES_MAX: usize = 16 << 10;
 /// How long damage stays a condition.
 pub(crate) const DAMAGE_NOTED_FOR: Duration = Duration::from_secs(24 * 3_600);
 /// The cause after [`Queue::stop`].
@@ -32,7 +34,7 @@ pub(crate) type Written = Result<(), String>;
 pub(crate) struct Job {
     log: LogName,
     events: Events,
-    done: Option<oneshot::Sender<Written>>,
+    done: Vec<oneshot::Sender<Written>>,
     /// The sender keeps the events and tries again, so a failure does not lose them.
     pub(crate) is_kept: bool,
 }
@@ -42,7 +44,7 @@ impl Job {
         Self {
             log,
             events,
-            done: None,
+            done: Vec::new(),
             is_kept: false,
         }
     }
@@ -50,8 +52,25 @@ impl Job {
     pub(crate) fn awaited(log: LogName, events: Events) -> (Self, oneshot::Receiver<Written>) {
         let (done, result) = oneshot::channel();
         let mut job = Self::new(log, events);
-        job.done = Some(done);
+        job.done.push(done);
         (job, result)
+    }
+
+    /// Takes over the waiting jobs that can share its write. Returns the first other message.
+    fn merge(&mut self, waiting: impl Iterator<Item = Message>) -> Option<Message> {
+        for message in waiting {
+            match message {
+                Message::Write(next)
+                    if (next.log, next.is_kept) == (self.log, self.is_kept)
+                        && self.events.bytes() + next.events.bytes() <= MERGED_BYTES_MAX =>
+                {
+                    self.events.append(&next.events);
+                    self.done.extend(next.done);
+                }
+                other => return Some(other),
+            }
+        }
+        None
     }
 
     fn lost_on_failure(&self) -> u64 {
@@ -131,9 +150,11 @@ impl Inner {
         for log in LogName::ALL {
             self.finish_job(Job::new(log, Events::default()));
         }
-        for message in receiver {
+        let mut next = None;
+        while let Some(message) = next.take().or_else(|| receiver.recv().ok()) {
             match message {
-                Message::Write(job) => {
+                Message::Write(mut job) => {
+                    next = job.merge(receiver.try_iter());
                     let bytes = job.events.bytes();
                     self.finish_job(job);
                     self.queue.bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -169,9 +190,9 @@ impl Inner {
         if was_hanging {
             self.outages(|outages| outages.is_hanging = false);
         }
-        if let Some(done) = job.done {
+        for done in job.done {
             // The caller may have stopped waiting.
-            let _ = done.send(written);
+            let _ = done.send(written.clone());
         }
     }
 

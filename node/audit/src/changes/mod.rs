@@ -79,13 +79,18 @@ impl Changes {
         let (mut written, mut removed, mut remove_at) = (0, 0, Instant::now() + PAUSE);
         loop {
             let known = *newest.borrow_and_update();
-            let journal = self.journal.clone();
-            let render = move || -> io::Result<_> {
-                let rendered = renderer.render(&journal.after(written)?);
-                Ok((renderer, rendered))
-            };
             let rendered: Rendered;
-            (renderer, rendered) = spawn_blocking(render).await??;
+            if let Some(records) = self.journal.take_recent(written) {
+                // They are few, so another thread would cost more than their events.
+                rendered = renderer.render(&records);
+            } else {
+                let journal = self.journal.clone();
+                let render = move || -> io::Result<_> {
+                    let rendered = renderer.render(&journal.after(written)?);
+                    Ok((renderer, rendered))
+                };
+                (renderer, rendered) = spawn_blocking(render).await??;
+            }
             let is_idle = rendered.through.is_none_or(|through| through >= known);
             self.append_all(rendered, &mut written).await?;
             if removed < written && Instant::now() >= remove_at {
