@@ -47,6 +47,11 @@ impl EntryOwners {
                     .is_some_and(|agent| self.has_alias(agent))
     }
 
+    /// Their paths, among those of other parents. `None` with a node alias, which any agent may have.
+    pub fn paths(&self) -> Option<&BTreeSet<String>> {
+        self.aliases.is_empty().then_some(&self.paths)
+    }
+
     /// Those that have attested. With a node alias, it reads all agents.
     pub fn agents<'a>(&self, directory: &'a Directory) -> Vec<&'a Arc<Agent>> {
         if self.aliases.is_empty() {

@@ -66,42 +66,40 @@ pub(super) struct CallInfo {
 /// Challenges, then the result.
 type Responses = BoxStream<'static, Result<api::AttestAgentResponse, Status>>;
 
-/// Starts one attestation in a task, and returns its responses. The task is cancelled if the agent
-/// disconnects. An error before the first response fails the call itself, as in SPIRE.
+/// Starts one attestation, and returns its responses. It is cancelled if the agent disconnects. An
+/// error before the first response fails the call itself, as in SPIRE.
 pub(super) async fn start(
     service: AgentService,
     call: CallInfo,
     messages: Streaming<api::AttestAgentRequest>,
 ) -> Result<Responses, Status> {
     let (sender, mut responses) = mpsc::channel(1);
-    let run = async move {
-        let state = service.state.clone();
-        let mut stream = AgentStream {
-            messages,
-            sender,
-            state,
-        };
-        let result = attest(&service, &call, &mut stream).await;
+    let mut agent = AgentStream {
+        messages,
+        sender: sender.clone(),
+        state: service.state.clone(),
+    };
+    let mut run = Box::pin(async move {
+        let result = attest(&service, &call, &mut agent).await;
+        result.map(|result| response(ResponseStep::Result(result)))
+    });
+    let challenge = tokio::select! {
+        biased;
+        result = &mut run => return Ok(stream::iter([Ok(result?)]).boxed()),
+        challenge = responses.recv() => challenge,
+    };
+    // Without a task, an agent that stops reading would also stop the attestation, which may hold a
+    // slot of the signing queue.
+    let finish = async move {
         // The agent may have disconnected.
-        let _ = stream
-            .sender
-            .send(result.map(|result| response(ResponseStep::Result(result))))
-            .await;
+        let _ = sender.send(run.await).await;
     };
-    let task = AbortOnDropHandle::new(tokio::spawn(run.in_current_span()));
-    let first = match responses.recv().await {
-        Some(first) => first?,
-        None => {
-            return Err(Status::internal(
-                "the attestation was interrupted; try again",
-            ));
-        }
-    };
+    let task = AbortOnDropHandle::new(tokio::spawn(finish.in_current_span()));
     let rest = stream::unfold((responses, task), |(mut responses, task)| async move {
         let next = responses.recv().await?;
         Some((next, (responses, task)))
     });
-    Ok(stream::iter([Ok(first)]).chain(rest).boxed())
+    Ok(stream::iter(challenge).chain(rest).boxed())
 }
 
 fn response(step: ResponseStep) -> api::AttestAgentResponse {

@@ -168,7 +168,16 @@ impl Watches {
     fn wake(&self, changes: &FeedChanges) {
         let directory = self.state.local();
         let owners = changes.entry_owners(&directory);
-        for (path, watchers) in self.streams().iter() {
+        let streams = self.streams();
+        // Otherwise each attestation would cost more with every agent that is connected.
+        if let Some(parents) = owners.paths().filter(|_| !changes.for_all) {
+            let paths = parents.union(&changes.agents);
+            for watcher in paths.filter_map(|path| streams.get(path)).flatten() {
+                watcher.changed.notify_one();
+            }
+            return;
+        }
+        for (path, watchers) in streams.iter() {
             if changes.for_all || changes.agents.contains(path) || owners.include(&directory, path)
             {
                 for watcher in watchers {
