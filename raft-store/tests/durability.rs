@@ -631,3 +631,19 @@ fn scan_is_bounded_and_ordered() {
         assert_eq!(store.get(Column::StateA, &[20]).unwrap(), Some(vec![20]));
     }
 }
+
+#[tokio::test]
+async fn limited_get_log_entries_large_entries_reads_little_more_than_it_returns() {
+    let store = Arc::new(ModelStore::default());
+    let large = |index| normal(1, index, at(1, found(&"c".repeat(50_000))));
+    let mut log = open_log(store.clone());
+    let flushed = append(&mut log, (0..200).map(large).collect()).await;
+    flushed.await.unwrap();
+    drop(log);
+
+    let mut log = open_log(store.clone());
+    store.take_rows_scanned();
+    let returned = log.limited_get_log_entries(0, 200).await.unwrap().len();
+    assert_eq!(returned, 21, "1 MiB");
+    assert!(store.take_rows_scanned() < 2 * returned);
+}

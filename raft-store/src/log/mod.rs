@@ -62,8 +62,9 @@ const READ_ENTRIES_MAX: usize = 4096;
 const QUEUE_MAX: usize = 4096;
 /// Changes after which a group commit takes no more requests.
 const GROUP_MAX: usize = 8192;
-/// Log entries that are read from the store at once.
+/// Most log entries that are read from the store at once, and how many while their size is unknown.
 const SCAN_ENTRIES: usize = 256;
+const FIRST_SCAN_ENTRIES: usize = 8;
 
 /// The log of one node. Clones share it.
 pub struct LogStore<Rt: AsyncRuntime = Runtime> {
@@ -245,7 +246,7 @@ impl Shared {
         while next < window.stored_until && !found.is_full() {
             let limit = usize::try_from(window.stored_until - next)
                 .unwrap_or(usize::MAX)
-                .min(SCAN_ENTRIES);
+                .min(scan_limit(found.entries.len(), found.bytes));
             let until = window.stored_until.to_be_bytes();
             let rows = self
                 .store
@@ -352,9 +353,11 @@ fn state_of(store: &dyn Store) -> Result<Position, StoreError> {
 /// votes, not when a peer requests them.
 fn check_whole(store: &dyn Store, purged: Option<LogId>) -> Result<(), StoreError> {
     let mut next = purged.map_or(0, |id| id.index + 1);
+    let mut limit = FIRST_SCAN_ENTRIES;
     loop {
-        let rows = store.scan(Column::Log, &next.to_be_bytes(), None, SCAN_ENTRIES)?;
-        let is_last = rows.len() < SCAN_ENTRIES;
+        let rows = store.scan(Column::Log, &next.to_be_bytes(), None, limit)?;
+        let is_last = rows.len() < limit;
+        limit = scan_limit(rows.len(), rows.iter().map(|(_, bytes)| bytes.len()).sum());
         for (index, bytes) in rows {
             let entry = checked_entry(&index, &bytes)?;
             if entry.log_id.index != next {
@@ -369,6 +372,15 @@ fn check_whole(store: &dyn Store, purged: Option<LogId>) -> Result<(), StoreErro
             return Ok(());
         }
     }
+}
+
+/// How many log entries to read after `entries` that had `bytes` together. One log entry can have
+/// a thousand times the size of another.
+fn scan_limit(entries: usize, bytes: usize) -> usize {
+    let fitting = (READ_BYTES_MAX / 2 * entries).checked_div(bytes);
+    fitting.map_or(FIRST_SCAN_ENTRIES, |fitting| {
+        fitting.clamp(1, SCAN_ENTRIES).min(4 * entries)
+    })
 }
 
 fn range_of(range: &impl RangeBounds<u64>) -> (u64, u64) {

@@ -24,6 +24,8 @@ use crate::view::{Table, meta, prefix_end};
 
 /// Rows that are read or written together when a whole state is copied.
 const COPY_ROWS: usize = 4096;
+/// The same for the outcomes of requests, each of which can contain a thousand entries.
+const COPY_OUTCOMES: usize = 64;
 /// Decoded rows that one thread passes to the other together while a state is loaded.
 const GROUP_ROWS: usize = 512;
 /// Groups of them that may be queued.
@@ -37,7 +39,11 @@ pub(crate) fn for_each_row(
     column: Column,
     each: &mut dyn FnMut(Vec<u8>, Vec<u8>) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
-    for_each_between(reader, column, (Vec::new(), None), each)
+    let outcomes = Table::Requests.key(&[]);
+    let rest = prefix_end(&outcomes).unwrap_or_else(|| outcomes.clone());
+    for_each_between(reader, column, (Vec::new(), Some(&outcomes)), each)?;
+    for_each_between(reader, column, (outcomes, Some(&rest)), each)?;
+    for_each_between(reader, column, (rest, None), each)
 }
 
 /// The same for the rows from one key up to and without another, or to the end.
@@ -47,9 +53,13 @@ fn for_each_between(
     (mut from, until): (Vec<u8>, Option<&[u8]>),
     each: &mut dyn FnMut(Vec<u8>, Vec<u8>) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
+    let limit = match Table::of(&from) {
+        Some((Table::Requests, _)) => COPY_OUTCOMES,
+        _ => COPY_ROWS,
+    };
     loop {
-        let rows = reader.scan(column, &from, until, COPY_ROWS)?;
-        let more = rows.len() == COPY_ROWS;
+        let rows = reader.scan(column, &from, until, limit)?;
+        let more = rows.len() == limit;
         for (key, value) in rows {
             if more {
                 from.clone_from(&key);

@@ -31,10 +31,11 @@ const STATE_BLOCK_BYTES: usize = 40 << 20;
 // With a block of 2.5 times the buffer's size, RocksDB would flush after every write.
 const _: () = assert!(STATE_BLOCK_BYTES < 2 * STATE_BUFFER_BYTES);
 /// Bytes of cached blocks of the tables, for both columns together.
-const STATE_CACHE_BYTES: usize = 32 << 20;
+const STATE_CACHE_BYTES: usize = 16 << 20;
 /// Bytes of a write buffer of the other columns, and of their common cache. Their rows are written
 /// in order, and read soon afterwards or never.
 const LOG_BUFFER_BYTES: usize = 8 << 20;
+const LOG_CACHE_BYTES: usize = 1 << 20;
 
 /// A [`Store`] in a RocksDB directory.
 pub struct RocksStore {
@@ -103,7 +104,7 @@ impl RocksStore {
 
     fn open_with(path: &Path, options: &Options) -> Result<Self, StoreError> {
         let state_cache = Cache::new_lru_cache(STATE_CACHE_BYTES);
-        let log_cache = Cache::new_lru_cache(LOG_BUFFER_BYTES);
+        let log_cache = Cache::new_lru_cache(LOG_CACHE_BYTES);
         let columns = Column::ALL.map(|c| {
             let mut column = Options::default();
             column.set_compression_type(DBCompressionType::Lz4);

@@ -13,6 +13,7 @@ struct Columns(BTreeMap<Column, BTreeMap<Vec<u8>, Vec<u8>>>);
 struct Inner {
     columns: Columns,
     journal: Vec<(Batch, Durability)>,
+    rows_scanned: usize,
 }
 
 #[derive(Default)]
@@ -23,6 +24,11 @@ pub(crate) struct ModelStore {
 impl ModelStore {
     fn inner(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap()
+    }
+
+    /// Number of rows that scans have returned since the last call.
+    pub(crate) fn take_rows_scanned(&self) -> usize {
+        std::mem::take(&mut self.inner().rows_scanned)
     }
 
     /// Number of batches so far.
@@ -100,7 +106,10 @@ impl Reader for ModelStore {
         until: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Row>, StoreError> {
-        self.inner().columns.scan(column, from, until, limit)
+        let mut inner = self.inner();
+        let rows = inner.columns.scan(column, from, until, limit)?;
+        inner.rows_scanned += rows.len();
+        Ok(rows)
     }
 
     fn last(&self, column: Column) -> Result<Option<Row>, StoreError> {
