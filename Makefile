@@ -116,7 +116,7 @@ fuzz: setup-build ## libFuzzer on every target for TIME seconds each (60); resum
 release-check: ## all long checks, in steps of at most 30 minutes; resumes (ARGS="--list": what is left)
 	@MAKEFLAGS= ARGS= scripts/release-check $(ARGS)
 
-bench: build ## benchmarks of every component and the machine's limits, into docs/contributing/benchmarks.md
+bench: build ## benchmarks of every component and the machine's limits, into docs/contributing/measurements.md
 	@scripts/progress $(CARGO) bench $(BENCHES) --no-run
 	@records="$$(dirname "$$(scripts/bin-dir)")/criterion"; rm -rf "$$records"; \
 		CRITERION_HOME="$$records" $(CARGO) bench $(BENCHES) && \
@@ -128,13 +128,14 @@ ifeq ($(GIVEN_FIGURES),)
 	@scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED) --bin chancery-figures
 endif
 
-cluster-bench: figure-programs ## benchmark three nodes of `make dist` and the machine's limits, into docs/contributing/benchmarks.md
+cluster-bench: figure-programs ## benchmark three nodes of `make dist` and the machine's limits, into docs/contributing/measurements.md
 	@$(FIGURES) cluster $(ARGS)
 
 compare: ## processor time beside stock SPIRE's, into docs/contributing/benchmarks.md (SPIRE_BIN_DIR=folder with its programs)
 	@[ -n "$(SPIRE_BIN_DIR)" ] || { echo "error: set SPIRE_BIN_DIR to the folder with spire-server and spire-agent" >&2; exit 1; }
 	@$(MAKE) --no-print-directory figure-programs
 	@$(FIGURES) spire --spire "$(abspath $(SPIRE_BIN_DIR))" $(ARGS)
+	@python3 -B scripts/manual/chart.py
 
 compare-release: figure-programs ## fails if an operation costs over 10 % more than in the last release (OTHER_BIN_DIR=folder with other programs)
 	@other="$(or $(OTHER_BIN_DIR),$$(scripts/last-release --dist))" && $(FIGURES) release --other "$$other" $(ARGS)

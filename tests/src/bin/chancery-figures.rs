@@ -1,4 +1,4 @@
-//! Writes the measured sections of `docs/contributing/benchmarks.md`, which stand between markers.
+//! Writes the measured sections of the manual, which stand between markers.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use chancery_tests::figures::{self, Settings, replace_section};
 use chancery_tests::ratios::{self, Part, Size};
 use clap::{Parser, Subcommand};
 
-/// Writes measured figures into docs/contributing/benchmarks.md.
+/// Writes measured figures into the manual.
 #[derive(Parser)]
 struct Args {
     #[command(subcommand)]
@@ -100,7 +100,10 @@ async fn main() -> anyhow::Result<()> {
             )
         }
     };
-    let path = root().join("docs/contributing/benchmarks.md");
+    let path = root().join(match name {
+        "spire" => "docs/contributing/benchmarks.md",
+        _ => "docs/contributing/measurements.md",
+    });
     let page = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
     let page = replace_section(&page, name, &text).with_context(|| path.display().to_string())?;
     std::fs::write(&path, page).with_context(|| path.display().to_string())

@@ -1,4 +1,4 @@
-//! Measures nested clusters for `docs/contributing/benchmarks.md`: X.509-SVIDs per CPU-second of 1, 2 and 4
+//! Measures nested clusters for `docs/contributing/measurements.md`: X.509-SVIDs per CPU-second of 1, 2 and 4
 //! downstream clusters of one root, and the load on the root.
 
 use std::sync::Arc;

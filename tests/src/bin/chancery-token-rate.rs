@@ -1,5 +1,5 @@
 //! Compares the nodes' signing rate in mode `direct` with the rate of their token, for
-//! `docs/contributing/benchmarks.md`. The PKCS#11 shim slows SoftHSM down to the rates of real HSMs.
+//! `docs/contributing/measurements.md`. The PKCS#11 shim slows SoftHSM down to the rates of real HSMs.
 
 use std::path::Path;
 use std::process::{Command, ExitCode};

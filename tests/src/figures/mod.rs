@@ -1,4 +1,4 @@
-//! The measured figures of `docs/contributing/benchmarks.md`, read from the benchmarks' records.
+//! The measured figures of `docs/contributing/measurements.md`, read from the benchmarks' records.
 //!
 //! | module | what it does |
 //! | --- | --- |
