@@ -153,6 +153,7 @@ estate: build setup-demo ## ten million workloads in ten departments, and a rota
 
 docs: ## the manual as a site with search, into dist/site
 	@scripts/packages python3:python3
+	@python3 -B scripts/manual/check.py
 	@mdbook=$$(command -v mdbook || scripts/cargo-tool mdbook) && python3 -B scripts/manual/build.py "$$mdbook" dist/site
 
 lint: setup-lint ## rustfmt, links and size of the manual, dependencies (licences, advisories, unused ones), shell, Python and Go files, clippy, rustdoc
