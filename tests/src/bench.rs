@@ -2,7 +2,6 @@
 //! controls.
 
 use std::fs::{self, File, Permissions};
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
@@ -12,7 +11,7 @@ use anyhow::{Context as _, bail, ensure};
 use chancery_pkcs11_shim::{Call, Control, Steering, module_path};
 use serde_json::Value;
 
-use crate::cluster::{bin_dir, eventually, softhsm_module, text};
+use crate::cluster::{Ports, bin_dir, eventually, softhsm_module, text};
 
 /// Time limit for a node to join, elect a leader and answer, also on a loaded machine.
 pub const LIMIT: Duration = Duration::from_secs(60);
@@ -32,6 +31,7 @@ pub struct Bench {
     extra: String,
     /// Logins as security officer, from creating the token.
     logins_before: u64,
+    _ports: Ports,
 }
 
 /// One node.
@@ -80,15 +80,8 @@ impl Bench {
         fs::write(&softhsm, conf)?;
         private(&root.join("secret"), "a secret that nodes share")?;
         private(&root.join("so-pin"), "canary-so")?;
-        // Bind all ports at once, so that they differ.
-        let held: Vec<_> = (0..count * 3)
-            .map(|_| TcpListener::bind("127.0.0.1:0"))
-            .collect::<Result<_, _>>()?;
-        let mut ports = Vec::new();
-        for listener in &held {
-            ports.push(listener.local_addr()?.port());
-        }
-        drop(held);
+        let reserved = Ports::reserve()?;
+        let ports = Vec::from_iter((reserved.first()..).take(count * 3));
         let mut nodes = Vec::new();
         for ports in ports.chunks_exact(3) {
             let home = root.join(format!("node-{}", nodes.len() + 1));
@@ -106,6 +99,7 @@ impl Bench {
             softhsm,
             extra: extra.to_owned(),
             logins_before: 0,
+            _ports: reserved,
         };
         for index in 0..count {
             bench.configure(index, &module_path().context("the shim is not built")?)?;

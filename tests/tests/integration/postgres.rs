@@ -9,7 +9,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Options, bin_dir, count, eventually, text};
+use chancery_tests::cluster::{Cluster, Options, Ports, bin_dir, count, eventually, text};
 use chancery_tests::host::Host;
 use chancery_tests::notify::Manager;
 use chancery_tests::pages::Pages;
@@ -61,7 +61,7 @@ struct Setup {
     cluster: Cluster,
     host: Host,
     programs: PathBuf,
-    port: u16,
+    ports: Ports,
 }
 
 impl Setup {
@@ -84,14 +84,11 @@ impl Setup {
         let home = host.dir().join("postgresql");
         std::fs::create_dir(&home)?;
         chown(&home, Some(postgres.uid), Some(postgres.gid))?;
-        let port = std::net::TcpListener::bind("127.0.0.1:0")?
-            .local_addr()?
-            .port();
         Ok(Self {
             cluster,
             host,
             programs,
-            port,
+            ports: Ports::reserve()?,
         })
     }
 
@@ -103,7 +100,10 @@ impl Setup {
     fn block(&self, pages: &mut Pages, start: &str) -> anyhow::Result<String> {
         let path = |path: PathBuf| path.display().to_string();
         let parent = format!("spiffe://example.org{}", self.host.parent());
-        let address = format!("host=db.example.org hostaddr=127.0.0.1 port={}", self.port);
+        let address = format!(
+            "host=db.example.org hostaddr=127.0.0.1 port={}",
+            self.ports.first()
+        );
         Ok(pages
             .block(PAGE, start)?
             .replace("spiffe://example.org/host", &parent)
@@ -168,7 +168,7 @@ impl Setup {
             &format!(
                 "PG_CLUSTER_CONF_ROOT={here}/etc pg_createcluster -d {here}/data -s {here} -l {here}/log -p {} \
                  {version} main -- -U postgres --no-sync",
-                self.port
+                self.ports.first()
             ),
         )?;
         for name in ["conf.d/svid.conf", "pg_hba.conf", "pg_ident.conf"] {
@@ -256,7 +256,7 @@ impl Setup {
     fn server_serial(&self) -> anyhow::Result<Option<String>> {
         let script = format!(
             "openssl s_client -connect 127.0.0.1:{} -starttls postgres 2>/dev/null | openssl x509 -noout -serial",
-            self.port
+            self.ports.first()
         );
         let output = self.shell(User::named("postgres")?, &script)?.output()?;
         let shown = String::from_utf8(output.stdout)?;
@@ -381,7 +381,7 @@ async fn postgresql_accepts_client_svid_across_renewals() -> anyhow::Result<()> 
     ensure!(mistaken.contains("does not match host name"), "{mistaken}");
     let address = format!(
         "host=127.0.0.1 port={} user=shop dbname=shop sslmode=require",
-        setup.port
+        setup.ports.first()
     );
     let naked = setup
         .shell(postgres, &format!("psql '{address}'"))?

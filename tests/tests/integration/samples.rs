@@ -11,7 +11,7 @@ use chancery_raft_store::model::Cluster;
 use chancery_raft_store::store::rocks::RocksStore;
 use chancery_raft_store::store::{Batch, Column, Durability, Reader as _, Store as _};
 use chancery_raft_store::view::{Table, meta};
-use chancery_tests::cluster::{bin_dir, eventually, root, text};
+use chancery_tests::cluster::{Ports, bin_dir, eventually, root, text};
 use chancery_tests::faults;
 use prost::Message as _;
 use rustix::fs::{FlockOperation, flock};
@@ -237,6 +237,7 @@ struct Opened<'a> {
     clock: Vec<(String, String)>,
     /// The state records a fixed peer address, so only one test at a time opens a sample.
     _address: File,
+    _ports: Ports,
 }
 
 impl<'a> Opened<'a> {
@@ -252,7 +253,8 @@ impl<'a> Opened<'a> {
             home.path(),
             SystemTime::UNIX_EPOCH + Duration::from_secs(sample.written),
         )?;
-        let api = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let ports = Ports::reserve()?;
+        let api = std::net::SocketAddr::from(([127, 0, 0, 1], ports.first()));
         let (here, peer) = (home.path().display().to_string(), sample.peer);
         let keys = sample.keys.replace('@', &here);
         std::fs::write(
@@ -269,6 +271,7 @@ impl<'a> Opened<'a> {
             api,
             clock,
             _address: address,
+            _ports: ports,
         })
     }
 
