@@ -1,7 +1,5 @@
 //! The leader's side of a write: checks proposals, sets their time, and appends them to the log.
 
-use std::time::Duration;
-
 use chancery_api::chancery::peer::v1 as wire;
 use chancery_raft_store::codec;
 use chancery_raft_store::command::{AttestAgent, Command, Proposal, RenewAgent, VoterClock};
@@ -9,9 +7,9 @@ use futures::StreamExt as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::WriteOption;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::group_commit::{Grouping, Queue};
+use super::group_commit::Grouping;
 use super::propose::{Attempt, ProposeError};
 use super::{Consensus, fatal, time};
 
@@ -37,7 +35,8 @@ impl Consensus {
             }
         }
         let (answer, wait) = oneshot::channel();
-        self.inner.appends.send(Append { proposal, answer }).await;
+        // After an error there is no answer either.
+        let _ = self.inner.appends.send(Append { proposal, answer }).await;
         let stopped = |_| Err(ProposeError::Stopped("its Raft core has ended".into()));
         wait.await.unwrap_or_else(stopped)
     }
@@ -87,12 +86,11 @@ impl Consensus {
     }
 
     /// Appends the proposals of [`Consensus::write_here`] in groups, until the Raft core ends.
-    pub(super) async fn run_appends(self, queue: Queue<Append>) {
+    pub(super) async fn run_appends(self, queue: mpsc::Receiver<Append>) {
         let grouping = Grouping {
             // The callers, who wait for their answers, limit them.
             groups_max: Semaphore::MAX_PERMITS,
-            // Longer than on the nodes that forward, so that their groups arrive in time.
-            fill_max: Duration::from_millis(25),
+            is_spaced: true,
             // openraft splits a group into messages.
             bytes: |_| 0,
         };

@@ -6,103 +6,29 @@
 //! arrives alone does not wait.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use chancery_raft_store::runtime;
 use futures::future::BoxFuture;
-use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
 /// Commands that may wait for a group.
-const QUEUE_MAX: usize = 4096;
+pub(super) const QUEUE_MAX: usize = 4096;
 /// Largest number of commands, and of bytes, in one group.
 const COMMANDS_MAX: usize = 256;
 const BYTES_MAX: usize = 1 << 20;
 /// Longest wait for the group before. On a slow disk or link, several groups are under way.
 const WAIT_MAX: Duration = Duration::from_millis(20);
-/// The same after a group of at least [`BUSY_COMMANDS`]. Busy processors make writes slow too, and
-/// more groups would make them busier.
-const BUSY_WAIT_MAX: Duration = Duration::from_millis(50);
-const BUSY_COMMANDS: usize = 4;
-/// A group never waits for more commands than this. Each further one saves little.
-const EXPECTED_MAX: usize = 32;
-
-/// Adds commands to a [`Queue`].
-pub(super) struct Sender<T> {
-    commands: mpsc::Sender<T>,
-    threshold: Arc<Threshold>,
-}
-
-/// The commands that wait for their group.
-pub(super) struct Queue<T> {
-    commands: mpsc::Receiver<T>,
-    threshold: Arc<Threshold>,
-}
-
-/// Wakes the task of a queue once for a number of commands, not for each.
-#[derive(Default)]
-struct Threshold {
-    commands: AtomicUsize,
-    reached: Notify,
-}
-
-/// An empty queue.
-pub(super) fn queue<T>() -> (Sender<T>, Queue<T>) {
-    let (sender, commands) = mpsc::channel(QUEUE_MAX);
-    let threshold = Arc::default();
-    let sender = Sender {
-        commands: sender,
-        threshold: Arc::clone(&threshold),
-    };
-    (
-        sender,
-        Queue {
-            commands,
-            threshold,
-        },
-    )
-}
-
-impl<T> Sender<T> {
-    /// Waits for room in the queue. Drops the command if the queue is closed.
-    pub(super) async fn send(&self, command: T) {
-        let _ = self.commands.send(command).await;
-        self.check_threshold();
-    }
-
-    /// Returns whether the queue took the command.
-    pub(super) fn try_send(&self, command: T) -> bool {
-        let is_sent = self.commands.try_send(command).is_ok();
-        self.check_threshold();
-        is_sent
-    }
-
-    fn check_threshold(&self) {
-        let waiting = QUEUE_MAX - self.commands.capacity();
-        if waiting >= self.threshold.commands.load(Ordering::SeqCst) {
-            self.threshold.reached.notify_waiters();
-        }
-    }
-}
-
-impl<T> Queue<T> {
-    /// Waits until it has this many commands, but no longer than `limit`.
-    async fn fill(&mut self, commands: usize, limit: Duration) {
-        let reached = self.threshold.reached.notified();
-        self.threshold.commands.store(commands, Ordering::SeqCst);
-        if commands > self.commands.len().max(1) {
-            let _ = tokio::time::timeout(limit, reached).await;
-        }
-    }
-}
+/// Longest time from the start of one group to that of the next, if the first is written sooner.
+const SPACING_MAX: Duration = Duration::from_millis(20);
 
 /// How the groups of one queue are formed.
 pub(super) struct Grouping<T> {
     /// Groups that may be under way at the same time.
     pub(super) groups_max: usize,
-    /// Longest wait for further commands while many callers write.
-    pub(super) fill_max: Duration,
+    /// Whether groups are spaced out while many callers write.
+    pub(super) is_spaced: bool,
     /// Size of a command.
     pub(super) bytes: fn(&T) -> usize,
 }
@@ -111,16 +37,16 @@ impl<T> Grouping<T> {
     /// Calls `write` for each group, until the queue is closed.
     pub(super) async fn run(
         self,
-        mut queue: Queue<T>,
+        mut queue: mpsc::Receiver<T>,
         write: impl Fn(Vec<T>) -> BoxFuture<'static, ()>,
     ) {
         let slots = Arc::new(Semaphore::new(self.groups_max));
-        while let Some(first) = queue.commands.recv().await {
+        while let Some(first) = queue.recv().await {
             // While all slots are taken, the next group grows.
             let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
                 return;
             };
-            let (group, is_full) = self.take(first, &mut queue.commands);
+            let (group, is_full) = self.take(first, &mut queue);
             let (begun, commands) = (Instant::now(), group.len());
             let write = write(group);
             let written = runtime::spawn(async move {
@@ -130,15 +56,11 @@ impl<T> Grouping<T> {
             if is_full {
                 continue;
             }
-            let limit = match commands {
-                BUSY_COMMANDS.. => BUSY_WAIT_MAX,
-                _ => WAIT_MAX,
-            };
             // After the time limit the next group begins anyway.
-            if tokio::time::timeout(limit, written).await.is_ok() {
-                let expected = expected(commands + queue.commands.len());
-                let limit = self.fill_max.min(3 * begun.elapsed());
-                queue.fill(expected, limit).await;
+            let _ = tokio::time::timeout(WAIT_MAX, written).await;
+            let next = begun + spacing(commands, begun.elapsed());
+            if self.is_spaced && next > Instant::now() {
+                tokio::time::sleep_until(next).await;
             }
         }
     }
@@ -158,12 +80,17 @@ impl<T> Grouping<T> {
     }
 }
 
-/// How many commands the next group waits for, if so many `callers` were waiting during the last write.
+/// Time from the start of a group of `commands`, which `took` this long, until that of the next.
 ///
-/// Callers that write again at once then share a group without a pause. The margin allows for slow
-/// ones. One or two callers never wait.
-fn expected(callers: usize) -> usize {
-    (callers * 3 / 4).min(EXPECTED_MAX)
+/// Several commands show that more are likely to arrive. The factor is at most their number, so callers
+/// that wait for their answers together write no slower than one alone. A large group has little to gain.
+fn spacing(commands: usize, took: Duration) -> Duration {
+    let factor = match commands {
+        2 => 2,
+        3..16 => 3,
+        _ => 0,
+    };
+    (took * factor).min(SPACING_MAX)
 }
 
 #[cfg(test)]
@@ -181,18 +108,18 @@ mod tests {
         arrivals: &[u64],
     ) -> Vec<(u128, usize)> {
         let (start, groups) = (Instant::now(), Mutex::new(Vec::new()));
-        let (sender, queue) = queue();
+        let (sender, queue) = mpsc::channel(QUEUE_MAX);
         let send = async move {
             for at in arrivals.iter().map(|ms| start + Duration::from_millis(*ms)) {
                 if at > Instant::now() {
                     tokio::time::sleep_until(at).await;
                 }
-                assert!(sender.try_send(bytes));
+                sender.try_send(bytes).expect("the queue has room");
             }
         };
         let grouping = Grouping {
             groups_max,
-            fill_max: Duration::from_millis(20),
+            is_spaced: true,
             bytes: |bytes: &usize| *bytes,
         };
         let run = grouping.run(queue, |group| {
@@ -228,23 +155,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn run_slow_write_of_many_commands_delays_the_next_group_longer() {
-        assert_eq!(groups(9, 1, 99, &[0, 0, 0, 0, 1]).await, [(0, 4), (50, 1)]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn run_after_several_commands_waits_until_most_callers_are_back() {
-        let arrivals = [0, 0, 0, 0, 10, 11, 12];
-        assert_eq!(groups(9, 1, 9, &arrivals).await, [(0, 4), (12, 3)]);
-        let arrivals = [vec![0; 200], vec![10; 32]].concat();
-        assert_eq!(groups(9, 1, 9, &arrivals).await, [(0, 200), (10, 32)]);
-        assert_eq!(groups(9, 1, 9, &[0, 0, 10]).await, [(0, 2), (10, 1)]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn run_callers_do_not_come_back_waits_a_limited_time() {
-        assert_eq!(groups(9, 1, 2, &[0, 0, 0, 0, 1]).await, [(0, 4), (8, 1)]);
-        assert_eq!(groups(9, 1, 9, &[0, 0, 0, 0, 1]).await, [(0, 4), (29, 1)]);
+    async fn run_after_a_small_group_collects_for_longer() {
+        let after = |commands: usize| [vec![0; commands], vec![1, 5]].concat();
+        assert_eq!(groups(9, 1, 2, &after(4)).await, [(0, 4), (6, 2)]);
+        assert_eq!(groups(9, 1, 9, &after(4)).await, [(0, 4), (20, 2)]);
+        assert_eq!(groups(9, 1, 2, &after(50)).await, [(0, 50), (2, 1), (5, 1)]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -82,6 +82,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::error::RaftError;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{ServerState, SnapshotPolicy};
+use tokio::sync::mpsc;
 use tonic::Status;
 
 pub use barrier::{BarrierError, Barriers};
@@ -131,7 +132,7 @@ struct Inner {
     /// Boot time in milliseconds of the last contact with a quorum; 0 means never.
     quorum_at: AtomicU64,
     voter_time: VoterTime,
-    appends: group_commit::Sender<Append>,
+    appends: mpsc::Sender<Append>,
     timers: Timers,
     /// Each voter's clock minus this node's boot time, in milliseconds, from its last status.
     voters_clocks: Mutex<BTreeMap<u64, i64>>,
@@ -322,7 +323,7 @@ impl Consensus {
         })?;
         let start_ms = start.clock.now_unix_ms();
         let contacts = Contacts::start(start.node_id, start.clock.boottime());
-        let (appends, queue) = group_commit::queue();
+        let (appends, queue) = mpsc::channel(group_commit::QUEUE_MAX);
         let inner = Inner {
             raft: Opaque::new(raft),
             registry,

@@ -4,7 +4,6 @@
 //! *this* node has applied the command, so it can read its own write here. A retry carries the same
 //! request id, so the command is applied once.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_api::chancery::peer::v1 as wire;
@@ -13,10 +12,10 @@ use chancery_raft_store::codec;
 use chancery_raft_store::command::{Actor, Command, Outcome, Proposal};
 use chancery_raft_store::runtime;
 use futures::future::BoxFuture;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::group_commit::{self, Grouping};
+use super::group_commit::{Grouping, QUEUE_MAX};
 use super::peer_health::WRITE_MAX;
 use super::peers::PeerError;
 use super::pieces::transfer_time;
@@ -83,16 +82,17 @@ struct Forward {
 #[derive(Clone)]
 pub struct Proposer {
     consensus: Consensus,
-    forwards: Arc<group_commit::Sender<Forward>>,
+    forwards: mpsc::Sender<Forward>,
 }
 
 impl Proposer {
     /// Starts the forwarding task on the current runtime.
     pub fn start(consensus: Consensus) -> Self {
-        let (forwards, queue) = group_commit::queue();
+        let (forwards, queue) = mpsc::channel(QUEUE_MAX);
         let grouping = Grouping {
             groups_max: BATCHES_MAX,
-            fill_max: Duration::from_millis(20),
+            // The leader spaces its groups, and so the answers.
+            is_spaced: false,
             bytes: |forward: &Forward| forward.bytes.len(),
         };
         let sender = consensus.clone();
@@ -102,7 +102,7 @@ impl Proposer {
         }));
         Self {
             consensus,
-            forwards: Arc::new(forwards),
+            forwards,
         }
     }
 
@@ -283,9 +283,9 @@ impl Proposer {
             bytes: codec::encode_proposal(proposal),
             answer,
         };
-        if !self.forwards.try_send(forward) {
-            return Err(ProposeError::Busy);
-        }
+        self.forwards
+            .try_send(forward)
+            .map_err(|_| ProposeError::Busy)?;
         Ok(wait.await.unwrap_or(Attempt::Unknown))
     }
 }
