@@ -48,7 +48,7 @@ build: setup-release ## every program, release mode
 servers: setup-demo
 	@scripts/progress $(CARGO) build $(SERVERS)
 
-dist: setup-release ## programs for installation: a tenth faster, twice the build time
+dist: setup-release ## programs for installation: optimised across crates, which takes longer
 	@scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED)
 	@cd "$$(scripts/bin-dir dist)" && $(SPLIT_DEBUG) $(PROGRAMS)
 	@scripts/bin-dir dist
