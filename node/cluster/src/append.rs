@@ -4,12 +4,11 @@ use chancery_api::chancery::peer::v1 as wire;
 use chancery_raft_store::codec;
 use chancery_raft_store::command::{AttestAgent, Command, Proposal, RenewAgent, VoterClock};
 use futures::StreamExt as _;
-use openraft::async_runtime::WatchReceiver as _;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::WriteOption;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::group_commit::Grouping;
+use super::group_commit::{Grouping, is_of_host};
 use super::propose::{Attempt, ProposeError};
 use super::{Consensus, fatal, time};
 
@@ -22,18 +21,6 @@ pub(super) struct Append {
 impl Consensus {
     /// Writes through this node's Raft, if it leads.
     pub(super) async fn write_here(&self, proposal: Proposal) -> Result<Attempt, ProposeError> {
-        if self.is_leader() {
-            let short = match &proposal.command {
-                Some(command) if command.is_vital() => self.inner.disk.no_room_at_all(),
-                _ => self.inner.disk.no_room(),
-            };
-            if let Some(why) = short {
-                return Ok(Attempt::NoRoom(format!("node {}: {why}", self.me())));
-            }
-            if self.inner.disk.is_stalled() {
-                return Ok(Attempt::Refused);
-            }
-        }
         let (answer, wait) = oneshot::channel();
         // After an error there is no answer either.
         let _ = self.inner.appends.send(Append { proposal, answer }).await;
@@ -90,20 +77,45 @@ impl Consensus {
         let grouping = Grouping {
             // The callers, who wait for their answers, limit them.
             groups_max: Semaphore::MAX_PERMITS,
-            is_spaced: true,
+            is_leader: true,
             // openraft splits a group into messages.
             bytes: |_| 0,
+            is_of_host: |append: &Append| is_of_host(&append.proposal),
         };
         let append = grouping.run(queue, |group| Box::pin(self.clone().append(group)));
-        let mut metrics = self.inner.raft.server_metrics();
         tokio::select! {
             biased;
             () = append => {}
-            () = async { while metrics.changed().await.is_ok() {} } => {}
+            () = self.core_ended() => {}
         }
     }
 
+    /// Answers the proposals that the leader's disk cannot take, and returns the others.
+    fn check_disk(&self, group: Vec<Append>) -> Vec<Append> {
+        if !self.is_leader() {
+            return group;
+        }
+        let disk = &self.inner.disk;
+        let (no_room, is_stalled) = (disk.no_room(), disk.is_stalled());
+        let check = |append: Append| {
+            let short = match &append.proposal.command {
+                Some(command) if command.is_vital() => disk.no_room_at_all(),
+                _ => no_room.clone(),
+            };
+            let attempt = match short {
+                Some(why) => Attempt::NoRoom(format!("node {}: {why}", self.me())),
+                None if is_stalled => Attempt::Refused,
+                None => return Some(append),
+            };
+            // The caller may have stopped waiting.
+            let _ = append.answer.send(Ok(attempt));
+            None
+        };
+        group.into_iter().filter_map(check).collect()
+    }
+
     async fn append(self, group: Vec<Append>) {
+        let group = self.check_disk(group);
         let (time_ms, clocks) = self.stamp().await;
         let stamped = |append: Append| {
             let proposal = Proposal {

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_raft_store::command::{Command, Proposal};
 use chancery_raft_store::runtime;
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, mpsc};
@@ -22,15 +23,36 @@ const BYTES_MAX: usize = 1 << 20;
 const WAIT_MAX: Duration = Duration::from_millis(20);
 /// Longest time from the start of one group to that of the next, if the first is written sooner.
 const SPACING_MAX: Duration = Duration::from_millis(20);
+/// The same two limits while many hosts attest or renew.
+const HOSTS_WAIT_MAX: Duration = Duration::from_millis(50);
+const HOSTS_SPACING: Duration = Duration::from_millis(30);
+/// After an answer, other nodes collect such commands until shortly before the leader's next group.
+const HOSTS_FORWARD_PAUSE: Duration = Duration::from_millis(20);
 
 /// How the groups of one queue are formed.
 pub(super) struct Grouping<T> {
     /// Groups that may be under way at the same time.
     pub(super) groups_max: usize,
-    /// Whether groups are spaced out while many callers write.
-    pub(super) is_spaced: bool,
+    /// Whether the groups are appended to the log, not forwarded.
+    pub(super) is_leader: bool,
     /// Size of a command.
     pub(super) bytes: fn(&T) -> usize,
+    /// See [`is_of_host`].
+    pub(super) is_of_host: fn(&T) -> bool,
+}
+
+/// Whether a host attests or renews its SVID. A host does not write again for minutes, so a short wait
+/// does not lower the rate of such commands.
+pub(super) fn is_of_host(proposal: &Proposal) -> bool {
+    matches!(
+        proposal.command,
+        Some(
+            Command::AttestAgent(_)
+                | Command::AttestNewAgent(_)
+                | Command::RenewAgent(_)
+                | Command::ReturnAgent(_)
+        )
+    )
 }
 
 impl<T> Grouping<T> {
@@ -48,6 +70,7 @@ impl<T> Grouping<T> {
             };
             let (group, is_full) = self.take(first, &mut queue);
             let (begun, commands) = (Instant::now(), group.len());
+            let is_of_hosts = group.iter().all(self.is_of_host);
             let write = write(group);
             let written = runtime::spawn(async move {
                 write.await;
@@ -56,10 +79,24 @@ impl<T> Grouping<T> {
             if is_full {
                 continue;
             }
+            let limit = if is_of_hosts {
+                HOSTS_WAIT_MAX
+            } else {
+                WAIT_MAX
+            };
             // After the time limit the next group begins anyway.
-            let _ = tokio::time::timeout(WAIT_MAX, written).await;
-            let next = begun + spacing(commands, begun.elapsed());
-            if self.is_spaced && next > Instant::now() {
+            if tokio::time::timeout(limit, written).await.is_err() {
+                continue;
+            }
+            let are_many_hosts = is_of_hosts && commands + queue.len() > 2;
+            let next = match (self.is_leader, are_many_hosts) {
+                (true, true) => begun + HOSTS_SPACING,
+                (true, false) => begun + spacing(commands, begun.elapsed()),
+                (false, true) => Instant::now() + HOSTS_FORWARD_PAUSE,
+                // The leader spaces its groups, and so the answers.
+                (false, false) => continue,
+            };
+            if next > Instant::now() {
                 tokio::time::sleep_until(next).await;
             }
         }
@@ -99,9 +136,22 @@ mod tests {
 
     use super::*;
 
+    /// The size of the commands of hosts.
+    const OF_HOST: usize = 2;
+
     /// Sends a command of `bytes` at each of the `arrivals`, and writes each group in `write_ms`. Returns
     /// the start in milliseconds and the size of each group.
     async fn groups(
+        groups_max: usize,
+        bytes: usize,
+        write_ms: u64,
+        arrivals: &[u64],
+    ) -> Vec<(u128, usize)> {
+        groups_at(true, groups_max, bytes, write_ms, arrivals).await
+    }
+
+    async fn groups_at(
+        is_leader: bool,
         groups_max: usize,
         bytes: usize,
         write_ms: u64,
@@ -119,7 +169,8 @@ mod tests {
         };
         let grouping = Grouping {
             groups_max,
-            is_spaced: true,
+            is_leader,
+            is_of_host: |bytes| *bytes == OF_HOST,
             bytes: |bytes: &usize| *bytes,
         };
         let run = grouping.run(queue, |group| {
@@ -160,6 +211,28 @@ mod tests {
         assert_eq!(groups(9, 1, 2, &after(4)).await, [(0, 4), (6, 2)]);
         assert_eq!(groups(9, 1, 9, &after(4)).await, [(0, 4), (20, 2)]);
         assert_eq!(groups(9, 1, 2, &after(50)).await, [(0, 50), (2, 1), (5, 1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn run_many_hosts_share_fewer_groups() {
+        let arrivals = [0, 0, 0, 3, 12, 21];
+        assert_eq!(groups(9, OF_HOST, 2, &arrivals).await, [(0, 3), (30, 3)]);
+        assert_eq!(groups(9, OF_HOST, 99, &arrivals).await, [(0, 3), (50, 3)]);
+        assert_eq!(
+            groups_at(false, 2, OF_HOST, 2, &arrivals).await,
+            [(0, 3), (22, 3)]
+        );
+        assert_eq!(groups_at(false, 2, 1, 2, &arrivals).await.len(), 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn run_single_hosts_do_not_wait() {
+        for is_leader in [true, false] {
+            assert_eq!(
+                groups_at(is_leader, 2, OF_HOST, 2, &[0, 3]).await,
+                [(0, 1), (3, 1)]
+            );
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -45,6 +45,7 @@ pub mod propose;
 mod quorum_loss;
 pub mod regions;
 mod report;
+mod role_changes;
 mod rollback;
 mod round_trips;
 pub mod server;
@@ -82,7 +83,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::error::RaftError;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{ServerState, SnapshotPolicy};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tonic::Status;
 
 pub use barrier::{BarrierError, Barriers};
@@ -133,6 +134,7 @@ struct Inner {
     quorum_at: AtomicU64,
     voter_time: VoterTime,
     appends: mpsc::Sender<Append>,
+    role_changes: watch::Receiver<()>,
     timers: Timers,
     /// Each voter's clock minus this node's boot time, in milliseconds, from its last status.
     voters_clocks: Mutex<BTreeMap<u64, i64>>,
@@ -324,6 +326,8 @@ impl Consensus {
         let start_ms = start.clock.now_unix_ms();
         let contacts = Contacts::start(start.node_id, start.clock.boottime());
         let (appends, queue) = mpsc::channel(group_commit::QUEUE_MAX);
+        let (changes, role_changes) = watch::channel(());
+        runtime::spawn(role_changes::forward(raft.server_metrics(), changes));
         let inner = Inner {
             raft: Opaque::new(raft),
             registry,
@@ -338,6 +342,7 @@ impl Consensus {
             quorum_at: AtomicU64::new(0),
             voter_time: VoterTime::default(),
             appends,
+            role_changes,
             timers,
             voters_clocks: Mutex::default(),
             contacts,
@@ -354,10 +359,10 @@ impl Consensus {
 
     /// Counts and logs changes of leader.
     async fn watch_leadership(self) {
-        let mut metrics = self.inner.raft.server_metrics();
+        let mut changes = self.role_changes();
         let mut last = None;
         loop {
-            let leader = metrics.borrow_watched().current_leader;
+            let leader = self.leadership().leader;
             if leader != last {
                 if let Some(leader) = leader {
                     // A quorum has just elected it.
@@ -368,10 +373,22 @@ impl Consensus {
                 chancery_telemetry::leader(leader == Some(self.inner.me));
                 last = leader;
             }
-            if metrics.changed().await.is_err() {
+            if changes.changed().await.is_err() {
                 return;
             }
         }
+    }
+
+    /// Changes of this node's vote, role, leader or membership from now on. They end with the Raft core.
+    fn role_changes(&self) -> watch::Receiver<()> {
+        let mut changes = self.inner.role_changes.clone();
+        changes.mark_unchanged();
+        changes
+    }
+
+    async fn core_ended(&self) {
+        let mut changes = self.role_changes();
+        while changes.changed().await.is_ok() {}
     }
 
     /// Records a contact with a quorum: a barrier passed, or a leader was elected.
@@ -546,13 +563,10 @@ impl Consensus {
 
     /// Waits until leadership differs from `seen`, at most `limit`.
     pub async fn leadership_changed(&self, seen: Leadership, limit: Duration) {
-        let mut metrics = self.inner.raft.server_metrics();
+        let mut changes = self.role_changes();
         let changed = async {
-            loop {
-                if Leadership::of(&metrics.borrow_watched()) != seen {
-                    return;
-                }
-                if metrics.changed().await.is_err() {
+            while self.leadership() == seen {
+                if changes.changed().await.is_err() {
                     // The core has stopped. The caller's deadline ends the wait.
                     std::future::pending::<()>().await;
                 }
@@ -583,14 +597,10 @@ impl Consensus {
 
     /// Returns the reason when the Raft core has stopped. The process must end then.
     pub async fn died(&self) -> ConsensusError {
-        // The server metrics end with the core and change only with leadership. The full metrics
-        // change with every heartbeat.
-        let mut metrics = self.inner.raft.server_metrics();
-        let ended = async { while metrics.changed().await.is_ok() {} };
         tokio::select! {
             biased;
             why = self.inner.network.rollback.ended() => why,
-            () = ended => {
+            () = self.core_ended() => {
                 let last = self.inner.raft.metrics();
                 let state = last.borrow_watched().running_state.clone();
                 let why = state.err().map(|error| fatal::cause(&error));

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::group_commit::{Grouping, QUEUE_MAX};
+use super::group_commit::{Grouping, QUEUE_MAX, is_of_host};
 use super::peer_health::WRITE_MAX;
 use super::peers::PeerError;
 use super::pieces::transfer_time;
@@ -75,6 +75,7 @@ pub(super) enum Attempt {
 
 struct Forward {
     bytes: Vec<u8>,
+    is_of_host: bool,
     answer: oneshot::Sender<Attempt>,
 }
 
@@ -91,9 +92,9 @@ impl Proposer {
         let (forwards, queue) = mpsc::channel(QUEUE_MAX);
         let grouping = Grouping {
             groups_max: BATCHES_MAX,
-            // The leader spaces its groups, and so the answers.
-            is_spaced: false,
+            is_leader: false,
             bytes: |forward: &Forward| forward.bytes.len(),
+            is_of_host: |forward| forward.is_of_host,
         };
         let sender = consensus.clone();
         runtime::spawn(grouping.run(queue, move |batch| {
@@ -281,6 +282,7 @@ impl Proposer {
         let (answer, wait) = oneshot::channel();
         let forward = Forward {
             bytes: codec::encode_proposal(proposal),
+            is_of_host: is_of_host(proposal),
             answer,
         };
         self.forwards

@@ -143,7 +143,7 @@ impl Consensus {
     /// Runs the timers until the Raft core ends.
     pub(super) async fn run_timers(self) {
         let (raft, timers) = (&self.inner.raft, &self.inner.timers);
-        let mut metrics = raft.server_metrics();
+        let (metrics, mut changes) = (raft.server_metrics(), self.role_changes());
         let (mut last_votes, mut countdown) = (None, timers.countdown());
         // The only voter wins its first election, however long its disk takes to store the vote.
         let mut is_elected_alone = false;
@@ -188,7 +188,7 @@ impl Consensus {
             }
             tokio::select! {
                 biased;
-                changed = metrics.changed() => if changed.is_err() {
+                changed = changes.changed() => if changed.is_err() {
                     return;
                 },
                 () = timers.hurried.notified() => {}
