@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chancery_http2::DrainedBody;
@@ -79,24 +80,26 @@ where
 {
     let leaving = Leaving::default();
     let request_leaving = leaving.clone();
+    let executor = CallExecutor::new(limits.calls_in_connection_task_max);
+    let drains = executor.clone();
     let handler = service_fn(move |request: Request<Incoming>| {
         let leaving = request_leaving.0.clone();
-        let mut request = request.map(|body| Body::new(DrainedBody::new(body, leaving)));
+        let mut request = request
+            .map(|body| Body::new(DrainedBody::with_executor(body, leaving, drains.clone())));
         request.extensions_mut().insert(extension.clone());
         request.extensions_mut().insert(request_leaving.clone());
         service.clone().oneshot(request)
     });
-    let (io, preface) = Preface::new(io);
+    let (io, has_preface) = Preface::new(io);
     let io = WriteBuffer::new(io);
-    let executor = CallExecutor::new(limits.calls_in_connection_task_max);
     let connection = http2_settings(executor.clone(), limits)
         .serve_connection(TokioIo::new(io.clone()), handler);
     let connection = pin!(connection);
     let mut connection = ConnectionTask::new(connection, executor, io);
 
     let silent = async {
-        let preface = tokio::time::timeout(limits.handshake_timeout, preface);
-        if preface.await.is_ok() {
+        tokio::time::sleep(limits.handshake_timeout).await;
+        if has_preface.load(Ordering::Relaxed) {
             std::future::pending().await
         }
     };

@@ -5,10 +5,11 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::oneshot;
 
 /// The magic and the head of the SETTINGS frame that follows at once (RFC 9113 §3.4).
 const PREFACE_BYTES: usize = 24 + 9;
@@ -17,28 +18,27 @@ const PREFACE_BYTES: usize = 24 + 9;
 pub(super) struct Preface<I> {
     io: I,
     missing: usize,
-    read: Option<oneshot::Sender<()>>,
+    is_read: Option<Arc<AtomicBool>>,
 }
 
 impl<I> Preface<I> {
-    /// The connection, and a receiver that resolves when the preface has been read.
-    pub(super) fn new(io: I) -> (Self, oneshot::Receiver<()>) {
-        let (read, was_read) = oneshot::channel();
+    /// The connection, and a flag that is set when the preface has been read.
+    pub(super) fn new(io: I) -> (Self, Arc<AtomicBool>) {
+        let is_read = Arc::default();
         let preface = Self {
             io,
             missing: PREFACE_BYTES,
-            read: Some(read),
+            is_read: Some(Arc::clone(&is_read)),
         };
-        (preface, was_read)
+        (preface, is_read)
     }
 
     fn count(&mut self, bytes: usize) {
         self.missing = self.missing.saturating_sub(bytes);
         if self.missing == 0
-            && let Some(read) = self.read.take()
+            && let Some(is_read) = self.is_read.take()
         {
-            // The receiver may have been dropped.
-            let _ = read.send(());
+            is_read.store(true, Ordering::Relaxed);
         }
     }
 }

@@ -17,7 +17,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, DistinguishedName, OtherError, ServerConfig, version};
+use rustls::{CertificateError, CipherSuite, DistinguishedName, OtherError, ServerConfig, version};
 use tokio::sync::watch;
 
 use crate::TlsClock;
@@ -157,7 +157,7 @@ impl TlsState {
         self: &Arc<Self>,
         clock: Arc<dyn Clock>,
     ) -> Result<ServerConfig, rustls::Error> {
-        let provider = provider();
+        let provider = agent_port_provider();
         let verifier = SvidVerifier {
             state: self.clone(),
             algorithms: provider.signature_verification_algorithms,
@@ -168,6 +168,7 @@ impl TlsState {
                 .with_client_cert_verifier(Arc::new(verifier))
                 .with_cert_resolver(Arc::new(IdentityOrKey(CurrentIdentity(self.clone()))));
         config.alpn_protocols = vec![ALPN_HTTP2.to_vec()];
+        config.ignore_client_order = true;
         forbid_resumption(&mut config);
         Ok(config)
     }
@@ -295,6 +296,16 @@ impl ClientCertVerifier for SvidVerifier {
     }
 
     chancery_base::verify_handshake_signatures!();
+}
+
+/// Prefers AES-128 in TLS 1.3, as SPIRE does. Its handshake needs SHA-256, for which most processors
+/// have instructions, instead of SHA-384.
+fn agent_port_provider() -> Arc<CryptoProvider> {
+    let mut provider = provider();
+    Arc::make_mut(&mut provider)
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider
 }
 
 /// The cryptography of both ports.

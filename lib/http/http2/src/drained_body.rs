@@ -15,6 +15,8 @@ use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use hyper::rt::Executor;
+use hyper_util::rt::TokioExecutor;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -23,25 +25,43 @@ use crate::RECEIPT_LIMIT;
 /// Most bytes that are discarded for one request: gRPC's usual limit of a message.
 const BYTES_MAX: usize = 4 << 20;
 
+/// Reads the rest of a body.
+type Drain = Pin<Box<dyn Future<Output = ()> + Send>>;
+
 /// A request body that is received completely, even if it is dropped early.
-pub struct DrainedBody<B: HttpBody<Data = Bytes> + Unpin + Send + 'static> {
+pub struct DrainedBody<B, E = TokioExecutor>
+where
+    B: HttpBody<Data = Bytes> + Unpin + Send + 'static,
+    E: Executor<Drain>,
+{
     /// `None` only while it is dropped.
     inner: Option<B>,
     closing: CancellationToken,
+    executor: E,
 }
 
 impl<B: HttpBody<Data = Bytes> + Unpin + Send + 'static> DrainedBody<B> {
     /// Wraps the body of a request. When `closing` is cancelled draining ends, so that it does not
     /// delay the end of the connection.
     pub fn new(inner: B, closing: CancellationToken) -> Self {
+        Self::with_executor(inner, closing, TokioExecutor::new())
+    }
+}
+
+impl<B: HttpBody<Data = Bytes> + Unpin + Send + 'static, E: Executor<Drain>> DrainedBody<B, E> {
+    /// The same, but `executor` reads the rest.
+    pub fn with_executor(inner: B, closing: CancellationToken, executor: E) -> Self {
         Self {
             inner: Some(inner),
             closing,
+            executor,
         }
     }
 }
 
-impl<B: HttpBody<Data = Bytes> + Unpin + Send + 'static> HttpBody for DrainedBody<B> {
+impl<B: HttpBody<Data = Bytes> + Unpin + Send + 'static, E: Executor<Drain> + Unpin> HttpBody
+    for DrainedBody<B, E>
+{
     type Data = Bytes;
     type Error = B::Error;
 
@@ -65,7 +85,9 @@ impl<B: HttpBody<Data = Bytes> + Unpin + Send + 'static> HttpBody for DrainedBod
     }
 }
 
-impl<B: HttpBody<Data = Bytes> + Unpin + Send + 'static> Drop for DrainedBody<B> {
+impl<B: HttpBody<Data = Bytes> + Unpin + Send + 'static, E: Executor<Drain>> Drop
+    for DrainedBody<B, E>
+{
     fn drop(&mut self) {
         let Some(body) = self.inner.take().filter(|body| !body.is_end_stream()) else {
             return;
@@ -79,17 +101,17 @@ impl<B: HttpBody<Data = Bytes> + Unpin + Send + 'static> Drop for DrainedBody<B>
         if Pin::new(&mut rest).poll(&mut context).is_ready() {
             return;
         }
-        let Ok(runtime) = Handle::try_current() else {
+        if Handle::try_current().is_err() {
             return;
-        };
+        }
         let closing = self.closing.clone();
-        runtime.spawn(async move {
+        self.executor.execute(Box::pin(async move {
             tokio::select! {
                 biased;
                 () = closing.cancelled() => {}
                 _ = tokio::time::timeout(RECEIPT_LIMIT, rest) => {}
             }
-        });
+        }));
     }
 }
 

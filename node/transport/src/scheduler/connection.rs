@@ -2,7 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
@@ -83,7 +83,7 @@ pub(crate) struct ConnectionTask<C, I> {
     output: WriteBuffer<I>,
     executor: CallExecutor,
     calls: FuturesUnordered<BoxFuture<'static, ()>>,
-    wakeups: Arc<Wakeups>,
+    wakeups: Arc<ConnectionWakeups>,
 }
 
 impl<C: Future + Unpin, I: AsyncWrite + Unpin> ConnectionTask<C, I> {
@@ -94,26 +94,28 @@ impl<C: Future + Unpin, I: AsyncWrite + Unpin> ConnectionTask<C, I> {
             output,
             executor,
             calls: FuturesUnordered::new(),
-            wakeups: Arc::default(),
+            wakeups: Arc::new(ConnectionWakeups {
+                is_woken: true.into(),
+                task: Arc::default(),
+            }),
         }
     }
 
     /// The connection without its calls.
     pub(crate) fn connection(&mut self) -> &mut C {
+        // The caller may give it work.
+        self.wakeups.is_woken.store(true, Ordering::SeqCst);
         &mut self.connection
     }
 
     /// Polls the calls that were woken and those that are new.
     fn poll_calls(&mut self, context: &mut Context<'_>) {
         loop {
-            let mut started = self.executor.lock();
-            let has_new = !started.new.is_empty();
-            self.calls.extend(started.new.drain(..));
-            drop(started);
+            self.calls.extend(self.executor.lock().new.drain(..));
             match self.calls.poll_next_unpin(context) {
                 Poll::Ready(Some(())) => self.executor.lock().in_task -= 1,
                 // A call may have started another one.
-                Poll::Ready(None) | Poll::Pending if has_new => {}
+                Poll::Ready(None) | Poll::Pending if !self.executor.lock().new.is_empty() => {}
                 Poll::Ready(None) | Poll::Pending => return,
             }
         }
@@ -126,22 +128,25 @@ impl<C: Future + Unpin, I: AsyncWrite + Unpin> Future for ConnectionTask<C, I> {
     /// Polls connection and calls until none of them was woken, then sends what they wrote.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<C::Output> {
         let this = &mut *self;
-        let wakeups = Arc::clone(&this.wakeups);
-        let waker = Waker::from(Arc::clone(&wakeups));
+        let wakeups = Arc::clone(&this.wakeups.task);
+        let calls_waker = Waker::from(Arc::clone(&wakeups));
+        let waker = Waker::from(Arc::clone(&this.wakeups));
         let mut inner = Context::from_waker(&waker);
         wakeups.task.register(context.waker());
         this.executor.lock().task = try_id();
         let mut since_sent = Stopwatch::start();
         for _ in 0..POLLS_MAX {
             wakeups.start_polling();
-            if let Poll::Ready(ended) = this.connection.poll_unpin(&mut inner) {
+            if this.wakeups.is_woken.swap(false, Ordering::SeqCst)
+                && let Poll::Ready(ended) = this.connection.poll_unpin(&mut inner)
+            {
                 return Poll::Ready(ended);
             }
             if since_sent.elapsed() > WRITE_DELAY_MAX {
                 this.output.send(&mut inner);
                 since_sent = Stopwatch::start();
             }
-            this.poll_calls(&mut inner);
+            this.poll_calls(&mut Context::from_waker(&calls_waker));
             if wakeups.stop_polling() {
                 // If the socket is full, it wakes the task when it can take more.
                 this.output.send(&mut inner);
@@ -169,6 +174,23 @@ impl<C, I> Drop for ConnectionTask<C, I> {
         let new = std::mem::take(&mut started.new);
         drop(started);
         drop(new);
+    }
+}
+
+/// The waker of the connection and its socket. A call that continues does not need to poll them.
+struct ConnectionWakeups {
+    is_woken: AtomicBool,
+    task: Arc<Wakeups>,
+}
+
+impl Wake for ConnectionWakeups {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.is_woken.store(true, Ordering::SeqCst);
+        self.task.wake_by_ref();
     }
 }
 
