@@ -206,9 +206,13 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
         }
         // The bytes of `Payload::Proposal`, which would need a copy of the proposal.
         EntryPayload::Normal(proposal) => {
-            let mut bytes = record(None).encode_to_vec();
+            let (head, length) = (record(None), proposal.encoded_len());
+            let framing = 1 + prost::length_delimiter_len(length);
+            let mut bytes = Vec::with_capacity(head.encoded_len() + framing + length);
+            head.encode_raw(&mut bytes);
             bytes.push(PROPOSAL_KEY);
-            bytes.extend(proposal.encode_length_delimited_to_vec());
+            prost::encoding::encode_varint(length as u64, &mut bytes);
+            proposal.encode_raw(&mut bytes);
             return bytes;
         }
     };

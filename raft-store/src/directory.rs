@@ -67,8 +67,8 @@ pub struct Directory {
     agent_sequence: BTreeMap<u64, Arc<Agent>>,
     /// Without banned agents.
     agent_expiry: Expiry<String>,
-    /// Expiry and department by token digest.
-    join_tokens: BTreeMap<Vec<u8>, (i64, Box<str>)>,
+    /// Expiry, department and return window by token digest.
+    join_tokens: BTreeMap<Vec<u8>, (i64, Box<str>, Option<u32>)>,
     join_token_expiry: Expiry<Vec<u8>>,
     authorities: BTreeMap<(i32, String), Arc<Authority>>,
     intents: BTreeMap<String, KeyIntent>,
@@ -170,14 +170,18 @@ impl Directory {
                 }
             }
             Table::JoinTokens => {
-                if let Some((old, department)) = self.join_tokens.remove(key) {
+                if let Some((old, department, _)) = self.join_tokens.remove(key) {
                     self.departments.join_tokens.remove(&department);
                     self.join_token_expiry.remove(old, key.to_vec());
                 }
                 if let Some(token) = value_of::<JoinToken>(table, value)? {
                     self.join_token_expiry.add(token.expires_at, key.to_vec());
                     self.departments.join_tokens.add(&token.department);
-                    let known = (token.expires_at, token.department.into());
+                    let known = (
+                        token.expires_at,
+                        token.department.into(),
+                        token.return_within,
+                    );
                     self.join_tokens.insert(key.to_vec(), known);
                 }
             }
@@ -290,9 +294,26 @@ impl Directory {
 impl Directory {
     /// A row in its stored form, or `Some(None)` if it does not exist. `None` if only the tables
     /// can tell.
-    pub(crate) fn hot_row(&self, row_key: &[u8]) -> Option<Option<&[u8]>> {
+    pub(crate) fn row(&self, row_key: &[u8]) -> Option<Option<Vec<u8>>> {
         let (table, key) = Table::of(row_key)?;
-        is_hot(table, key).then(|| self.hot.get(row_key).map(Vec::as_slice))
+        match table {
+            Table::Agents => Some(
+                self.agent(str::from_utf8(key).ok()?)
+                    .map(|agent| agent.encode_to_vec()),
+            ),
+            Table::JoinTokens => Some(self.join_token(key).map(|token| token.encode_to_vec())),
+            _ => is_hot(table, key).then(|| self.hot.get(row_key).cloned()),
+        }
+    }
+
+    fn join_token(&self, sha256: &[u8]) -> Option<JoinToken> {
+        let (expires_at, department, return_within) = self.join_tokens.get(sha256)?;
+        Some(JoinToken {
+            sha256: sha256.to_vec(),
+            expires_at: *expires_at,
+            department: department.to_string(),
+            return_within: *return_within,
+        })
     }
 
     /// See [`crate::view::View::is_absent`].
@@ -759,6 +780,33 @@ fn text(table: Table, key: &[u8]) -> Result<String, StoreError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn row_of_agent_or_join_token_equals_stored_row() -> Result<(), StoreError> {
+        let token = JoinToken {
+            sha256: b"/a".to_vec(),
+            expires_at: 1,
+            department: "shop".into(),
+            return_within: Some(0),
+        };
+        let agent = Agent {
+            path: "/a".into(),
+            serial: "1".into(),
+            ..Agent::default()
+        };
+        let mut directory = Directory::default();
+        for (table, stored) in [
+            (Table::JoinTokens, token.encode_to_vec()),
+            (Table::Agents, agent.encode_to_vec()),
+        ] {
+            let key = table.key(b"/a");
+            for value in [Some(stored), None] {
+                directory.absorb_row(&key, value.as_deref())?;
+                assert_eq!(directory.row(&key), Some(value));
+            }
+        }
+        Ok(())
+    }
 
     #[test]
     fn absorb_row_ignores_left_out_tables() {

@@ -198,8 +198,8 @@ struct Tables<'a> {
 
 impl View for Tables<'_> {
     fn row(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        match self.directory.hot_row(key) {
-            Some(row) => Ok(row.map(<[u8]>::to_vec)),
+        match self.directory.row(key) {
+            Some(row) => Ok(row),
             None => self.reader.get(self.column, key),
         }
     }

@@ -10,6 +10,8 @@ use crate::merkle::sha256;
 
 /// Longest event without time and index. With them it fits the two bytes of length in a bundle.
 const BODY_BYTES_MAX: usize = u16::MAX as usize - 80;
+/// Enough for the event of an SVID.
+const USUAL_BYTES: usize = 512;
 
 /// How every event begins, and how it ends.
 pub(crate) const START: &[u8] = b"{\"time\":\"";
@@ -38,6 +40,7 @@ impl Events {
     /// Adds an event. It is complete when the result is dropped.
     pub fn add(&mut self, name: &str) -> Event<'_> {
         let start = self.bytes.len();
+        self.bytes.reserve(USUAL_BYTES);
         self.bytes.extend(b"\"event\":");
         write_json(&mut self.bytes, &name);
         Event {

@@ -140,7 +140,9 @@ impl Plain<'_> {
 /// Whether a string needs no escapes between quotes.
 fn is_plain(text: &str) -> bool {
     let needs_no_escape = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'"' && byte != b'\\';
-    text.bytes().all(needs_no_escape)
+    // Without an early exit, the compiler checks many bytes at once.
+    text.bytes()
+        .fold(true, |all, byte| all & needs_no_escape(byte))
 }
 
 impl Visit for Plain<'_> {

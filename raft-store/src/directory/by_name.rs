@@ -116,8 +116,13 @@ impl fmt::Debug for ByName {
 }
 
 /// The table for a hash. A table itself uses the lowest bits and the highest seven.
+///
+/// The last table gets twice as many names as the first. With equal shares, all would double their
+/// size at the same time, and then be more than half empty.
 fn table(hash: u64) -> usize {
-    (hash >> 40) as usize % TABLES
+    const ONE: u64 = 1 << 16;
+    let x = (hash >> 40) % ONE;
+    (x * (4 * ONE - x) * TABLES as u64 / (3 * ONE * ONE)) as usize
 }
 
 /// Returns a test for the list of this name.

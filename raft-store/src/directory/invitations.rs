@@ -41,7 +41,7 @@ impl Directory {
         let of_agents =
             self.join_tokens
                 .range(from.to_vec()..)
-                .map(|(sha256, (end, department))| Pending {
+                .map(|(sha256, (end, department, _))| Pending {
                     sha256,
                     kind: "join-token",
                     expires_at: *end,

@@ -30,11 +30,12 @@ const STATE_BUFFER_BYTES: usize = 32 << 20;
 const STATE_BLOCK_BYTES: usize = 40 << 20;
 // With a block of 2.5 times the buffer's size, RocksDB would flush after every write.
 const _: () = assert!(STATE_BLOCK_BYTES < 2 * STATE_BUFFER_BYTES);
-/// Bytes of cached blocks of the tables, for both columns together.
-const STATE_CACHE_BYTES: usize = 16 << 20;
+/// Bytes of cached blocks of the tables, for both columns together. Most lookups are answered from
+/// the directory, and the kernel caches the files.
+const STATE_CACHE_BYTES: usize = 4 << 20;
 /// Bytes of a write buffer of the other columns, and of their common cache. Their rows are written
 /// in order, and read soon afterwards or never.
-const LOG_BUFFER_BYTES: usize = 8 << 20;
+const LOG_BUFFER_BYTES: usize = 4 << 20;
 const LOG_CACHE_BYTES: usize = 1 << 20;
 
 /// A [`Store`] in a RocksDB directory.
