@@ -21,8 +21,9 @@ use crate::target::Target;
 
 /// Entries deleted by one call.
 const BATCH: usize = 100;
-/// Concurrent calls.
+/// Concurrent calls for entries, and for agents, which need one each.
 const CALLS: usize = 16;
+const AGENT_CALLS: usize = 128;
 /// Timeout of a call.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -121,7 +122,7 @@ impl Cleanup {
                 .filter(|status| status.code() != Code::NotFound)
                 .inspect(|_| self.track_agent(id))
         });
-        let agents: Vec<_> = agents.buffer_unordered(CALLS).collect().await;
+        let agents: Vec<_> = agents.buffer_unordered(AGENT_CALLS).collect().await;
         let swarm = self.delete_swarm(target, only.unwrap_or(0)).await;
         swarm.or(entries.into_iter().chain(agents).flatten().last())
     }
