@@ -524,6 +524,9 @@ impl Command {
             Self::SetLocks(_) | Self::LiftLocks(_) | Self::ChangeLocks(_) => {
                 crate::model::Lock::FEATURE_LEVEL
             }
+            Self::AttestAgent(c) | Self::AttestNewAgent(c) if c.is_key_unproven => {
+                AttestAgent::UNPROVEN_KEY_LEVEL
+            }
             Self::InheritAuthority(_) => InheritAuthority::FEATURE_LEVEL,
             Self::SetSigningRequest(_) | Self::CertifyAuthority(_) => SigningRequest::FEATURE_LEVEL,
             Self::BeginKey(c) if c.slot == SigningRequest::SLOT => SigningRequest::FEATURE_LEVEL,

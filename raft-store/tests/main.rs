@@ -32,6 +32,7 @@ mod sampled_departments;
 mod sampled_level_18;
 mod sampled_level_19;
 mod sampled_level_20;
+mod sampled_level_21;
 #[cfg(test)]
 mod sampled_records;
 #[cfg(test)]

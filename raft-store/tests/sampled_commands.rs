@@ -105,6 +105,7 @@ pub(crate) fn registering() -> [Command; 11] {
         Command::AttestAgent(AttestAgent {
             return_key: Vec::new(),
             key_sha256: Vec::new(),
+            is_key_unproven: false,
             path: path.clone(),
             attestation_type: "x509pop".into(),
             selectors: vec![selector("x509pop", "subject:cn:a")],

@@ -239,6 +239,7 @@ fn samples() -> Vec<(String, Sample)> {
         .chain(crate::sampled_level_18::records())
         .chain(crate::sampled_level_19::records())
         .chain(crate::sampled_level_20::records())
+        .chain(crate::sampled_level_21::records())
         .chain(single)
         .collect()
 }

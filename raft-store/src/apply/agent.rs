@@ -146,7 +146,8 @@ fn repeat(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     let now = txn.now();
     let may_repeat = |agent: &Agent| {
         let first = agent.token_use.as_ref();
-        first.is_some_and(|first| first.allows_repeat(&command.key_sha256, now))
+        !command.is_key_unproven
+            && first.is_some_and(|first| first.allows_repeat(&command.key_sha256, now))
     };
     let Some(mut agent) = txn.agent(&command.path)?.filter(may_repeat) else {
         return Ok(Err(Refusal::TokenUnknown));

@@ -49,18 +49,23 @@ pub struct AttestAgent {
     /// Records the agent as holder of this SVID, unless the ledger has it already.
     #[prost(message, optional, tag = "8")]
     pub holder: Option<NoteHolders>,
-    /// With a join token: SHA-256 of the agent's public key, if the agent proved that it has the
-    /// key. The same key can repeat the attestation.
+    /// With a join token: SHA-256 of the agent's public key. Whoever proves to have that key can repeat
+    /// the attestation.
     #[prost(bytes = "vec", tag = "9")]
     pub key_sha256: Vec<u8>,
     /// See [`crate::model::Agent::return_key`].
     #[prost(bytes = "vec", tag = "10")]
     pub return_key: Vec<u8>,
+    /// The node has not checked that the agent has the key of `key_sha256`, so the token must be unused.
+    #[prost(bool, tag = "11")]
+    pub is_key_unproven: bool,
 }
 
 impl AttestAgent {
     /// Feature level of `key_sha256`.
     pub const WITH_KEY_LEVEL: u32 = 11;
+    /// Feature level of `is_key_unproven`.
+    pub const UNPROVEN_KEY_LEVEL: u32 = 21;
 }
 
 /// See [`super::Command::RenewAgent`].

@@ -32,7 +32,8 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 18: signing requests for an offline CA.
 /// * 19: invitations; members inherit authorities after a restore.
 /// * 20: locks and rekeys.
-pub const FEATURE_LEVEL: u32 = 20;
+/// * 21: only a repeat of a join token needs proof of the agent's key.
+pub const FEATURE_LEVEL: u32 = 21;
 
 /// Feature level of access tokens, and of swarms whose agents act for users.
 pub const ACCESS_TOKENS_LEVEL: u32 = 16;

@@ -147,6 +147,7 @@ fn attestation(path: &str, serial: &str) -> AttestAgent {
     AttestAgent {
         return_key: Vec::new(),
         key_sha256: Vec::new(),
+        is_key_unproven: false,
         path: path.into(),
         attestation_type: "x509pop".into(),
         selectors: vec![selector("b"), selector("a"), selector("b")],

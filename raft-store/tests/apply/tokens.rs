@@ -184,3 +184,21 @@ fn attest_repeated_with_used_join_token_needs_same_key_within_a_minute() {
     assert_eq!(world.refused(with_key(b"key", "4")), Refusal::TokenUnknown);
     assert_eq!(with_key(b"key", "5").feature_level(), 11);
 }
+
+#[test]
+fn attest_with_unproven_key_needs_unused_token() {
+    let attest = |is_key_unproven, serial| {
+        Command::AttestAgent(AttestAgent {
+            token_sha256: vec![7; 32],
+            key_sha256: b"key".to_vec(),
+            is_key_unproven,
+            ..attestation("/spire/agent/join_token/t", serial)
+        })
+    };
+    let mut world = World::new();
+    world.ok(Command::CreateJoinToken(token(7, 600)));
+    world.ok(attest(true, "1"));
+    assert_eq!(world.refused(attest(true, "2")), Refusal::TokenUnknown);
+    world.ok(attest(false, "2"));
+    assert_eq!(attest(true, "3").feature_level(), 21);
+}

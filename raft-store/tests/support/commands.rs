@@ -254,51 +254,52 @@ fn entry_command() -> impl Strategy<Value = Command> {
 fn agent_command() -> impl Strategy<Value = Command> {
     let activation = (agent(), serial()).prop_map(|(path, serial)| Activation { path, serial });
     prop_oneof![
-        3 => (
-            agent(),
-            selectors(),
-            serial(),
-            any::<bool>(),
-            prop::option::of(token_sha256()),
-            prop::option::of(noted_holders()),
-        ).prop_map(
-            |(path, selectors, serial, can_reattest, token, holder)| Command::AttestAgent(AttestAgent { return_key: Vec::new(),
-                key_sha256: Vec::new(),
-                path,
-                attestation_type: if token.is_some() { "join_token".into() } else { "x509pop".into() },
-                selectors,
-                serial,
-                expires_at: 3,
-                can_reattest,
-                token_sha256: token.unwrap_or_default(),
-                holder,
-            })
-        ),
-        3 => (agent(), serial(), prop::option::of(noted_holders())).prop_map(|(path, serial, holder)| {
-            Command::RenewAgent(RenewAgent { return_key: Vec::new(), path, serial, expires_at: 10, holder })
-        }),
-        2 => prop::collection::vec(activation, 0..3)
-            .prop_map(|activations| Command::ActivateAgents(ActivateAgents { activations })),
-        1 => agent().prop_map(|path| Command::BanAgent(AgentPath { path })),
-        1 => agent().prop_map(|path| Command::DeleteAgent(AgentPath { path })),
-        1 => (prop::collection::vec(agent(), 1..3), -1i64..3, any::<bool>()).prop_map(
-            |(paths, expired_for, include_non_reattestable)| Command::PruneAgents(PruneAgents { default_return_within: 0,
-                paths,
-                expired_for,
-                include_non_reattestable,
-            })
-        ),
-        1 => (agent(), selectors(), any::<bool>()).prop_map(|(path, selectors, can_reattest)| {
-            Command::ImportBan(ImportBan {
-                path,
-                attestation_type: "x509pop".into(),
-                selectors,
-                can_reattest,
-                expires_at: 8,
-            })
-        }),
-        1 => (agent(), "[12]").prop_map(|(path, version)| Command::SetAgentVersion(SetAgentVersion { path, version })),
-    ]
+            3 => (
+                agent(),
+                selectors(),
+                serial(),
+                any::<bool>(),
+                prop::option::of(token_sha256()),
+                prop::option::of(noted_holders()),
+            ).prop_map(
+                |(path, selectors, serial, can_reattest, token, holder)| Command::AttestAgent(AttestAgent { return_key: Vec::new(),
+                    key_sha256: Vec::new(),
+    is_key_unproven: false,
+                    path,
+                    attestation_type: if token.is_some() { "join_token".into() } else { "x509pop".into() },
+                    selectors,
+                    serial,
+                    expires_at: 3,
+                    can_reattest,
+                    token_sha256: token.unwrap_or_default(),
+                    holder,
+                })
+            ),
+            3 => (agent(), serial(), prop::option::of(noted_holders())).prop_map(|(path, serial, holder)| {
+                Command::RenewAgent(RenewAgent { return_key: Vec::new(), path, serial, expires_at: 10, holder })
+            }),
+            2 => prop::collection::vec(activation, 0..3)
+                .prop_map(|activations| Command::ActivateAgents(ActivateAgents { activations })),
+            1 => agent().prop_map(|path| Command::BanAgent(AgentPath { path })),
+            1 => agent().prop_map(|path| Command::DeleteAgent(AgentPath { path })),
+            1 => (prop::collection::vec(agent(), 1..3), -1i64..3, any::<bool>()).prop_map(
+                |(paths, expired_for, include_non_reattestable)| Command::PruneAgents(PruneAgents { default_return_within: 0,
+                    paths,
+                    expired_for,
+                    include_non_reattestable,
+                })
+            ),
+            1 => (agent(), selectors(), any::<bool>()).prop_map(|(path, selectors, can_reattest)| {
+                Command::ImportBan(ImportBan {
+                    path,
+                    attestation_type: "x509pop".into(),
+                    selectors,
+                    can_reattest,
+                    expires_at: 8,
+                })
+            }),
+            1 => (agent(), "[12]").prop_map(|(path, version)| Command::SetAgentVersion(SetAgentVersion { path, version })),
+        ]
 }
 
 fn nodes() -> impl Strategy<Value = Vec<u64>> {

@@ -42,6 +42,37 @@ async fn attest_repeated_succeeds_only_with_proof_of_the_same_key() -> anyhow::R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn attest_repeated_at_lagging_node_needs_proof_of_the_key() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Options {
+        keys: "disk",
+        ..Options::default()
+    })?;
+    let (current, lagging) = (cluster.nodes()[0].clone(), cluster.nodes()[2].clone());
+    cluster.signal(&lagging.id, 9)?;
+    cluster.restart(&lagging.id, &[("CHANCERY_FAULT_HOLD_APPLY_MS", "1000")])?;
+    let (trust, token) = (cluster.trust()?, cluster.token(&lagging).await?);
+    let to_lagging = connect(&lagging.api, &trust, None, None).await?;
+    let to_current = connect(&current.api, &trust, None, None).await?;
+    let (_, csr) = key_and_csr()?;
+    let mut unsigned = csr.clone();
+    *unsigned.last_mut().context("a signature")? ^= 1;
+
+    let first = attest_call(to_current, &token, csr.clone()).await?;
+    // The lagging node still has the token as unused.
+    let (forged, repeated) = tokio::join!(
+        attest_call(to_lagging.clone(), &token, unsigned),
+        attest_call(to_lagging, &token, csr)
+    );
+    let refused = forged.err().context("accepted")?;
+    ensure!(
+        refused.message().ends_with("has already been used"),
+        "{refused}"
+    );
+    ensure!(repeated?.id == first.id);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_node_killed_after_using_join_token_attests_again() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&Options {
         keys: "disk",

@@ -218,6 +218,17 @@ const LEVEL_20: Sample = Sample {
     ..LEVEL_10
 };
 
+/// Like [`LEVEL_6`], with feature level 21: the log has an attestation without proof of the key.
+const LEVEL_21: Sample = Sample {
+    archive: "level-21.tar.gz",
+    peer: "127.0.0.1:19779",
+    cluster: "e09fdea8-e0bf-467c-a012-3b6d190d3cbc",
+    applied: 22,
+    written: 1_798_710_521,
+    keys: LEVEL_6.keys,
+    ..LEVEL_10
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -727,6 +738,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_18.archive,
                 LEVEL_19.archive,
                 LEVEL_20.archive,
+                LEVEL_21.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,
@@ -783,4 +795,11 @@ async fn server_run_level_20_data_backup_and_agent_keep_everything() -> anyhow::
         ensure!(rekey["issued_before"] == "1798668283", "{listed}");
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn server_run_level_21_data_backup_and_agent_keep_everything() -> anyhow::Result<()> {
+    serves_all(&LEVEL_21).await?;
+    restores_all(&LEVEL_21).await?;
+    agent_keeps_its_identity(&LEVEL_21).await
 }

@@ -25,7 +25,7 @@ use chancery_identity::csr::Csr;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::signing::Holder;
 use chancery_raft_store::apply::{hidden_token, is_hidden_token};
-use chancery_raft_store::command::{AttestAgent, Command};
+use chancery_raft_store::command::{AttestAgent, Command, Outcome};
 use chancery_raft_store::model::AuthorityKind;
 use chancery_raft_store::{Actor, Refusal};
 use chancery_service::{status, wire};
@@ -286,11 +286,15 @@ async fn sign(
     let svid = queue.run(Class::Attestation, call.deadline, svid).await??;
     let level = service.state.local().cluster().feature_level;
     let may_repeat = attestation.token.is_some() && level >= AttestAgent::WITH_KEY_LEVEL;
+    // The proof costs more than the SVID, and only a repeat needs it.
+    let is_key_unproven = may_repeat && level >= AttestAgent::UNPROVEN_KEY_LEVEL;
     let command = AttestAgent {
-        key_sha256: may_repeat
-            .then(|| proven_key(&csr))
-            .flatten()
-            .unwrap_or_default(),
+        key_sha256: match (may_repeat, is_key_unproven) {
+            (false, _) => Vec::new(),
+            (true, true) => key_sha256(&csr),
+            (true, false) => proven_key(&csr).unwrap_or_default(),
+        },
+        is_key_unproven,
         path: attestation.id.path().to_owned(),
         attestation_type: attestation.attestor.into(),
         selectors: attestation.selectors,
@@ -307,11 +311,15 @@ async fn sign(
         },
     };
     let write = Box::pin(async {
-        let command = match is_first_use_only {
-            true => Command::AttestNewAgent(command),
-            false => Command::AttestAgent(command),
+        let outcome = match is_first_use_only {
+            true => {
+                service
+                    .state
+                    .write(&actor, Command::AttestNewAgent(command))
+                    .await?
+            }
+            false => record(&service.state, &actor, command, &csr).await?,
         };
-        let outcome = service.state.write(&actor, command).await?;
         outcome
             .accepted()
             .map(drop)
@@ -334,6 +342,26 @@ async fn sign(
         }),
         reattestable: attestation.can_reattest,
     })
+}
+
+/// Records an attestation. If its join token turns out to be used, checks the agent's key and records
+/// a repeat.
+async fn record(
+    state: &StateHandle,
+    actor: &Actor,
+    mut command: AttestAgent,
+    csr: &Csr,
+) -> Result<Outcome, Status> {
+    if command.is_key_unproven {
+        let outcome = state
+            .write(actor, Command::AttestAgent(command.clone()))
+            .await?;
+        if outcome.refusal() != Refusal::TokenUnknown || proven_key(csr).is_none() {
+            return Ok(outcome);
+        }
+        command.is_key_unproven = false;
+    }
+    state.write(actor, Command::AttestAgent(command)).await
 }
 
 /// Verifies the payload with the node attestor that the agent names.
@@ -466,11 +494,13 @@ fn is_repeat(state: &StateHandle, token: &JoinToken, csr: &[u8]) -> bool {
 /// agent's SVID shows its public key and its used token to others.
 fn proven_key(csr: &Csr) -> Option<Vec<u8>> {
     csr.verify_signature().ok()?;
-    Some(
-        digest(&SHA256, csr.public_key().spki_der())
-            .as_ref()
-            .to_vec(),
-    )
+    Some(key_sha256(csr))
+}
+
+fn key_sha256(csr: &Csr) -> Vec<u8> {
+    digest(&SHA256, csr.public_key().spki_der())
+        .as_ref()
+        .to_vec()
 }
 
 /// Rejects banned agents before an SVID is signed. A ban may have been lifted on another node, so
