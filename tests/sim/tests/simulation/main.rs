@@ -15,8 +15,8 @@ use chancery_sim::coverage::Coverage;
 use chancery_sim::run::{End, Report, run, run_fork};
 use rustix::time::{ClockId, clock_gettime};
 
-/// Number of seeds in `make test` and in `make test-long`.
-const SEEDS: u64 = 100;
+/// Number of seeds in `make test` and in `make test-long`. The rarest situations occur in one seed of 30.
+const SEEDS: u64 = 200;
 const SEEDS_LONG: u64 = 3_000;
 /// After a disk is lost, it may happen that no node can be elected: at most once in this many runs.
 const STANDSTILL_ONE_IN: u64 = 100;
