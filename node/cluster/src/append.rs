@@ -6,9 +6,9 @@ use chancery_raft_store::command::{AttestAgent, Command, Proposal, RenewAgent, V
 use futures::StreamExt as _;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::WriteOption;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, oneshot};
 
-use super::group_commit::{Grouping, is_of_host};
+use super::group_commit::{Grouping, Queue, is_of_host};
 use super::propose::{Attempt, ProposeError};
 use super::{Consensus, fatal, time};
 
@@ -22,8 +22,7 @@ impl Consensus {
     /// Writes through this node's Raft, if it leads.
     pub(super) async fn write_here(&self, proposal: Proposal) -> Result<Attempt, ProposeError> {
         let (answer, wait) = oneshot::channel();
-        // After an error there is no answer either.
-        let _ = self.inner.appends.send(Append { proposal, answer }).await;
+        self.inner.appends.send(Append { proposal, answer }).await;
         let stopped = |_| Err(ProposeError::Stopped("its Raft core has ended".into()));
         wait.await.unwrap_or_else(stopped)
     }
@@ -73,7 +72,7 @@ impl Consensus {
     }
 
     /// Appends the proposals of [`Consensus::write_here`] in groups, until the Raft core ends.
-    pub(super) async fn run_appends(self, queue: mpsc::Receiver<Append>) {
+    pub(super) async fn run_appends(self, queue: Queue<Append>) {
         let grouping = Grouping {
             // The callers, who wait for their answers, limit them.
             groups_max: Semaphore::MAX_PERMITS,

@@ -6,28 +6,105 @@
 //! arrives alone does not wait.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use chancery_raft_store::command::{Command, Proposal};
 use chancery_raft_store::runtime;
 use futures::future::BoxFuture;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::Instant;
 
 /// Commands that may wait for a group.
-pub(super) const QUEUE_MAX: usize = 4096;
+const QUEUE_MAX: usize = 4096;
 /// Largest number of commands, and of bytes, in one group.
 const COMMANDS_MAX: usize = 256;
 const BYTES_MAX: usize = 1 << 20;
 /// Longest wait for the group before. On a slow disk or link, several groups are under way.
 const WAIT_MAX: Duration = Duration::from_millis(20);
-/// Longest time from the start of one group to that of the next, if the first is written sooner.
-const SPACING_MAX: Duration = Duration::from_millis(20);
-/// The same two limits while many hosts attest or renew.
-const HOSTS_WAIT_MAX: Duration = Duration::from_millis(50);
+/// The same after a group of at least [`BUSY_COMMANDS`]. Busy processors make writes slow too, and
+/// more groups would make them busier.
+const BUSY_WAIT_MAX: Duration = Duration::from_millis(50);
+const BUSY_COMMANDS: usize = 4;
+/// A group never waits for more commands than this. Each further one saves little.
+const EXPECTED_MAX: usize = 32;
+/// Longest wait for further commands while many callers write. The leader waits longer, so that the
+/// groups of the other nodes arrive in time.
+const FILL_MAX: Duration = Duration::from_millis(20);
+const LEADER_FILL_MAX: Duration = Duration::from_millis(25);
+/// Time between the leader's groups while many hosts attest or renew.
 const HOSTS_SPACING: Duration = Duration::from_millis(30);
 /// After an answer, other nodes collect such commands until shortly before the leader's next group.
 const HOSTS_FORWARD_PAUSE: Duration = Duration::from_millis(20);
+
+/// Adds commands to a [`Queue`].
+pub(super) struct Sender<T> {
+    commands: mpsc::Sender<T>,
+    threshold: Arc<Threshold>,
+}
+
+/// The commands that wait for their group.
+pub(super) struct Queue<T> {
+    commands: mpsc::Receiver<T>,
+    threshold: Arc<Threshold>,
+}
+
+/// Wakes the task of a queue once for a number of commands, not for each.
+#[derive(Default)]
+struct Threshold {
+    commands: AtomicUsize,
+    reached: Notify,
+}
+
+/// An empty queue.
+pub(super) fn queue<T>() -> (Sender<T>, Queue<T>) {
+    let (sender, commands) = mpsc::channel(QUEUE_MAX);
+    let threshold = Arc::default();
+    let sender = Sender {
+        commands: sender,
+        threshold: Arc::clone(&threshold),
+    };
+    (
+        sender,
+        Queue {
+            commands,
+            threshold,
+        },
+    )
+}
+
+impl<T> Sender<T> {
+    /// Waits for room in the queue. Drops the command if the queue is closed.
+    pub(super) async fn send(&self, command: T) {
+        let _ = self.commands.send(command).await;
+        self.check_threshold();
+    }
+
+    /// Returns whether the queue took the command.
+    pub(super) fn try_send(&self, command: T) -> bool {
+        let is_sent = self.commands.try_send(command).is_ok();
+        self.check_threshold();
+        is_sent
+    }
+
+    fn check_threshold(&self) {
+        let waiting = QUEUE_MAX - self.commands.capacity();
+        if waiting >= self.threshold.commands.load(Ordering::SeqCst) {
+            self.threshold.reached.notify_waiters();
+        }
+    }
+}
+
+impl<T> Queue<T> {
+    /// Waits until it has this many commands, but no longer than `limit`.
+    async fn fill(&mut self, commands: usize, limit: Duration) {
+        let reached = self.threshold.reached.notified();
+        self.threshold.commands.store(commands, Ordering::SeqCst);
+        if commands > self.commands.len().max(1) {
+            let _ = tokio::time::timeout(limit, reached).await;
+        }
+    }
+}
 
 /// How the groups of one queue are formed.
 pub(super) struct Grouping<T> {
@@ -59,16 +136,16 @@ impl<T> Grouping<T> {
     /// Calls `write` for each group, until the queue is closed.
     pub(super) async fn run(
         self,
-        mut queue: mpsc::Receiver<T>,
+        mut queue: Queue<T>,
         write: impl Fn(Vec<T>) -> BoxFuture<'static, ()>,
     ) {
         let slots = Arc::new(Semaphore::new(self.groups_max));
-        while let Some(first) = queue.recv().await {
+        while let Some(first) = queue.commands.recv().await {
             // While all slots are taken, the next group grows.
             let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
                 return;
             };
-            let (group, is_full) = self.take(first, &mut queue);
+            let (group, is_full) = self.take(first, &mut queue.commands);
             let (begun, commands) = (Instant::now(), group.len());
             let is_of_hosts = group.iter().all(self.is_of_host);
             let write = write(group);
@@ -79,26 +156,23 @@ impl<T> Grouping<T> {
             if is_full {
                 continue;
             }
-            let limit = if is_of_hosts {
-                HOSTS_WAIT_MAX
-            } else {
-                WAIT_MAX
+            let limit = match commands {
+                BUSY_COMMANDS.. => BUSY_WAIT_MAX,
+                _ if is_of_hosts => BUSY_WAIT_MAX,
+                _ => WAIT_MAX,
             };
             // After the time limit the next group begins anyway.
             if tokio::time::timeout(limit, written).await.is_err() {
                 continue;
             }
-            let are_many_hosts = is_of_hosts && commands + queue.len() > 2;
-            let next = match (self.is_leader, are_many_hosts) {
-                (true, true) => begun + HOSTS_SPACING,
-                (true, false) => begun + spacing(commands, begun.elapsed()),
-                (false, true) => Instant::now() + HOSTS_FORWARD_PAUSE,
-                // The leader spaces its groups, and so the answers.
-                (false, false) => continue,
+            let (callers, took) = (commands + queue.commands.len(), begun.elapsed());
+            let (wanted, limit) = match (is_of_hosts && callers > 2, self.is_leader) {
+                (true, true) => (COMMANDS_MAX, HOSTS_SPACING.saturating_sub(took)),
+                (true, false) => (COMMANDS_MAX, HOSTS_FORWARD_PAUSE),
+                (false, true) => (expected(callers), LEADER_FILL_MAX.min(3 * took)),
+                (false, false) => (expected(callers), FILL_MAX.min(3 * took)),
             };
-            if next > Instant::now() {
-                tokio::time::sleep_until(next).await;
-            }
+            queue.fill(wanted, limit).await;
         }
     }
 
@@ -117,17 +191,12 @@ impl<T> Grouping<T> {
     }
 }
 
-/// Time from the start of a group of `commands`, which `took` this long, until that of the next.
+/// How many commands the next group waits for, if so many `callers` were waiting during the last write.
 ///
-/// Several commands show that more are likely to arrive. The factor is at most their number, so callers
-/// that wait for their answers together write no slower than one alone. A large group has little to gain.
-fn spacing(commands: usize, took: Duration) -> Duration {
-    let factor = match commands {
-        2 => 2,
-        3..16 => 3,
-        _ => 0,
-    };
-    (took * factor).min(SPACING_MAX)
+/// Callers that write again at once then share a group without a pause. The margin allows for slow
+/// ones. One or two callers never wait.
+fn expected(callers: usize) -> usize {
+    (callers * 3 / 4).min(EXPECTED_MAX)
 }
 
 #[cfg(test)]
@@ -158,13 +227,13 @@ mod tests {
         arrivals: &[u64],
     ) -> Vec<(u128, usize)> {
         let (start, groups) = (Instant::now(), Mutex::new(Vec::new()));
-        let (sender, queue) = mpsc::channel(QUEUE_MAX);
+        let (sender, queue) = queue();
         let send = async move {
             for at in arrivals.iter().map(|ms| start + Duration::from_millis(*ms)) {
                 if at > Instant::now() {
                     tokio::time::sleep_until(at).await;
                 }
-                sender.try_send(bytes).expect("the queue has room");
+                assert!(sender.try_send(bytes));
             }
         };
         let grouping = Grouping {
@@ -206,11 +275,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn run_after_a_small_group_collects_for_longer() {
-        let after = |commands: usize| [vec![0; commands], vec![1, 5]].concat();
-        assert_eq!(groups(9, 1, 2, &after(4)).await, [(0, 4), (6, 2)]);
-        assert_eq!(groups(9, 1, 9, &after(4)).await, [(0, 4), (20, 2)]);
-        assert_eq!(groups(9, 1, 2, &after(50)).await, [(0, 50), (2, 1), (5, 1)]);
+    async fn run_slow_write_of_many_commands_delays_the_next_group_longer() {
+        assert_eq!(groups(9, 1, 99, &[0, 0, 0, 0, 1]).await, [(0, 4), (50, 1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn run_after_several_commands_waits_until_most_callers_are_back() {
+        let arrivals = [0, 0, 0, 0, 10, 11, 12];
+        assert_eq!(groups(9, 1, 9, &arrivals).await, [(0, 4), (12, 3)]);
+        let arrivals = [vec![0; 200], vec![10; 32]].concat();
+        assert_eq!(groups(9, 1, 9, &arrivals).await, [(0, 200), (10, 32)]);
+        assert_eq!(groups(9, 1, 9, &[0, 0, 10]).await, [(0, 2), (10, 1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn run_callers_do_not_come_back_waits_a_limited_time() {
+        assert_eq!(groups(9, 1, 2, &[0, 0, 0, 0, 1]).await, [(0, 4), (8, 1)]);
+        assert_eq!(groups(9, 1, 9, &[0, 0, 0, 0, 1]).await, [(0, 4), (34, 1)]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -222,7 +303,6 @@ mod tests {
             groups_at(false, 2, OF_HOST, 2, &arrivals).await,
             [(0, 3), (22, 3)]
         );
-        assert_eq!(groups_at(false, 2, 1, 2, &arrivals).await.len(), 4);
     }
 
     #[tokio::test(start_paused = true)]

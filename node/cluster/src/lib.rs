@@ -83,7 +83,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::error::RaftError;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{ServerState, SnapshotPolicy};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tonic::Status;
 
 pub use barrier::{BarrierError, Barriers};
@@ -133,7 +133,7 @@ struct Inner {
     /// Boot time in milliseconds of the last contact with a quorum; 0 means never.
     quorum_at: AtomicU64,
     voter_time: VoterTime,
-    appends: mpsc::Sender<Append>,
+    appends: group_commit::Sender<Append>,
     role_changes: watch::Receiver<()>,
     timers: Timers,
     /// Each voter's clock minus this node's boot time, in milliseconds, from its last status.
@@ -325,7 +325,7 @@ impl Consensus {
         })?;
         let start_ms = start.clock.now_unix_ms();
         let contacts = Contacts::start(start.node_id, start.clock.boottime());
-        let (appends, queue) = mpsc::channel(group_commit::QUEUE_MAX);
+        let (appends, queue) = group_commit::queue();
         let (changes, role_changes) = watch::channel(());
         runtime::spawn(role_changes::forward(raft.server_metrics(), changes));
         let inner = Inner {

@@ -4,6 +4,7 @@
 //! *this* node has applied the command, so it can read its own write here. A retry carries the same
 //! request id, so the command is applied once.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_api::chancery::peer::v1 as wire;
@@ -12,10 +13,10 @@ use chancery_raft_store::codec;
 use chancery_raft_store::command::{Actor, Command, Outcome, Proposal};
 use chancery_raft_store::runtime;
 use futures::future::BoxFuture;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::group_commit::{Grouping, QUEUE_MAX, is_of_host};
+use super::group_commit::{self, Grouping, is_of_host};
 use super::peer_health::WRITE_MAX;
 use super::peers::PeerError;
 use super::pieces::transfer_time;
@@ -83,13 +84,13 @@ struct Forward {
 #[derive(Clone)]
 pub struct Proposer {
     consensus: Consensus,
-    forwards: mpsc::Sender<Forward>,
+    forwards: Arc<group_commit::Sender<Forward>>,
 }
 
 impl Proposer {
     /// Starts the forwarding task on the current runtime.
     pub fn start(consensus: Consensus) -> Self {
-        let (forwards, queue) = mpsc::channel(QUEUE_MAX);
+        let (forwards, queue) = group_commit::queue();
         let grouping = Grouping {
             groups_max: BATCHES_MAX,
             is_leader: false,
@@ -103,7 +104,7 @@ impl Proposer {
         }));
         Self {
             consensus,
-            forwards,
+            forwards: Arc::new(forwards),
         }
     }
 
@@ -285,9 +286,9 @@ impl Proposer {
             is_of_host: is_of_host(proposal),
             answer,
         };
-        self.forwards
-            .try_send(forward)
-            .map_err(|_| ProposeError::Busy)?;
+        if !self.forwards.try_send(forward) {
+            return Err(ProposeError::Busy);
+        }
         Ok(wait.await.unwrap_or(Attempt::Unknown))
     }
 }
