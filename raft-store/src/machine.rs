@@ -456,10 +456,15 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
             .writes
             .insert(Table::Meta.key(meta::DIGEST), Some(group.digest));
         let mut batch = Batch::default();
-        for (key, value) in &group.writes {
+        batch.ops.reserve(2 * group.writes.len());
+        let mut for_directory = Vec::with_capacity(group.writes.len());
+        for (key, value) in group.writes {
+            if Table::of(&key).is_none_or(|(table, _)| !Directory::LEFT_OUT.contains(&table)) {
+                for_directory.push((key.clone(), value.clone()));
+            }
             match value {
-                Some(value) => batch.put(column, key.clone(), value.clone()),
-                None => batch.delete(column, key.clone()),
+                Some(value) => batch.put(column, key, value),
+                None => batch.delete(column, key),
             }
         }
         batch.put(
@@ -495,7 +500,9 @@ impl<Rt: AsyncRuntime> StateMachine<Rt> {
                 .directory
                 .write()
                 .unwrap_or_else(PoisonError::into_inner);
-            directory.absorb(&group.writes)?;
+            for (key, value) in &for_directory {
+                directory.absorb_row(key, value.as_deref())?;
+            }
             self.shared.history().clone_from(&self.history);
             self.shared.applied.send_replace(Some(applied));
         }

@@ -23,10 +23,14 @@ pub fn value(value: &mut Value) {
 /// The text without join tokens, and without the credentials in URLs.
 pub fn text(text: &str) -> String {
     // Most texts have nothing to redact.
-    if !text.contains(JOIN_TOKEN_PATH) && memchr::memchr2(b'@', b'?', text.as_bytes()).is_none() {
-        return text.to_owned();
+    let text = match text.contains(JOIN_TOKEN_PATH) {
+        true => without_join_tokens(text),
+        false => text.to_owned(),
+    };
+    match memchr::memchr2(b'@', b'?', text.as_bytes()) {
+        Some(_) => without_credentials(&text),
+        None => text,
     }
-    without_credentials(&without_join_tokens(text))
 }
 
 /// What events have in place of this join token.

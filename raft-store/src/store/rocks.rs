@@ -20,6 +20,8 @@ const FILTER_BITS: f64 = 10.0;
 const CACHED_SCAN_ROWS_MAX: usize = 1_000;
 /// A start replays the write-ahead log. With fewer bytes than this, that takes under 0.1 s.
 const REPLAYED_BYTES_MAX: u64 = 8 << 20;
+/// About what a write batch needs for the kind, the column and the lengths of a change.
+const OP_HEADER_BYTES: usize = 12;
 
 /// Bytes of a write buffer of the tables. Their keys are random, so smaller files would need more
 /// compactions.
@@ -226,7 +228,13 @@ impl Reader for ConsistentView<'_> {
 
 impl Store for RocksStore {
     fn write(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
-        let mut writes = WriteBatch::default();
+        let bytes = batch.ops.iter().map(|op| match op {
+            Op::Put(_, key, more) | Op::DeleteRange(_, key, more) => {
+                OP_HEADER_BYTES + key.len() + more.len()
+            }
+            Op::Delete(_, key) => OP_HEADER_BYTES + key.len(),
+        });
+        let mut writes = WriteBatch::with_capacity_bytes(bytes.sum());
         for op in &batch.ops {
             match op {
                 Op::Put(column, key, value) => writes.put_cf(self.handle(*column)?, key, value),
