@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -14,8 +13,6 @@ use super::slot_queue::{Priority, Slot, SlotQueue};
 /// How often one handshake may continue. It needs a handful: a client that sends single bytes
 /// would always run before handshakes that have not started.
 const STEPS_MAX: usize = 64;
-/// After so many steps of handshakes, calls go first. Each time, tokio wakes another thread.
-const YIELD_EVERY: usize = 4;
 
 /// The client took longer than its time limit.
 #[derive(Debug)]
@@ -23,23 +20,17 @@ pub(crate) struct TimedOut;
 
 /// Runs as many handshakes at a time as the runtime has threads. The others wait in a queue.
 #[derive(Debug)]
-pub(crate) struct HandshakeScheduler {
-    slots: SlotQueue,
-    steps: AtomicUsize,
-}
+pub(crate) struct HandshakeScheduler(SlotQueue);
 
 impl HandshakeScheduler {
     /// For the current runtime.
     pub(crate) fn new() -> Self {
-        Self {
-            slots: SlotQueue::new(Handle::current().metrics().num_workers()),
-            steps: AtomicUsize::new(0),
-        }
+        Self(SlotQueue::new(Handle::current().metrics().num_workers()))
     }
 
     /// Waits until a new handshake may start.
     pub(crate) async fn start(&self) -> Slot {
-        self.slots.acquire(Priority::New).await
+        self.0.acquire(Priority::New).await
     }
 
     /// Runs `handshake`. It starts with `slot`, gives it up while it waits for the client, and
@@ -56,13 +47,7 @@ impl HandshakeScheduler {
     ) -> Result<F::Output, TimedOut> {
         let mut handshake = pin!(handshake);
         for _ in 0..STEPS_MAX {
-            if self
-                .steps
-                .fetch_add(1, Ordering::Relaxed)
-                .is_multiple_of(YIELD_EVERY)
-            {
-                let_ready_tasks_run().await;
-            }
+            let_ready_tasks_run().await;
             let step = poll_fn(|context| Poll::Ready(handshake.as_mut().poll(context))).await;
             drop(slot);
             if let Poll::Ready(output) = step {
@@ -75,7 +60,7 @@ impl HandshakeScheduler {
             if time_limit.is_zero() {
                 break;
             }
-            slot = self.slots.acquire(Priority::Started).await;
+            slot = self.0.acquire(Priority::Started).await;
         }
         Err(TimedOut)
     }
@@ -108,6 +93,7 @@ async fn next_wakeup() {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
 
@@ -116,7 +102,7 @@ mod tests {
     const TIME_LIMIT: Duration = Duration::from_secs(10);
 
     #[tokio::test]
-    async fn run_many_handshakes_calls_wait_for_few() {
+    async fn run_many_handshakes_calls_wait_for_one_at_most() {
         let scheduler = Arc::new(HandshakeScheduler::new());
         let steps = Arc::new(AtomicUsize::new(0));
         let handshakes: Vec<_> = (0..HANDSHAKES)
@@ -140,7 +126,7 @@ mod tests {
             while before < HANDSHAKES * STEPS {
                 let_ready_tasks_run().await;
                 let now = steps.load(Ordering::Relaxed);
-                assert!(now <= before + YIELD_EVERY, "{} at once", now - before);
+                assert!(now <= before + 1, "{} at once", now - before);
                 before = now;
             }
         });
