@@ -205,7 +205,7 @@ mod tests {
 
     use super::*;
 
-    /// The size of the commands of hosts.
+    /// In these tests, a command of this size counts as an attestation.
     const OF_HOST: usize = 2;
 
     /// Sends a command of `bytes` at each of the `arrivals`, and writes each group in `write_ms`. Returns
@@ -292,6 +292,10 @@ mod tests {
     async fn run_callers_do_not_come_back_waits_a_limited_time() {
         assert_eq!(groups(9, 1, 2, &[0, 0, 0, 0, 1]).await, [(0, 4), (8, 1)]);
         assert_eq!(groups(9, 1, 9, &[0, 0, 0, 0, 1]).await, [(0, 4), (34, 1)]);
+        assert_eq!(
+            groups_at(false, 9, 1, 9, &[0, 0, 0, 0, 1]).await,
+            [(0, 4), (29, 1)]
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! Wakes tasks when this node's vote, role, leader or membership changes.
 //!
 //! openraft's server metrics also have the time of the leader's last message. If tasks waited for
-//! them directly, each message would wake every write in progress, and every task of a future leader.
+//! them directly, each message would wake every write in progress, and every task that waits to lead.
 
 use chancery_raft_store::types::Types;
 use openraft::async_runtime::WatchReceiver as _;
@@ -9,7 +9,7 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use tokio::sync::watch;
 
-/// Notifies `changes` of each change but that of the time. Drops it when the Raft core ends.
+/// Notifies `changes` when a field other than `last_leader_contact` changes. Returns when the Raft core ends.
 pub(super) async fn forward(
     mut metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     changes: watch::Sender<()>,

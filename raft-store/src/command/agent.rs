@@ -49,8 +49,8 @@ pub struct AttestAgent {
     /// Records the agent as holder of this SVID, unless the ledger has it already.
     #[prost(message, optional, tag = "8")]
     pub holder: Option<NoteHolders>,
-    /// With a join token: SHA-256 of the agent's public key. Whoever proves to have that key can repeat
-    /// the attestation.
+    /// With a join token: SHA-256 of the agent's public key. An agent can repeat the attestation if it
+    /// proves that it has this key.
     #[prost(bytes = "vec", tag = "9")]
     pub key_sha256: Vec<u8>,
     /// See [`crate::model::Agent::return_key`].

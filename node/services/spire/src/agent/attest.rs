@@ -286,7 +286,7 @@ async fn sign(
     let svid = queue.run(Class::Attestation, call.deadline, svid).await??;
     let level = service.state.local().cluster().feature_level;
     let may_repeat = attestation.token.is_some() && level >= AttestAgent::WITH_KEY_LEVEL;
-    // The proof costs more than the SVID, and only a repeat needs it.
+    // Verifying the CSR costs more than signing the SVID, and only a repeat needs it.
     let is_key_unproven = may_repeat && level >= AttestAgent::UNPROVEN_KEY_LEVEL;
     let command = AttestAgent {
         key_sha256: match (may_repeat, is_key_unproven) {
