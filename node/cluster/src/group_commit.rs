@@ -33,9 +33,9 @@ const EXPECTED_MAX: usize = 32;
 const FILL_MAX: Duration = Duration::from_millis(20);
 const LEADER_FILL_MAX: Duration = Duration::from_millis(25);
 /// Time between the leader's groups while many hosts attest or renew.
-const HOSTS_SPACING: Duration = Duration::from_millis(30);
+const HOSTS_SPACING: Duration = Duration::from_millis(40);
 /// After an answer, other nodes collect such commands until shortly before the leader's next group.
-const HOSTS_FORWARD_PAUSE: Duration = Duration::from_millis(20);
+const HOSTS_FORWARD_PAUSE: Duration = Duration::from_millis(28);
 
 /// Adds commands to a [`Queue`].
 pub(super) struct Sender<T> {
@@ -301,11 +301,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn run_many_hosts_share_fewer_groups() {
         let arrivals = [0, 0, 0, 3, 12, 21];
-        assert_eq!(groups(9, OF_HOST, 2, &arrivals).await, [(0, 3), (30, 3)]);
+        assert_eq!(groups(9, OF_HOST, 2, &arrivals).await, [(0, 3), (40, 3)]);
         assert_eq!(groups(9, OF_HOST, 99, &arrivals).await, [(0, 3), (50, 3)]);
         assert_eq!(
             groups_at(false, 2, OF_HOST, 2, &arrivals).await,
-            [(0, 3), (22, 3)]
+            [(0, 3), (30, 3)]
         );
     }
 
