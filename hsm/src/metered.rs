@@ -269,4 +269,26 @@ mod tests {
             ]
         );
     }
+
+    #[test]
+    fn sign_first_through_an_arc_keeps_its_priority() {
+        let tape = Tape::default();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .expect("a runtime");
+        metrics::with_local_recorder(&tape, || {
+            let signer = Arc::new(Metered::new(MemorySigner::new()));
+            let key = KeyRef {
+                id: [1; 16].into(),
+                label: "k".into(),
+            };
+            runtime
+                .block_on(signer.sign_first(&key, SignatureAlgorithm::EcdsaP256Sha256, b""))
+                .expect_err("no key");
+        });
+        assert_eq!(
+            lock(&tape.0)[0],
+            "chancery_signer_seconds backend=memory operation=sign_first"
+        );
+    }
 }

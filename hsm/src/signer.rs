@@ -409,6 +409,15 @@ impl<S: Signer + ?Sized> Signer for Arc<S> {
         (**self).sign(key, algorithm, message).await
     }
 
+    async fn sign_first(
+        &self,
+        key: &KeyRef,
+        algorithm: SignatureAlgorithm,
+        message: &[u8],
+    ) -> Result<Signature, SignerError> {
+        (**self).sign_first(key, algorithm, message).await
+    }
+
     async fn delete(&self, key: &KeyRef) -> Result<(), SignerError> {
         (**self).delete(key).await
     }

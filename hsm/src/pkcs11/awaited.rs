@@ -331,6 +331,15 @@ impl Signer for ReconnectingSigner {
         self.signer()?.sign(key, algorithm, message).await
     }
 
+    async fn sign_first(
+        &self,
+        key: &KeyRef,
+        algorithm: SignatureAlgorithm,
+        message: &[u8],
+    ) -> Result<Signature, SignerError> {
+        self.signer()?.sign_first(key, algorithm, message).await
+    }
+
     async fn delete(&self, key: &KeyRef) -> Result<(), SignerError> {
         self.signer()?.delete(key).await
     }
