@@ -1,12 +1,21 @@
 //! Compares declared entries with the limits of their departments.
 
+use std::collections::BTreeSet;
+
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{Breach, Rule};
 use chancery_raft_store::directory::SERVER_PATH;
 use chancery_raft_store::model::{Agent, Entry};
 
+use crate::entry::{is_owned, without_token};
+
 /// `created` are about to be written before it.
-pub(crate) fn check(directory: &Directory, entry: &Entry, created: &[Entry]) -> Result<(), Breach> {
+pub(crate) fn check(
+    directory: &Directory,
+    cluster: &str,
+    entry: &Entry,
+    created: &[Entry],
+) -> Result<(), Breach> {
     let Some(department) = directory.departments().of_path(&entry.spiffe_path) else {
         return Ok(());
     };
@@ -31,12 +40,25 @@ pub(crate) fn check(directory: &Directory, entry: &Entry, created: &[Entry]) -> 
         && !department.shares(parent)
         && directory.owner_of(agent) != name
     {
-        return Err(Breach::new(Rule::Parent, name, parent, ""));
+        return Err(Breach::new(Rule::Parent, name, &without_token(parent), ""));
     }
     for path in directory.above(&entry.clone().into()).paths {
         department.check_selectors(&path, entry)?;
     }
     department.check_values(entry)?;
+    // The author of a pod may choose its ID. The registrar's own entries lose their flags with their resource.
+    let has_flag = |path: &str| {
+        directory
+            .entries_named(path)
+            .any(|e| (e.admin || e.downstream) && !is_owned(cluster, &e.id))
+    };
+    if below(directory, entry)
+        .into_iter()
+        .chain([entry])
+        .any(|e| !department.contains(&e.spiffe_path) || has_flag(&e.spiffe_path))
+    {
+        return Err(Breach::new(Rule::Privileged, name, &entry.spiffe_path, ""));
+    }
     let count = directory
         .departments()
         .entry_count(&department.prefix)
@@ -52,6 +74,56 @@ pub(crate) fn check(directory: &Directory, entry: &Entry, created: &[Entry]) -> 
     }
 }
 
+/// Checks the entries that a shared host would receive through this one. An editor may have created them, without the
+/// required selector, before their parent existed.
+pub(crate) fn check_below(
+    directory: &Directory,
+    cluster: &str,
+    entry: &Entry,
+) -> Result<(), Breach> {
+    let Some(department) = directory.departments().of_path(&entry.spiffe_path) else {
+        return Ok(());
+    };
+    let mut others = below(directory, entry);
+    others.retain(|e| department.contains(&e.spiffe_path) && !is_owned(cluster, &e.id));
+    if !others.is_empty() {
+        for path in directory.above(&entry.clone().into()).paths {
+            others
+                .iter()
+                .try_for_each(|other| department.check_selectors(&path, other))?;
+        }
+    }
+    Ok(())
+}
+
+/// What becomes of a stored entry whose change is refused: it gains nothing, but loses what its resource has lost.
+pub(crate) fn narrowed(stored: &Entry, declared: &Entry) -> Entry {
+    let mut entry = stored.clone();
+    entry.admin &= declared.admin;
+    entry.downstream &= declared.downstream;
+    entry
+        .dns_names
+        .retain(|name| declared.dns_names.contains(name));
+    entry
+        .federates_with
+        .retain(|name| declared.federates_with.contains(name));
+    entry
+}
+
+/// The entries that the agents of `entry` receive because of it.
+fn below<'a>(directory: &'a Directory, entry: &'a Entry) -> Vec<&'a Entry> {
+    let (mut seen, mut todo, mut found) = (BTreeSet::new(), vec![entry], Vec::new());
+    while let Some(parent) = todo.pop() {
+        if seen.insert(parent.spiffe_path.as_str()) {
+            for child in directory.entries_of_parent_after(&parent.spiffe_path, 0) {
+                todo.push(child);
+                found.push(&**child);
+            }
+        }
+    }
+    found
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -61,8 +133,7 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn check_entry_beyond_its_department_names_the_rule() {
+    fn directory(entries: &[Entry]) -> Directory {
         let mut department = Department {
             name: "a".into(),
             prefix: "/a".into(),
@@ -79,7 +150,24 @@ mod tests {
                 Some(&department.encode_to_vec()),
             )
             .unwrap();
-        let entry = |parent: &str, value: &str| Entry {
+        for (sequence, entry) in (1..).zip(entries) {
+            let entry = Entry {
+                id: format!("e{sequence}").into(),
+                sequence,
+                ..entry.clone()
+            };
+            directory
+                .absorb_row(
+                    &Table::Entries.key(entry.id.as_bytes()),
+                    Some(&entry.encode_to_vec()),
+                )
+                .unwrap();
+        }
+        directory
+    }
+
+    fn entry(parent: &str, value: &str) -> Entry {
+        Entry {
             spiffe_path: "/a/web".into(),
             parent_path: parent.into(),
             selectors: vec![Selector {
@@ -88,9 +176,79 @@ mod tests {
             }]
             .into(),
             ..Entry::default()
+        }
+    }
+
+    #[test]
+    fn check_id_with_further_rights_is_refused() {
+        let admin = Entry {
+            admin: true,
+            ..entry("/other", "ns:a")
         };
+        let outside = Entry {
+            spiffe_path: "/b/db".into(),
+            ..entry("/a/web", "ns:a")
+        };
+        for other in [admin, outside] {
+            let breach = check(
+                &directory(&[other]),
+                "prod",
+                &entry("/nodes/1", "ns:a"),
+                &[],
+            );
+            assert_eq!(breach.unwrap_err().rule(), Rule::Privileged);
+        }
+    }
+
+    #[test]
+    fn check_below_entry_without_the_selector_is_refused() {
+        let rules = ["ns:a", "ns:b"].map(|value| {
+            let child = Entry {
+                spiffe_path: "/a/child".into(),
+                ..entry("/a/web", value)
+            };
+            check_below(&directory(&[child]), "prod", &entry("/nodes/1", "ns:a"))
+                .map_err(|b| b.rule())
+        });
+        assert_eq!(rules, [Ok(()), Err(Rule::Selector)]);
+    }
+
+    #[test]
+    fn check_parent_with_a_join_token_does_not_show_it() {
+        let entry = entry("/spire/agent/join_token/s3cr3t", "ns:a");
+        let text = check(&directory(&[]), "prod", &entry, &[])
+            .unwrap_err()
+            .to_string();
+        assert!(
+            text.contains("join_token/TOKEN") && !text.contains("s3cr3t"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn narrowed_keeps_only_what_both_entries_have() {
+        let with = |admin, downstream, names: &[&str]| Entry {
+            admin,
+            downstream,
+            dns_names: Vec::from_iter(names.iter().map(ToString::to_string)).into(),
+            ..entry("/nodes/1", "ns:a")
+        };
+        assert_eq!(
+            narrowed(
+                &with(true, false, &["a", "b"]),
+                &with(false, true, &["b", "c"])
+            ),
+            with(false, false, &["b"])
+        );
+    }
+
+    #[test]
+    fn check_entry_beyond_its_department_names_the_rule() {
+        let directory = directory(&[]);
         let rule = |entry: Entry, created: &[Entry]| {
-            check(&directory, &entry, created).err().map(|b| b.rule())
+            check(&directory, "prod", &entry, created)
+                .err()
+                .map(|b| b.rule())
         };
         let good = || entry("/nodes/1", "ns:a2");
         assert_eq!(rule(good(), &[]), None);

@@ -10,7 +10,7 @@ use chancery_base::duration::parse_duration;
 use chancery_identity::entry::validate_hint;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::{dns, selector};
-use chancery_raft_store::model::{Entry, Selector};
+use chancery_raft_store::model::{Agent, Entry, Selector};
 use prost::Message as _;
 
 use crate::Settings;
@@ -25,13 +25,21 @@ pub(crate) struct Names {
     pub(crate) dns_names: Vec<String>,
 }
 
+/// An ID for an error, which viewers can read. A join token in it may be unused.
+pub(crate) fn without_token(id: &str) -> String {
+    match id.split_once(Agent::JOIN_TOKEN_PATH) {
+        Some((start, _)) => format!("{start}{}TOKEN", Agent::JOIN_TOKEN_PATH),
+        None => id.to_owned(),
+    }
+}
+
 /// A valid entry with `names`, and with the other fields of `base`.
 pub(crate) fn build(settings: &Settings, names: Names, base: &Entry) -> Result<Entry, String> {
     let path = |what: &str, text: &str, require: fn(&SpiffeId, &TrustDomain) -> _| {
         let id = SpiffeId::parse(text)
             .and_then(|id| Result::map(require(&id, &settings.trust_domain), |()| id));
         id.map(|id| id.path().to_owned())
-            .map_err(|error| format!("invalid {what} {text:?}: {error}"))
+            .map_err(|error| format!("invalid {what} {:?}: {error}", without_token(text)))
     };
     let mut entry = Entry {
         spiffe_path: path("SPIFFE ID", &names.spiffe_id, SpiffeId::require_workload)?.into(),

@@ -17,6 +17,7 @@ use chancery_raft_store::{ChangeKind, Refusal};
 use chancery_web::federation::Federation;
 use prost::Message as _;
 
+use crate::departments;
 use crate::entry::{id_of, is_owned};
 use crate::model::Model;
 use crate::replaced_nodes::has_replaced_node;
@@ -79,17 +80,26 @@ impl Writer {
 
     /// Marks the entries that a change of the registry affects.
     pub(crate) fn mark(&self, model: &mut Model, change: &ChangeKind) {
-        // A deletion makes room in a quota, and an agent that attests may be the department's.
-        let lifted = match change {
-            ChangeKind::EntryRemoved(_) => Some(Rule::Entries),
-            ChangeKind::AgentSet(_) => Some(Rule::Parent),
-            _ => None,
+        // A deletion makes room in a quota, and an agent that attests may be the department's. Other people's entries
+        // decide which children and rights an ID has.
+        let is_foreign = |id: &str| !is_owned(&model.settings.name, id);
+        let lifted: &[Rule] = match change {
+            ChangeKind::EntryRemoved(entry) if is_foreign(&entry.id) => {
+                &[Rule::Entries, Rule::Selector, Rule::Privileged]
+            }
+            ChangeKind::EntryRemoved(_) => &[Rule::Entries],
+            ChangeKind::EntrySet {
+                id,
+                before: Some(_),
+            } if is_foreign(id) => &[Rule::Selector, Rule::Privileged],
+            ChangeKind::AgentSet(_) => &[Rule::Parent],
+            _ => &[],
         };
-        if let Some(rule) = lifted {
+        if !lifted.is_empty() {
             let waiting = self
                 .breaches
                 .iter()
-                .filter(|(_, breach)| breach.rule() == rule);
+                .filter(|(_, breach)| lifted.contains(&breach.rule()));
             model
                 .changed_entries
                 .extend(waiting.map(|(id, _)| id.clone()));
@@ -196,15 +206,20 @@ impl Writer {
                 self.obsolete.extend(stored.map(|_| id));
                 continue;
             };
-            if let Err(breach) = crate::departments::check(&directory, declared, &batch.create) {
+            let (cluster, mut entry) = (&model.settings.name, declared.clone());
+            let below = departments::check_below(&directory, cluster, declared);
+            let is_enforced = below.is_err() || model.settings.enforces_departments;
+            if let Err(breach) = below
+                .and_then(|()| departments::check(&directory, cluster, declared, &batch.create))
+            {
                 let why = breach.to_string();
                 self.breaches.insert(id.clone(), breach);
-                if model.settings.enforces_departments {
-                    self.failures.insert(id, why);
-                    continue;
+                if is_enforced {
+                    self.failures.insert(id.clone(), why);
+                    let Some(stored) = stored else { continue };
+                    entry = departments::narrowed(stored, declared);
                 }
             }
-            let mut entry = declared.clone();
             // The pod gets its identity even while a partner's bundle is missing.
             entry.federates_with.retain(|name| {
                 let is_known = directory.federation().bundle(name).is_some();
