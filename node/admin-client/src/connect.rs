@@ -1,6 +1,7 @@
 //! Chooses the server's admin socket and connects to it.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -29,7 +30,11 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// [`CliError::Instance`] if `-instance` has no usable template.
-pub fn socket(socket_path: &Path, instance: &str, host: &Host<'_>) -> Result<PathBuf, CliError> {
+pub fn socket(
+    socket_path: Option<&Path>,
+    instance: &str,
+    host: &Host<'_>,
+) -> Result<PathBuf, CliError> {
     let variable = |name| (host.variable)(name).filter(|value| !value.is_empty());
     let from_instance = match (instance, variable(TEMPLATE_VARIABLE)) {
         ("", _) => None,
@@ -45,20 +50,25 @@ pub fn socket(socket_path: &Path, instance: &str, host: &Host<'_>) -> Result<Pat
         }
         (instance, Some(template)) => Some(template.replace("%i", instance)),
     };
-    if socket_path != Path::new(DEFAULT_SOCKET) {
-        return Ok(socket_path.to_owned());
+    if let Some(path) = socket_path.filter(|path| *path != Path::new(DEFAULT_SOCKET)) {
+        return Ok(path.to_owned());
     }
+    let default = || match socket_path.is_some() || host.is_spire_server {
+        true => DEFAULT_SOCKET,
+        false => default_socket(|path| Some(std::fs::symlink_metadata(path).ok()?.uid())),
+    };
     Ok(from_instance
         .or_else(|| variable(SOCKET_VARIABLE))
-        .unwrap_or_else(|| default_socket(host).to_owned())
+        .unwrap_or_else(|| default().to_owned())
         .into())
 }
 
-/// The package's socket if its configuration is there, and no server has SPIRE's.
-fn default_socket(host: &Host<'_>) -> &'static str {
-    let exists = |path| Path::new(path).exists();
-    match !host.is_spire_server && !exists(DEFAULT_SOCKET) && exists("/etc/chancery/chancery.toml")
-    {
+/// The package's socket if its configuration is there, and no server has SPIRE's. Every user can create that one, so
+/// another user's does not count while the package's server runs.
+fn default_socket(owner_of: impl Fn(&str) -> Option<u32>) -> &'static str {
+    let has_spires = owner_of(DEFAULT_SOCKET)
+        .is_some_and(|user| folders::is_own(user) || owner_of(package::ADMIN_SOCKET).is_none());
+    match !has_spires && owner_of("/etc/chancery/chancery.toml").is_some() {
         true => package::ADMIN_SOCKET,
         false => DEFAULT_SOCKET,
     }
@@ -153,9 +163,26 @@ mod tests {
             has_plain_errors: false,
             is_spire_server: false,
         };
-        socket(Path::new(socket_path), instance, &host)
+        socket(Some(Path::new(socket_path)), instance, &host)
             .map(|path| path.display().to_string())
             .map_err(|error| error.with_causes())
+    }
+
+    #[test]
+    fn default_socket_file_of_another_user_does_not_hide_the_package() {
+        let with = |owner| {
+            default_socket(|path| {
+                if path == DEFAULT_SOCKET {
+                    owner
+                } else {
+                    Some(0)
+                }
+            })
+        };
+        assert_eq!(
+            [None, Some(u32::MAX - 1), Some(0)].map(with),
+            [package::ADMIN_SOCKET, package::ADMIN_SOCKET, DEFAULT_SOCKET]
+        );
     }
 
     #[test]

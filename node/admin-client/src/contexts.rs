@@ -13,6 +13,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use chancery_api::chancery::access::v1::Provider;
 use chancery_base::folders;
 use chancery_base::secret_file::{SecretFile, SecretFileProblem};
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,37 @@ pub struct Context {
     pub client_spiffe_id: Option<String>,
     /// CA certificates of the identity provider.
     pub provider_ca_file: Option<PathBuf>,
+    /// ID of the cluster when the context was added.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+    /// The only providers that `login` visits. Only contexts of `context add-departments` have this list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub providers: Option<Vec<TrustedProvider>>,
+}
+
+impl Context {
+    /// Whether its addresses and keys come from a department's own report, and not from the user.
+    pub fn is_reported(&self) -> bool {
+        self.providers.is_some()
+    }
+}
+
+/// The settings of a provider that decide who receives a person's tokens.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrustedProvider {
+    issuer: String,
+    client_id: String,
+    discovery_url: Option<String>,
+}
+
+impl From<&Provider> for TrustedProvider {
+    fn from(provider: &Provider) -> Self {
+        Self {
+            issuer: provider.issuer.clone(),
+            client_id: provider.audience.clone(),
+            discovery_url: provider.discovery_url.clone(),
+        }
+    }
 }
 
 /// The configuration folder.

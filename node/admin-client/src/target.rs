@@ -12,7 +12,7 @@ use clap::Args;
 use tonic::Code;
 
 use crate::channel::Channel;
-use crate::connect::{self, DEFAULT_SOCKET, SOCKET_VARIABLE};
+use crate::connect::{self, SOCKET_VARIABLE};
 use crate::contexts::{Context, ContextFiles, Contexts};
 use crate::error::CliError;
 use crate::host::Host;
@@ -108,11 +108,7 @@ impl TargetFlags {
                 "-trustBundle, -workloadSocket and -clientSpiffeID need -server or -context",
             ));
         }
-        let path = self
-            .socket_path
-            .as_deref()
-            .unwrap_or(Path::new(DEFAULT_SOCKET));
-        connect::socket(path, &self.instance, host).map(Target::Socket)
+        connect::socket(self.socket_path.as_deref(), &self.instance, host).map(Target::Socket)
     }
 
     /// [`Self::resolve`] for verbs that make no sense on the admin socket.
@@ -201,9 +197,11 @@ impl TargetFlags {
         let knows_a_server = |files: &ContextFiles| {
             files.load().is_ok_and(|context| {
                 let nodes = context.nodes.iter().map(|node| &node.address);
-                nodes
-                    .chain(&context.servers)
-                    .any(|known| servers.contains(known))
+                // A department could report the address of another cluster.
+                !context.is_reported()
+                    && nodes
+                        .chain(&context.servers)
+                        .any(|known| servers.contains(known))
             })
         };
         let mut found: Vec<_> = contexts.all().into_iter().filter(knows_a_server).collect();

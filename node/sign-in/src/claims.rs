@@ -164,17 +164,21 @@ fn person(provider: &str, claims: &Claims, username_claim: &str) -> Result<Strin
     if is_spiffe_id(username) || is_spiffe_id(text(claims, "sub")?) {
         return Err("the token belongs to a workload: its subject is a SPIFFE ID".into());
     }
-    // Some providers send the string "true".
-    let is_verified = |value: &Value| *value == true || *value == "true";
-    // Entra ID has only the second.
-    let verified = claims.get("email_verified").or(claims.get("xms_edov"));
-    if username_claim == "email" && !verified.is_some_and(is_verified) {
+    let verified = is_email_verified(claims);
+    if username_claim == "email" && verified != Some(true) {
         let advice = verified.map_or("; if the provider has no such claim, set another `username_claim`, such as `oid` at Entra ID", |_| "");
         return Err(format!(
             "the email address is not verified (`email_verified` claim){advice}"
         ));
     }
     Ok(prefix + username)
+}
+
+/// `None` if the token does not say.
+pub(crate) fn is_email_verified(claims: &Claims) -> Option<bool> {
+    // Entra ID has only the second claim. Some providers send a string.
+    let value = claims.get("email_verified").or(claims.get("xms_edov"))?;
+    Some(*value == true || *value == "true")
 }
 
 /// Leaves out groups that no role binding can name. Groups only ever add rights.

@@ -46,7 +46,9 @@ impl Discovery {
     /// # Errors
     /// The provider cannot be reached, or its document cannot be used.
     pub async fn fetch(client: &Client, issuer: &str, url: Option<&str>) -> Result<Self, String> {
-        Self::parse(issuer, &get(client, document_url(issuer, url)?).await?)
+        // A redirect on the issuer's host could lead `url` to anybody's document.
+        let document = get(client, document_url(issuer, url)?, url.is_none()).await?;
+        Self::parse(issuer, &document)
     }
 
     pub(crate) fn parse(issuer: &str, bytes: &[u8]) -> Result<Self, String> {
@@ -151,12 +153,21 @@ pub(crate) fn document_url(issuer: &str, url: Option<&str>) -> Result<Url, Strin
 }
 
 /// The body of a successful response.
-pub(crate) async fn get(client: &Client, url: Url) -> Result<Vec<u8>, String> {
+pub(crate) async fn get(
+    client: &Client,
+    url: Url,
+    follows_redirects: bool,
+) -> Result<Vec<u8>, String> {
     // kube-apiserver serves its keys only with the second type.
-    let request =
+    let mut request =
         Request::get(url.clone()).header("accept", "application/json, application/jwk-set+json");
-    let response = client.send(request.follow_redirects()).await;
-    let response = response.map_err(|error| error.to_string())?;
+    if follows_redirects {
+        request = request.follow_redirects();
+    }
+    let response = client
+        .send(request)
+        .await
+        .map_err(|error| error.to_string())?;
     if !response.status().is_success() {
         return Err(format!("{url} returned HTTP status {}", response.status()));
     }

@@ -125,7 +125,8 @@ impl KeyCache {
         }
         let discovery =
             Discovery::fetch(&self.client, &self.issuer, self.discovery_url.as_deref()).await?;
-        let keys = KeySet::parse(&discovery::get(&self.client, discovery.jwks.clone()).await?)?;
+        let keys =
+            KeySet::parse(&discovery::get(&self.client, discovery.jwks.clone(), true).await?)?;
         self.state().discovery = Some(discovery.into());
         Ok(keys)
     }

@@ -1,6 +1,7 @@
 //! The claims that a provider leaves out of its ID tokens, and serves at its userinfo endpoint (OpenID Connect
 //! Core §5.3).
 
+use aws_lc_rs::digest::{SHA256, SHA384, SHA512, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chancery_http_client::{Client, Request};
@@ -19,7 +20,7 @@ pub fn unverified_claims(token: &str) -> Option<Claims> {
 /// Adds those of the `wanted` claims that are missing. Returns whether there were any to add.
 ///
 /// # Errors
-/// The endpoint fails, or describes another person. No message contains the token.
+/// The endpoint fails, or the tokens do not belong together. No message contains the token.
 pub async fn complete(
     client: &Client,
     endpoint: &Url,
@@ -41,7 +42,12 @@ pub async fn complete(
         .await
         .map_err(|error| error.to_string())?;
     match serde_json::from_slice(response.body()) {
-        Ok(info) if response.status().is_success() => merge(claims, &info, wanted),
+        Ok(info) if response.status().is_success() => match merge(claims, &info, wanted)? {
+            true if !is_issued_with(claims, access_token) => {
+                Err("the ID token has no `at_hash` claim that matches the access token".into())
+            }
+            has_added => Ok(has_added),
+        },
         _ => Err(format!(
             "{endpoint} returned HTTP status {} without claims",
             response.status()
@@ -49,14 +55,24 @@ pub async fn complete(
     }
 }
 
+/// §3.1.3.8. The endpoint answers differently for each client, and a person may manage another client.
+fn is_issued_with(claims: &Claims, access_token: &str) -> bool {
+    [&SHA256, &SHA384, &SHA512].into_iter().any(|algorithm| {
+        let hash = digest(algorithm, access_token.as_bytes());
+        let half = URL_SAFE_NO_PAD.encode(&hash.as_ref()[..algorithm.output_len() / 2]);
+        claims.get("at_hash") == Some(&half.into())
+    })
+}
+
 pub(crate) fn merge(claims: &mut Claims, info: &Claims, wanted: &[String]) -> Result<bool, String> {
     // §5.3.2.
     if info.get("sub") != claims.get("sub") {
         return Err("the access token belongs to another person than the ID token".into());
     }
-    // `email_verified` is about the address beside it.
+    // These claims are about the address beside them.
     if !claims.contains_key("email") {
         claims.remove("email_verified");
+        claims.remove("xms_edov");
     }
     let mut has_added = false;
     for name in wanted {

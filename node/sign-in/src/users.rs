@@ -168,6 +168,9 @@ pub(crate) fn check(
         );
     }
     let sub = name(claims, claim, USER_BYTES_MAX)?;
+    if claim == "email" && crate::claims::is_email_verified(claims) != Some(true) {
+        return Err("the email address is not verified (`email_verified` claim); verify it, or set another -userClaim".into());
+    }
     // Otherwise an agent could escape its revocation by presenting its own token to another swarm.
     if is_spiffe_id(sub)
         || text(claims, "sub").is_ok_and(is_spiffe_id)

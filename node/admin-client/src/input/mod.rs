@@ -145,7 +145,12 @@ impl UnknownFields {
 pub fn warn(warnings: &[String], host: &mut Host<'_>) -> Result<(), CliError> {
     let lines: String = warnings
         .iter()
-        .map(|text| format!("warning: {text}\n"))
+        .map(|text| {
+            format!(
+                "warning: {}\n",
+                Vec::from_iter(text.split('\n').map(chancery_base::printable)).join("\n")
+            )
+        })
         .collect();
     host.err(&lines)
 }

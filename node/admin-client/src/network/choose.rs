@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_api::chancery::access::v1::GetDiscoveryResponse;
+use chancery_base::printable;
 use chancery_client::proxy::Proxy;
 use chancery_config::HostPort;
 use tokio::task::JoinSet;
@@ -73,6 +74,9 @@ impl Network {
                 continue;
             };
             match ended {
+                Some(Ok(Ok(connection))) if !self.is_of_cluster(&connection) => {
+                    errors.push(unconfirmed(&connection))
+                }
                 Some(Ok(Ok(connection))) if connection.has_quorum => return Ok(connection),
                 Some(Ok(Ok(connection))) => {
                     if !self.stays() {
@@ -85,6 +89,13 @@ impl Network {
                 None => return fallback.ok_or_else(|| unreachable(errors)),
             }
         }
+    }
+
+    /// A department could report the nodes of its parent as its own, so that commands for it run there.
+    fn is_of_cluster(&self, connection: &Connection) -> bool {
+        let expected = self.context.cluster_id.as_ref();
+        !self.context.is_reported()
+            || matches!(&*connection.discovery, Ok(Some(found)) if Some(&found.cluster_id) == expected)
     }
 
     /// The addresses to try, the best first.
@@ -126,6 +137,17 @@ fn members(connection: &Connection) -> Vec<Node> {
 fn addresses_of(nodes: &[Node]) -> impl Iterator<Item = String> {
     let addresses = nodes.iter().map(|node| node.address.clone());
     addresses.filter(|address| address.parse::<HostPort>().is_ok())
+}
+
+/// The error for a node that has not named the context's cluster.
+fn unconfirmed(connection: &Connection) -> String {
+    let cause = match &*connection.discovery {
+        Err(status) => status.message(),
+        Ok(_) => {
+            "it does not belong to the context's cluster; after a restore, run `chancery context add-departments -force`"
+        }
+    };
+    printable(&format!("{}: {cause}", connection.address)).into()
 }
 
 fn unreachable(mut errors: Vec<String>) -> NoNode {

@@ -120,6 +120,7 @@ impl Network {
         let mut context = self.context.clone();
         if let Some(discovery) = self.discovery().await? {
             context.trust_domain = Some(discovery.trust_domain);
+            context.cluster_id = Some(discovery.cluster_id).filter(|id| !id.is_empty());
         }
         context.nodes.clone_from(&self.state().nodes);
         if !context.nodes.is_empty() {

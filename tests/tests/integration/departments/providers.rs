@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::ensure;
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chancery_base::environment;
 use chancery_tests::cluster::{Cluster, Options, eventually};
 use serde_json::{Value, json};
@@ -87,7 +90,10 @@ impl Provider {
                     (claims["xms_edov"], claims["_claim_names"]) =
                         (true.into(), json!({"groups": "src1"}));
                 }
-                json!({"id_token": self.keys.sign(claims)?, "access_token": format!("s3cr3t-{client}")})
+                // The client `swapped` presents the access token of `thin`.
+                let hash = digest(&SHA256, format!("s3cr3t-{client}").as_bytes());
+                claims["at_hash"] = URL_SAFE_NO_PAD.encode(&hash.as_ref()[..16]).into();
+                json!({"id_token": self.keys.sign(claims)?, "access_token": format!("s3cr3t-{}", client.replace("swapped", "thin"))})
             }
             "/userinfo" if head.contains("Bearer s3cr3t-thin") => {
                 json!({"sub": "1", "email": "alice", "email_verified": true, "groups": ["ops"]})
@@ -107,6 +113,24 @@ fn start(extra: &str) -> anyhow::Result<Cluster> {
     })?;
     cluster.ok("role bind responder -group thin:ops -all")?;
     Ok(cluster)
+}
+
+/// A root, its department `a` with this `config`, and a laptop that has a context for each.
+async fn estate(provider: &Provider, config: &str) -> anyhow::Result<(Cluster, Cluster, Laptop)> {
+    let root = start(&provider.config("thin"))?;
+    let file = root.dir().join("a.json");
+    root.ok("department create a")?;
+    root.ok(&format!("department enrol a -write {}", file.display()))?;
+    let nested = start(&format!("[upstream]\nenrolment_file = {file:?}\n{config}"))?;
+    let laptop = Laptop::new(&root)?;
+    laptop.ok("login -device")?;
+    eventually("the department's report", LIMIT, || async {
+        Ok(laptop
+            .says("context add-departments", "Added the context test.a")
+            .ok())
+    })
+    .await?;
+    Ok((root, nested, laptop))
 }
 
 #[test]
@@ -131,20 +155,7 @@ fn login_thin_token_reads_userinfo_and_missing_groups_are_named() -> anyhow::Res
 #[tokio::test]
 async fn login_all_contexts_needs_one_visit_and_names_missed_clusters() -> anyhow::Result<()> {
     let provider = Provider::start()?;
-    let config = provider.config("thin");
-    let root = start(&config)?;
-    let file = root.dir().join("a.json");
-    root.ok("department create a")?;
-    root.ok(&format!("department enrol a -write {}", file.display()))?;
-    let nested = start(&format!("[upstream]\nenrolment_file = {file:?}\n{config}"))?;
-    let laptop = Laptop::new(&root)?;
-    laptop.ok("login -device")?;
-    eventually("the department's report", LIMIT, || async {
-        Ok(laptop
-            .says("context add-departments", "Added the context test.a")
-            .ok())
-    })
-    .await?;
+    let (_root, nested, laptop) = estate(&provider, &provider.config("thin")).await?;
     laptop.says("audit search -log admin", "in their own clusters: a;")?;
 
     laptop.says(
@@ -169,5 +180,71 @@ async fn login_all_contexts_needs_one_visit_and_names_missed_clusters() -> anyho
             "cluster status -allContexts",
             "failed in these contexts: test.a\n",
         )
+        .map(drop)
+}
+
+#[test]
+fn login_access_token_of_another_client_adds_no_claims() -> anyhow::Result<()> {
+    let provider = Provider::start()?;
+    let cluster = start(&(provider.config("thin") + &provider.config("swapped")))?;
+    Laptop::new(&cluster)?
+        .refused("login -device -provider swapped", "`at_hash`")
+        .map(drop)
+}
+
+#[tokio::test]
+async fn login_department_with_its_own_provider_needs_consent() -> anyhow::Result<()> {
+    let (provider, own) = (Provider::start()?, Provider::start()?);
+    let (_root, nested, laptop) = estate(&provider, &own.config("thin")).await?;
+    // An invitation replaces the context.
+    let (invitation, file) = (
+        nested.value("invite admin bob")?,
+        nested.dir().join("invitation"),
+    );
+    chancery_base::replace_file(
+        &file,
+        invitation["text"].as_str().unwrap_or_default().as_bytes(),
+    )?;
+    laptop.ok(&format!(
+        "login -context test.a -invitationFile {}",
+        file.display()
+    ))?;
+    for target in ["-allContexts", "-context test.a"] {
+        laptop.refused(&format!("login -device {target}"), "-trustProvider")?;
+    }
+    assert_eq!(own.visits.load(Ordering::Relaxed), 0);
+    laptop.ok("login -device -context test.a -trustProvider")?;
+    laptop
+        .says("login -device -allContexts", "Signed in to test.a")
+        .map(drop)
+}
+
+#[tokio::test]
+async fn context_department_that_reports_the_parents_nodes_is_refused() -> anyhow::Result<()> {
+    let provider = Provider::start()?;
+    let (root, _nested, laptop) = estate(&provider, &provider.config("thin")).await?;
+    laptop.ok("login -device -allContexts")?;
+    let file = |name: &str| {
+        laptop
+            .0
+            .path()
+            .join(format!("chancery/contexts/{name}.json"))
+    };
+    let read = |name| {
+        anyhow::Ok(serde_json::from_slice::<Value>(&std::fs::read(file(
+            name,
+        ))?)?)
+    };
+    let mut context = read("test.a")?;
+    context["nodes"] = read("test")?["nodes"].take();
+    std::fs::write(file("test.a"), context.to_string())?;
+
+    laptop.refused(
+        "whoami -context test.a",
+        "does not belong to the context's cluster",
+    )?;
+    laptop.ok("context use test.a")?;
+    laptop
+        .says(&format!("whoami -server {}", root.nodes()[0].api), "alice")
         .map(drop)
 }

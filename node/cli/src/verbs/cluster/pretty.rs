@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use chancery_admin_client::paint::{Paint, Tone};
 use chancery_admin_client::text;
 use chancery_api::chancery::cluster::v1::{Authority, Member, StatusResponse, Upstream};
+use chancery_base::printable;
 
 use super::conditions;
 
@@ -31,8 +32,8 @@ fn summary(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {
     let mut line = |label: &str, value: String| {
         let _ = writeln!(text, "{}{value}", paint.label(label, 14));
     };
-    line("Cluster", status.cluster_id.clone());
-    line("Trust domain", status.trust_domain.clone());
+    line("Cluster", printable(&status.cluster_id).into());
+    line("Trust domain", printable(&status.trust_domain).into());
     line(
         "Leader",
         match status.leader.as_deref() {
@@ -43,14 +44,14 @@ fn summary(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {
             Some(id) => {
                 let member = status.members.iter().find(|member| member.id == id);
                 let address = member.map_or(String::new(), |member| format!(", {}", member.api));
-                format!("node {id}{address} (term {})", status.term)
+                printable(&format!("node {id}{address} (term {})", status.term)).into()
             }
         },
     );
     if !status.leader_region.is_empty() {
         line(
             "Leader region",
-            format!("{} is preferred", status.leader_region),
+            format!("{} is preferred", printable(&status.leader_region)),
         );
     }
     let ready = if status.ready {
@@ -58,7 +59,10 @@ fn summary(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {
     } else {
         paint.apply(Tone::Bad, "cannot issue")
     };
-    line("Asked node", format!("node {}, {ready}", status.node_id));
+    line(
+        "Asked node",
+        format!("node {}, {ready}", printable(&status.node_id)),
+    );
     let limit = text::age(status.stale_issuance_limit_ms);
     line(
         "State",
@@ -69,7 +73,7 @@ fn summary(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {
     );
     line(
         "Issuance",
-        match &*status.issuance_mode {
+        match &*printable(&status.issuance_mode) {
             "" => "by a server that does not tell its mode".to_owned(),
             "intermediate" => "intermediate: each node signs with a short-lived CA".to_owned(),
             mode => format!("{mode}: authorities sign by themselves"),
@@ -77,19 +81,22 @@ fn summary(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {
     );
     line(
         "Authorities",
-        match &*status.authority_scope {
+        match &*printable(&status.authority_scope) {
             "" => "as each node's keys have it".to_owned(),
             "shared" => "shared: nodes sign with the same keys".to_owned(),
             scope => format!("{scope}: each node has its own"),
         },
     );
     for left in &status.scope_left {
-        line("", left.clone());
+        line("", printable(left).into());
     }
     if let Some(upstream) = &status.upstream {
         line("Upstream", upstream_text(upstream, now_unix_s, paint));
         for (at, limit) in upstream.chain_limits.iter().enumerate() {
-            line(if at == 0 { "Constraints" } else { "" }, limit.clone());
+            line(
+                if at == 0 { "Constraints" } else { "" },
+                printable(limit).into(),
+            );
         }
     }
     if status.wrappable_keys {
@@ -110,7 +117,7 @@ fn upstream_text(upstream: &Upstream, now_unix_s: i64, paint: Paint) -> String {
         0 => "nothing certified yet".to_owned(),
         end => format!("its certificate ends {}", text::relative(end, now_unix_s)),
     };
-    format!("{}, {contact}; {certified}", upstream.kind)
+    format!("{}, {contact}; {certified}", printable(&upstream.kind))
 }
 
 /// How long the cluster can still issue during an outage. The quorum and the token can fail

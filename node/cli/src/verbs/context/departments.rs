@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chancery_admin_client::contexts::{Context, Contexts};
+use chancery_admin_client::contexts::{Context, ContextFiles, Contexts};
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::network::Node;
@@ -34,12 +34,27 @@ impl AddDepartments {
             .clone()
             .ok_or(CliError::Flags("name the parent's context with -context"))?;
         let provider_ca_file = &parent.load()?.provider_ca_file;
-        let mut clusters = Session::run_at(
-            Target::Remote(target),
+        let (discovery, mut clusters) = Session::run_at(
+            Target::Remote(target.clone()),
             self.common.output,
             host,
-            estate::clusters,
+            async |session| {
+                let clusters = estate::clusters(session).await?;
+                Ok((
+                    target.network.discovery().await?.unwrap_or_default(),
+                    clusters,
+                ))
+            },
         )?;
+        // A parent that is itself a department passes on only what the user trusts there.
+        let providers = target.network.context.providers.clone().unwrap_or_else(|| {
+            discovery
+                .providers
+                .iter()
+                .filter(|p| !p.is_for_jobs)
+                .map(Into::into)
+                .collect()
+        });
         // A restored cluster leaves the report of its old ID behind.
         clusters.sort_by_key(|cluster| (cluster.department.clone(), cluster.age_seconds));
         let (mut page, mut seen) = (String::new(), BTreeSet::new());
@@ -69,6 +84,14 @@ impl AddDepartments {
                 input::warn(&[warning], host)?;
             } else if files.exists() && !self.force {
                 page += &format!("The context {} exists.\n", files.name);
+            } else if cluster.cluster_id == discovery.cluster_id
+                || has_other_context(contexts, &files, &cluster.cluster_id, &nodes)
+            {
+                let warning = format!(
+                    "department {} gets no context: another context is for the cluster that it reports",
+                    cluster.department
+                );
+                input::warn(&[warning], host)?;
             } else {
                 page += &format!(
                     "Added the context {} with {}.\n",
@@ -81,6 +104,8 @@ impl AddDepartments {
                     trust_domain: Some(cluster.trust_domain),
                     nodes,
                     provider_ca_file: provider_ca_file.clone(),
+                    cluster_id: Some(cluster.cluster_id),
+                    providers: Some(providers.clone()),
                     ..Context::default()
                 })?;
             }
@@ -90,4 +115,25 @@ impl AddDepartments {
             false => page + "To sign in, run `chancery login -allContexts`.\n",
         })
     }
+}
+
+fn has_other_context(
+    contexts: &Contexts,
+    own: &ContextFiles,
+    cluster_id: &str,
+    nodes: &[Node],
+) -> bool {
+    let is_reported = |pinned: &Node| {
+        nodes
+            .iter()
+            .any(|node| node.key_sha256 == pinned.key_sha256)
+    };
+    contexts
+        .all()
+        .iter()
+        .filter(|other| other.name != own.name)
+        .filter_map(|other| other.load().ok())
+        .any(|other| {
+            other.cluster_id.as_deref() == Some(cluster_id) || other.nodes.iter().any(is_reported)
+        })
 }

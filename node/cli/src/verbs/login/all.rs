@@ -61,6 +61,7 @@ impl Login {
             .set_credentials(Credentials::Key(key.clone()));
         let discovery = remote.network.discovery().await?.unwrap_or_default();
         let provider = self.choose(&discovery.providers, session.host())?;
+        self.check_provider(provider, &remote.network.context, files)?;
         let mut shared = Provider {
             name: String::new(),
             wanted_claims: Vec::new(),

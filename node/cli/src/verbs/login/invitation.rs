@@ -43,10 +43,14 @@ impl Login {
             }
         }
         let key = SignInKey::generate()?;
+        let known = known.unwrap_or_default();
         let context = Context {
             servers: line.addresses,
             nodes,
-            provider_ca_file: known.and_then(|known| known.provider_ca_file),
+            provider_ca_file: known.provider_ca_file,
+            // A department's context stays one, and only the user can turn it to another cluster.
+            providers: known.providers.clone().filter(|_| named.is_none()),
+            cluster_id: known.cluster_id,
             ..Context::default()
         };
         let remote = Remote {
@@ -63,7 +67,10 @@ impl Login {
             self.common.output,
             host,
             async |session| {
-                let context = remote.network.discovered_context().await?;
+                let context = Context {
+                    providers: known.providers,
+                    ..remote.network.discovered_context().await?
+                };
                 let mut invitations = InvitationsClient::new(session.channel().await?);
                 session
                     .call(invitations.redeem(request(RedeemRequest {

@@ -108,6 +108,9 @@ pub(crate) struct Login {
     /// PEM file with the CA certificates of the identity provider; by default the context's, or the system's
     #[arg(long = "providerCAFile", value_name = "FILE")]
     provider_ca_file: Option<PathBuf>,
+    /// Accepts an identity provider of a department that its parent does not use
+    #[arg(long = "trustProvider", conflicts_with = "all_contexts")]
+    trust_provider: bool,
     /// Prints the claims and the role bindings that they match on standard error; never the token
     #[arg(long)]
     debug: bool,
@@ -170,6 +173,7 @@ impl Login {
             Some(files) => files.clone(),
             None => unused_name(contexts, &discovery.trust_domain)?,
         };
+        self.check_provider(provider, &network.context, &files)?;
 
         let tokens = self
             .tokens(session, provider, &key, &network.context)
@@ -246,6 +250,38 @@ impl Login {
                 names(several)
             ),
         }))
+    }
+
+    /// With a provider of its own choice, a department could obtain the person's tokens for the parent
+    /// (RFC 9700 §4.4), or for other applications.
+    fn check_provider(
+        &self,
+        provider: &Provider,
+        context: &Context,
+        files: &ContextFiles,
+    ) -> Result<(), CliError> {
+        if provider.is_for_jobs
+            || context
+                .providers
+                .as_ref()
+                .is_none_or(|trusted| trusted.contains(&provider.into()))
+        {
+            return Ok(());
+        }
+        if !self.trust_provider {
+            return Err(CliError::Message(format!(
+                "the cluster asks for the issuer {:?} and the client {:?}, with other settings than its parent; if you trust \
+                 them with your account, run `chancery login -context {} -trustProvider`",
+                provider.issuer, provider.audience, files.name
+            )));
+        }
+        // Read again, so that flags of this command are not stored.
+        let mut stored = files.load()?;
+        stored
+            .providers
+            .get_or_insert_default()
+            .push(provider.into());
+        files.save(&stored)
     }
 
     async fn tokens(
