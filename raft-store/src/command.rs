@@ -60,7 +60,8 @@ pub use self::lock::{ChangeLocks, LiftLocks, LockChange, SetLocks};
 pub use self::login::{ClaimLogin, LoginEnd, SettleLogin};
 pub use self::membership::{
     ACCESS_TOKENS_LEVEL, AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken,
-    FEATURE_LEVEL, Found, RaiseFeatureLevel, RemoveMember, SWARMS_LEVEL, SetClock, VoterClock,
+    FEATURE_LEVEL, Found, RaiseFeatureLevel, RemoveMember, STRICTER_RULES_LEVEL, SWARMS_LEVEL,
+    SetClock, VoterClock,
 };
 pub use self::nested::{KeyChanges, NoteChild, PruneChildren, RetireChild, SyncUpstream};
 pub use self::outcome::{EntryResult, Outcome, Refusal};
@@ -518,6 +519,7 @@ impl Command {
     /// older member would stop at it.
     pub fn feature_level(&self) -> u32 {
         match self {
+            Self::NoteDownstreamMember(c) if c.member.refused => STRICTER_RULES_LEVEL,
             Self::CreateInvitation(_) | Self::RedeemInvitation(_) | Self::RevokeInvitation(_) => {
                 crate::model::Invitation::FEATURE_LEVEL
             }
@@ -527,6 +529,7 @@ impl Command {
             Self::AttestAgent(c) | Self::AttestNewAgent(c) if c.is_key_unproven => {
                 AttestAgent::UNPROVEN_KEY_LEVEL
             }
+            Self::RenewAgent(c) if !c.caller_serial.is_empty() => STRICTER_RULES_LEVEL,
             Self::InheritAuthority(_) => InheritAuthority::FEATURE_LEVEL,
             Self::SetSigningRequest(_) | Self::CertifyAuthority(_) => SigningRequest::FEATURE_LEVEL,
             Self::BeginKey(c) if c.slot == SigningRequest::SLOT => SigningRequest::FEATURE_LEVEL,

@@ -431,6 +431,20 @@ impl Txn<'_> {
         Ok(self.cluster()?.map_or(0, |cluster| cluster.feature_level))
     }
 
+    /// Whether all members apply the rules of [`crate::command::STRICTER_RULES_LEVEL`].
+    pub(crate) fn has_stricter_rules(&self) -> Result<bool, StoreError> {
+        Ok(self.feature_level()? >= crate::command::STRICTER_RULES_LEVEL)
+    }
+
+    /// The revision of an entry after a command has changed it as a side effect. No revision repeats after a restore.
+    pub(crate) fn next_revision(&self, entry: &Entry) -> Result<i64, StoreError> {
+        let next = entry.revision_number.saturating_add(1);
+        Ok(match self.cluster()? {
+            Some(cluster) if self.has_stricter_rules()? => next.max(cluster.revision_floor),
+            _ => next,
+        })
+    }
+
     /// Changes the cluster's record.
     pub fn change_cluster<T>(
         &mut self,

@@ -33,6 +33,7 @@ mod sampled_level_18;
 mod sampled_level_19;
 mod sampled_level_20;
 mod sampled_level_21;
+mod sampled_level_22;
 #[cfg(test)]
 mod sampled_records;
 #[cfg(test)]

@@ -117,6 +117,7 @@ pub(crate) fn registering() -> [Command; 11] {
             holder: None,
         }),
         Command::RenewAgent(RenewAgent {
+            caller_serial: String::new(),
             return_key: Vec::new(),
             path: path.clone(),
             serial: "2".into(),

@@ -26,6 +26,7 @@ fn invitation() -> Invitation {
         replaces: 8,
         role: 2,
         sign_in_ttl: 9,
+        enrolled: Vec::new(),
     }
 }
 

@@ -10,6 +10,7 @@ use crate::samples::{Sample, message};
 
 fn member() -> DownstreamMember {
     DownstreamMember {
+        refused: false,
         cluster_id: "c".into(),
         node_id: 2,
         entry_id: "e".into(),

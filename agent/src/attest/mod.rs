@@ -165,9 +165,7 @@ pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, 
     let state = State { roots, ..state };
     // With a new bundle this may be another cluster, which would reject the SVID. A node attestor
     // can attest at any time.
-    let has_attestor =
-        configured::has_attestor(config) || context.plugins.node_attestor().is_some();
-    let can_attest_again = is_new_bundle && state.reattestable && has_attestor;
+    let can_attest_again = is_new_bundle && state.reattestable && has_attestor(context);
     if token.is_none() && !can_attest_again {
         return Ok(state);
     }
@@ -186,12 +184,23 @@ pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, 
     }))
 }
 
+fn has_attestor(context: AttestContext<'_>) -> bool {
+    configured::has_attestor(context.config) || context.plugins.node_attestor().is_some()
+}
+
 /// Returns with the key of the `last` SVID. If the cluster refuses that, uses the configured credential.
 async fn return_or_attest(
     context: AttestContext<'_>,
     last: &Svid,
     roots: Vec<Vec<u8>>,
 ) -> Result<State, AttestError> {
+    // The disk may be an image of another host. This host can then attest as itself.
+    if context.token.is_none() && has_attestor(context) {
+        match attest_within(context, START_TIMEOUT, Refusal::GiveUp, Some(roots.clone())).await {
+            Ok(state) => return Ok(state),
+            Err(error) => tracing::info!(%error, "cannot attest as a new host"),
+        }
+    }
     tracing::info!(spiffe_id = %last.id, "the stored SVID has expired; returning with its key");
     let returning = AttestContext {
         last: Some(last),

@@ -6,6 +6,7 @@
 //! identity.
 
 use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -15,9 +16,12 @@ use chancery_attest::signed_here::{own_cas, signed_here};
 use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::locks::Refused;
+use chancery_identity::x509_svid::{Purpose, verify_chain};
 use chancery_inspect::Contacts;
 use chancery_issuance::issue::BACKDATE_SECONDS;
-use chancery_raft_store::model::{Agent, Department, LockKind, Right, SignIn};
+use chancery_raft_store::model::{
+    Agent, AuthorityKind, AuthorityStatus, Department, LockKind, Right, SignIn,
+};
 use chancery_raft_store::{ChangeKind, Directory};
 use chancery_transport::{Caller, KeyCaller};
 use tokio::sync::broadcast::error::RecvError;
@@ -363,15 +367,25 @@ impl Facts<'_> {
         let Caller::Certificate(caller) = self.caller else {
             return true;
         };
-        caller.is_ours(|| {
-            let chain = caller.chain();
-            // Without a chain, a root has signed the SVID.
-            if chain.is_empty() {
-                return !self.is_in_own_department();
-            }
+        let authorities = || self.directory.authorities_of(AuthorityKind::X509);
+        let mut revoked = DefaultHasher::new();
+        for authority in authorities().filter(|a| a.status() == AuthorityStatus::Revoked) {
+            authority.id.hash(&mut revoked);
+        }
+        caller.is_ours(revoked.finish(), || {
             // The connection may have outlived the SVID.
-            let at = self.now.min(caller.not_after());
-            signed_here(chain, self.trust_domain, &own_cas(self.directory), at)
+            let (chain, at) = (caller.chain(), self.now.min(caller.not_after()));
+            if chain.len() > 1 {
+                return signed_here(chain, self.trust_domain, &own_cas(self.directory), at);
+            }
+            // A root has signed the SVID. A department of the root cluster may have the name of one here.
+            if caller.id().path().starts_with(Department::SERVERS)
+                && authorities().any(|a| a.has_upstream_root())
+            {
+                let own = own_cas(self.directory);
+                return verify_chain(chain, self.trust_domain, &own, Purpose::Either, at).is_ok();
+            }
+            !self.is_in_own_department()
         })
     }
 
@@ -420,7 +434,15 @@ impl CallerFacts for Facts<'_> {
     }
 
     fn is_admin_id(&self, id: &SpiffeId) -> bool {
-        if !self.admin_ids.contains(id) {
+        // An agent's ID may be listed. That host must not lift its own lock.
+        if !self.admin_ids.contains(id)
+            || self
+                .directory
+                .locks()
+                .of(LockKind::Host, id.as_str())
+                .next()
+                .is_some()
+        {
             return false;
         }
         // SVIDs of other trust domains are verified by their own bundles.
@@ -492,7 +514,9 @@ impl CallerFacts for Facts<'_> {
         }
         match self.directory.agent(id.path()) {
             None => AgentStanding::Absent,
-            Some(agent) if agent.is_banned_for_good() => AgentStanding::Banned,
+            Some(agent) if agent.is_banned_for_good() || agent.is_removed_node() => {
+                AgentStanding::Banned
+            }
             Some(agent) if agent.locked => AgentStanding::Locked,
             Some(_) if !self.is_ours() => {
                 tracing::warn!(%id, "not admitted as this agent: another CA signed its X.509-SVID");

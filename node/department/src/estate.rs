@@ -89,7 +89,10 @@ pub fn response(
             .bundle(name)
             .map(|b| (bundles.message)(b)),
     };
-    let mut message = department.as_ref().map(record::message);
+    let sight = crate::sight::Sight::default().without_tokens();
+    let mut message = department
+        .as_ref()
+        .map(|d| record::message(&sight.department_in(directory, d)));
     if let Some(limits) = message.as_mut().and_then(|message| message.limits.as_mut()) {
         let departments = directory.departments();
         let is_of_older_parent = departments.of_server(path).is_none()

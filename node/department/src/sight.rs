@@ -161,6 +161,31 @@ impl Sight {
         Cow::Owned(hidden)
     }
 
+    /// The department as the caller may see it: without unused join tokens in its limits.
+    pub fn department_in(&self, directory: &Directory, department: &Department) -> Department {
+        let mut shown = department.clone();
+        let limits = &mut shown.limits;
+        let of_policy = limits.policy.iter_mut().flat_map(|policy| {
+            policy
+                .agents
+                .iter_mut()
+                .chain(&mut policy.required_selectors)
+        });
+        for text in limits
+            .allowed_parents
+            .iter_mut()
+            .chain(of_policy)
+            .filter(|_| self.hides_tokens)
+        {
+            // A required selector is `PATH=SELECTOR`.
+            let end = text.find('=').unwrap_or(text.len());
+            if let Some(at) = unused_token_at(directory, &text[..end]) {
+                text.replace_range(at..end, "unused");
+            }
+        }
+        shown
+    }
+
     /// The page token for the caller. A plain one is a number that grows with every object of the cluster.
     pub fn seal_page_token(&self, token: String) -> String {
         let (Some(key), Ok(number)) = (self.page_key(), token.parse::<u64>()) else {

@@ -248,8 +248,10 @@ impl Facts<'_> {
         let aliases =
             named.filter(|alias| alias.parent_path == SERVER_PATH && self.sight.has_path(parent));
         let lacking = |alias: &Arc<Entry>| -> Vec<String> {
-            let wanted = alias.selectors.iter();
-            wanted
+            self.sight
+                .entry_in(&self.directory, alias)
+                .selectors
+                .iter()
                 .filter(|s| !self.agent.selectors.contains(s))
                 .map(text)
                 .collect()

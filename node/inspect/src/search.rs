@@ -161,7 +161,18 @@ pub fn name_of<'a>(directory: &'a Directory, sight: &Sight, agent_path: &str) ->
     let mut entries = directory
         .entries_of_parent_after(agent_path, 0)
         .take(ALIAS_SEARCHED_MAX);
-    let alias = entries.find(|entry| entry.is_join_token_alias(trust_domain))?;
+    // A department's editors can write such an entry for a host that it only shares.
+    let is_from_guest = |entry: &Entry| {
+        directory
+            .departments()
+            .of_path(&entry.spiffe_path)
+            .zip(directory.agent(agent_path))
+            .is_some_and(|(department, agent)| {
+                department.shares(agent_path) && directory.owner_of(agent) != department.name
+            })
+    };
+    let alias =
+        entries.find(|entry| entry.is_join_token_alias(trust_domain) && !is_from_guest(entry))?;
     Some(alias.spiffe_path.as_str()).filter(|path| sight.has_path(path))
 }
 

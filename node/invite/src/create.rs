@@ -9,7 +9,7 @@ use chancery_identity::id::SpiffeId;
 use chancery_issuance::upstream::parent::Enrolment;
 use chancery_raft_store::Command;
 use chancery_raft_store::command::CreateInvitation;
-use chancery_raft_store::model::{Invitation, Invited, Role};
+use chancery_raft_store::model::{Invitation, Invited, Right, Role};
 use chancery_service::status;
 use chancery_setup::InvitationLine;
 use tonic::Status;
@@ -28,12 +28,20 @@ impl InvitationsService {
     ) -> Result<api::CreateInvitationResponse, Status> {
         self.state.ensure_latest().await?;
         let (secret, actor) = (random::<32>().to_vec(), permit.actor());
-        let invitation = Invitation {
+        let mut invitation = Invitation {
             sha256: sha256(&secret),
             inviter: actor.id.clone(),
             principal: actor.principal.as_deref().cloned(),
             ..self.draft(request).map_err(Status::invalid_argument)?
         };
+        // A department must not use the name of a person whom somebody else has invited.
+        if invitation.kind() == Invited::Admin
+            && permit
+                .rights()
+                .is_some_and(|(rights, _)| !rights.everywhere(Right::Administer))
+        {
+            invitation.name = format!("{}/{}", invitation.department, invitation.name);
+        }
         let object = match (invitation.kind(), permit.role()) {
             (
                 Invited::Server | Invited::Admin,

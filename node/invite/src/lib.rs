@@ -21,7 +21,7 @@ use chancery_raft_store::command::RevokeInvitation;
 use chancery_raft_store::directory::Pending;
 use chancery_raft_store::model::{Invitation, Invited};
 use chancery_raft_store::{Command, Directory};
-use chancery_service::{sight, status};
+use chancery_service::{notice, sight, status};
 use chancery_settings::OwnSettings;
 use tonic::{Request, Response, Status};
 
@@ -103,7 +103,7 @@ impl Invitations for InvitationsService {
         self.state.ensure_latest().await?;
         let sight = sight(&self.state, &request)?;
         let id = hex::decode(&request.get_ref().id).unwrap_or_default();
-        let (sha256, message) = {
+        let (sha256, message, was_used) = {
             let directory = self.state.local();
             let found = directory
                 .pending(&id, 1, |_| true)
@@ -116,7 +116,14 @@ impl Invitations for InvitationsService {
                         "no invitation or token has this ID; see `chancery invite list`",
                     )
                 })?;
-            (found.sha256.to_vec(), self.listed(&directory, &found))
+            let was_used = directory
+                .invitation(found.sha256)
+                .is_some_and(|i| !i.used_for.is_empty());
+            (
+                found.sha256.to_vec(),
+                self.listed(&directory, &found),
+                was_used,
+            )
         };
         self.state
             .write(
@@ -126,7 +133,10 @@ impl Invitations for InvitationsService {
             .await?
             .accepted()
             .map_err(|refusal| status::refused(refusal, "invitation"))?;
-        Ok(Response::new(message))
+        let warning = was_used.then(|| {
+            format!("it was used already, and those who have joined stay; see `chancery audit search -actor invitation:{}`", message.id)
+        });
+        Ok(notice::warn(Response::new(message), warning))
     }
 }
 

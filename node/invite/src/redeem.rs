@@ -12,11 +12,12 @@ use chancery_cluster::token::NodeToken;
 use chancery_department::enrol;
 use chancery_identity::id::SpiffeId;
 use chancery_issuance::upstream::parent::Enrolment;
+use chancery_raft_store::apply::hidden_token;
 use chancery_raft_store::command::{
     CreateJoinToken, CreateNodeToken, CreateSignIn, RedeemInvitation, Redemption,
 };
 use chancery_raft_store::model::{
-    self, AuthorityKind, AuthorityStatus, Entry, Invitation, Invited, SignIn,
+    self, AuthorityKind, AuthorityStatus, Binding, Entry, Invitation, Invited, SignIn,
 };
 use chancery_raft_store::{Actor, Command, Refusal};
 use chancery_service::status;
@@ -55,10 +56,25 @@ impl InvitationsService {
         }
         let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &request.token), proof);
         let token = Zeroizing::new(hex::encode(&derived.as_ref()[..16]));
-        let used_for = sha256(token.as_bytes());
+        // The key of the token's record.
+        let used_for = match invitation.kind() {
+            Invited::Host => sha256(hidden_token(&token).as_bytes()),
+            _ => sha256(token.as_bytes()),
+        };
         let is_repeat = invitation.used_for.contains(&used_for);
-        if !is_repeat && invitation.uses_left() == 0 {
+        let is_used_up = match is_repeat {
+            // A server that has joined may have been removed since. It must not get the current enrolment.
+            true => {
+                invitation.kind() == Invited::Server
+                    && !self.state.local().has_node_token(&used_for)
+            }
+            false => invitation.uses_left() == 0,
+        };
+        if is_used_up {
             return Err(unusable("is used up"));
+        }
+        if invitation.kind() == Invited::Admin && !is_repeat {
+            self.check_room(&invitation.department, now)?;
         }
 
         let used = Use {
@@ -117,13 +133,39 @@ impl InvitationsService {
             })?;
         // `apply` checks inviters with roles.
         let is_former_admin = invitation.principal.is_none()
-            && SpiffeId::parse(&invitation.inviter).is_ok_and(|id| !self.gate.is_admin_id(&id));
+            && SpiffeId::parse(&invitation.inviter).is_ok_and(|id| {
+                !self.gate.is_admin_id(&id)
+                    || self
+                        .state
+                        .local()
+                        .locks()
+                        .refused_ids()
+                        .is_locked(id.as_str())
+            });
         match () {
             () if invitation.expires_at < now => Err(unusable("has expired")),
             () if invitation.kind().as_str() != request.kind => Err(unusable("is of another kind")),
             () if is_former_admin => Err(unusable("has ended with its inviter's role")),
             () => Ok(invitation),
         }
+    }
+
+    /// Otherwise one department could use up the sign-ins of the cluster.
+    fn check_room(&self, department: &str, now: i64) -> Result<(), Status> {
+        let limit = Binding::OF_DEPARTMENT_MAX;
+        let count = self
+            .state
+            .local()
+            .access()
+            .invited_roles(now)
+            .filter(|role| role.department == department)
+            .count();
+        if count < limit || department.is_empty() {
+            return Ok(());
+        }
+        Err(Status::resource_exhausted(format!(
+            "department {department} has {limit} invited people, which is the limit; remove some with `chancery role unbind`"
+        )))
     }
 
     async fn for_server(&self, used: &Use<'_>, is_dry_run: bool) -> Prepared {
@@ -194,7 +236,8 @@ impl InvitationsService {
     }
 
     fn for_host(&self, used: &Use<'_>) -> Prepared {
-        let token = JoinToken::parse(self.issuer.trust_domain(), &used.token)
+        // The alias names the agent, whose ID must not contain a usable token.
+        let token = JoinToken::parse(self.issuer.trust_domain(), &hidden_token(&used.token))
             .map_err(|error| Status::internal(error.to_string()))?;
         let command = CreateJoinToken {
             token: Some(model::JoinToken {

@@ -12,15 +12,18 @@ use chancery_raft_store::Directory;
 use chancery_raft_store::command::SetLocks;
 use chancery_raft_store::directory::EntryOwners;
 use chancery_raft_store::model::{
-    Agent, AuthorityKind, AuthorityStatus, Child, Lock, LockKind, Revocation,
+    Agent, Authority, AuthorityKind, AuthorityStatus, Child, Lock, LockKind, Revocation,
 };
 use tokio::time::Instant;
 
+use crate::identities::is_platform;
 use crate::{Call, IDS_MAX, LocksService, host_name, message};
 
 /// How long a call waits for the reports of downstream clusters. They enforce a lock sooner than they report it.
 const CLUSTERS_WAIT: Duration = Duration::from_secs(4);
 const CLUSTERS_INTERVAL: Duration = Duration::from_millis(50);
+/// The largest `max_token_age` of a platform.
+const PLATFORM_TOKEN_SECONDS_MAX: i64 = 24 * 3_600;
 
 /// Unix seconds by which the credentials of an ID that exist now expire.
 #[derive(Default)]
@@ -29,16 +32,28 @@ pub(crate) struct Lifetimes {
     tokens: i64,
     /// The keys with which downstream servers may have signed tokens.
     downstream_keys: i64,
+    /// The tokens of platforms that can be exchanged for it.
+    platform_tokens: i64,
 }
 
 impl Lifetimes {
     /// Of those that this cluster has signed. The empty path stands for the workloads of any host.
     fn signed_here(directory: &Directory, path: &str) -> Self {
+        // After a restore, the ledger only estimates what was signed since the backup.
+        let restored_at = directory
+            .cluster()
+            .past_epochs
+            .last()
+            .map(|past| past.ended_at_ms.div_euclid(1_000));
+        let is_recorded = |authority: &Authority| {
+            directory.has_all_holders(authority)
+                && restored_at.is_none_or(|at| authority.issued_at > at)
+        };
         let last = |kind| {
             let trusted = directory
                 .authorities_of(kind)
                 .filter(|authority| authority.status() != AuthorityStatus::Revoked);
-            let each = trusted.map(|authority| match directory.has_all_holders(authority) {
+            let each = trusted.map(|authority| match is_recorded(authority) {
                 true => directory.ledger().last_expiry(kind, &authority.id, path),
                 false => authority.expires_at,
             });
@@ -51,7 +66,7 @@ impl Lifetimes {
                 .map(last)
                 .into_iter()
                 .fold(0, i64::max),
-            downstream_keys: 0,
+            ..Self::default()
         }
     }
 
@@ -69,17 +84,28 @@ impl Lifetimes {
             .federation()
             .authorities()
             .filter(|key| !key.publisher.is_empty() && may_issue(&key.publisher));
+        // The entries of downstream clusters are unknown here.
+        let has_platform = below > now
+            || is_platform(path)
+            || directory
+                .entries_named(path)
+                .any(|entry| is_platform(&entry.parent_path));
         let here = Self::signed_here(directory, path);
         Self {
             x509: here.x509.max(below),
             tokens: here.tokens.max(below),
             downstream_keys: keys.map(|key| key.expires_at).fold(0, i64::max),
+            platform_tokens: now + PLATFORM_TOKEN_SECONDS_MAX * i64::from(has_platform),
         }
     }
 
     /// When no verifier accepts any of them, so that a rekey can be removed.
     pub(crate) fn forgotten_at(&self) -> i64 {
-        let last = self.x509.max(self.tokens).max(self.downstream_keys);
+        let last = self
+            .x509
+            .max(self.tokens)
+            .max(self.downstream_keys)
+            .max(self.platform_tokens);
         last.saturating_add(Revocation::MARGIN)
     }
 }
@@ -94,6 +120,7 @@ impl LocksService {
             holders: holders
                 .filter(|a| call.sight.has_agent(&directory, a))
                 .count() as u64,
+            swarms: swarms_of_minters(&directory, &call.sight, &command.rekeys),
             ..api::Effect::default()
         };
         for lock in command.lock.iter().chain(&command.rekeys) {
@@ -120,7 +147,7 @@ impl LocksService {
                 (_, None) => Lifetimes {
                     x509: -1,
                     tokens: -1,
-                    downstream_keys: 0,
+                    ..Lifetimes::default()
                 },
             };
             let later = |known: i64, until: i64| match until {
@@ -206,6 +233,22 @@ fn clusters_without_locks(directory: &Directory, sight: &Sight, now: i64) -> Vec
     let missing = directory.children().filter(is_missing);
     let missing = BTreeSet::from_iter(missing.map(|child| names.of(&child.path)));
     missing.into_iter().take(IDS_MAX).collect()
+}
+
+/// A rekey does not stop the agents that its ID has minted.
+fn swarms_of_minters(directory: &Directory, sight: &Sight, rekeys: &[Lock]) -> Vec<String> {
+    directory
+        .swarms()
+        .all()
+        .filter(|swarm| {
+            rekeys
+                .iter()
+                .any(|rekey| swarm.minters.contains(&rekey.target))
+        })
+        .filter(|swarm| sight.has_path(&swarm.prefix))
+        .map(|swarm| swarm.name.clone())
+        .take(IDS_MAX)
+        .collect()
 }
 
 fn swarms_with_users(directory: &Directory, sight: &Sight, lock: &Lock) -> Vec<String> {

@@ -3,6 +3,7 @@
 //! | module | what it does |
 //! | --- | --- |
 //! | `target` | reads what a request names |
+//! | `identities` | finds the SPIFFE IDs of a host or a platform |
 //! | `rekey` | the steps of a rekey |
 //! | `effect` | finds out what stays valid, where and until when |
 //! | `upkeep` | the leader ends locks, and finishes or repeats rekeys |
@@ -20,6 +21,7 @@
 //!   revoked prefix.
 
 mod effect;
+mod identities;
 mod rekey;
 mod target;
 mod upkeep;
@@ -45,6 +47,7 @@ use chancery_sign_in::Verifier;
 use chancery_spire_services::watch::Watches;
 use tonic::{Request, Response, Status};
 
+use self::identities::Identities;
 pub use self::upkeep::run as upkeep;
 
 const REASON_BYTES_MAX: usize = 256;
@@ -69,6 +72,8 @@ pub struct LocksService {
     pub watches: Watches,
     /// Whether the cluster is attached to a parent.
     pub has_parent: bool,
+    /// With an SVID below this path, a host can attest as another agent.
+    pub exchanged_prefix: Option<String>,
 }
 
 /// A call that sets locks.
@@ -98,7 +103,7 @@ impl Locks for LocksService {
             wait: HOST_WAIT,
             dry_run: asked.dry_run,
         };
-        let (kind, target) = self.target(asked.target.as_ref())?;
+        let (kind, target) = self.target(&call.sight, asked.target.as_ref())?;
         let lock = Lock {
             kind: kind.into(),
             target,
@@ -110,18 +115,18 @@ impl Locks for LocksService {
             },
             ..Lock::default()
         };
-        let (privileged, others) = self.identities_of_host(&call.sight, &lock)?;
-        let mut rekeys = self.rekeys(&call, &privileged, &asked.reason)?;
+        let identities = match (kind, self.path(&lock)) {
+            (LockKind::Host, Some(path)) => self.identities_of_host(&call.sight, path)?,
+            (LockKind::Id, Some(path)) => self.identities_of_platforms(&call.sight, [path]),
+            _ => Identities::default(),
+        };
+        let mut rekeys = self.rekeys(&call, &identities.privileged, &asked.reason)?;
         // The thief could use them to lift the lock.
         for rekey in &mut rekeys {
             rekey.refuse_before = rekey.renew_before;
         }
         let lock = Some(lock);
-        let mut response = self.set(&call, SetLocks { lock, rekeys }).await?;
-        let effect = response.get_mut();
-        effect.other_id_count = others.len() as u64;
-        effect.other_ids = others.into_iter().take(IDS_MAX).collect();
-        Ok(response)
+        Ok(identities.report(self.set(&call, SetLocks { lock, rekeys }).await?))
     }
 
     async fn rekey(
@@ -143,10 +148,14 @@ impl Locks for LocksService {
             wait: Duration::from_secs(asked.wait_seconds.into()),
             dry_run: asked.dry_run,
         };
-        let ids = asked.spiffe_ids.iter();
-        let ids = ids.map(|id| self.rekeyable(&call.sight, id));
-        let rekeys = self.rekeys(&call, &ids.collect::<Result<_, _>>()?, &asked.reason)?;
-        self.set(&call, SetLocks { lock: None, rekeys }).await
+        let ids: BTreeSet<_> = asked
+            .spiffe_ids
+            .iter()
+            .map(|id| self.rekeyable(&call.sight, id))
+            .collect::<Result<_, _>>()?;
+        let identities = self.identities_of_platforms(&call.sight, ids.iter().map(SpiffeId::path));
+        let rekeys = self.rekeys(&call, &(&ids | &identities.privileged), &asked.reason)?;
+        Ok(identities.report(self.set(&call, SetLocks { lock: None, rekeys }).await?))
     }
 
     async fn delete_lock(
@@ -155,7 +164,7 @@ impl Locks for LocksService {
     ) -> Result<Response<api::DeleteLockResponse>, Status> {
         let (actor, sight) = (permit(&request)?.actor(), sight(&self.state, &request)?);
         self.state.ensure_latest().await?;
-        let (kind, target) = self.target(request.get_ref().target.as_ref())?;
+        let (kind, target) = self.target(&sight, request.get_ref().target.as_ref())?;
         let locks = stored(&self.state.local(), &sight, kind, &target);
         let not_locked = format!("{target} is not locked; see `chancery lock list`");
         let command = Command::LiftLocks(LiftLocks {
@@ -195,41 +204,6 @@ impl Locks for LocksService {
 }
 
 impl LocksService {
-    /// The SPIFFE IDs of a host that are to be rekeyed, and the others that the caller may see.
-    fn identities_of_host(
-        &self,
-        sight: &Sight,
-        lock: &Lock,
-    ) -> Result<(BTreeSet<SpiffeId>, BTreeSet<String>), Status> {
-        let (mut privileged, mut others) = (BTreeSet::new(), BTreeSet::new());
-        let Some(path) = self.path(lock).filter(|_| lock.kind() == LockKind::Host) else {
-            return Ok((privileged, others));
-        };
-        let entries = {
-            let directory = self.state.local();
-            let agent = directory.agent(path);
-            if !agent.is_some_and(|agent| sight.has_agent(&directory, agent)) {
-                return Err(host_not_found());
-            }
-            directory.authorized_entries(path)
-        };
-        for entry in entries {
-            let Ok(id) = SpiffeId::new(&self.trust_domain, &entry.spiffe_path) else {
-                continue;
-            };
-            let has_rights = self.state.local().has_api_rights(id.path());
-            if (has_rights || self.gate.is_admin_id(&id)) && privileged.len() < IDS_MAX {
-                privileged.insert(id);
-            } else if sight.has_path(id.path())
-                && !privileged.contains(&id)
-                && !entry.is_join_token_alias(self.trust_domain.as_str())
-            {
-                others.insert(id.to_string());
-            }
-        }
-        Ok((privileged, others))
-    }
-
     /// Writes the command, and waits for nodes, holders and downstream clusters.
     async fn set(
         &self,

@@ -13,12 +13,15 @@ impl LocksService {
     /// The kind and the stored target of a request.
     pub(crate) fn target(
         &self,
+        sight: &Sight,
         target: Option<&api::Target>,
     ) -> Result<(LockKind, String), Status> {
         let (kind, name) = target.map_or(("", ""), |t| (&t.kind, t.name.trim()));
         match kind {
             "host" => Ok((LockKind::Host, self.host(name)?)),
             "id" => Ok((LockKind::Id, workload_id(name)?.to_string())),
+            // The errors would show who is signed in.
+            "person" if !sight.is_whole() => Err(not_own()),
             "person" => Ok((LockKind::Person, self.person(name)?)),
             _ => Err(Status::invalid_argument("kind must be host, id or person")),
         }

@@ -133,6 +133,7 @@ impl Api {
             watches: parts.watches.clone(),
             has_parent: matches!(config.upstream, Some(Upstream::Parent(_)))
                 || config.isolated_parent.is_some(),
+            exchanged_prefix: super::attestors::exchanged_prefix(config),
         };
         let admin = AdminServices {
             driver,

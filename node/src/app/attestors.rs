@@ -11,6 +11,7 @@ use chancery_attest::x509pop::{KnownCas, OwnAuthorities, Roots, X509Pop};
 use chancery_cluster::state_handle::StateHandle;
 use chancery_identity::pki::Certificate;
 use chancery_issuance::authority::Issuer;
+use chancery_issuance::issue::BACKDATE_SECONDS;
 use chancery_server_config::{Config, X509PopConfig, X509PopRoots};
 use tonic::Status;
 
@@ -73,6 +74,24 @@ impl OwnAuthorities for ClusterAuthorities {
 
     async fn ensure_latest(&self) -> Result<(), Status> {
         self.state.ensure_latest().await
+    }
+
+    async fn check_locks(&self, id: &str, not_before: i64) -> Result<(), Status> {
+        self.state.ensure_latest().await?;
+        self.state
+            .local()
+            .locks()
+            .refused_ids()
+            .check(id, not_before.saturating_add(BACKDATE_SECONDS))
+            .map_err(|refused| Status::permission_denied(refused.to_string()))
+    }
+}
+
+/// The prefix of the SVIDs with which `x509pop` attests agents.
+pub(super) fn exchanged_prefix(config: &Config) -> Option<String> {
+    match &config.node_attestors.x509pop.as_ref()?.roots {
+        X509PopRoots::Spiffe { prefix } => Some(prefix.clone()),
+        X509PopRoots::Files { .. } => None,
     }
 }
 

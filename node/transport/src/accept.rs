@@ -151,6 +151,18 @@ pub(super) trait PortHandler: Send + Sync + 'static {
     fn proxies(&self) -> Option<&TrustedProxies> {
         None
     }
+    /// How often trusted roots have been removed.
+    fn root_removals(&self) -> u64 {
+        0
+    }
+    /// Resolves when the client's root is removed. `seen` is [`Self::root_removals`] before its handshake.
+    fn until_untrusted(
+        &self,
+        _client: &Self::Extension,
+        _seen: u64,
+    ) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
     /// Performs the TLS handshake.
     fn handshake(
         &self,
@@ -281,6 +293,7 @@ impl<P: PortHandler> Shared<P> {
         }
         // Changes if a proxy names another client.
         let mut client = from;
+        let removals = self.handler.root_removals();
         let handshake = tokio::select! {
             () = self.closing.cancelled() => return,
             handshake = self.handshake(stream, &mut client, admitted) => handshake,
@@ -301,9 +314,21 @@ impl<P: PortHandler> Shared<P> {
             }
         };
         let age_max = self.limits.age(connection.is_anonymous());
-        let served = http2::serve(io, service, extension, &self.limits, age_max, &self.closing);
-        if served.await == End::Silent {
-            count_refused(P::NAME, "timeout");
+        let served = http2::serve(
+            io,
+            service,
+            extension.clone(),
+            &self.limits,
+            age_max,
+            &self.closing,
+        );
+        tokio::select! {
+            biased;
+            // Calls in progress get no time to end: the key of the root may be stolen.
+            () = self.handler.until_untrusted(&extension, removals) => count_refused(P::NAME, "certificate"),
+            end = served => if end == End::Silent {
+                count_refused(P::NAME, "timeout");
+            },
         }
     }
 

@@ -36,10 +36,13 @@ pub async fn serve_agents<S: GrpcService>(
     service: S,
     shutdown: CancellationToken,
 ) -> Result<(), ListenError> {
-    let config = tls.server_config(clock).map_err(ListenError::Tls)?;
+    let config = tls
+        .server_config(Arc::clone(&clock))
+        .map_err(ListenError::Tls)?;
     let handler = AgentPort {
         acceptor: TlsAcceptor::from(Arc::new(config)),
         tls,
+        clock,
         proxies: TrustedProxies::new(proxies),
     };
     accept::run(port, handler, limits, service, shutdown).await
@@ -48,6 +51,7 @@ pub async fn serve_agents<S: GrpcService>(
 struct AgentPort {
     acceptor: TlsAcceptor,
     tls: Arc<TlsState>,
+    clock: Arc<dyn Clock>,
     proxies: TrustedProxies,
 }
 
@@ -72,6 +76,20 @@ impl PortHandler for AgentPort {
 
     fn proxies(&self) -> Option<&TrustedProxies> {
         Some(&self.proxies)
+    }
+
+    fn root_removals(&self) -> u64 {
+        self.tls.removals()
+    }
+
+    async fn until_untrusted(&self, caller: &Caller, seen: u64) {
+        let Caller::Certificate(caller) = caller else {
+            return std::future::pending().await;
+        };
+        let connected_at = self.clock.now_unix_ms().div_euclid(1_000);
+        self.tls
+            .until_untrusted(caller.chain(), connected_at, seen)
+            .await;
     }
 
     async fn handshake(

@@ -70,7 +70,7 @@ pub struct CertificateCaller {
     not_before: i64,
     not_after: i64,
     chain: Vec<CertificateDer<'static>>,
-    is_ours: OnceLock<()>,
+    is_ours: OnceLock<u64>,
 }
 
 impl LocalCaller {
@@ -125,9 +125,7 @@ impl CertificateCaller {
 
     /// Adds the certificate chain that the client sent.
     pub(crate) fn with_chain(mut self, chain: &[CertificateDer<'_>]) -> Self {
-        if chain.len() > 1 {
-            self.chain = chain.iter().map(|c| c.clone().into_owned()).collect();
-        }
+        self.chain = chain.iter().map(|c| c.clone().into_owned()).collect();
         self
     }
 
@@ -157,20 +155,20 @@ impl CertificateCaller {
         self.not_after
     }
 
-    /// The certificates that the client sent, leaf first, if there are intermediate CAs. Empty if a
-    /// root of the trust bundle signed the leaf.
+    /// The certificates that the client sent, leaf first.
     pub fn chain(&self) -> &[CertificateDer<'static>] {
         &self.chain
     }
 
     /// Whether this cluster signed the certificate, according to `check`. A positive result is
-    /// cached, because a connection has many calls.
-    pub fn is_ours(&self, check: impl FnOnce() -> bool) -> bool {
-        let known = self.is_ours.get().is_some();
-        if !known && check() {
-            let _ = self.is_ours.set(());
+    /// cached, because a connection has many calls. It counts while `revoked`, a digest of the
+    /// revoked authorities, stays the same.
+    pub fn is_ours(&self, revoked: u64, check: impl FnOnce() -> bool) -> bool {
+        let is_ours = self.is_ours.get() == Some(&revoked) || check();
+        if is_ours {
+            let _ = self.is_ours.set(revoked);
         }
-        self.is_ours.get().is_some()
+        is_ours
     }
 }
 

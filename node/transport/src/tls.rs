@@ -73,6 +73,8 @@ pub struct TlsState {
     identity: watch::Sender<Option<ServerIdentity>>,
     node_key: OnceLock<ServerIdentity>,
     roots: ArcSwap<BTreeMap<TrustDomain, Vec<Vec<u8>>>>,
+    /// Counts the changes that have removed a root.
+    removals: watch::Sender<u64>,
 }
 
 impl TlsState {
@@ -85,6 +87,7 @@ impl TlsState {
             identity: watch::Sender::new(None),
             node_key: OnceLock::new(),
             roots: ArcSwap::default(),
+            removals: watch::Sender::new(0),
         })
     }
 
@@ -114,22 +117,31 @@ impl TlsState {
     }
 
     /// The next handshake verifies certificates of `trust_domain` with `roots` (DER). With an empty
-    /// list all are refused.
+    /// list all are refused. Open connections end if their root is no longer listed.
     pub fn set_roots(&self, trust_domain: &TrustDomain, roots: Vec<Vec<u8>>) {
-        self.roots.rcu(|current| {
+        let before = self.roots.rcu(|current| {
             let mut next = BTreeMap::clone(current);
             next.insert(trust_domain.clone(), roots.clone());
             next
         });
+        if before
+            .get(trust_domain)
+            .is_some_and(|old| old.iter().any(|root| !roots.contains(root)))
+        {
+            self.removals.send_modify(|count| *count += 1);
+        }
     }
 
-    /// The next handshake refuses certificates of `trust_domain`.
+    /// The next handshake refuses certificates of `trust_domain`, and their open connections end.
     pub fn remove_roots(&self, trust_domain: &TrustDomain) {
-        self.roots.rcu(|current| {
+        let before = self.roots.rcu(|current| {
             let mut next = BTreeMap::clone(current);
             next.remove(trust_domain);
             next
         });
+        if before.contains_key(trust_domain) {
+            self.removals.send_modify(|count| *count += 1);
+        }
     }
 
     /// The other trust domains of administrators, whose roots are needed.
@@ -150,6 +162,34 @@ impl TlsState {
             .wait_for(|identity| identity.is_some() == present)
             .await
             .map(drop);
+    }
+
+    /// How often roots have been removed.
+    pub(super) fn removals(&self) -> u64 {
+        *self.removals.borrow()
+    }
+
+    /// Waits until a chain that was valid at the Unix second `at`, after `seen` removals, has lost its root.
+    pub(super) async fn until_untrusted(
+        &self,
+        chain: &[CertificateDer<'_>],
+        at: i64,
+        mut seen: u64,
+    ) {
+        let mut removals = self.removals.subscribe();
+        while let Ok(count) = removals
+            .wait_for(|count| *count > seen)
+            .await
+            .map(|count| *count)
+        {
+            seen = count;
+            if chain
+                .split_first()
+                .is_none_or(|(leaf, cas)| self.verify(leaf, cas, at).is_err())
+            {
+                return;
+            }
+        }
     }
 
     /// A TLS configuration that reads this state in each handshake.

@@ -3,7 +3,7 @@
 use super::Ruling;
 use super::confine::{Stop, own_path};
 use crate::command::{Breach, CreateSignIn, EndSignIns, Outcome, Refusal, Rule};
-use crate::model::{Binding, LockKind, Role, SignIn};
+use crate::model::{Binding, Invitation, LockKind, Role, SignIn};
 use crate::view::Txn;
 
 /// Oldest sign-ins that a new one looks at, to remove those that have ended.
@@ -48,11 +48,28 @@ pub(super) fn bind(txn: &mut Txn<'_>, binding: &Binding) -> Ruling {
 }
 
 pub(super) fn unbind(txn: &mut Txn<'_>, binding: &Binding) -> Ruling {
+    if binding.subject.starts_with(Invitation::SUBJECT_PREFIX) && txn.has_stricter_rules()? {
+        return unbind_invited(txn, binding);
+    }
     if !txn.bindings_of(&binding.subject)?.contains(binding) {
         return Ok(Err(Refusal::NotFound));
     }
     txn.remove_binding(binding);
     Ok(Ok(Outcome::default()))
+}
+
+/// The role of an invited person is part of the sign-in.
+fn unbind_invited(txn: &mut Txn<'_>, binding: &Binding) -> Ruling {
+    let row_keys: Vec<_> = txn
+        .sign_ins()?
+        .iter()
+        .filter(|s| s.is_valid(txn.now()) && s.invited_as.as_ref() == Some(binding))
+        .map(SignIn::row_key)
+        .collect();
+    match row_keys.is_empty() {
+        true => Ok(Err(Refusal::NotFound)),
+        false => end_sign_ins(txn, &EndSignIns { row_keys }),
+    }
 }
 
 /// A token works once. The same key may repeat the call, because its response may be lost.

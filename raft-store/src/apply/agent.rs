@@ -23,7 +23,7 @@ pub fn token_of_agent(path: &str) -> Option<Vec<u8>> {
     Some(digest(&SHA256, token.as_bytes()).as_ref().to_vec())
 }
 
-/// What stands for an enrolment's token in the ID of its agent, so that the state has no usable token.
+/// What stands for the token of an enrolment or an invitation in the ID of its agent, so that the state has no usable token.
 pub fn hidden_token(token: &str) -> String {
     format!("{HIDDEN}{}", hex::encode(digest(&SHA256, token.as_bytes())))
 }
@@ -196,6 +196,11 @@ pub(super) fn renew(txn: &mut Txn<'_>, command: &RenewAgent) -> Ruling {
     }
     if agent.can_reattest {
         return Ok(Err(Refusal::AgentMustReattest));
+    }
+    // The caller's SVID may have been replaced since its call was admitted. A restored state cannot know that.
+    let is_restored = agent.pending.iter().any(|svid| svid.unrecorded().is_some());
+    if !command.caller_serial.is_empty() && !agent.may_use(&command.caller_serial) && !is_restored {
+        return Ok(Err(Refusal::NotFound));
     }
     agent.add_pending(PendingSvid {
         serial: command.serial.clone(),

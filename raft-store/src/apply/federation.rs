@@ -121,7 +121,7 @@ fn delete_bundle(
             if mode == DeleteMode::Delete {
                 txn.remove_entry(entry);
             } else {
-                txn.dissociate_entry(entry, name);
+                txn.dissociate_entry(entry, name)?;
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
+use super::agent::token_of_agent;
 use super::confine::{Confinement, Stop};
 use super::{Ruling, execute};
 use crate::command::{
@@ -79,13 +80,22 @@ pub(super) fn redeem(txn: &mut Txn<'_>, command: &RedeemInvitation) -> Ruling {
         return stop.outcome().map(Ok);
     }
     invitation.used_for.push(command.used_for.clone());
+    if let Command::EnrolDepartment(enrolment) = &granted
+        && txn.has_stricter_rules()?
+    {
+        invitation.enrolled = enrolment
+            .entries
+            .iter()
+            .filter_map(|entry| token_of_agent(&entry.parent_path))
+            .collect();
+    }
     txn.put_invitation(&invitation);
     execute(txn, limits, &granted)
 }
 
 pub(super) fn revoke(txn: &mut Txn<'_>, RevokeInvitation { sha256 }: &RevokeInvitation) -> Ruling {
     if let Some(invitation) = txn.invitation(sha256)? {
-        txn.remove_invitation(&invitation);
+        withdraw(txn, &invitation);
     } else if txn.join_token(sha256)?.is_some() {
         txn.remove_join_token(sha256);
     } else if txn.node_token(sha256)?.is_some() {
@@ -94,6 +104,16 @@ pub(super) fn revoke(txn: &mut Txn<'_>, RevokeInvitation { sha256 }: &RevokeInvi
         return Ok(Err(Refusal::NotFound));
     }
     Ok(Ok(Outcome::default()))
+}
+
+/// Revokes all invitations of an inviter whose key may be stolen.
+pub(super) fn revoke_all_of(txn: &mut Txn<'_>, inviter: &str) -> Result<(), StoreError> {
+    for invitation in txn.invitations()? {
+        if invitation.inviter == inviter {
+            withdraw(txn, &invitation);
+        }
+    }
+    Ok(())
 }
 
 /// Removes the invitations whose inviter has lost the role, so that they do not return with it.
@@ -112,6 +132,14 @@ pub(super) fn remove_unauthorized(txn: &mut Txn<'_>) -> Result<(), StoreError> {
         }
     }
     Ok(())
+}
+
+/// An enrolment outlasts its invitation, unless that is revoked.
+fn withdraw(txn: &mut Txn<'_>, invitation: &Invitation) {
+    txn.remove_invitation(invitation);
+    for sha256 in &invitation.enrolled {
+        txn.remove_join_token(sha256);
+    }
 }
 
 /// Whether the member or department exists that it names.

@@ -1,7 +1,7 @@
 //! Locks and rekeys, and what they do to agents, entries and sign-ins.
 
-use super::Ruling;
 use super::confine::{Confinement, Verdict, own_path};
+use super::{Ruling, invitation};
 use crate::command::{ChangeLocks, LiftLocks, LockChange, Outcome, Refusal, SetLocks};
 use crate::directory::SERVER_PATH;
 use crate::model::{Agent, Entry, Lock, LockKind, LockOwner, SignIn};
@@ -10,11 +10,16 @@ use crate::view::Txn;
 
 pub(super) fn set(txn: &mut Txn<'_>, limits: &Confinement, command: &SetLocks) -> Ruling {
     let is_rekey = |lock: &Lock| lock.kind() == LockKind::Rekey;
+    // The lock of an ID has rekeys if the ID is a platform's.
+    let with_rekeys: &[LockKind] = match txn.has_stricter_rules()? {
+        true => &[LockKind::Host, LockKind::Id],
+        false => &[LockKind::Host],
+    };
     let mut all = command.lock.iter().chain(&command.rekeys);
     if !all.all(is_lockable)
         || !command.rekeys.iter().all(is_rekey)
         || command.lock.iter().any(|lock| {
-            is_rekey(lock) || lock.kind() != LockKind::Host && !command.rekeys.is_empty()
+            is_rekey(lock) || !with_rekeys.contains(&lock.kind()) && !command.rekeys.is_empty()
         })
     {
         return Ok(Err(Refusal::Malformed));
@@ -147,12 +152,16 @@ fn fits(new: &Lock, all: &[Lock]) -> bool {
 
 /// Returns the number of sign-ins that it has ended.
 fn put(txn: &mut Txn<'_>, lock: &Lock) -> Result<u64, StoreError> {
-    let renewed_before = txn.same_lock(lock)?.map_or(0, |same| same.renew_before);
+    let before = txn.same_lock(lock)?.unwrap_or_default();
     txn.put_lock(lock);
+    let refuses_more = lock.kind() != LockKind::Rekey || lock.refuse_before > before.refuse_before;
+    if refuses_more && txn.has_stricter_rules()? {
+        invitation::revoke_all_of(txn, &lock.target)?;
+    }
     match lock.kind() {
         LockKind::Host => mark_agent(txn, lock, true)?,
         LockKind::Person => return end_sign_ins(txn, &lock.target),
-        LockKind::Rekey if lock.renew_before > renewed_before => revise_entries(txn, lock)?,
+        LockKind::Rekey if lock.renew_before > before.renew_before => revise_entries(txn, lock)?,
         LockKind::Id | LockKind::Rekey => {}
     }
     Ok(0)
@@ -201,7 +210,7 @@ fn revise_entries(txn: &mut Txn<'_>, rekey: &Lock) -> Result<(), StoreError> {
     entries.sort_by_key(|entry| entry.sequence);
     for before in entries {
         let entry = Entry {
-            revision_number: before.revision_number.saturating_add(1),
+            revision_number: txn.next_revision(&before)?,
             ..Entry::clone(&before)
         };
         txn.replace_entry(&before, &entry);

@@ -63,7 +63,9 @@ pub(super) fn note_member(txn: &mut Txn<'_>, command: &NoteDownstreamMember) -> 
         .member
         .as_ref()
         .filter(|known| (&known.cluster_id, known.node_id) == (&new.cluster_id, new.node_id));
-    if same.map_or(!new.removed, |known| !known.removed) {
+    // Otherwise a node could escape its removal under another ID.
+    let is_fixed = agent.member.is_some() && !agent.can_reattest && txn.has_stricter_rules()?;
+    if same.map_or(!new.removed && !is_fixed, |known| !known.removed) {
         agent.member = Some(Box::new(new.clone()));
         txn.put_agent(&agent);
     }

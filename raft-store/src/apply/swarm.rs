@@ -64,6 +64,14 @@ pub(super) fn update(txn: &mut Txn<'_>, command: &SetSwarm) -> Ruling {
     if before.revision != draft.revision {
         return Ok(Err(Refusal::Conflict));
     }
+    // Revocations name users by the old claim, so they now apply to all earlier tokens.
+    if user_claim(&before) != user_claim(draft) && txn.has_stricter_rules()? {
+        let mut quota = txn.swarm_quota(&before.name)?;
+        if let Some(last) = quota.revoked_users.values().max().copied() {
+            quota.revoked_users = [(String::new(), last)].into();
+            txn.put_swarm_quota(&before.name, &quota);
+        }
+    }
     txn.put_swarm(&Swarm {
         revision: before.revision + 1,
         created_at: before.created_at,
@@ -72,6 +80,14 @@ pub(super) fn update(txn: &mut Txn<'_>, command: &SetSwarm) -> Ruling {
         ..draft.clone()
     });
     Ok(Ok(Outcome::default()))
+}
+
+/// The claim that names a swarm's users.
+pub(super) fn user_claim(swarm: &Swarm) -> &str {
+    match &swarm.users {
+        Some(users) if !users.claim.is_empty() => &users.claim,
+        _ => "sub",
+    }
 }
 
 pub(super) fn claim(txn: &mut Txn<'_>, command: &ClaimQuota) -> Ruling {

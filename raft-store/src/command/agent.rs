@@ -86,6 +86,9 @@ pub struct RenewAgent {
     /// See [`crate::model::Agent::return_key`].
     #[prost(bytes = "vec", tag = "5")]
     pub return_key: Vec<u8>,
+    /// Decimal serial of the SVID with which the agent has called; may be empty. Since feature level 22.
+    #[prost(string, tag = "6")]
+    pub caller_serial: String,
 }
 
 /// One SVID that was used for the first time.

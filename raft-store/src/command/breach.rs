@@ -159,7 +159,7 @@ impl fmt::Display for Breach {
             }
             Rule::Minter => format!("minter {value} is not below {limit}, the prefix of department {name}"),
             Rule::UserIssuer => format!(
-                "no swarm of department {name} has the identity provider {value}; ask an administrator of the cluster to set it"
+                "no swarm of department {name} has the identity provider {value} with this -userClaim; ask an administrator of the cluster to set it"
             ),
             Rule::Selector => format!(
                 "the entry of {value} would reach shared hosts, where department {name} must use the selector {limit}; add it to that entry"

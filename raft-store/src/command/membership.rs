@@ -33,7 +33,11 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 19: invitations; members inherit authorities after a restore.
 /// * 20: locks and rekeys.
 /// * 21: only a repeat of a join token needs proof of the agent's key.
-pub const FEATURE_LEVEL: u32 = 21;
+/// * 22: stricter rules for invitations, locks, renewals and departments.
+pub const FEATURE_LEVEL: u32 = 22;
+
+/// Feature level of the rules that `Txn::has_stricter_rules` guards.
+pub const STRICTER_RULES_LEVEL: u32 = 22;
 
 /// Feature level of access tokens, and of swarms whose agents act for users.
 pub const ACCESS_TOKENS_LEVEL: u32 = 16;

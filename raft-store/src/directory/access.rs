@@ -62,6 +62,14 @@ impl Access {
         after.map(|(_, sign_in)| sign_in)
     }
 
+    /// The role of each invited person whose sign-in is valid at `now`.
+    pub fn invited_roles(&self, now: i64) -> impl Iterator<Item = &Binding> {
+        self.sign_ins
+            .values()
+            .filter(move |sign_in| sign_in.is_valid(now))
+            .filter_map(|sign_in| sign_in.invited_as.as_ref())
+    }
+
     /// Takes over a row of one of the two tables; `None` removes it.
     pub(super) fn absorb(
         &mut self,

@@ -17,6 +17,8 @@ use crate::view::{Table, holder_key};
 /// Seconds by which the clocks of two nodes may differ: a node signs only while its clock is within
 /// 10 s of the median of all, and rounding adds one more.
 const CLOCKS_APART: i64 = 21;
+/// Stands for the key of an unrecorded SVID. It equals no digest.
+const UNKNOWN_KEY: &[u8] = &[0];
 
 /// Collects, row by row, what is needed to determine who may hold unrecorded SVIDs and CA
 /// certificates.
@@ -84,8 +86,17 @@ impl Unrecorded {
         if agent.is_banned_for_good() || !could_renew && !could_return {
             return None;
         }
-        if could_renew {
-            agent.expires_at = agent.expires_at.max(*self.signed.end());
+        if could_renew && agent.expires_at < *self.signed.end() {
+            // The known key keeps its own expiry, so that its time for a return does not begin again.
+            if could_return && agent.return_key != UNKNOWN_KEY {
+                let known = PendingSvid {
+                    serial: agent.serial.clone(),
+                    expires_at: agent.expires_at,
+                    return_key: std::mem::replace(&mut agent.return_key, UNKNOWN_KEY.to_vec()),
+                };
+                agent.pending.insert(0, known);
+            }
+            agent.expires_at = *self.signed.end();
         }
         agent.add_pending(PendingSvid::of_unrecorded(self.signed.clone()));
         Some(agent)

@@ -149,7 +149,11 @@ impl Agent {
     pub fn add_pending(&mut self, svid: PendingSvid) {
         let is_recorded = svid.unrecorded().is_none();
         self.pending.push(svid);
-        let alike = |svid: &PendingSvid| svid.unrecorded().is_none() == is_recorded;
+        // A restore keeps the key of the current SVID here too, and that must stay.
+        let is_current =
+            |svid: &PendingSvid| svid.serial == self.serial && !svid.return_key.is_empty();
+        let alike =
+            |svid: &PendingSvid| svid.unrecorded().is_none() == is_recorded && !is_current(svid);
         if self.pending.iter().filter(|svid| alike(svid)).count() > Self::PENDING_MAX
             && let Some(oldest) = self.pending.iter().position(alike)
         {

@@ -44,6 +44,9 @@ pub struct Invitation {
     /// Lifetime of the person's sign-in in seconds.
     #[prost(int64, tag = "12")]
     pub sign_in_ttl: i64,
+    /// SHA-256 of each join token of the enrolment that it created. Since feature level 22.
+    #[prost(bytes = "vec", repeated, tag = "13")]
+    pub enrolled: Vec<Vec<u8>>,
 }
 
 /// Who may use an invitation.
@@ -82,6 +85,8 @@ impl Invited {
 impl Invitation {
     /// Feature level of invitations.
     pub const FEATURE_LEVEL: u32 = 19;
+    /// What the subject of an invited person begins with.
+    pub const SUBJECT_PREFIX: &str = "invited:";
     /// Most invitations of one department, and of none.
     pub const OF_DEPARTMENT_MAX: usize = 2_000;
     /// Most invitations of all departments together.
@@ -105,7 +110,7 @@ impl Invitation {
     /// The role that an invited person gets.
     pub fn binding(&self) -> Binding {
         Binding {
-            subject: format!("invited:{}", self.name),
+            subject: format!("{}{}", Self::SUBJECT_PREFIX, self.name),
             role: self.role,
             department: self.department.clone(),
         }

@@ -20,6 +20,10 @@ pub struct DownstreamMember {
     /// That cluster has removed the node.
     #[prost(bool, tag = "4")]
     pub removed: bool,
+    /// Its SVID is refused too. Not for the nodes from before a restore, which may have been a drill. Since
+    /// feature level 22.
+    #[prost(bool, tag = "5")]
+    pub refused: bool,
 }
 
 impl Cluster {
@@ -32,6 +36,11 @@ impl Cluster {
 }
 
 impl Agent {
+    /// Whether it attested only once, as a node that its downstream cluster has since removed.
+    pub fn is_removed_node(&self) -> bool {
+        !self.can_reattest && self.member.as_ref().is_some_and(|member| member.refused)
+    }
+
     /// Seconds after the expiry of an SVID in which it may return. `default` is the configured value.
     pub fn return_window(&self, default: u32) -> u32 {
         let is_removed = self.member.as_ref().is_some_and(|member| member.removed);

@@ -69,6 +69,13 @@ impl Txn<'_> {
                 });
             }
         }
+        // A later department of this name must not see or lift its locks.
+        for mut lock in self.locks()? {
+            if lock.department == name && self.has_stricter_rules()? {
+                lock.department.clear();
+                self.put_lock(&lock);
+            }
+        }
         self.remove(Table::Departments, name.as_bytes());
         self.changed(ChangeKind::DepartmentsChanged);
         Ok(())

@@ -66,18 +66,23 @@ impl Txn<'_> {
 
     /// Removes the trust domain from those that an entry federates with. This is a change of the
     /// entry, which agents notice by its revision.
-    pub fn dissociate_entry(&mut self, entry: &Entry, trust_domain: &str) {
+    pub fn dissociate_entry(
+        &mut self,
+        entry: &Entry,
+        trust_domain: &str,
+    ) -> Result<(), StoreError> {
         self.unindex_federation(entry);
         let before = Some(Arc::new(entry.clone()));
         let mut entry = entry.clone();
         entry.federates_with.retain(|name| name != trust_domain);
-        entry.revision_number = entry.revision_number.saturating_add(1);
+        entry.revision_number = self.next_revision(&entry)?;
         self.put(Table::Entries, entry.id.as_bytes(), &entry);
         self.index_federation(&entry);
         self.changed(ChangeKind::EntrySet {
             id: entry.id.into(),
             before,
         });
+        Ok(())
     }
 
     /// Adds index rows for the trust domains that an entry federates with. Call this function and

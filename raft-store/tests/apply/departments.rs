@@ -22,7 +22,7 @@ fn world() -> World {
     world
 }
 
-fn department(name: &str, prefix: &str, trust_domain: &str) -> Department {
+pub(super) fn department(name: &str, prefix: &str, trust_domain: &str) -> Department {
     let limits = Limits {
         max_ttl: 60,
         max_entries: 2,

@@ -189,6 +189,7 @@ fn attest_with_refused_holder_changes_nothing() {
     assert_eq!(holders(&world, NOW), some(1, NOW + 10));
     let renewed = |number, until| {
         Command::RenewAgent(RenewAgent {
+            caller_serial: String::new(),
             return_key: Vec::new(),
             path: AGENT.into(),
             serial: "2".into(),

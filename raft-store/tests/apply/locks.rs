@@ -13,7 +13,7 @@ fn world() -> World {
     world
 }
 
-fn lock(kind: LockKind, path: &str) -> Lock {
+pub(super) fn lock(kind: LockKind, path: &str) -> Lock {
     Lock {
         kind: kind.into(),
         target: format!("spiffe://example.org{path}"),
@@ -21,7 +21,7 @@ fn lock(kind: LockKind, path: &str) -> Lock {
     }
 }
 
-fn set(lock: Lock) -> Command {
+pub(super) fn set(lock: Lock) -> Command {
     Command::SetLocks(SetLocks {
         lock: Some(lock),
         rekeys: Vec::new(),

@@ -22,6 +22,7 @@ mod retries;
 mod returns;
 mod scope;
 mod sets;
+mod stricter_rules;
 mod swarms;
 mod tokens;
 mod updates;
@@ -165,6 +166,7 @@ fn attest(path: &str, serial: &str) -> Command {
 
 fn renew(serial: &str) -> Command {
     Command::RenewAgent(RenewAgent {
+        caller_serial: String::new(),
         return_key: Vec::new(),
         path: AGENT.into(),
         serial: serial.into(),

@@ -27,6 +27,7 @@ fn world() -> World {
 fn with(key: u8, window: u32) -> Command {
     Command::ReturnAgent(ReturnAgent {
         renewal: RenewAgent {
+            caller_serial: String::new(),
             path: AGENT.into(),
             serial: "2".into(),
             expires_at: NOW + 100,
@@ -78,6 +79,7 @@ fn return_agent_of_removed_node_or_cluster_is_refused() {
             node_id,
             entry_id: "e".into(),
             removed,
+            refused: false,
         };
         Command::NoteDownstreamMember(NoteDownstreamMember {
             path: AGENT.into(),

@@ -195,6 +195,7 @@ async fn restored_agent_may_hold_unrecorded_svids_until_it_uses_a_newer_one() {
     // The responses to its renewals are lost. There are more of them than pending SVIDs are kept.
     let renewals = (1..=6).map(|serial: u64| {
         let renewal = Command::RenewAgent(RenewAgent {
+            caller_serial: String::new(),
             return_key: Vec::new(),
             path: AGENT.into(),
             serial: serial.to_string(),
@@ -246,6 +247,48 @@ async fn restored_agent_banned_or_expired_gets_no_unrecorded_svid() {
         });
         let (node, _) = restored(&backup);
         assert_eq!(**node.registry.read().agent(&agent.path).unwrap(), agent);
+    }
+}
+
+#[tokio::test]
+async fn restored_agent_keeps_the_end_of_its_return_window() {
+    let proof = chancery_raft_store::command::ReturnProof {
+        key_sha256: vec![1; 32],
+        default_return_within: 100,
+        ..Default::default()
+    };
+    let bytes = filled().await.backup();
+    // Expired and valid at the time of the backup.
+    for expires_at in [-60, 6] {
+        let mut agent = model::Agent {
+            path: "/spire/agent/join_token/t".into(),
+            serial: "1".into(),
+            expires_at,
+            sequence: 3,
+            return_key: proof.key_sha256.clone(),
+            ..model::Agent::default()
+        };
+        for _ in 0..3 {
+            let key = Table::Agents.key(agent.path.as_bytes());
+            let (node, _) = restored(&changed(&bytes, |_, rows| {
+                drop(rows.insert(key, agent.encode_to_vec()))
+            }));
+            agent = model::Agent::clone(node.registry.read().agent(&agent.path).unwrap());
+            // Returns whose responses are lost.
+            for serial in 2..9 {
+                agent.add_pending(model::PendingSvid {
+                    serial: serial.to_string(),
+                    ..Default::default()
+                });
+            }
+            let after = |seconds| {
+                agent.check_return(&proof, &Cluster::default(), None, expires_at + seconds)
+            };
+            assert_eq!(
+                [after(100), after(101)],
+                [Ok(()), Err(chancery_raft_store::Refusal::ReturnTooLate)]
+            );
+        }
     }
 }
 

@@ -276,7 +276,7 @@ fn agent_command() -> impl Strategy<Value = Command> {
                 })
             ),
             3 => (agent(), serial(), prop::option::of(noted_holders())).prop_map(|(path, serial, holder)| {
-                Command::RenewAgent(RenewAgent { return_key: Vec::new(), path, serial, expires_at: 10, holder })
+                Command::RenewAgent(RenewAgent { caller_serial: String::new(), return_key: Vec::new(), path, serial, expires_at: 10, holder })
             }),
             2 => prop::collection::vec(activation, 0..3)
                 .prop_map(|activations| Command::ActivateAgents(ActivateAgents { activations })),

@@ -108,6 +108,7 @@ impl Known {
                 ids: vec![id, format!("none{number}")],
             }),
             (62..78, _, Some(path)) => Command::RenewAgent(RenewAgent {
+                caller_serial: String::new(),
                 return_key: Vec::new(),
                 path,
                 serial: number.to_string(),

@@ -5,7 +5,6 @@ set -u
 # shellcheck source=tests/tests/integration/scenario.sh
 . "$(dirname "$0")/scenario.sh"
 
-lacks() { "${@:2}" >out 2>&1 && ! grep -E -- "$1" out; }
 # Runs the command that the last one has printed in its last line.
 as_printed() { local words; read -ra words < <(tail -n 1 out); "${words[@]}" "$@"; }
 accepted() { openssl verify -CAfile <(at 1 bundle show) -untrusted "$1" "$1"; }
@@ -157,7 +156,6 @@ administers() {
     printf 'X509-SVID:\n%s\n\nPrivate key:\n%s\n\nRoot CAs:\n%s\n' "$(<"$1/svid.pem")" "$(<"$1/svid.key")" "$(<"$1/bundle.pem")" >"$1/all"
     at 1 migrate data -from-server "127.0.0.1:$((PORT + 3))" -from-svid "$1/all" -dry-run
 }
-run_agent() { chancery-agent run -config "$1/agent.toml" >>"$1.log" 2>&1 & PID[$1]=$!; }
 
 stolen_host() {
     first

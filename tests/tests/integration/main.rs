@@ -79,4 +79,5 @@ mod upstream_ca;
 mod watch;
 mod wit_agent;
 mod wit_verifiers;
+mod withdrawn_rights;
 mod x509pop;

@@ -229,6 +229,18 @@ const LEVEL_21: Sample = Sample {
     ..LEVEL_10
 };
 
+/// Like [`LEVEL_6`], with feature level 22: a renewal names its caller, and an invitation has enrolled three servers.
+const LEVEL_22: Sample = Sample {
+    archive: "level-22.tar.gz",
+    peer: "127.0.0.1:19781",
+    cluster: "4b3fc9f7-3749-4805-8709-5953b540a981",
+    applied: 25,
+    aliases: 4,
+    written: 1_798_723_561,
+    keys: LEVEL_6.keys,
+    ..LEVEL_10
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -739,6 +751,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_19.archive,
                 LEVEL_20.archive,
                 LEVEL_21.archive,
+                LEVEL_22.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,
@@ -802,4 +815,11 @@ async fn server_run_level_21_data_backup_and_agent_keep_everything() -> anyhow::
     serves_all(&LEVEL_21).await?;
     restores_all(&LEVEL_21).await?;
     agent_keeps_its_identity(&LEVEL_21).await
+}
+
+#[tokio::test]
+async fn server_run_level_22_data_backup_and_agent_keep_everything() -> anyhow::Result<()> {
+    serves_all(&LEVEL_22).await?;
+    restores_all(&LEVEL_22).await?;
+    agent_keeps_its_identity(&LEVEL_22).await
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
@@ -53,6 +53,8 @@ struct Platform {
     client: Client,
     token: TokenSource,
     choice: Choice,
+    /// The first SPIFFE ID that it has received. A running job keeps its identity.
+    first_id: OnceLock<String>,
     formats: Formats,
 }
 
@@ -99,6 +101,7 @@ impl PlatformFlags {
             client: client.build(),
             token: self.token.clone(),
             choice: choice.clone(),
+            first_id: OnceLock::new(),
             formats: formats.clone(),
         });
         let state = (platform, Duration::ZERO, 0_u32, false);
@@ -172,7 +175,12 @@ impl Platform {
         let form = form_urlencoded::Serializer::new(String::new())
             .append_pair("token", token)
             .extend_pairs(values.iter().map(|value| (name, value)))
-            .extend_pairs(spiffe_id.iter().map(|id| ("spiffe_id", id)))
+            .extend_pairs(
+                self.first_id
+                    .get()
+                    .or(spiffe_id.as_ref())
+                    .map(|id| ("spiffe_id", id)),
+            )
             .extend_pairs(hint.iter().map(|hint| ("hint", hint)))
             .finish();
         let request = Request::post(self.url.clone(), form)
@@ -191,8 +199,10 @@ impl Platform {
         };
         let url = &self.url;
         if status.is_success() {
-            let issued = serde_json::from_slice(&body);
-            return Ok(issued.with_context(|| format!("the response of {url} is malformed"))?);
+            let issued: Response = serde_json::from_slice(&body)
+                .with_context(|| format!("the response of {url} is malformed"))?;
+            self.first_id.get_or_init(|| issued.spiffe_id.clone());
+            return Ok(issued);
         }
         // A response without a description is from a proxy, or from a node that is not upgraded yet.
         let error: Value = serde_json::from_slice(&body).unwrap_or_default();

@@ -1,12 +1,13 @@
 //! Listens for brokers and authenticates them by mutual TLS. The agent presents its own SVID.
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use chancery_base::environment;
-use chancery_identity::x509_svid::{Purpose, read_svid, verify_chain};
+use chancery_identity::x509_svid::{Facts, Purpose, read_svid, verify_chain};
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
@@ -27,6 +28,10 @@ use crate::workload::grpc::{Methods as _, Server};
 use crate::workload::{Limits, SocketFolders, Workloads, listen_for_group, with_reflection};
 
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+/// How often the SVID of an open connection is verified with the current bundles.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
+/// Servers begin the validity of an SVID this long before they sign it.
+const BACKDATE_SECONDS: i64 = 10;
 
 /// The listeners of the Broker API.
 pub(crate) struct Endpoint {
@@ -135,7 +140,12 @@ impl Connections {
             stream = handshake => stream??,
             () = slot.evicted() => return Ok(()),
         };
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let chain = stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .unwrap_or_default()
+            .to_vec();
         let svid = read_svid(chain.first().context("no certificate")?)?;
         let broker = self.brokers.iter().find(|b| b.id == svid.id.as_str());
         let peer = Peer {
@@ -148,8 +158,29 @@ impl Connections {
         // A broker that loses its entry must not keep its access.
         let seconds = u64::try_from(svid.not_after - environment::now()).unwrap_or(0);
         let expiry = tokio::time::sleep(Duration::from_secs(seconds + 1));
-        self.server.serve(stream, &slot, peer, expiry).await;
+        tokio::select! {
+            biased;
+            Err(error) = self.while_trusted(&chain) => {
+                tracing::warn!(spiffe_id = svid.id.as_str(), %error, "closed the connection of a broker");
+            }
+            () = self.server.clone().serve(stream, &slot, peer, expiry) => {}
+        }
         Ok(())
+    }
+
+    /// Fails when the broker is locked or rekeyed, or when its root leaves the bundle.
+    async fn while_trusted(&self, chain: &[CertificateDer<'_>]) -> anyhow::Result<Infallible> {
+        let (mut locks, connected_at) = (self.workloads.locks.subscribe(), environment::now());
+        loop {
+            let svid = verify(&self.workloads.index()?.snapshot, chain, connected_at)?;
+            let issued_at = svid.not_before.saturating_add(BACKDATE_SECONDS);
+            locks
+                .borrow_and_update()
+                .check(svid.id.as_str(), issued_at)?;
+            tokio::time::timeout(VERIFY_INTERVAL, locks.changed())
+                .await
+                .unwrap_or(Ok(()))?;
+        }
     }
 
     /// With the current SVID and bundles.
@@ -192,13 +223,8 @@ impl ClientCertVerifier for IsBroker {
         intermediates: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let domain = read_svid(leaf).map_err(|_| CertificateError::BadEncoding)?;
-        let domain = domain.id.trust_domain();
-        let bundle = self.snapshot.bundles().find(|b| b.trust_domain == domain);
-        let roots = bundle.ok_or(CertificateError::UnknownIssuer)?.roots();
         let chain = [std::slice::from_ref(leaf), intermediates].concat();
-        let svid = verify_chain(&chain, &domain, &roots, Purpose::Client, environment::now());
-        let id = svid.map_err(|_| CertificateError::UnknownIssuer)?.id;
+        let id = verify(&self.snapshot, &chain, environment::now())?.id;
         if !self.brokers.iter().any(|broker| broker.id == id.as_str()) {
             let spiffe_id = id.as_str();
             tracing::warn!(spiffe_id, "refused a client that is not in broker.brokers");
@@ -208,4 +234,18 @@ impl ClientCertVerifier for IsBroker {
     }
 
     chancery_base::verify_handshake_signatures!();
+}
+
+/// Verifies a chain with the bundle of its own trust domain.
+fn verify(
+    snapshot: &Snapshot,
+    chain: &[CertificateDer<'_>],
+    now: i64,
+) -> Result<Facts, rustls::Error> {
+    let leaf = chain.first().and_then(|leaf| read_svid(leaf).ok());
+    let domain = leaf.ok_or(CertificateError::BadEncoding)?.id.trust_domain();
+    let bundle = snapshot.bundles().find(|b| b.trust_domain == domain);
+    let roots = bundle.ok_or(CertificateError::UnknownIssuer)?.roots();
+    verify_chain(chain, &domain, &roots, Purpose::Client, now)
+        .map_err(|_| CertificateError::UnknownIssuer.into())
 }

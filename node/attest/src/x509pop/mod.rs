@@ -64,6 +64,12 @@ pub trait OwnAuthorities: Send + Sync {
     /// # Errors
     /// `Unavailable` without a quorum.
     async fn ensure_latest(&self) -> Result<(), Status>;
+
+    /// Checks an SVID that is valid from this Unix second against the latest locks and rekeys.
+    ///
+    /// # Errors
+    /// `PermissionDenied`, or `Unavailable` without a quorum.
+    async fn check_locks(&self, id: &str, not_before: i64) -> Result<(), Status>;
 }
 
 /// Trusted roots.
@@ -457,6 +463,13 @@ impl NodeAttestor for X509Pop {
                 format!("challenge response verification failed: {why}"),
             )
         })?;
+        // The SVID is in the payload, so the gate has not checked it.
+        if let (Roots::Spiffe { authorities, .. }, [id]) = (&self.roots, presented.leaf.uris()) {
+            authorities
+                .check_locks(id.as_str(), presented.leaf.not_before())
+                .await
+                .map_err(AttestError::Conversation)?;
+        }
         // An authority may have been revoked in the meantime.
         if !Arc::ptr_eq(&self.trusted()?, &trusted) {
             (_, authorities) = self.verify(&presented, node.now).await?;

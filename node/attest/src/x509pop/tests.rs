@@ -63,6 +63,10 @@ struct Authorities {
 
 #[async_trait]
 impl OwnAuthorities for Authorities {
+    async fn check_locks(&self, _: &str, _: i64) -> Result<(), Status> {
+        Ok(())
+    }
+
     fn known(&self) -> KnownCas {
         self.known.lock().unwrap().clone()
     }

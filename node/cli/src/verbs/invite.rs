@@ -247,7 +247,8 @@ async fn ensure_department(session: &mut Session<'_, '_>, name: &str) -> Result<
         .call(client.create_department(request(CreateDepartmentRequest { department })))
         .await?;
     session.err(&format!(
-        "Created the department {name}; see `chancery department show {name}`.\n"
+        "Created the department {name}; see `chancery department show {name}`.\n\
+         It is not isolated, so its CA can sign any ID of this trust domain.\n"
     ))
 }
 

@@ -53,6 +53,9 @@ pub(crate) struct Change {
     /// A CI job, by its name in sign_in.jobs of the server's configuration
     #[arg(long, value_name = "NAME", group = "subject")]
     job: Option<String>,
+    /// An invited person; only for `unbind`, which ends the sign-in
+    #[arg(long, value_name = "NAME", group = "subject")]
+    invited: Option<String>,
     /// A program that authenticates with an X.509-SVID
     #[arg(long = "spiffeID", value_name = "ID", group = "subject")]
     spiffe_id: Option<String>,
@@ -115,6 +118,7 @@ impl Change {
             ("user:", &self.user),
             ("group:", &self.group),
             ("job:", &self.job),
+            ("invited:", &self.invited),
         ];
         // A whole subject, as `role list` prints it, is accepted too.
         let named = named.into_iter().find_map(|(kind, name)| {

@@ -119,6 +119,12 @@ impl Admission {
     /// and each write costs every node. Few are checked at a time, so that they do not delay other
     /// callers of barriers.
     async fn check_token(&self, connection: &PeerConnection, token: &[u8]) -> Result<(), Status> {
+        // The cluster's time stands still during a tie, so an expired token would be accepted.
+        if self.consensus.are_clocks_tied() {
+            return Err(Status::unavailable(
+                "the expiry of node tokens cannot be checked, because the voters' clocks disagree; correct them",
+            ));
+        }
         let looked_at = self.looked_at.try_acquire();
         let _looked_at = looked_at.map_err(|_| {
             Status::unavailable("too many nodes are joining with tokens now; try again")

@@ -60,18 +60,23 @@ impl DepartmentsService {
         }
     }
 
-    fn read(&self, name: &str) -> Answer {
+    fn read<T>(&self, request: &Request<T>, name: &str) -> Answer {
+        let sight = sight(&self.state, request)?;
         let directory = self.state.local();
         let department = directory
             .departments()
             .get(name)
             .ok_or_else(|| refused(Refusal::NotFound, name))?;
-        Ok(Response::new(self.message(&directory, department, false)))
+        Ok(Response::new(self.message(
+            &directory,
+            &sight.department_in(&directory, department),
+            false,
+        )))
     }
 
     /// A department that was just written, with its warnings.
-    fn written(&self, name: &str) -> Answer {
-        let (response, directory) = (self.read(name)?, self.state.local());
+    fn written<T>(&self, request: &Request<T>, name: &str) -> Answer {
+        let (response, directory) = (self.read(request, name)?, self.state.local());
         let all = directory.departments();
         let warnings = all
             .get(name)
@@ -124,7 +129,7 @@ impl Departments for DepartmentsService {
         let name = draft.name.clone();
         self.write(&request, &name, Command::CreateDepartment(draft))
             .await?;
-        self.written(&name)
+        self.written(&request, &name)
     }
 
     async fn get_department(&self, request: Request<api::DepartmentName>) -> Answer {
@@ -142,7 +147,9 @@ impl Departments for DepartmentsService {
                 .filter(|own| own.name == *name);
             own.map(|own| Response::new(self.message(&directory, own, true)))
         };
-        let found = self.read(name).or_else(|missing| own.ok_or(missing));
+        let found = self
+            .read(&request, name)
+            .or_else(|missing| own.ok_or(missing));
         Ok(freshness.mark(found.map_err(|status| freshness.mark_error(status))?))
     }
 
@@ -159,7 +166,9 @@ impl Departments for DepartmentsService {
             .filter(|d| sight.has_department(&d.name));
         let own = directory.departments().own().filter(|_| sight.is_whole());
         Ok(freshness.mark(Response::new(api::ListDepartmentsResponse {
-            departments: seen.map(|d| self.message(&directory, d, false)).collect(),
+            departments: seen
+                .map(|d| self.message(&directory, &sight.department_in(&directory, d), false))
+                .collect(),
             own: own.map(|own| self.message(&directory, own, true)),
         })))
     }
@@ -182,7 +191,7 @@ impl Departments for DepartmentsService {
             limits: limits.map_err(Status::invalid_argument)?,
         });
         self.write(&request, name, command).await?;
-        self.written(name)
+        self.written(&request, name)
     }
 
     async fn suspend_department(&self, request: Request<api::DepartmentName>) -> Answer {
@@ -193,7 +202,7 @@ impl Departments for DepartmentsService {
             .into_parts()
             .0;
         loop {
-            let mut response = self.read(name)?;
+            let mut response = self.read(&request, name)?;
             let mut clusters = response
                 .get_ref()
                 .usage
@@ -209,12 +218,12 @@ impl Departments for DepartmentsService {
 
     async fn resume_department(&self, request: Request<api::DepartmentName>) -> Answer {
         self.act(&request, Command::ResumeDepartment).await?;
-        self.read(&request.get_ref().name)
+        self.read(&request, &request.get_ref().name)
     }
 
     async fn delete_department(&self, request: Request<api::DepartmentName>) -> Answer {
         self.state.ensure_latest().await?;
-        let last = self.read(&request.get_ref().name);
+        let last = self.read(&request, &request.get_ref().name);
         self.act(&request, Command::DeleteDepartment).await?;
         last
     }

@@ -59,6 +59,7 @@ impl Returns for ReturnsService {
             node_id,
             entry_id: entry.id.to_string(),
             removed: false,
+            refused: false,
         };
         let is_known = self
             .state

@@ -295,8 +295,12 @@ impl Agent for AgentService {
         let caller = calling_agent(&request)?.clone();
         let deadline = deadline(&request)?;
         let actor = actor(&request)?;
+        let serial = match request.extensions().get() {
+            Some(Caller::Certificate(svid)) => svid.serial().to_owned(),
+            _ => return Err(Status::internal("the agent has no certificate")),
+        };
         let params = request.into_inner().params;
-        let svid = renew::renew(self, &caller, &actor, params, deadline).await?;
+        let svid = renew::renew(self, &caller, serial, &actor, params, deadline).await?;
         Ok(Response::new(api::RenewAgentResponse { svid: Some(svid) }))
     }
 

@@ -1,4 +1,4 @@
-//! The locks, suspensions, bans and removals that a restore undoes, as far as this node's audit log has them.
+//! The locks, suspensions, bans, removals and updates that a restore undoes, as far as this node's audit log has them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,9 +13,18 @@ use serde_json::Value;
 
 /// The commands that repeat them, in their first order.
 pub(super) fn commands(directory: &Path, past: &PastEpoch) -> io::Result<Vec<String>> {
-    let values = ["department", "agent", "role_binding", "entry", "lock"]
-        .map(str::to_owned)
-        .into();
+    let values = [
+        "department",
+        "agent",
+        "role_binding",
+        "entry",
+        "lock",
+        "federated_bundle",
+        "federation",
+        "swarm",
+    ]
+    .map(str::to_owned)
+    .into();
     let filter = Filter {
         matches: vec![Match {
             values,
@@ -25,6 +34,9 @@ pub(super) fn commands(directory: &Path, past: &PastEpoch) -> io::Result<Vec<Str
     };
     // By object: whether the restored state has it, and the command for its last change.
     let mut changed = BTreeMap::new();
+    // By SPIFFE ID: whether the restored state has the agent.
+    let mut agents = BTreeMap::new();
+    let mut updates = BTreeMap::new();
     let (mut start, mut has_begun) = (Some(Start::Oldest), false);
     while let Some(from) = start {
         let page = page(directory, LogName::Admin, from, &filter)?;
@@ -51,7 +63,18 @@ pub(super) fn commands(directory: &Path, past: &PastEpoch) -> io::Result<Vec<Str
                 ]
                 .map(Value::to_string);
                 let (existed, command) = changed.entry(key).or_insert((!before.is_null(), None));
-                *command = repetition(&event, *existed).map(|line| (record.time, line));
+                let name = event["name"].to_string();
+                if event["object"] == "agent" {
+                    agents.entry(name.clone()).or_insert(*existed);
+                }
+                let is_new_agent = agents.get(&name) == Some(&false);
+                *command =
+                    repetition(&event, *existed, is_new_agent).map(|line| (record.time, line));
+                updates.extend(
+                    update(&event)
+                        .filter(|_| *existed)
+                        .map(|line| (line, record.time)),
+                );
             }
         }
         start = page.next.filter(|_| page.has_more).map(Start::At);
@@ -59,6 +82,7 @@ pub(super) fn commands(directory: &Path, past: &PastEpoch) -> io::Result<Vec<Str
     let mut commands: Vec<_> = changed
         .into_values()
         .filter_map(|(_, command)| command)
+        .chain(updates.into_iter().map(|(line, time)| (time, line)))
         .collect();
     commands.sort();
     Ok(commands
@@ -83,10 +107,14 @@ pub(super) fn warning(commands: io::Result<Vec<String>>) -> String {
     )
 }
 
-fn repetition(event: &Value, existed: bool) -> Option<String> {
+fn repetition(event: &Value, existed: bool, is_new_agent: bool) -> Option<String> {
     let (name, before, after) = (event["name"].as_str()?, &event["before"], &event["after"]);
     let word = shell_word(name);
     Some(match event["object"].as_str()? {
+        // A host that the cluster does not know cannot be locked, but it could attest again.
+        _ if is_new_agent && (after["banned"] == true || after["kind"] == "host") => {
+            format!("agent ban -spiffeID {word} -force")
+        }
         "lock" => lock(&word, after)?,
         "department" if after["suspended"] == true => format!("department suspend {word}"),
         "agent" if after["banned"] == true => format!("agent ban -spiffeID {word}"),
@@ -94,6 +122,9 @@ fn repetition(event: &Value, existed: bool) -> Option<String> {
         "department" if before["suspended"] == true => format!("department suspend {word}"),
         "agent" => format!("agent evict -spiffeID {word}"),
         "entry" if event["command"] != "delete_agent" => format!("entry delete -entryID {word}"),
+        "federated_bundle" => format!("bundle delete -id {word} -mode dissociate"),
+        "federation" => format!("federation delete -id {word}"),
+        "swarm" => format!("swarm delete {word} -yes"),
         "role_binding" => {
             let subject = match name.split_once(':')? {
                 (kind @ ("user" | "group" | "job"), name) => {
@@ -112,6 +143,18 @@ fn repetition(event: &Value, existed: bool) -> Option<String> {
         }
         _ => return None,
     })
+}
+
+/// An update may have withdrawn a right. The operator has to compare the values.
+fn update(event: &Value) -> Option<String> {
+    let (object, command) = (event["object"].as_str()?, event["command"].as_str()?);
+    let is_update = matches!(
+        command,
+        "update_entries" | "update_department" | "update_swarm" | "apply_set"
+    ) && matches!(object, "entry" | "department" | "swarm")
+        && !event["after"].is_null();
+    let name = shell_word(event["name"].as_str()?);
+    is_update.then(|| format!("{object} show {name}  # its update is undone"))
 }
 
 /// `None` if the lock has ended, or if the parent sends it again.

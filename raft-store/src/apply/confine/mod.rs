@@ -81,6 +81,8 @@ struct Member {
     own: String,
     /// Paths that have rights beyond the caller's, other than by an entry.
     privileged: Vec<String>,
+    /// Whether the paths below `/chancery` are refused. The empty prefix of an isolated department contains them.
+    reserves_paths: bool,
     search: RefCell<entries::Search>,
 }
 
@@ -191,6 +193,7 @@ impl Member {
             departments,
             own,
             privileged: principal.admin_paths.clone(),
+            reserves_paths: txn.has_stricter_rules()?,
             search: RefCell::default(),
         };
         for swarm in txn.swarms()? {
@@ -297,7 +300,8 @@ impl Member {
     /// The department of a path, if the caller has the right there.
     fn having(&self, right: Right, path: &str) -> Option<&Department> {
         let department = self.departments.iter().find(|d| d.contains(path));
-        department.filter(|d| self.rights.within(right, &d.name))
+        let is_reserved = self.reserves_paths && path.split('/').nth(1) == Some("chancery");
+        department.filter(|d| self.rights.within(right, &d.name) && !is_reserved)
     }
 
     /// The department in which the caller may create this path. The error is the same whether or not

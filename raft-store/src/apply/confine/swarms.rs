@@ -3,6 +3,7 @@
 use chancery_identity::swarm::is_within;
 
 use super::{Member, Stop, Verdict, allow, outside, own_path};
+use crate::apply::swarm::user_claim;
 use crate::command::{Breach, Command, Rule, SetSwarm};
 use crate::model::{Department, Right, Swarm};
 use crate::view::Txn;
@@ -69,8 +70,12 @@ impl Member {
         }
         // The nodes send requests to this URL.
         if let Some(issuer) = draft.user_issuer() {
+            // With a claim that users can edit, an editor could name any user.
+            let takes_any_claim = !txn.has_stricter_rules()?;
             let has_it = |swarm: &Swarm| {
-                department.contains(&swarm.prefix) && swarm.user_issuer() == Some(issuer)
+                department.contains(&swarm.prefix)
+                    && swarm.user_issuer() == Some(issuer)
+                    && (takes_any_claim || user_claim(swarm) == user_claim(draft))
             };
             if !txn.swarms()?.iter().any(has_it) {
                 return Err(breach(Rule::UserIssuer, issuer).into());

@@ -52,6 +52,10 @@ async fn editor_reaches_nothing_beyond_its_department() -> anyhow::Result<()> {
     )?;
     cluster.ok(&format!("swarm update a.bots {provider}"))?;
     editor.ok("swarm update a.bots -userScope publish")?;
+    editor.refused(
+        "swarm update a.bots -userClaim given_name",
+        "ask an administrator",
+    )?;
     editor.ok("swarm update a.bots -userIssuer=")?;
     let svids = agent.round(api).await?;
     ensure!(

@@ -1,5 +1,6 @@
 //! Departments with clusters of their own.
 
+mod callers;
 mod guards;
 mod returns;
 mod revocation;

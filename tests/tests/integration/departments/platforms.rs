@@ -499,3 +499,27 @@ async fn exec_with_a_platform_writes_and_renews_the_files() -> anyhow::Result<()
     .await?;
     Ok(())
 }
+
+#[test]
+fn lock_platform_rekeys_its_ids_with_rights_until_its_tokens_expire() -> anyhow::Result<()> {
+    let scene = Scene::start(1, Issuer::start()?, "")?;
+    scene.register("/deploy", "-selector token:repository_id:7")?;
+    scene.register("/test", "-selector token:repository_id:8")?;
+    let cluster = &scene.cluster;
+    cluster.ok("role bind responder -spiffeID @/deploy -all")?;
+
+    let effect = cluster.value(&format!("lock -spiffeID {PLATFORM} -reason test"))?;
+
+    let rekey = &effect["locks"][1];
+    ensure!(
+        rekey["target"]["name"] == "spiffe://example.org/deploy",
+        "{effect}"
+    );
+    let until: i64 = rekey["until"].to_string().trim_matches('"').parse()?;
+    ensure!(until > environment::now() + 23 * 3_600, "{effect}");
+    ensure!(
+        effect["other_ids"] == json!(["spiffe://example.org/test"]),
+        "{effect}"
+    );
+    Ok(())
+}

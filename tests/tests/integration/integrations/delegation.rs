@@ -350,21 +350,39 @@ async fn broker_connection_ends_when_its_svid_expires() -> anyhow::Result<()> {
         "proxy",
         "-selector unix:uid:$(id -u) -x509SVIDTTL 15",
     )?;
+    let mut stream = open_stream(&example).await?;
+    ensure!(next(&mut stream).await?.is_err());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broker_connection_ends_when_its_id_is_rekeyed() -> anyhow::Result<()> {
+    let example = Example::start("delegation", "").await?;
+    create(&example, "proxy", "-selector unix:uid:$(id -u)")?;
+    let mut stream = open_stream(&example).await?;
+    example.run("chancery rekey -spiffeID spiffe://example.org/proxy")?;
+    ensure!(next(&mut stream).await?.is_err());
+    open_stream(&example).await.map(drop)
+}
+
+/// An open stream of the broker `/proxy`, after its first message.
+async fn open_stream(
+    example: &Example,
+) -> anyhow::Result<tonic::Streaming<broker::SubscribeToJwtBundlesResponse>> {
     let value = WorkloadPidReference { pid: 1 }.encode_to_vec();
     let reference = Some(prost_types::Any {
         type_url: PID.into(),
         value,
     });
     let reference = Some(WorkloadReference { reference });
-    let mut client = connect(&example, "/proxy", false).await?;
+    let mut client = connect(example, "/proxy", false).await?;
     let stream =
         client.subscribe_to_jwt_bundles(with_header(broker::SubscribeToJwtBundlesRequest {
             reference,
         }));
     let mut stream = stream.await?.into_inner();
     next(&mut stream).await??;
-    ensure!(next(&mut stream).await?.is_err());
-    Ok(())
+    Ok(stream)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -277,3 +277,25 @@ async fn mint_with_user_claim_names_the_user_by_it() -> anyhow::Result<()> {
     assert_eq!(part(&agent.identity.access_token, 1)?["sub"], "alice");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mint_after_a_change_to_email_refuses_unverified_and_revoked_users() -> anyhow::Result<()> {
+    let provider = Issuer::start()?;
+    let scene = scene(&provider).await?;
+    let (cluster, issued_at) = (&scene.cluster, now());
+    let node = &cluster.nodes()[0];
+    cluster.json(node, &["swarm", "revoke", "s", "-user", "pairwise"])?;
+    cluster.json(node, &["swarm", "update", "s", "-userClaim", "email"])?;
+    let client = scene.client(node, Some(SUPERVISOR)).await?;
+    for (is_verified, code, why) in [
+        (false, Code::Unauthenticated, "not verified"),
+        (true, Code::PermissionDenied, "issued before a revocation"),
+    ] {
+        let token = provider.sign(json!({
+            "iss": provider.url, "aud": "agents", "sub": "pairwise", "email": "alice@example.org", "email_verified": is_verified,
+            "iat": issued_at, "exp": now() + 200, "scp": "read",
+        }))?;
+        refused(mint(&client, 1, for_user("t", token)).await, code, why)?;
+    }
+    Ok(())
+}

@@ -14,6 +14,8 @@ use chancery_admin_client::paint::{Paint, Tone};
 use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request};
 use chancery_admin_client::zone::Zone;
 use chancery_admin_client::{host_names, text};
+use chancery_api::chancery::migrate::v1::ImportAgentBanRequest;
+use chancery_api::chancery::migrate::v1::migration_client::MigrationClient;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::agent::v1::{
     BanAgentRequest, CountAgentsRequest, CountAgentsResponse, DeleteAgentRequest, GetAgentRequest,
@@ -49,7 +51,7 @@ pub(crate) enum Verb {
     /// Bans an agent: the cluster refuses its calls, and it cannot attest again
     #[command(after_help = "Example:\n  \
         chancery agent ban -spiffeID spiffe://example.org/spire/agent/join_token/1f0d")]
-    Ban(One),
+    Ban(Ban),
     /// Evicts an agent: it has to attest again
     #[command(after_help = "Example:\n  \
         chancery agent evict -spiffeID spiffe://example.org/spire/agent/join_token/1f0d")]
@@ -129,11 +131,22 @@ pub(crate) struct One {
     common: Common,
 }
 
+/// `agent ban`.
+#[derive(Debug, Args)]
+pub(crate) struct Ban {
+    /// Also bans an agent that the cluster does not know, for example after a restore
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    agent: One,
+}
+
 impl Verb {
     pub(crate) fn run(self, host: &mut Host<'_>) -> Result<(), CliError> {
         let common = match &self {
             Verb::List(verb) | Verb::Count(verb) => &verb.common,
-            Verb::Show(verb) | Verb::Ban(verb) | Verb::Evict(verb) => &verb.common,
+            Verb::Show(verb) | Verb::Evict(verb) => &verb.common,
+            Verb::Ban(verb) => &verb.agent.common,
             Verb::Purge(verb) => verb.common(),
             Verb::AllowReturns(verb) => &verb.common,
         };
@@ -141,7 +154,7 @@ impl Verb {
             Verb::List(verb) => verb.list(session).await,
             Verb::Count(verb) => verb.count(session).await,
             Verb::Show(verb) => verb.show(session).await,
-            Verb::Ban(verb) => verb.ban(session).await,
+            Verb::Ban(verb) => verb.agent.ban(session, verb.force).await,
             Verb::Evict(verb) => verb.evict(session).await,
             Verb::Purge(verb) => verb.purge(session).await,
             Verb::AllowReturns(_) => allow_returns::run(session).await,
@@ -336,11 +349,21 @@ impl One {
         })
     }
 
-    async fn ban(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+    async fn ban(&self, session: &mut Session<'_, '_>, force: bool) -> Result<(), CliError> {
         let id = Some(self.id(session).await?);
         let mut client = client(session).await?;
-        let call = client.ban_agent(request(BanAgentRequest { id }));
-        session.call(call).await?;
+        let call = client.ban_agent(request(BanAgentRequest { id: id.clone() }));
+        match session.call(call).await {
+            Err(CliError::Refused(status)) if force && status.code() == tonic::Code::NotFound => {
+                let mut client = MigrationClient::new(session.channel().await?);
+                let ban = ImportAgentBanRequest {
+                    id,
+                    ..Default::default()
+                };
+                session.call(client.import_agent_ban(request(ban))).await?;
+            }
+            banned => banned?,
+        }
         session.print("google.protobuf.Empty", &(), || {
             Ok("Agent banned successfully\n".to_owned())
         })

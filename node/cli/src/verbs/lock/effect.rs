@@ -44,7 +44,7 @@ impl Report<'_> {
             false => ("Locked", "Rekeyed"),
         };
         let line = |lock: &api::Lock| match (kind(lock), lock.until) {
-            ("rekey", _) if self.has("host") => format!(
+            ("rekey", _) if self.has("host") || self.has("id") => format!(
                 "{rekeyed} {}, because it has rights in Chancery's API.",
                 name(lock)
             ),
@@ -86,12 +86,16 @@ impl Report<'_> {
             let ids: String = ids
                 .map(|id| format!(" -spiffeID {}", shell_word(id)))
                 .collect();
+            let (holder, verb) = match self.has("host") {
+                true => ("host", "host show"),
+                false => ("platform", "entry show -parentID"),
+            };
             let more = match effect.other_id_count > effect.other_ids.len() as u64 {
-                true => " (the first ones; `chancery host show` lists more)",
-                false => "",
+                true => format!(" (the first ones; `chancery {verb}` lists more)"),
+                false => String::new(),
             };
             gaps.push((
-                format!("The host's SVIDs of its other identities, everywhere. To have Chancery's verifiers refuse them{more}:"),
+                format!("The {holder}'s SVIDs of its other identities, everywhere. To have Chancery's verifiers refuse them{more}:"),
                 Some(format!("rekey{ids}{flags}")),
             ));
         }
@@ -135,9 +139,19 @@ impl Report<'_> {
             ));
         }
         for swarm in &effect.swarms {
+            let (which, flag) = match self.has("person") {
+                true => (
+                    "act for this person. With the `sub` claim of the person's tokens",
+                    "-user SUB",
+                ),
+                false => (
+                    "were minted with the old key. They keep renewing. For each of their tasks",
+                    "-task TASK",
+                ),
+            };
             gaps.push((
-                format!("Agents of swarm {swarm} that act for this person. With the `sub` claim of the person's tokens:"),
-                Some(format!("swarm revoke {} -user SUB{flags}", shell_word(swarm))),
+                format!("Agents of swarm {swarm} that {which}:"),
+                Some(format!("swarm revoke {} {flag}{flags}", shell_word(swarm))),
             ));
         }
         gaps

@@ -1,12 +1,14 @@
 //! `chancery.access.v1.Roles`: role bindings.
 
+use std::collections::BTreeMap;
+
 use chancery_admission::call::permit;
 use chancery_api::chancery::access::v1 as api;
 use chancery_api::chancery::access::v1::roles_server::Roles;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_grpc_service::grpc_service;
 use chancery_identity::id::TrustDomain;
-use chancery_raft_store::model::{Binding, Role};
+use chancery_raft_store::model::{Binding, Invitation, Role};
 use chancery_raft_store::{Command, Refusal};
 use chancery_service::{propagation, sight, status};
 use chancery_sign_in::Verifier;
@@ -87,7 +89,8 @@ impl Roles for RolesService {
             .access()
             .bindings()
             .any(|known| *known == binding);
-        if !exists || !sight.has_department(&binding.department) {
+        let is_invited = binding.subject.starts_with(Invitation::SUBJECT_PREFIX);
+        if !(is_invited || exists && sight.has_department(&binding.department)) {
             binding.subject = self.subject(&binding.subject)?;
         }
         let outcome = state.write(actor, Command::Unbind(binding.clone())).await?;
@@ -107,9 +110,17 @@ impl Roles for RolesService {
     ) -> Result<Response<api::ListBindingsResponse>, Status> {
         let freshness = self.state.linearizable().await;
         let (sight, wanted) = (sight(&self.state, &request)?, &request.get_ref().department);
-        let directory = self.state.local();
-        let bindings = directory.access().bindings();
-        let bindings = bindings
+        let (now, directory) = (self.state.expiry_clock(), self.state.local());
+        let invited = BTreeMap::from_iter(
+            directory
+                .access()
+                .invited_roles(now)
+                .map(|role| (role.row_key(), role)),
+        );
+        let bindings = directory
+            .access()
+            .bindings()
+            .chain(invited.into_values())
             .filter(|binding| sight.has_department(&binding.department))
             .filter(|binding| wanted.is_empty() || binding.department == *wanted);
         let bindings = bindings.map(message).collect();

@@ -225,6 +225,9 @@ impl Call<'_> {
             SetObject::Entry(entry) => self.message(&SetObject::Entry(
                 self.sight.entry_in(directory, entry).into_owned(),
             )),
+            SetObject::Department(department) => self.message(&SetObject::Department(
+                self.sight.department_in(directory, department),
+            )),
             object => self.message(object),
         }
     }

@@ -208,7 +208,7 @@ async fn attest(
             &actor,
             &params.csr,
             call.deadline,
-            Some(proof),
+            renew::Credential::Expired(proof),
         )
         .await
         .inspect_err(failed)?;

@@ -11,17 +11,28 @@ use chancery_client::attest::last_svid;
 use chancery_identity::csr::Csr;
 use chancery_identity::id::SpiffeId;
 use chancery_issuance::signing::Holder;
-use chancery_raft_store::command::{Actor, Command, RenewAgent, ReturnAgent, ReturnProof};
+use chancery_raft_store::command::{
+    Actor, Command, RenewAgent, ReturnAgent, ReturnProof, STRICTER_RULES_LEVEL,
+};
 use chancery_raft_store::model::{Agent, AuthorityKind};
 use chancery_service::{status, wire};
 use tonic::Status;
 
 use super::{AgentService, returns};
 
+/// How an agent has proved who it is.
+pub(super) enum Credential {
+    /// By the valid SVID with this serial number.
+    Svid(String),
+    /// By the key of an expired SVID: it returns.
+    Expired(ReturnProof),
+}
+
 /// Signs an SVID for the caller. Only the public key of the CSR is used.
 pub(super) async fn renew(
     service: &AgentService,
     caller: &SpiffeId,
+    serial: String,
     actor: &Actor,
     params: Option<AgentX509svidParams>,
     deadline: CallDeadline,
@@ -40,17 +51,25 @@ pub(super) async fn renew(
     if params.csr.is_empty() {
         return Err(Status::invalid_argument("missing CSR"));
     }
-    sign(service, caller, actor, &params.csr, deadline, None).await
+    sign(
+        service,
+        caller,
+        actor,
+        &params.csr,
+        deadline,
+        Credential::Svid(serial),
+    )
+    .await
 }
 
-/// Signs the next SVID of an agent, and records it as pending. With a `proof` the agent returns.
+/// Signs the next SVID of an agent, and records it as pending.
 pub(super) async fn sign(
     service: &AgentService,
     caller: &SpiffeId,
     actor: &Actor,
     csr: &[u8],
     deadline: CallDeadline,
-    proof: Option<ReturnProof>,
+    credential: Credential,
 ) -> Result<types::X509svid, Status> {
     let csr = Csr::parse(csr).map_err(|e| {
         Status::invalid_argument(format!("failed to parse CSR: {}", wire::csr_detail(e)))
@@ -60,23 +79,29 @@ pub(super) async fn sign(
     let svid = signing.agent(
         caller,
         csr.public_key(),
-        proof.as_ref().map(|_| last_svid::NAME),
+        matches!(credential, Credential::Expired(_)).then_some(last_svid::NAME),
     );
     let svid = queue.run(Class::Renewal, deadline, svid).await??;
-    let renewal = RenewAgent {
+    let mut renewal = RenewAgent {
         path: caller.path().to_owned(),
         serial: signing.describe(&svid).serial,
         expires_at: svid.expires_at(),
         holder: None,
         return_key: returns::key_of(&service.state, &csr),
+        caller_serial: String::new(),
     };
-    let (by, command) = match proof {
-        Some(proof) => (
+    let (by, command) = match credential {
+        Credential::Expired(proof) => (
             actor.clone(),
             Command::ReturnAgent(ReturnAgent { renewal, proof }),
         ),
-        // The SVID's own event names the agent, so the command need not.
-        None => (Actor::automatic(), Command::RenewAgent(renewal)),
+        Credential::Svid(serial) => {
+            if service.state.local().cluster().feature_level >= STRICTER_RULES_LEVEL {
+                renewal.caller_serial = serial;
+            }
+            // The SVID's own event names the agent, so the command need not.
+            (Actor::automatic(), Command::RenewAgent(renewal))
+        }
     };
     let write = Box::pin(async {
         let outcome = service.state.write(&by, command).await?.accepted();

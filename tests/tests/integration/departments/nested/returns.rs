@@ -1,6 +1,8 @@
 //! Hosts and departments that return after their SVIDs have expired.
 
 use anyhow::{Context as _, ensure};
+use chancery_api::chancery::returns::v1::GetWindowRequest;
+use chancery_api::chancery::returns::v1::returns_client::ReturnsClient;
 use chancery_base::environment;
 use chancery_client::attest::last_svid;
 use chancery_client::credentials::{self, Svid};
@@ -163,5 +165,21 @@ async fn return_by_default_only_members_of_enrolled_clusters_may() -> anyhow::Re
     ends_with(&root, &disk, "returned").await?;
     shop.ok(&format!("cluster remove {id}"))
         .with_context(|| shop.logs())?;
-    ends_with(&root, &disk, "not a known member").await
+    ends_with(&root, &disk, "not a known member").await?;
+
+    // Its SVID is still valid.
+    let svid = stored(&file)?;
+    let identity = ClientIdentity {
+        chain: svid.chain,
+        key: svid.key.to_vec(),
+    };
+    let channel =
+        chancery_tests::tls::connect(&root.nodes()[0].api, &root.trust()?, Some(&identity), None)
+            .await?;
+    let window = ReturnsClient::new(channel)
+        .get_window(GetWindowRequest {})
+        .await;
+    let status = window.err().context("the removed node is admitted")?;
+    ensure!(status.code() == tonic::Code::PermissionDenied, "{status}");
+    Ok(())
 }

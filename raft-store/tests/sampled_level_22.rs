@@ -1,0 +1,29 @@
+//! The fields of feature level 22, as their stored samples have them.
+
+use chancery_raft_store::command::RenewAgent;
+use chancery_raft_store::model::{DownstreamMember, Invitation};
+
+use crate::samples::{Sample, message};
+
+pub(crate) fn records() -> Vec<(String, Sample)> {
+    let renewal = RenewAgent {
+        caller_serial: "1".into(),
+        ..RenewAgent::default()
+    };
+    let invitation = Invitation {
+        enrolled: vec![vec![2; 32]],
+        ..Invitation::default()
+    };
+    let member = DownstreamMember {
+        refused: true,
+        ..DownstreamMember::default()
+    };
+    vec![
+        ("record-refused-member".to_owned(), message(member)),
+        ("record-renewal-with-caller".to_owned(), message(renewal)),
+        (
+            "record-invitation-with-enrolment".to_owned(),
+            message(invitation),
+        ),
+    ]
+}

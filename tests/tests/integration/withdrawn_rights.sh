@@ -1,0 +1,171 @@
+# shellcheck shell=bash
+# The scenarios of withdrawn_rights.rs.
+# shellcheck disable=SC2119 # The flags of first are optional.
+set -u
+# shellcheck source=tests/tests/integration/scenario.sh
+. "$(dirname "$0")/scenario.sh"
+
+as_workload() { chancery "${@:2}" -server "127.0.0.1:$((PORT + 3))" -workloadSocket "$1/public/api.sock"; } # the host
+id_of() { at 1 invite list | awk -v kind="$1" '$2 == kind { print $1 }'; }
+restore() {
+    stop 1
+    chancery cluster rejoin -config 1/chancery.toml -yes
+    chancery backup restore -config 1/chancery.toml -file backup 2>undone
+    start 1
+}
+with_x509pop() { echo 'node_attestors.x509pop.mode = "spiffe"' >>extra; }
+# Configures an agent that attests with an SVID.
+exchanging() {
+    mkdir -p "$1"
+    at 1 x509 mint -spiffeID "$S/spire-exchange/$1" -write "$1"
+    cat >"$1/agent.toml" <<TOML
+trust_domain = "example.org"
+servers = ["127.0.0.1:$((PORT + 3))"]
+trust_bundle_path = "$PWD/$1/bundle.pem"
+data_dir = "$PWD/$1/data"
+socket_path = "$PWD/$1/public/api.sock"
+node_attestor.x509pop = { private_key_path = "$PWD/$1/key.pem", certificate_path = "$PWD/$1/svid.pem" }
+TOML
+}
+cannot_attest() { refuses "$2" timeout 30 chancery-agent run -config "$1/agent.toml"; } # the host, the error
+
+invitations_of_a_thief() {
+    first
+    host 1 web-1 ''
+    at 1 role bind administrator -spiffeID "$S/web" -all
+    at 1 swarm create bots -minter "$S/web" -kind x509
+    as_workload web-1 invite admin spare >for-thief
+    at 1 lock -host web-1 -reason stolen >effect
+    refuses 'was revoked' as thief login -invitation <for-thief
+    grep 'chancery swarm revoke bots -task' effect
+}
+
+revoked_enrolment() {
+    first
+    at 1 invite department shop >for-shop
+    id=$(id_of department)
+    set_up 2 join <for-shop
+    prints join-token at 1 invite list
+    at 1 invite revoke "$id" 2>warning
+    prints 'no unused' at 1 invite list
+    grep 'used already' warning
+}
+
+repeat_of_a_server() {
+    first
+    at 1 invite server >for-server
+    set_up 2 join <for-server
+    for n in 3 4; do mkdir "$n"; cp 2/chancery.join-id "$n"; done
+    set_up 3 join <for-server
+    start 2
+    refuses 'used up' set_up 4 join <for-server
+}
+
+invited_people() {
+    first
+    for name in pay shop; do at 1 department create "$name"; done
+    at 1 invite admin alice -department shop | as alice login -invitation
+    at 1 invite admin dave -department pay | as dave login -invitation
+    as dave invite admin alice -department pay -role auditor | prints 'as invited:pay/alice' as namesake login -invitation
+    prints 'invited:pay/alice +auditor +pay' as dave role list
+    lacks shop as dave role list
+    refuses PermissionDenied as dave role unbind administrator -invited alice -department shop
+    refuses . as dave role bind viewer -invited alice -department pay
+    for name in alice nobody; do refuses 'not in your departments' as dave lock -person "$name" -reason test -dryRun; done
+    as namesake entry count
+    as dave role unbind auditor -invited pay/alice -department pay
+    refuses . as namesake entry count
+    lacks pay/alice at 1 role list
+}
+
+token_of_an_invitation() {
+    first
+    at 1 invite host web-1 >for-host
+    id=$(id_of host)
+    chancery-agent join -dir web-1 <for-host
+    lacks "$(<web-1/chancery-agent.join-token)" at 1 entry show
+    at 1 invite revoke "$id"
+    prints 'no unused' at 1 invite list
+}
+
+token_in_limits() {
+    first
+    token=$(at 1 token generate | awk '/^Token/ { print $2 }')
+    path=/spire/agent/join_token/$token
+    at 1 department create pay -allowParent "$path" -agents "$path" -requireSelector "$path=unix:uid:5"
+    at 1 entry create -node -spiffeID "$S/pay/group" -selector "spiffe_id:$S$path"
+    at 1 entry create -parentID "$S/pay/group" -spiffeID "$S/pay/db" -selector unix:uid:5
+    at 1 invite admin vera -role viewer -department pay | as vera login -invitation
+    mkdir pay
+    host 1 pay/till ''
+    for words in 'department show pay' 'department list -o json' export 'explain -agent pay/till -selector unix:uid:5'; do
+        read -ra words <<<"$words"
+        lacks "$token" as vera "${words[@]}"
+        grep join_token/unused out
+    done
+    prints "$token" at 1 department show pay
+}
+
+exchanged_svid() {
+    with_x509pop; first
+    exchanging db
+    host 1 web-1 ''
+    at 1 entry create -parentID "$S/web-1" -spiffeID "$S/spire-exchange/db" -selector "unix:uid:$UID"
+    at 1 lock -spiffeID "$S/spire-exchange/db" -reason test
+    cannot_attest db 'is locked'
+    at 1 unlock -spiffeID "$S/spire-exchange/db"
+    prints "Rekeyed $S/spire-exchange/db" at 1 lock -host web-1 -reason stolen
+    cannot_attest db 'was rekeyed'
+}
+
+image_of_a_host() {
+    echo 'issuance.agent_ttl = "6s"' >>extra
+    with_x509pop; first
+    host 1 web-1 ''
+    stop web-1
+    eventually prints '^web-1 .* ago .* ago' at 1 host list
+    exchanging clone
+    cp -r "$(dirname web-1/*/agent.json)" clone/data
+    at 1 entry create -parentID "$S/spire/agent/x509pop/clone" -spiffeID "$S/own" -selector "unix:uid:$UID"
+    run_agent clone
+    eventually chancery-agent api fetch x509 -socketPath clone/public/api.sock
+    grep "$S/own" last
+}
+
+undone_by_a_restore() {
+    with_x509pop; first
+    entry=(-entryID deploy -parentID "$S/ci" -spiffeID "$S/deploy" -selector unix:uid:5)
+    at 1 entry create "${entry[@]}" -admin
+    at 1 bundle show | at 1 bundle set -id spiffe://other.org
+    at 1 federation create -trustDomain third.org -bundleEndpointProfile https_web -bundleEndpointURL "https://127.0.0.1:$PORT"
+    at 1 swarm create bots -kind x509
+    at 1 backup save -file backup
+    for name in banned locked; do
+        exchanging "$name"; run_agent "$name"
+        eventually at 1 agent show "$S/spire/agent/x509pop/$name"
+        stop "$name"; rm -r "$name/data"
+    done
+    at 1 agent ban -spiffeID "$S/spire/agent/x509pop/banned"
+    at 1 lock -host "$S/spire/agent/x509pop/locked" -reason stolen
+    at 1 entry update "${entry[@]}"
+    at 1 bundle delete -id spiffe://other.org
+    at 1 federation delete -id third.org
+    at 1 swarm delete bots -yes
+    restore
+    SPIRE_SERVER_PRIVATE_SOCKET="$PWD/1/admin.sock" prints 'Admin +: true' bash -e <(grep '^  chancery' undone)
+    for name in banned locked; do cannot_attest "$name" banned; done
+    lacks other.org at 1 bundle list
+    lacks third.org at 1 federation list
+    lacks bots at 1 swarm list
+}
+
+rekey_after_a_restore() {
+    first
+    at 1 backup save -file backup
+    at 1 x509 mint -spiffeID "$S/web" -ttl 10h
+    restore
+    until=$(at 1 rekey -spiffeID "$S/web" -dryRun | sed -n 's/^- Certificates .* until \([^ ]*\) .*/\1/p')
+    [ "$(date -d "$until" +%s)" -gt "$(date -d '9 hours' +%s)" ]
+}
+
+"$1"
