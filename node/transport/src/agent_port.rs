@@ -83,8 +83,10 @@ impl PortHandler for AgentPort {
     }
 
     async fn until_untrusted(&self, caller: &Caller, seen: u64) {
-        let Caller::Certificate(caller) = caller else {
-            return std::future::pending().await;
+        let caller = match caller {
+            // An agent that has missed the taint needs its open connection to renew.
+            Caller::Certificate(caller) if !self.tls.is_only_agent(caller.id()) => caller,
+            _ => return std::future::pending().await,
         };
         let connected_at = self.clock.now_unix_ms().div_euclid(1_000);
         self.tls

@@ -117,7 +117,7 @@ impl TlsState {
     }
 
     /// The next handshake verifies certificates of `trust_domain` with `roots` (DER). With an empty
-    /// list all are refused. Open connections end if their root is no longer listed.
+    /// list all are refused. Open connections, except those of agents, end if their root is no longer listed.
     pub fn set_roots(&self, trust_domain: &TrustDomain, roots: Vec<Vec<u8>>) {
         let before = self.roots.rcu(|current| {
             let mut next = BTreeMap::clone(current);
@@ -162,6 +162,11 @@ impl TlsState {
             .wait_for(|identity| identity.is_some() == present)
             .await
             .map(drop);
+    }
+
+    /// Whether the ID has no other rights than those of an agent.
+    pub(super) fn is_only_agent(&self, id: &SpiffeId) -> bool {
+        id.is_agent() && !self.admins.load().contains(id)
     }
 
     /// How often roots have been removed.
