@@ -1,7 +1,7 @@
 //! The fields of feature level 22, as their stored samples have them.
 
 use chancery_raft_store::command::RenewAgent;
-use chancery_raft_store::model::{DownstreamMember, Invitation};
+use chancery_raft_store::model::{DownstreamMember, Invitation, RequestMemory};
 
 use crate::samples::{Sample, message};
 
@@ -18,7 +18,15 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         refused: true,
         ..DownstreamMember::default()
     };
+    let memory = RequestMemory {
+        applied_at: 3,
+        ..RequestMemory::default()
+    };
     vec![
+        (
+            "record-request-memory-with-time".to_owned(),
+            message(memory),
+        ),
         ("record-refused-member".to_owned(), message(member)),
         ("record-renewal-with-caller".to_owned(), message(renewal)),
         (

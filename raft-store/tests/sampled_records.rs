@@ -586,6 +586,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
             message(RequestMemory {
                 log_index: 77,
                 outcome: vec![8, 1],
+                applied_at: 0,
             }),
         ),
         (

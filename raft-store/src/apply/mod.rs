@@ -44,7 +44,7 @@ use crate::model::Cluster;
 use crate::store::StoreError;
 use crate::view::{Table, Txn, View, Writes, meta};
 
-/// Log positions for which outcomes of requests are remembered.
+/// Most log positions for which outcomes of requests are remembered.
 pub const REQUEST_MEMORY: u64 = 200_000;
 
 /// The result of a proposal.

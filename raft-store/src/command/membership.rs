@@ -33,7 +33,7 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 19: invitations; members inherit authorities after a restore.
 /// * 20: locks and rekeys.
 /// * 21: only a repeat of a join token needs proof of the agent's key.
-/// * 22: stricter rules for invitations, locks, renewals and departments.
+/// * 22: stricter rules for invitations, locks, renewals and departments; outcomes of requests expire.
 pub const FEATURE_LEVEL: u32 = 22;
 
 /// Feature level of the rules that `Txn::has_stricter_rules` guards.

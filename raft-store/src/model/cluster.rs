@@ -191,4 +191,7 @@ pub struct RequestMemory {
     /// Encoded outcome.
     #[prost(bytes = "vec", tag = "2")]
     pub outcome: Vec<u8>,
+    /// Unix seconds; 0 below feature level 22.
+    #[prost(int64, tag = "3")]
+    pub applied_at: i64,
 }

@@ -12,6 +12,13 @@ use crate::store::StoreError;
 /// Log positions that one command removes from the request memory at most.
 const FORGET_MAX: u64 = 8;
 
+/// Seconds for which an outcome is needed. A node repeats a request for much less.
+const REQUEST_SECONDS: i64 = 600;
+/// Log positions whose outcomes stay whatever their age, because the cluster's clock can jump.
+const POSITIONS_MIN: u64 = 1_000;
+/// One in this many log positions looks for old outcomes, so that the others read nothing.
+const SWEEP_EVERY: u64 = 64;
+
 /// Deleted entries that one command checks for removal.
 const DELETED_FORGET_MAX: usize = 16;
 
@@ -34,6 +41,11 @@ impl Txn<'_> {
         let memory = RequestMemory {
             log_index: self.log_index,
             outcome,
+            applied_at: if self.has_stricter_rules()? {
+                self.now()
+            } else {
+                0
+            },
         };
         self.put(Table::Requests, &request_key(id), &memory);
         self.put(Table::RequestOrder, &self.log_index.to_be_bytes(), id);
@@ -47,7 +59,7 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// Forgets requests that were applied more than `keep` log positions ago, a few at a time.
+    /// Forgets requests that were applied more than `keep` log positions or ten minutes ago, a few at a time.
     ///
     /// Looks positions up one by one: a scan from the start would step over the remains of
     /// everything that was removed before.
@@ -57,7 +69,10 @@ impl Txn<'_> {
         };
         let oldest_kept = self.log_index.saturating_sub(keep);
         // Remove more than one for each new one, so that the memory shrinks back to its limit.
-        let until = oldest_kept.min(first.saturating_add(FORGET_MAX)).max(first);
+        let mut until = oldest_kept.min(first.saturating_add(FORGET_MAX)).max(first);
+        if self.log_index.is_multiple_of(SWEEP_EVERY) && self.has_stricter_rules()? {
+            until = self.first_recent_request(until)?;
+        }
         for index in first..until {
             let order = index.to_be_bytes();
             let Some(id) = self.get::<RequestId>(Table::RequestOrder, &order)? else {
@@ -77,6 +92,25 @@ impl Txn<'_> {
             );
         }
         Ok(())
+    }
+
+    /// Where a sweep that begins at the log position `from` ends.
+    fn first_recent_request(&self, from: u64) -> Result<u64, StoreError> {
+        let end = self
+            .log_index
+            .saturating_sub(POSITIONS_MIN)
+            .min(from.saturating_add(4 * SWEEP_EVERY));
+        let recent = self.now().saturating_sub(REQUEST_SECONDS);
+        for index in from..end {
+            if let Some(id) = self.get::<RequestId>(Table::RequestOrder, &index.to_be_bytes())?
+                && self
+                    .remembered(&id)?
+                    .is_some_and(|memory| memory.applied_at >= recent)
+            {
+                return Ok(index);
+            }
+        }
+        Ok(end.max(from))
     }
 
     fn requests_from(&self) -> Result<Option<u64>, StoreError> {

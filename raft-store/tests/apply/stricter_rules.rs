@@ -1,11 +1,11 @@
 //! The rules of feature level 22. Below it, each command keeps the result that older members have.
 
-use chancery_raft_store::Actor;
 use chancery_raft_store::command::{
     CreateInvitation, DepartmentName, NoteDownstreamMember, Principal, STRICTER_RULES_LEVEL,
     SetLocks, SyncEstate,
 };
 use chancery_raft_store::model::{Binding, DownstreamMember, Invitation, Lock, LockKind, Role};
+use chancery_raft_store::{Actor, RequestId};
 
 use super::agents::activate;
 use super::departments::department;
@@ -144,4 +144,44 @@ fn renew_agent_with_a_replaced_svid_is_refused() {
     world.ok(renew("2", "3"));
     world.ok(activate(&["2"]));
     assert_eq!(world.refused(renew("1", "4")), Refusal::NotFound);
+}
+
+#[test]
+fn apply_forgets_outcomes_after_ten_minutes_and_a_thousand_positions() {
+    let kept = before_and_after(|world| {
+        let request = |sequence| {
+            Proposal::new(
+                Some(RequestId {
+                    node: 2,
+                    boot: 1,
+                    sequence,
+                }),
+                attest(AGENT, "1"),
+            )
+        };
+        for (sequence, time_ms) in [(1, START_MS), (2, START_MS + 1_000)] {
+            world.propose(&Proposal {
+                time_ms,
+                ..request(sequence)
+            });
+        }
+        world.time_ms += 601_000;
+        let counts = [900, 200].map(|commands| {
+            for _ in 0..commands {
+                world.ok(attest(AGENT, "1"));
+            }
+            world.of(Table::Requests)
+        });
+        (
+            counts,
+            [1, 2].map(|sequence| world.propose(&request(sequence)).refusal()),
+        )
+    });
+    assert_eq!(
+        kept,
+        [
+            ([2, 2], [Refusal::None, Refusal::None]),
+            ([2, 1], [Refusal::OutcomeUnknown, Refusal::None])
+        ]
+    );
 }
