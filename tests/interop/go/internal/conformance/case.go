@@ -48,6 +48,8 @@ type Case struct {
 	Pop string
 	// CodeOnly leaves the responses out.
 	CodeOnly bool
+	// RenewAdmins gives the administrators new SVIDs and connections first.
+	RenewAdmins bool
 }
 
 func one(name, caller, method, request string) Case {
@@ -61,6 +63,11 @@ func (c Case) saving(name, path string) Case {
 
 func (c Case) settled() Case {
 	c.Settle = true
+	return c
+}
+
+func (c Case) withRenewedAdmins() Case {
+	c.RenewAdmins = true
 	return c
 }
 

@@ -48,7 +48,7 @@ func authorityCases() []Case {
 			do("revoke again", "Revoke", "$saved "+first),
 			state("after revoke", Local),
 			bundle("after revoke"),
-			prepare("prepare anew", third),
+			prepare("prepare anew", third).withRenewedAdmins(),
 			prepare("prepare once more", third),
 			state("at the end", Local),
 		)

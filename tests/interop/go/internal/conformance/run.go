@@ -51,6 +51,11 @@ func Run(ctx context.Context, w *World, cases []Case, settle time.Duration) ([]A
 func (w *World) run(ctx context.Context, c Case) (answer.Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
+	if c.RenewAdmins {
+		if err := w.renewAdmins(ctx); err != nil {
+			return answer.Record{}, err
+		}
+	}
 	conn, err := w.Connection(c.Caller)
 	if err != nil {
 		return answer.Record{}, err

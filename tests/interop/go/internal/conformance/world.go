@@ -276,6 +276,27 @@ func (w *World) makeEntryCallers(ctx context.Context, local *grpc.ClientConn, ag
 	return nil
 }
 
+// renewAdmins replaces the SVIDs and connections of the administrators. Unlike SPIRE,
+// Chancery closes their connections when it revokes their authority.
+func (w *World) renewAdmins(ctx context.Context) error {
+	for who, entryID := range map[string]string{Admin: "interop-admin", AdminByEntry: "interop-admin-by-entry"} {
+		if err := w.fetch(ctx, who, entryID); err != nil {
+			return fmt.Errorf("renewing %s: %w", who, err)
+		}
+		for index := range w.Target.Nodes {
+			name := fmt.Sprintf("%s at %d", who, index)
+			w.mutex.Lock()
+			conn, open := w.conns[name]
+			delete(w.conns, name)
+			w.mutex.Unlock()
+			if open {
+				_ = conn.Close()
+			}
+		}
+	}
+	return nil
+}
+
 // fetch asks until the server's caches know the entry.
 func (w *World) fetch(ctx context.Context, who, entryID string) error {
 	key := caller.NewKey()
