@@ -56,6 +56,8 @@ class Cluster:
         self.bundle = home / "bundle.pem"
         self.nodes = [Node(f"{self.name} node {n}", home / f"node-{n}", version, ports) for n in (1, 2, 3)]
         self.servers = json.dumps([node.api for node in self.nodes])
+        # Further keys of [issuance], and further sections.
+        self.settings = ""
         (home / "secret").write_text(secrets.token_hex(32))
         for node in self.nodes:
             cleanup.callback(node.stop)
@@ -119,6 +121,7 @@ class Cluster:
             reserve_mib = 0
             [issuance]
             agent_ttl = "{AGENT_TTL}"
+            {self.settings}
             {rest}
         """)
 

@@ -1,5 +1,6 @@
 """The steps of tests/parts/upgrade, in order."""
 
+import itertools
 import json
 import re
 import time
@@ -28,6 +29,8 @@ class Upgrade:
         self.downstream = Cluster(folder / "downstream", old, ports, cleanup)
         self.clusters = [self.root, self.downstream]
         self.has_swarms = not error_of(lambda: run(old.server, "swarm", "list", "-h"))
+        self.has_apply = not error_of(lambda: run(old.server, "apply", "-h"))
+        self.numbers = itertools.count()
         self.has_check = not error_of(lambda: run(old.server, "cluster", "status", "-check", "-h"))
         self.daemons: list[Daemon] = [*self.root.nodes, *self.downstream.nodes]
         self.changing_agents: list[Agent] = []
@@ -82,6 +85,8 @@ class Upgrade:
                 cluster.nodes[0].call(f"swarm revoke {cluster.name} -task revoked")
         if not self.has_swarms:
             say("skipped: swarms and revocations, which the old version lacks")
+        if not self.has_apply:
+            say("skipped: `apply` by the old command line, which lacks it")
         self.cleanup.callback(self.stop_clients)
         for client in self.clients:
             client.start()
@@ -148,6 +153,8 @@ class Upgrade:
                 cluster.make_leader(self.old)
             self.check_writes(writer)
             self.check_swarm(cluster)
+            self.check_apply(cluster)
+            self.check_new_hosts(cluster)
             self.check_faults()
 
     def restart_agents(self, version: Version) -> None:
@@ -162,10 +169,11 @@ class Upgrade:
             file.write_text(json.dumps({"set": name, "entries": [entry]}))
             node.call("apply -yes", file)
             self.wait_for_identity(workload, f"{DOMAIN}/applied/{name}")
+            self.check_lock(workload)
         self.root.nodes[0].call("department create payments")
         for node in self.root.nodes:
             until(f"the department on {node.name}", partial(node.call, "department show payments"))
-        self.check("a department, and entries from `apply` at all agents")
+        self.check("a department, locks, and entries from `apply` at all agents")
 
     def start_old_program(self) -> None:
         """The old server refuses the data, and leaves it usable for the new one."""
@@ -204,6 +212,9 @@ class Upgrade:
             node.start(version)
         self.root.wait_until_ready()
         self.writers[0].expected = set(self.in_backup)
+        self.check_acknowledged(self.writers[0])
+        # The next `apply` prunes these.
+        self.writers[0].expected -= {path for path in self.in_backup if path.startswith("/mixed/")}
         for workload in self.workloads:
             until(f"SVIDs for the {workload.name}", workload.resume)
         for client in self.clients:
@@ -229,6 +240,8 @@ class Upgrade:
         for writer in self.writers:
             self.check_writes(writer)
             self.check_swarm(writer.cluster)
+            self.check_apply(writer.cluster)
+            self.check_new_hosts(writer.cluster)
         for workload in self.workloads:
             until(f"renewed SVIDs for the {workload.name}", partial(workload.has_svids_from, rotated))
         for cluster in self.clusters:
@@ -271,7 +284,41 @@ class Upgrade:
         for node in cluster.nodes if self.has_swarms else []:
             until(f"{node.name} to mint", partial(mint, node, "allowed"), 30)
             error = error_of(partial(mint, node, "revoked"))
-            require("revoked" in error.partition("desc =")[2], f"{node.name} does not refuse the revoked task: {error or 'it minted'}")
+            require("is revoked" in error, f"{node.name} does not refuse the revoked task: {error or 'it minted'}")
+
+    def check_apply(self, cluster: Cluster) -> None:
+        """Each command line creates, changes and prunes entries at each node. The other one then finds no difference."""
+        file = self.folder / "mixed.json"
+        for node, (client, other) in itertools.product(cluster.nodes if self.has_apply else [], itertools.permutations([self.old, self.new])):
+            number = next(self.numbers)
+            paths = {"changed": f"/mixed/changed-{number}", f"new-{number}": f"/mixed/new-{number}"}
+            entries = [{"name": name, "spiffe_id": path, "parent_id": "/host/none", "selectors": ["unix:uid:1"]} for name, path in paths.items()]
+            file.write_text(json.dumps({"set": "mixed", "entries": entries}))
+            node.call("apply -yes -prune", file, client=client)
+            node.call("plan -prune", file, client=other)
+            found = {path for path in node.entries() if path.startswith("/mixed/")}
+            require(found == set(paths.values()), f"after `apply` by the {client.name} command line, {node.name} has {sorted(found)}")
+
+    def check_new_hosts(self, cluster: Cluster) -> None:
+        """An agent of each version attests with a join token, and serves an SVID."""
+        for version in (self.old, self.new):
+            agent = Agent(cluster, f"late-{next(self.numbers)}", version)
+            workload = Workload(agent, version, self.root.bundle)
+            workload.register(workload.spiffe_id)
+            try:
+                agent.restart(version)
+            finally:
+                agent.stop()
+
+    def check_lock(self, workload: Workload) -> None:
+        """A lock at the root takes an identity from a workload, whatever its cluster and the version of its agent."""
+        spiffe_id = f"{workload.spiffe_id}-locked"
+        workload.register(spiffe_id)
+        self.wait_for_identity(workload, spiffe_id)
+        self.root.nodes[0].call("lock -reason upgrade -spiffeID", spiffe_id)
+        until(f"{workload.agent.name} to withdraw {spiffe_id}", lambda: spiffe_id not in workload.x509_svids())
+        self.root.nodes[0].call("unlock -spiffeID", spiffe_id)
+        self.wait_for_identity(workload, spiffe_id)
 
     def check_status(self, cluster: Cluster) -> None:
         """An operator sees no problem on any node."""
