@@ -113,7 +113,7 @@ planted: setup ## planted bugs: each must be caught (ONLY=name,name: these)
 fuzz: setup-build ## libFuzzer on every target for TIME seconds each (60); resumes (ONLY=name,name: these)
 	@scripts/fuzz $(or $(TIME),60) $$(echo "$(ONLY)" | tr , ' ')
 
-release-check: ## all long checks, in steps of at most 30 minutes; resumes (ARGS="--list": what is left)
+release-check: ## all long checks, in steps; resumes (ARGS="--list": what is left)
 	@MAKEFLAGS= ARGS= scripts/release-check $(ARGS)
 
 bench: build ## benchmarks of every component and the machine's limits, into docs/contributing/measurements.md

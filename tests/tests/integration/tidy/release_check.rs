@@ -8,7 +8,7 @@ use chancery_tests::cluster::{root, text};
 
 /// `timeout` ends with 124 when the time is over.
 const STEPS: &str = "#!/bin/sh
-echo 'quick 1 echo run >>../runs'
+echo 'quick 1x1h echo run >>../runs'
 echo 'broken 3 test -e ../repaired'
 echo 'slow 2 test -e ../begun || { touch ../begun; exit 124; }'
 ";
@@ -58,7 +58,8 @@ fn release_check_repeats_only_what_has_not_passed_at_this_commit() -> anyhow::Re
         true,
         &["left: quick", "0 of 3"],
     )?;
-    check("true", "'q*'", true, &["1 of 3"])?;
+    // A step's own limit replaces the general one, which `timeout` would refuse here.
+    check("export STEP_LIMIT=invalid", "'q*'", true, &["1 of 3"])?;
     check("true", "other", false, &["there is no step other"])?;
     check("touch two", "", false, &["commit your changes"])
 }
