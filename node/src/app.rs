@@ -16,6 +16,8 @@ mod departments;
 #[cfg(feature = "faults")]
 mod faults;
 mod founding;
+#[cfg(target_env = "gnu")]
+mod heap;
 mod host;
 mod issuance;
 mod joining;

@@ -104,4 +104,6 @@ pub(super) fn spawn_maintenance_tasks(parts: &Parts, tasks: &mut JoinSet<()>) {
     tasks.spawn(parts.settings.clone().compare());
     tasks.spawn(Arc::clone(&parts.settings.own).watch_files());
     tasks.spawn(super::own_files::watch_keys(config.clone()));
+    #[cfg(target_env = "gnu")]
+    tasks.spawn(super::heap::keep_trimmed());
 }

@@ -182,12 +182,13 @@ fn discouraged_phrases_are_absent() -> anyhow::Result<()> {
 }
 
 #[test]
-fn unsafe_code_is_allowed_only_in_pkcs11_modules() -> anyhow::Result<()> {
+fn unsafe_code_is_allowed_only_in_listed_modules() -> anyhow::Result<()> {
     let allow = format!("allow({})", "unsafe_code");
     let allowed = [
         "tests/pkcs11-shim/src/module.rs",
         "hsm/src/pkcs11/ending.rs",
         "hsm/src/pkcs11/raw.rs",
+        "node/src/app/heap.rs",
     ];
     let allowed = allowed.map(|path| root().join(path));
     for path in files()?.iter().filter(|p| ends_with(p, &["rs"])) {
