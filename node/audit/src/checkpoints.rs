@@ -13,7 +13,7 @@ use chancery_raft_store::{Command, Directory};
 use tokio::time::Instant;
 
 use crate::outages::Outages;
-use crate::upkeep::CHECKPOINT_INTERVAL;
+use crate::upkeep::{CHECKPOINT_INTERVAL, FIRST_LOOK_INTERVAL};
 use crate::{Audit, lock};
 
 /// How often the task looks for new checkpoints.
@@ -26,9 +26,14 @@ const SYNC_DELAY_MAX: Duration = Duration::from_secs(15);
 /// Proposes this node's checkpoints when they have changed, at most every 10 s. Never returns.
 pub async fn publish_checkpoints(audit: Audit, state: StateHandle) {
     let node_id = state.consensus().me();
-    let (mut next, mut failing_since) = (Instant::now(), None);
+    let started = Instant::now();
+    let (mut next, mut failing_since) = (started, None);
     loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        let pause = match next == started && started.elapsed() < CHECKPOINT_INTERVAL {
+            true => FIRST_LOOK_INTERVAL,
+            false => LOOK_INTERVAL,
+        };
+        tokio::time::sleep(pause).await;
         audit.inner.outages(Outages::check_writer);
         let upkeep_is_late = lock(&audit.inner.upkeep_done).elapsed() > SYNC_DELAY_MAX;
         let hangs = upkeep_is_late
@@ -85,7 +90,7 @@ pub async fn publish_checkpoints(audit: Audit, state: StateHandle) {
 impl Audit {
     /// The latest checkpoints. Those of the `checkpoints` log are left out: recording one would make
     /// that log grow again, and the cluster would never be idle.
-    fn checkpoints(&self) -> Vec<AuditCheckpoint> {
+    pub(crate) fn checkpoints(&self) -> Vec<AuditCheckpoint> {
         let Some(files) = self.inner.files.get() else {
             return Vec::new();
         };

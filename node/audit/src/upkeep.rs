@@ -20,6 +20,9 @@ use crate::{Audit, Inner, OnFailure, lock, now};
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a log that has grown gets a checkpoint.
 pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a node that has just started looks for its first checkpoint. That tells the other nodes
+/// its key; if it is removed before, nothing confirms its log.
+pub(crate) const FIRST_LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long an early deletion stays a condition.
 const CUT_NOTED_FOR: Duration = Duration::from_secs(3_600);
 /// A disk for the audit log alone is nearly full below a tenth of its size, or below this if that is less.
@@ -33,8 +36,14 @@ pub(crate) fn start(audit: Audit) -> io::Result<()> {
 fn run(audit: &Audit) {
     let inner = &*audit.inner;
     let mut since_checkpoints = Stopwatch::start();
+    let since_start = Stopwatch::start();
     loop {
-        std::thread::sleep(SYNC_INTERVAL);
+        let is_first =
+            since_start.elapsed() < CHECKPOINT_INTERVAL && audit.checkpoints().is_empty();
+        std::thread::sleep(match is_first {
+            true => FIRST_LOOK_INTERVAL,
+            false => SYNC_INTERVAL,
+        });
         if inner.queue.is_stopped.load(Ordering::Relaxed) {
             return;
         }
@@ -48,7 +57,7 @@ fn run(audit: &Audit) {
             }
         }
         save_outages(inner);
-        let signs = since_checkpoints.elapsed() >= CHECKPOINT_INTERVAL;
+        let signs = is_first || since_checkpoints.elapsed() >= CHECKPOINT_INTERVAL;
         if signs {
             since_checkpoints = Stopwatch::start();
         }

@@ -76,17 +76,16 @@ impl Small {
     fn leave(&self, bytes: u64) -> anyhow::Result<()> {
         const TRIES: usize = 20;
         for left in (0..TRIES).rev() {
-            let free = free(&self.0)?;
             let has = fs::metadata(self.filler()).map_or(0, |m| m.len());
-            let wanted = (free + has).saturating_sub(bytes);
+            let wanted = (free(&self.0)? + has).saturating_sub(bytes);
             let output = Command::new("fallocate")
                 .args(["-l", &wanted.to_string()])
                 .arg(self.filler())
                 .output()?;
-            if output.status.success() {
+            if output.status.success() && (bytes > 0 || free(&self.0)? == 0) {
                 break;
             }
-            // The node may have written in the meantime.
+            // The node may have written, or deleted old audit events, in the meantime.
             ensure!(left > 0, "fallocate: {output:?}");
         }
         Ok(())
@@ -235,6 +234,8 @@ async fn node_start_on_full_disk_uses_reserve_file() -> anyhow::Result<()> {
     refused(&cluster, &node, "/full").await?;
     cluster.signal("1", KILL)?;
     gone(node.pid).await?;
+    // The node may have deleted old audit events to make room.
+    small.leave(0)?;
     let reserve = node.data_dir.join("reserve");
     ensure!(
         reserve.exists() && free(&node.data_dir)? == 0,
