@@ -108,7 +108,9 @@ fn exposed_keys(config: &Config) -> Vec<(String, String)> {
         })
     };
     let mut found = Vec::new();
-    if let Keys::Disk(disk) = &config.keys {
+    if let Keys::Disk(disk) = &config.keys
+        && !folders::replaceable_above(&disk.directory).is_some_and(|open| is_pod_volume(&open))
+    {
         found.push(("keys.disk.directory", replaceable(&disk.directory)));
     }
     if let Some(Upstream::Disk(disk)) = &config.upstream {
@@ -124,6 +126,13 @@ fn exposed_keys(config: &Config) -> Vec<(String, String)> {
         .into_iter()
         .filter_map(|(key, cause)| Some((key.to_owned(), cause?)))
         .collect()
+}
+
+/// Many provisioners give a volume to root with mode 0777, which the pod cannot change. It has no
+/// other users, and the server refuses key files of another owner.
+fn is_pod_volume(folder: &Path) -> bool {
+    let is_of_root = folder.metadata().is_ok_and(|found| found.uid() == 0);
+    is_of_root && !geteuid().is_root() && std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
 }
 
 fn is_ours(name: &str) -> bool {
