@@ -647,3 +647,17 @@ async fn limited_get_log_entries_large_entries_reads_little_more_than_it_returns
     assert_eq!(returned, 21, "1 MiB");
     assert!(store.take_rows_scanned() < 2 * returned);
 }
+
+#[test]
+fn create_limits_info_log_and_manifest() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("store");
+    drop(RocksStore::create(&path).unwrap());
+    let log = fs::read_to_string(path.join("LOG")).unwrap();
+    for option in ["max_log_file_size", "max_manifest_file_size"] {
+        let (_, rest) = log.split_once(&format!("Options.{option}: ")).unwrap();
+        let bytes: u64 = rest.lines().next().unwrap().parse().unwrap();
+        // 0 means no limit.
+        assert!((1..=8 << 20).contains(&bytes), "{option}: {bytes}");
+    }
+}

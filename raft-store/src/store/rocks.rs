@@ -102,6 +102,9 @@ impl RocksStore {
         options.set_max_total_wal_size(128 << 20);
         options.set_max_open_files(512);
         options.set_keep_log_file_num(4);
+        // By default, the file LOG grows until the next start, and the manifest to 1 GiB.
+        options.set_max_log_file_size(2 << 20);
+        options.set_max_manifest_file_size(8 << 20);
         options
     }
 
