@@ -69,6 +69,18 @@ async fn agents(mut world: World, say: Say<'_>) -> anyhow::Result<()> {
     world.add_learner().await?;
     world.wan.set(Link::of(APART_MS));
     let agent = world.agent("region = 'd'").await?;
+    // The agent's first calls wait for other regions, so it avoids their node for some seconds.
+    let began = Instant::now();
+    loop {
+        let (calls, _) = sign(&world, &agent, 20).await?;
+        if calls[3].min(calls[4]) >= 5 {
+            break;
+        }
+        ensure!(
+            began.elapsed().as_secs() < 30,
+            "one learner receives too few calls: {calls:?}"
+        );
+    }
     let (calls, took) = sign(&world, &agent, 200).await?;
     say(&format!(
         "region of two learners: calls {calls:?}, median {took}"

@@ -109,7 +109,14 @@ async fn round(
             })
             .await?;
             let hold = Hold::at(bench, victim, place)?;
+            let signatures = || anyhow::Ok(bench.nodes[victim].steering.counts()?[&Call::Sign]);
+            let before = signatures()?;
             set_rules(bench, victim, Vec::new())?;
+            // An audit checkpoint may be held first. A kill at that moment would leave half a key.
+            eventually("the new key signs", LIMIT, || async {
+                Ok((signatures()? > before).then_some(()))
+            })
+            .await?;
             (hold, order)
         }
         _ => {
