@@ -143,11 +143,11 @@ async fn submit_waiting_jobs_keep_their_order_their_logs_and_their_answers() {
 #[tokio::test]
 async fn start_new_log_is_signed_before_the_first_interval_ends() {
     let dir = tempfile::tempdir().unwrap();
-    let end = std::time::Instant::now() + upkeep::CHECKPOINT_INTERVAL;
+    let began = Stopwatch::start();
     let audit = started(dir.path(), |_| {});
     audit.write(LogName::Admin, one("first")).await.unwrap();
     while audit.checkpoints().is_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;
-        assert!(std::time::Instant::now() < end);
+        assert!(began.elapsed() < upkeep::CHECKPOINT_INTERVAL);
     }
 }
