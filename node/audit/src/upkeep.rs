@@ -20,8 +20,8 @@ use crate::{Audit, Inner, OnFailure, lock, now};
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a log that has grown gets a checkpoint.
 pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a node that has just started looks for its first checkpoint. That tells the other nodes
-/// its key; if it is removed before, nothing confirms its log.
+/// How often a node that has just started looks for its first checkpoint. The other nodes learn its
+/// key from that checkpoint. Without it, the log of a removed node cannot be verified.
 pub(crate) const FIRST_LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long an early deletion stays a condition.
 const CUT_NOTED_FOR: Duration = Duration::from_secs(3_600);

@@ -128,8 +128,8 @@ fn exposed_keys(config: &Config) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Many provisioners give a volume to root with mode 0777, which the pod cannot change. It has no
-/// other users, and the server refuses key files of another owner.
+/// Many provisioners give a volume to root with mode 0777, which the pod cannot change. The pod has
+/// no other users, and the server refuses key files of another owner.
 fn is_pod_volume(folder: &Path) -> bool {
     let is_of_root = folder.metadata().is_ok_and(|found| found.uid() == 0);
     is_of_root && !geteuid().is_root() && std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
