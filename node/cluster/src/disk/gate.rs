@@ -200,7 +200,10 @@ mod tests {
         std::thread::spawn(move || {
             let mut batch = Batch::default();
             batch.put(Column::Raft, "vote", "1");
-            let _ = done.send(store.write(batch, Durability::Synced));
+            let written = store.write(batch, Durability::Synced);
+            // Before the test can end: RocksDB aborts if it is closed while the process exits.
+            drop(store);
+            let _ = done.send(written);
         });
         wait
     }
