@@ -29,7 +29,7 @@ FIGURES = $(or $(GIVEN_FIGURES),$$(scripts/bin-dir dist)/chancery-figures)
 CARGO := cargo
 
 # `--version` shows it.
-build dist: export CHANCERY_COMMIT = $(shell git rev-parse --short=12 HEAD 2>/dev/null)$(shell git diff --quiet HEAD 2>/dev/null || echo -dirty)
+build dist figure-programs: export CHANCERY_COMMIT = $(shell git rev-parse --short=12 HEAD 2>/dev/null)$(shell git diff --quiet HEAD 2>/dev/null || echo -dirty)
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 25
