@@ -55,20 +55,16 @@ fn duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs(number.saturating_mul(unit)))
 }
 
-/// The counts of `full`.
-const FULL: &str = "pause=20,hang=12,follower-lags=12,\
-                    partition=12,leader-cut-off=12,one-way=12,bridge=12,loss=12,delay=12,reorder=12,\
-                    leader-firewalled=12,slow-election=12,clock-tie=12,audit-hangs=6,hsm-hangs=6,dns-outage=4,\
-                    agent-clock=6,agent-disk-hangs=6,long-outage=4,pair=100,\
-                    kill-one=200,kill-leader=100,kill-all=50,power-loss=100,sync-slow=12,sync-fails=12,descriptors=12,\
-                    clock=12,clock-far=12,disk-full=12,two-cut-off=12,bans=5000,signing=60";
-
 /// Rounds by name.
 #[derive(Clone)]
 struct Counts(BTreeMap<String, usize>);
 
 fn counts(text: &str) -> Result<Counts, String> {
-    let text = if text == "full" { FULL } else { text };
+    let text = if text == "full" {
+        catalogue::FULL_COUNTS
+    } else {
+        text
+    };
     let counts = text.split(',').map(|item| {
         let (name, count) = item
             .split_once('=')

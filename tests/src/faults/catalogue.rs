@@ -632,7 +632,29 @@ pub const FAULTS: &[Fault] = &[
     },
 ];
 
+/// The rounds of `make reliability`.
+pub const FULL_COUNTS: &str = "pause=20,hang=12,follower-lags=12,\
+    partition=12,leader-cut-off=12,one-way=12,bridge=12,loss=12,delay=12,reorder=12,\
+    leader-firewalled=12,slow-election=12,clock-tie=12,audit-hangs=6,hsm-hangs=6,dns-outage=4,\
+    agent-clock=6,agent-disk-hangs=6,long-outage=4,pair=100,\
+    kill-one=200,kill-leader=100,kill-all=50,power-loss=100,sync-slow=12,sync-fails=12,descriptors=12,\
+    old-disk=12,clock=12,clock-far=12,disk-full=12,two-cut-off=12,bans=5000,signing=60";
+
 /// A fault by name.
 pub fn find(name: &str) -> Option<&'static Fault> {
     FAULTS.iter().find(|f| f.name == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_counts_name_every_fault() {
+        let counts = FULL_COUNTS.split(',').filter_map(|c| c.split_once('='));
+        let named: Vec<_> = counts.map(|(name, _)| name).collect();
+        for fault in FAULTS {
+            assert!(named.contains(&fault.name), "{} has no rounds", fault.name);
+        }
+    }
 }

@@ -210,10 +210,10 @@ impl Run<'_> {
                 let mut up = None;
                 for turn in cycle * CYCLES..(cycle + 1) * CYCLES {
                     for fault in &mine {
-                        if turn > 0 && began.elapsed() >= duration {
-                            return Ok(());
+                        // The faults of later clusters get their first round even after the end.
+                        if turn == 0 || began.elapsed() < duration {
+                            self.round(&mut up, shape, fault, turn).await?;
                         }
-                        self.round(&mut up, shape, fault, turn).await?;
                     }
                 }
             }
