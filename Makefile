@@ -21,15 +21,16 @@ REGION_SCENARIOS := near,agents,barrier,failover,links,leader
 PROGRAMS := chancery chancery-agent chancery-load
 INSTALLED := $(addprefix --bin ,$(PROGRAMS))
 SPLIT_DEBUG := $(CURDIR)/scripts/split-debug
-BENCHES := $(RELEASE) -p chancery-identity -p chancery-raft-store --features chancery-agent/testing \
+BENCHES := --profile dist $(RELEASE) -p chancery-identity -p chancery-raft-store --features chancery-agent/testing \
 	--bench csr --bench issue --bench sync --bench storage --bench fan_out
 # The measurements use the programs of `make dist`. Nothing is built if CHANCERY_BIN_DIR has them and chancery-figures.
 GIVEN_FIGURES := $(if $(CHANCERY_BIN_DIR),$(wildcard $(CHANCERY_BIN_DIR)/chancery-figures))
 FIGURES = $(or $(GIVEN_FIGURES),$$(scripts/bin-dir dist)/chancery-figures)
 CARGO := cargo
+BUILD_DIST = scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED)
 
 # `--version` shows it.
-build dist figure-programs: export CHANCERY_COMMIT = $(shell git rev-parse --short=12 HEAD 2>/dev/null)$(shell git diff --quiet HEAD 2>/dev/null || echo -dirty)
+build dist figure-programs token-rate scaling estate: export CHANCERY_COMMIT = $(shell git rev-parse --short=12 HEAD 2>/dev/null)$(shell git diff --quiet HEAD 2>/dev/null || echo -dirty)
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 25
@@ -49,7 +50,7 @@ servers: setup-demo
 	@scripts/progress $(CARGO) build $(SERVERS)
 
 dist: setup-release ## programs for installation: optimised across crates, which takes longer
-	@scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED)
+	@$(BUILD_DIST)
 	@cd "$$(scripts/bin-dir dist)" && $(SPLIT_DEBUG) $(PROGRAMS)
 	@scripts/bin-dir dist
 
@@ -116,16 +117,16 @@ fuzz: setup-build ## libFuzzer on every target for TIME seconds each (60); resum
 release-check: ## all long checks, in steps; resumes (ARGS="--list": what is left)
 	@MAKEFLAGS= ARGS= scripts/release-check $(ARGS)
 
-bench: build ## benchmarks of every component and the machine's limits, into docs/contributing/measurements.md
+bench: figure-programs ## benchmarks of every component and the machine's limits, into docs/contributing/measurements.md
 	@scripts/progress $(CARGO) bench $(BENCHES) --no-run
 	@records="$$(dirname "$$(scripts/bin-dir)")/criterion"; rm -rf "$$records"; \
 		CRITERION_HOME="$$records" $(CARGO) bench $(BENCHES) && \
-		"$$(scripts/bin-dir)/chancery-figures" benches --records "$$records"
+		"$(FIGURES)" benches --records "$$records"
 
 figure-programs:
 ifeq ($(GIVEN_FIGURES),)
 	@$(MAKE) --no-print-directory setup-release setup
-	@scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED) --bin chancery-figures
+	@$(BUILD_DIST) --bin chancery-figures
 endif
 
 cluster-bench: figure-programs ## benchmark three nodes of `make dist` and the machine's limits, into docs/contributing/measurements.md
@@ -141,15 +142,16 @@ compare-release: figure-programs ## fails if an operation costs over 10 % more t
 	@other="$(or $(OTHER_BIN_DIR),$$(scripts/last-release --dist))" && $(FIGURES) release --other "$$other" $(ARGS)
 
 token-rate: setup-release setup ## signing rate of the nodes compared with that of their PKCS#11 token, at three token speeds
-	@scripts/progress $(CARGO) build --release --bins --lib $(RELEASE) -p chancery-pkcs11-shim
-	@$$(scripts/bin-dir)/chancery-token-rate $(ARGS)
+	@$(BUILD_DIST) --bin chancery-token-rate -p chancery-pkcs11-shim --lib
+	@$$(scripts/bin-dir dist)/chancery-token-rate $(ARGS)
 
 scaling: setup-release setup ## signing rate of 1, 2 and 4 downstream clusters of one root
-	@scripts/progress $(CARGO) build --release --bins $(RELEASE)
-	@$$(scripts/bin-dir)/chancery-scaling $(ARGS)
+	@$(BUILD_DIST) --bin chancery-scaling
+	@$$(scripts/bin-dir dist)/chancery-scaling $(ARGS)
 
-estate: build setup-demo ## ten million workloads in ten departments, and a rotation of their root; 16 GiB of memory (ARGS="--help": sizes)
-	@$$(scripts/bin-dir)/chancery-estate $(ARGS)
+estate: setup-release setup-demo ## ten million workloads in ten departments, and a rotation of their root; 16 GiB of memory (ARGS="--help": sizes)
+	@$(BUILD_DIST) --bin chancery-estate
+	@$$(scripts/bin-dir dist)/chancery-estate $(ARGS)
 
 docs: ## the manual as a site with search, into dist/site
 	@scripts/packages python3:python3

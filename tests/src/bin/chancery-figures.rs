@@ -55,7 +55,7 @@ async fn main() -> anyhow::Result<()> {
     };
     let (name, text) = match Args::parse().section {
         Section::Benches { records } => {
-            let settings = Settings::now("make bench", "`make build`", &records);
+            let settings = Settings::now("make bench", "`make dist`", &records);
             ("benches", figures::benches(&records, &settings)?)
         }
         Section::Spire(plan) => {
