@@ -136,8 +136,10 @@ fn sweep() {
             continue;
         };
         let kept = entry.path().join(KEPT).exists();
-        let lives = std::fs::read(format!("/proc/{pid}/cmdline"))
-            .is_ok_and(|line| String::from_utf8_lossy(&line).contains("chancery-faults"));
+        // The command line is empty while a starting run replaces itself by `unshare`.
+        let lives = std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| {
+            line.is_empty() || String::from_utf8_lossy(&line).contains("chancery-faults")
+        });
         if !lives && !kept {
             // Another run may be removing it too.
             let _ = std::fs::remove_dir_all(entry.path());
