@@ -151,3 +151,43 @@ async fn start_new_log_is_signed_before_the_first_interval_ends() {
         assert!(began.elapsed() < upkeep::CHECKPOINT_INTERVAL);
     }
 }
+
+#[tokio::test]
+async fn cut_admin_log_while_another_file_grows_or_shrinks_keeps_the_events() {
+    let dir = tempfile::tempdir().unwrap();
+    let audit = started(dir.path(), |settings| {
+        settings.on_failure = OnFailure::Continue;
+        settings.store_min_free = 8 << 20;
+    });
+    let inner = &*audit.inner;
+    let log = || &inner.logs().unwrap()[LogName::Admin as usize];
+    // No extract keeps this kind of event.
+    let old = "registrar_entry";
+    for name in [old, "new"] {
+        let (job, done) = Job::awaited(LogName::Admin, one(name));
+        inner.submit(job).unwrap();
+        done.await.unwrap().unwrap();
+        log().finish_segment().unwrap();
+    }
+    let has_old_event = || {
+        let logs = dir.path().join(DIRECTORY);
+        let read = page(&logs, LogName::Admin, Start::Oldest, &Filter::default()).unwrap();
+        read.records
+            .iter()
+            .any(|record| record.json().contains(old))
+    };
+
+    let (plenty, short, none) = (1 << 30, inner.settings.last_resort() - 1, 0);
+    for (before, free) in [
+        (plenty, short),
+        (short, none),
+        (none, short),
+        (short, plenty),
+    ] {
+        upkeep::cut_admin_log(inner, log(), before, free).unwrap();
+        assert!(has_old_event(), "from {before} to {free} bytes");
+    }
+    upkeep::cut_admin_log(inner, log(), short, short).unwrap();
+    assert!(!has_old_event());
+    audit.finish();
+}

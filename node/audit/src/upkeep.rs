@@ -47,6 +47,7 @@ fn run(audit: &Audit) {
         if inner.queue.is_stopped.load(Ordering::Relaxed) {
             return;
         }
+        let free_before = inner.shared_free.load(Ordering::Relaxed);
         measure_disk(inner);
         audit.report_suppressed(false);
         for log in LogName::ALL {
@@ -62,7 +63,7 @@ fn run(audit: &Audit) {
             since_checkpoints = Stopwatch::start();
         }
         if let Some(logs) = inner.logs() {
-            make_room(inner, logs);
+            make_room(inner, logs, free_before);
             for (name, log) in LogName::ALL.into_iter().zip(logs) {
                 report(name, signs, keep(inner, name, log, signs));
             }
@@ -110,7 +111,7 @@ fn report(name: LogName, is_complete: bool, kept: io::Result<()>) {
 }
 
 /// Deletes one old segment if the store's disk is nearly full.
-fn make_room(inner: &Inner, logs: &[Log; 4]) {
+fn make_room(inner: &Inner, logs: &[Log; 4], free_before: u64) {
     let free = inner.shared_free.load(Ordering::Relaxed);
     if free >= inner.settings.low_water() {
         return;
@@ -133,16 +134,25 @@ fn make_room(inner: &Inner, logs: &[Log; 4]) {
     report(
         LogName::Admin,
         false,
-        cut_admin_log(inner, &logs[LogName::Admin as usize], free),
+        cut_admin_log(inner, &logs[LogName::Admin as usize], free_before, free),
     );
 }
 
 /// Deletes the oldest segment of the admin log, if the store would otherwise stop taking writes. If other
 /// files fill the disk, so that it would stop anyway, the events stay.
-fn cut_admin_log(inner: &Inner, log: &Log, free: u64) -> io::Result<()> {
-    let needed = inner.settings.last_resort().saturating_sub(free);
+///
+/// Two measurements in a row must agree: a disk that another program fills or empties passes through every size.
+pub(crate) fn cut_admin_log(
+    inner: &Inner,
+    log: &Log,
+    free_before: u64,
+    free: u64,
+) -> io::Result<()> {
+    let limit = inner.settings.last_resort();
+    let is_short = free.max(free_before) < limit;
+    let needed = limit.saturating_sub(free.min(free_before));
     let is_allowed = inner.settings.on_failure == OnFailure::Continue;
-    if is_allowed && needed > 0 && log.removable_bytes()? >= needed && log.make_room(now())? {
+    if is_allowed && is_short && log.removable_bytes()? >= needed && log.make_room(now())? {
         let cause = format!(
             "the store's disk had {} MiB free, so the oldest events of the admin log were deleted",
             free >> 20
