@@ -192,10 +192,11 @@ pub trait PeerTransport: Send + Sync + 'static {
 
 /// Each purpose has its own connection, so that bulk data does not delay heartbeats.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Purpose {
+pub(super) enum Purpose {
     Raft,
     Bulk,
     Control,
+    Reports,
 }
 
 impl Purpose {
@@ -234,7 +235,7 @@ impl GrpcPeers {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn channel(&self, node: u64, purpose: Purpose) -> Result<Channel, PeerError> {
+    pub(super) fn channel(&self, node: u64, purpose: Purpose) -> Result<Channel, PeerError> {
         let (address, pin) = self.pins.find(node).ok_or(PeerError::Unknown(node))?;
         let mut channels = self.channels();
         if let Some((known, channel)) = channels.get(&(node, purpose))
@@ -243,11 +244,22 @@ impl GrpcPeers {
             return Ok(channel.clone());
         }
         let channel = match purpose {
-            Purpose::Bulk => self.tls.bulk_channel(&address, pin),
+            Purpose::Bulk | Purpose::Reports => self.tls.bulk_channel(&address, pin),
             Purpose::Raft | Purpose::Control => self.tls.channel(&address, pin),
         };
         channels.insert((node, purpose), (address, channel.clone()));
         Ok(channel)
+    }
+
+    /// Closes the connections to former members.
+    pub(super) fn forget_removed(&self) {
+        // A copy: the lookup may wait for the state, and heartbeats must not wait with it.
+        let known: Vec<_> = self.channels().keys().copied().collect();
+        for key @ (node, _) in known {
+            if self.pins.find(node).is_none() {
+                self.channels().remove(&key);
+            }
+        }
     }
 
     fn raft(&self, node: u64, purpose: Purpose) -> Result<RaftClient<Channel>, PeerError> {
@@ -277,8 +289,10 @@ impl GrpcPeers {
                 PeerError::Unreachable { node, why }
             }
             PeerError::NotConnected { .. } => {
-                // The connection for bulk data would take much longer to notice that it is broken.
-                self.channels().remove(&(node, Purpose::Bulk));
+                // These connections would take much longer to notice that they are broken.
+                for purpose in [Purpose::Bulk, Purpose::Reports] {
+                    self.channels().remove(&(node, purpose));
+                }
                 error
             }
             other => other,
@@ -524,5 +538,51 @@ impl PeerTransport for GrpcPeers {
         let client = AgentsClient::new(self.channel(to, Purpose::Control)?);
         let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
         self.call(to, timeout, client.holders(m)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use chancery_base::environment::SystemClock;
+    use chancery_raft_store::StateMachine;
+    use chancery_raft_store::identity_record::Pin;
+    use chancery_raft_store::snapshot::Snapshots;
+    use chancery_raft_store::store::rocks::RocksStore;
+    use chancery_transport::PeerKey;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn call_peer_cannot_be_reached_drops_connections_with_slow_pings() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Arc::new(RocksStore::create(&dir.path().join("store")).unwrap());
+        let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
+        let (_machine, registry): (StateMachine, _) = StateMachine::open(store, snapshots).unwrap();
+        // It does not listen.
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let pins = [1, 2].map(|node_id| Pin {
+            node_id,
+            peer_address: closed.local_addr().unwrap().to_string(),
+            spki_sha256: vec![0; 32],
+        });
+        let tls = PeerTls::new(&PeerKey::generate().unwrap(), Arc::new(SystemClock)).unwrap();
+        let peers = GrpcPeers::new(tls, PeerKeys::new(registry, &pins));
+        let slow = [
+            (1, Purpose::Bulk),
+            (1, Purpose::Reports),
+            (2, Purpose::Reports),
+        ];
+        for (node, purpose) in slow {
+            peers.channel(node, purpose).unwrap();
+        }
+
+        let request = wire::NodeStatusRequest::default();
+        let answer = peers.node_status(1, request, Duration::from_secs(30)).await;
+        assert!(matches!(answer, Err(PeerError::NotConnected { .. })));
+        let kept = slow.map(|key| peers.channels().contains_key(&key));
+        assert_eq!(kept, [false, false, true]);
     }
 }

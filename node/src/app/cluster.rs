@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use chancery_cluster::addresses::MemberFinder;
 use chancery_cluster::disk;
 use chancery_cluster::left_behind::{LeftBehind, left_behind};
+use chancery_cluster::peer_channels::PeerChannels;
 use chancery_cluster::peer_keys::PeerKeys;
 use chancery_cluster::peers::GrpcPeers;
 use chancery_cluster::regions::Regions;
@@ -29,6 +30,8 @@ pub(super) struct Cluster {
     pub(super) members: Members,
     /// By which it recognizes them.
     pub(super) peer_keys: PeerKeys,
+    /// Connections to them for reports and searches.
+    pub(super) channels: PeerChannels,
     /// Connects to members whose address changed.
     pub(super) finder: MemberFinder,
     /// Reads and writes of everything that issues or serves.
@@ -58,12 +61,13 @@ impl Cluster {
             node.plan.own.clone(),
         );
         let peer_tls = node.peer_tls.clone();
+        let peers = Arc::new(GrpcPeers::new(peer_tls.clone(), peer_keys.clone()));
         let start = Start {
             disk: disk.clone(),
             cluster_id: node.record.cluster_id.clone(),
             node_id: node.record.node_id,
             boot: node.record.boot,
-            peers: Arc::new(GrpcPeers::new(node.peer_tls.clone(), peer_keys.clone())),
+            peers: Arc::<GrpcPeers>::clone(&peers),
             clock: Arc::clone(&host.clock),
             heartbeat: config.raft.heartbeat(),
             election: config.raft.election(),
@@ -97,6 +101,7 @@ impl Cluster {
                 members.clone(),
             );
             Ok::<_, ConsensusError>(Self {
+                channels: PeerChannels::new(consensus.clone(), peers),
                 finder: MemberFinder::new(consensus.clone(), peer_keys.clone(), peer_tls),
                 consensus,
                 proposer,

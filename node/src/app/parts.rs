@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use chancery_api::chancery::inspect::v1::Diagnostics;
 use chancery_audit::{Changes, Reader, SelfCheck};
-use chancery_cluster::peer_channels::PeerChannels;
 use chancery_debug_bundle::without_secrets;
 use chancery_department::meter::Meter;
 use chancery_inspect::Reports;
@@ -93,9 +92,7 @@ impl Parts {
         );
         let (audit, trust_domain) = (process.audit.clone(), config.trust_domain.as_str());
         let changes = Changes::new(audit.clone(), cluster.journal.clone(), trust_domain);
-        let (state, peer_keys) = (cluster.state.clone(), cluster.peer_keys.clone());
-        let channels =
-            PeerChannels::new(cluster.consensus.clone(), peer_keys, node.peer_tls.clone());
+        let (state, channels) = (cluster.state.clone(), cluster.channels.clone());
         let audit_check = SelfCheck::new(audit.clone());
         let reports = Reports::new(
             state.clone(),
