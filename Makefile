@@ -30,7 +30,7 @@ CARGO := cargo
 BUILD_DIST = scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED)
 
 # `--version` shows it.
-build dist figure-programs token-rate scaling estate: export CHANCERY_COMMIT = $(shell git rev-parse --short=12 HEAD 2>/dev/null)$(shell git diff --quiet HEAD 2>/dev/null || echo -dirty)
+build dist bench figure-programs token-rate scaling estate: export CHANCERY_COMMIT = $(shell git rev-parse --short=12 HEAD 2>/dev/null)$(shell git diff --quiet HEAD 2>/dev/null || echo -dirty)
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 25
@@ -117,11 +117,12 @@ fuzz: setup-build ## libFuzzer on every target for TIME seconds each (60); resum
 release-check: ## all long checks, in steps; resumes (ARGS="--list": what is left)
 	@MAKEFLAGS= ARGS= scripts/release-check $(ARGS)
 
-bench: figure-programs ## benchmarks of every component and the machine's limits, into docs/contributing/measurements.md
+bench: setup-release ## benchmarks of every component and the machine's limits, into docs/contributing/measurements.md
+	@$(BUILD_DIST) --bin chancery-figures
 	@scripts/progress $(CARGO) bench $(BENCHES) --no-run
 	@records="$$(dirname "$$(scripts/bin-dir)")/criterion"; rm -rf "$$records"; \
 		CRITERION_HOME="$$records" $(CARGO) bench $(BENCHES) && \
-		"$(FIGURES)" benches --records "$$records"
+		"$$(scripts/bin-dir dist)/chancery-figures" benches --records "$$records"
 
 figure-programs:
 ifeq ($(GIVEN_FIGURES),)
