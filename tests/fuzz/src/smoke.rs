@@ -15,8 +15,10 @@ const MUTATIONS: u64 = 2_000;
 /// Maximum length of a mutated input, in bytes.
 const BYTES_MAX: usize = 8 << 10;
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+/// Tests run in the folder of their package. A path from build time would be wrong, because
+/// checkouts share their build output.
+fn root() -> &'static Path {
+    Path::new("../..")
 }
 
 /// Files under `tests/fuzz/`, sorted by name.
