@@ -111,6 +111,7 @@ mod tests {
             ("c", Some(2)),
             ("https://a.example/mcp", None),
             ("https://a.example.org", None),
+            ("https://Aü.example", None),
             ("https://b.example/MCP", None),
             ("https://b.example/mcp/", None),
             ("https://b.example/mcp#part", None),
