@@ -14,6 +14,9 @@ use crate::cluster::text;
 
 /// The features of every development build; other features would cause a second build.
 const FEATURES: &str = "chancery-node/faults,chancery-hsm/testing,chancery-agent/testing,chancery-base/testing,chancery-transport/testing";
+/// Development builds compile each of these as one unit. In many units, a patch needs only a few
+/// of them compiled again.
+const OPTIMISED: [&str; 3] = ["chancery-raft-store", "chancery-cluster", "chancery-sim"];
 /// Time limit of a build: the first one compiles all dependencies.
 const BUILD_LIMIT: Duration = Duration::from_secs(1_800);
 /// Tests of this package start the server.
@@ -128,6 +131,11 @@ impl Trials {
             .env("CARGO_TARGET_DIR", self.copy.target(with_programs))
             // Line information is not needed; without it the build is faster.
             .env("CARGO_PROFILE_DEV_DEBUG", "false")
+            .env("CARGO_INCREMENTAL", "1")
+            .args(
+                OPTIMISED
+                    .map(|name| format!("--config=profile.dev.package.{name}.codegen-units=256")),
+            )
             .args([
                 "build",
                 "--locked",
