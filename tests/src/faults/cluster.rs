@@ -236,6 +236,10 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if self.shape.outside_services {
+            // Below the next cluster's mount, this cluster's file could not be removed.
+            let _ = lab::run("umount", &["-l", "/etc/hosts"]);
+        }
         if self.shape.small_disks {
             let mounts: Vec<_> = self.nodes.iter().map(|n| n.home.join("data")).collect();
             self.nodes.clear();

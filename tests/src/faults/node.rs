@@ -11,7 +11,7 @@ use chancery_api::chancery::cluster::v1::{StatusRequest, StatusResponse};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::lab::Network;
-use crate::cluster::bin_dir;
+use crate::cluster::{bin_dir, eventually};
 use crate::tls::connect_admin;
 
 /// Port of every node for agents.
@@ -103,6 +103,27 @@ impl Node {
         sent.with_context(|| format!("cannot signal node {}", self.index))
     }
 
+    /// Sends SIGSTOP at a moment when the node has no file of the token open. SoftHSM locks these
+    /// files, so the other nodes could not sign either.
+    pub async fn pause(&self) -> anyhow::Result<()> {
+        let process = PathBuf::from(format!("/proc/{}", self.pid()?.as_raw_nonzero()));
+        let tokens = self.home.with_file_name("tokens").canonicalize()?;
+        eventually("a pause outside SoftHSM", END_LIMIT, || async {
+            self.signal(Signal::STOP)?;
+            eventually("every thread to stop", END_LIMIT, || async {
+                Ok(is_stopped(&process)?.then_some(()))
+            })
+            .await?;
+            for file in std::fs::read_dir(process.join("fd"))? {
+                if file?.path().read_link()?.starts_with(&tokens) {
+                    return self.signal(Signal::CONT).map(|()| None);
+                }
+            }
+            Ok(Some(()))
+        })
+        .await
+    }
+
     /// Sends SIGKILL and does not wait for the exit.
     pub fn kill(&self) -> anyhow::Result<()> {
         self.signal(Signal::KILL)
@@ -185,4 +206,16 @@ pub fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
         .open(path)
         .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(file.write_all(text.as_bytes())?)
+}
+
+/// Whether every thread of the process with this folder in `/proc` is stopped.
+fn is_stopped(process: &Path) -> anyhow::Result<bool> {
+    for thread in std::fs::read_dir(process.join("task"))? {
+        let stat = std::fs::read_to_string(thread?.path().join("stat"))?;
+        let state = stat.rsplit(") ").next().unwrap_or_default();
+        if !state.starts_with(['T', 't']) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }

@@ -56,7 +56,7 @@ impl Injection for OldDisk {
     async fn begin(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
         let node = &cluster.nodes[self.victim];
         let (from, to) = (node.data_dir(), self.copy(cluster));
-        node.signal(Signal::STOP)?;
+        node.pause().await?;
         let (from, to) = (from.display().to_string(), to.display().to_string());
         let copied = lab::run("cp", &["-a", &from, &to]);
         node.signal(Signal::CONT)?;

@@ -76,7 +76,7 @@ impl Injection for Pause {
     }
 
     async fn begin(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
-        cluster.nodes[self.victim].signal(Signal::STOP)
+        cluster.nodes[self.victim].pause().await
     }
 
     async fn end(&mut self, cluster: &mut Cluster) -> anyhow::Result<Seen> {
