@@ -486,7 +486,8 @@ async fn get_current_snapshot_older_than_purged_log_is_rebuilt() {
 
     log.purge(log_id(1, 30)).await.unwrap();
     let current = node.machine.get_current_snapshot().await.unwrap().unwrap();
-    assert_eq!(current.meta.last_log_id, Some(log_id(1, 30)));
+    let end = current.meta.last_log_id;
+    assert_eq!(end, Some(log_id(1, 30)), "the snapshot is not rebuilt");
     assert_eq!(rows_in(&current.snapshot), node.rows());
 
     drop((log, current));
