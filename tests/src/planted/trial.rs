@@ -14,8 +14,8 @@ use crate::cluster::text;
 
 /// The features of every development build; other features would cause a second build.
 const FEATURES: &str = "chancery-node/faults,chancery-hsm/testing,chancery-agent/testing,chancery-base/testing,chancery-transport/testing";
-/// Development builds compile each of these as one unit. In many units, a patch needs only a few
-/// of them compiled again.
+/// Crates that development builds compile as one code generation unit. The copy splits them, so
+/// that only the units that a patch changes are compiled again.
 const OPTIMISED: [&str; 3] = ["chancery-raft-store", "chancery-cluster", "chancery-sim"];
 /// Time limit of a build: the first one compiles all dependencies.
 const BUILD_LIMIT: Duration = Duration::from_secs(1_800);
