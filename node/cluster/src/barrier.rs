@@ -2,7 +2,8 @@
 //!
 //! A barrier is a ReadIndex: the leader answers after a quorum has acknowledged a heartbeat that
 //! was sent after the request arrived (never by a lease), and this node has applied the log up to
-//! that index. Requests that arrive during one barrier share the next.
+//! that index. Requests that arrive during one barrier share the next. A barrier costs more than a
+//! signature, so a busy node pauses between barriers, and more requests share each.
 //!
 //! The age counts from the `CLOCK_BOOTTIME` instant at which the last successful barrier was
 //! *sent*: the state cannot be older. Heartbeats do not refresh it, because a deposed leader
@@ -39,6 +40,10 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(1_500);
 const LEADER_KNOWN: Duration = Duration::from_secs(5);
 /// Time limit for applying the log up to the read index.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node is busy if this many callers shared its last barrier.
+const BUSY_CALLERS: usize = 4;
+/// Shortest time from the start of one barrier to the next on a busy node.
+const BUSY_INTERVAL: Duration = Duration::from_millis(4);
 /// No leader has sent its clock yet.
 const NEVER_TOLD: i64 = i64::MIN;
 /// Callers that may wait for a barrier at the same time.
@@ -189,7 +194,12 @@ impl Barriers {
                     self.consensus.note_quorum();
                     steady = steady.wrapping_add(1).max(1);
                     let waiting = std::mem::take(&mut callers);
+                    let took = self.consensus.clock().boottime().saturating_sub(sent_at);
+                    let pause = pause_after(waiting.len(), took);
                     runtime::spawn(self.clone().applied(index, sent_at, waiting));
+                    if let Some(pause) = pause {
+                        tokio::time::sleep(pause).await;
+                    }
                 }
                 Err(error) => {
                     steady = 0;
@@ -306,6 +316,13 @@ impl Barriers {
     }
 }
 
+/// The pause after a barrier that `callers` shared, and whose round trip `took` this long.
+fn pause_after(callers: usize, took: Duration) -> Option<Duration> {
+    BUSY_INTERVAL
+        .checked_sub(took)
+        .filter(|_| callers >= BUSY_CALLERS)
+}
+
 impl Consensus {
     /// The read index, if this node leads and a quorum confirms it now.
     pub(super) async fn read_index_here(&self, mode: ReadIndexMode) -> Result<u64, BarrierError> {
@@ -317,5 +334,30 @@ impl Consensus {
             .map_err(|e| BarrierError(e.to_string()))?
             .read_log_id()
             .index())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_after_few_callers_is_none() {
+        for callers in 0..BUSY_CALLERS {
+            assert_eq!(pause_after(callers, Duration::ZERO), None);
+        }
+    }
+
+    #[test]
+    fn pause_after_many_callers_fills_the_interval() {
+        let took = Duration::from_millis(1);
+        for callers in [BUSY_CALLERS, WAITING_MAX] {
+            assert_eq!(pause_after(callers, took), Some(BUSY_INTERVAL - took));
+        }
+    }
+
+    #[test]
+    fn pause_after_long_round_trip_is_none() {
+        assert_eq!(pause_after(WAITING_MAX, Duration::from_millis(30)), None);
     }
 }
