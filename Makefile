@@ -142,8 +142,10 @@ compare: ## processor time beside stock SPIRE's, into docs/contributing/benchmar
 compare-release: figure-programs ## fails if an operation costs over 10 % more than in the last release (OTHER_BIN_DIR=folder with other programs)
 	@other="$(or $(OTHER_BIN_DIR),$$(scripts/last-release --dist))" && $(FIGURES) release --other "$$other" $(ARGS)
 
+# The shim has a command of its own: with `--lib`, cargo would compile all dependencies of the programs again.
 token-rate: setup-release setup ## signing rate of the nodes compared with that of their PKCS#11 token, at three token speeds
-	@$(BUILD_DIST) --bin chancery-token-rate -p chancery-pkcs11-shim --lib
+	@$(BUILD_DIST) --bin chancery-token-rate
+	@scripts/progress $(CARGO) build --profile dist -p chancery-pkcs11-shim --lib
 	@$$(scripts/bin-dir dist)/chancery-token-rate $(ARGS)
 
 scaling: setup-release setup ## signing rate of 1, 2 and 4 downstream clusters of one root

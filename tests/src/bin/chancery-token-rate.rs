@@ -59,16 +59,22 @@ impl Bench {
         environment: &[(&str, &str)],
         shim: &Path,
     ) -> anyhow::Result<Self> {
-        // The first line continues the section [keys.pkcs11].
-        let extra =
-            format!("sessions = {SESSIONS}\n\n[ratelimit]\nattestation = false\nsigning = false\n");
-        let cluster = Cluster::start(&Options {
+        let mut cluster = Cluster::start(&Options {
             nodes,
             env: environment,
-            extra: &extra,
+            extra: "\n[ratelimit]\nattestation = false\nsigning = false\n",
             module: Some(shim),
             ..Options::default()
         })?;
+        // `extra` cannot add a key to this section.
+        let section = "[keys.pkcs11]\n";
+        for node in cluster.nodes() {
+            let config = std::fs::read_to_string(&node.config)?;
+            let (before, after) = config.split_once(section).context(section)?;
+            let config = format!("{before}{section}sessions = {SESSIONS}\n{after}");
+            std::fs::write(&node.config, config)?;
+        }
+        cluster.restart("all", environment)?;
         let first = &cluster.nodes()[0];
         let token = cluster.token(first).await?;
         let agent = Agent::attest(&first.api, &cluster.trust()?, &token, None).await?;
