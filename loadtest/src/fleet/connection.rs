@@ -18,7 +18,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::dial::{self, Dialed};
-use super::failover::{RETRY_PAUSE, is_unavailable, within_patience};
+use super::failover::{RETRY_PAUSE, is_unavailable, resend_if_unsent, within_patience};
 use super::requests::new_agent_key;
 use crate::target::Target;
 
@@ -169,7 +169,8 @@ impl AgentConnection {
     {
         loop {
             let connection = self.current.load_full();
-            let answer = within_patience(patience, ask(connection.to.channel.clone())).await;
+            let answer = resend_if_unsent(|| ask(connection.to.channel.clone()));
+            let answer = within_patience(patience, answer).await;
             let is_unavailable = answer.as_ref().is_err_and(is_unavailable);
             if is_unavailable {
                 self.move_away(&connection);
