@@ -237,7 +237,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if self.shape.outside_services {
-            // If the next cluster mounts on top of this one's `hosts` file, nobody can remove it.
+            // If the next cluster mounts on top of this one's `hosts` file, removing it fails.
             let _ = lab::run("umount", &["-l", "/etc/hosts"]);
         }
         if self.shape.small_disks {
