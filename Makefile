@@ -21,7 +21,7 @@ REGION_SCENARIOS := near,agents,barrier,failover,links,leader
 PROGRAMS := chancery chancery-agent chancery-load
 INSTALLED := $(addprefix --bin ,$(PROGRAMS))
 SPLIT_DEBUG := $(CURDIR)/scripts/split-debug
-BENCHES := --profile dist $(RELEASE) -p chancery-identity -p chancery-raft-store --features chancery-agent/testing \
+BENCHES := --profile dist $(RELEASE) -p chancery-identity -p chancery-issuance -p chancery-raft-store -p chancery-spire-services --features chancery-agent/testing \
 	--bench csr --bench issue --bench sync --bench storage --bench fan_out
 # The measurements use the programs of `make dist`. Nothing is built if CHANCERY_BIN_DIR has them and chancery-figures.
 GIVEN_FIGURES := $(if $(CHANCERY_BIN_DIR),$(wildcard $(CHANCERY_BIN_DIR)/chancery-figures))

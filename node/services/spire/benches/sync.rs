@@ -3,7 +3,7 @@
 //! `floor` only encodes the finished message:
 //!
 //! ```text
-//! cargo bench -p chancery-node --bench sync
+//! cargo bench -p chancery-spire-services --bench sync
 //! ```
 
 // A benchmark that cannot be set up has no result.

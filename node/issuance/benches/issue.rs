@@ -3,7 +3,7 @@
 //! Keys are in memory. In each group, `floor` is the library's signature or verification alone:
 //!
 //! ```text
-//! cargo bench -p chancery-node --bench issue
+//! cargo bench -p chancery-issuance --bench issue
 //! ```
 
 // A benchmark that cannot be set up has no result, and it generates its own keys.
