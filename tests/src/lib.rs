@@ -6,6 +6,7 @@ pub mod bench;
 pub mod cluster;
 pub mod compare;
 pub mod conditions;
+pub mod cpu;
 pub mod documents;
 pub mod estate;
 pub mod example;

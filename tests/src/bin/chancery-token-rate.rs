@@ -13,6 +13,7 @@ use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_pkcs11_shim::{Control, Profile, Steering, module_path};
 use chancery_tests::agent::{Agent, key_and_csr};
 use chancery_tests::cluster::{Cluster, Node, Options, bin_dir, eventually, softhsm_module, text};
+use chancery_tests::cpu::Cpu;
 use clap::Parser;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
@@ -239,18 +240,6 @@ fn token_rate(node: &Node, environment: &[(&str, &str)], dir: &Path) -> anyhow::
     Ok(rate.parse()?)
 }
 
-/// Clock ticks of all processors so far: idle and total.
-fn ticks() -> anyhow::Result<[u64; 2]> {
-    let stat = std::fs::read_to_string("/proc/stat")?;
-    let line = stat.lines().next().context("a line")?;
-    let ticks: Vec<u64> = line
-        .split_whitespace()
-        .skip(1)
-        .map(str::parse)
-        .collect::<Result<_, _>>()?;
-    Ok([ticks.get(3).copied().unwrap_or(0), ticks.iter().sum()])
-}
-
 #[tokio::main]
 #[allow(clippy::print_stdout, reason = "its table")]
 async fn main() -> anyhow::Result<ExitCode> {
@@ -279,10 +268,9 @@ async fn main() -> anyhow::Result<ExitCode> {
             })?;
             let first = bench.cluster.nodes()[0].clone();
             let token = token_rate(&first, &environment, bench.cluster.dir())?;
-            let before = ticks()?;
+            let before = Cpu::now()?;
             let served = bench.closed_loop(seconds).await?;
-            let after = ticks()?;
-            let idle = (after[0] - before[0]) as f64 / (after[1] - before[1]).max(1) as f64;
+            let idle = before.idle_since()?;
             let [p50, p99] = bench.open_loop(LOAD * token, seconds).await?;
             let bound = Duration::from_secs_f64(WAITS / token) + SCHEDULING;
             let limits = idle >= IDLE;

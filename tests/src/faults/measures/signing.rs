@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
 use tokio::task::JoinSet;
 
+use crate::cpu::Cpu;
 use crate::faults::clients::World;
 use crate::faults::clients::issuers::Workload;
 use crate::faults::cluster::Cluster;
@@ -101,34 +101,4 @@ pub async fn run(
         ));
     }
     Ok(finding)
-}
-
-/// Ticks of all processors: idle ones and all.
-struct Cpu {
-    idle: u64,
-    all: u64,
-}
-
-impl Cpu {
-    fn now() -> anyhow::Result<Self> {
-        let stat = std::fs::read_to_string("/proc/stat")?;
-        let line = stat.lines().next().context("/proc/stat is empty")?;
-        let ticks: Vec<u64> = line
-            .split_whitespace()
-            .skip(1)
-            .map_while(|n| n.parse().ok())
-            .collect();
-        Ok(Self {
-            // idle and iowait.
-            idle: ticks.iter().skip(3).take(2).sum(),
-            all: ticks.iter().take(8).sum(),
-        })
-    }
-
-    /// Share of the time that the processors were idle.
-    fn idle_since(&self) -> anyhow::Result<f64> {
-        let now = Self::now()?;
-        let part = |ticks: u64| u32::try_from(ticks).map(f64::from);
-        Ok(part(now.idle - self.idle)? / part((now.all - self.all).max(1))?)
-    }
 }
