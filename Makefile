@@ -98,7 +98,7 @@ reliability: fault-programs ## a fixed number of rounds of every fault; resumes 
 	@bin="$(FAULTS_BIN)"; "$$bin/chancery-faults" --counts full --seed $(or $(SEED),1) \
 		--record "$$bin/reliability-$$(git rev-parse --short HEAD)-$(or $(SEED),1).jsonl"
 
-faults: fault-programs ## faults on real processes for a quarter of an hour; needs root (ARGS="--list": which)
+faults: fault-programs ## faults on real processes for 20 minutes; needs root (ARGS="--list": which)
 	@$(FAULTS_BIN)/chancery-faults $(ARGS)
 
 regions: fault-programs ## clusters with delay between regions, for ten minutes; needs root (ONLY=near,agents,barrier,failover,links,leader)
