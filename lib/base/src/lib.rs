@@ -13,6 +13,7 @@
 //! | [`lock()`] | locks a mutex, also after a panic |
 //! | [`duration`], [`cidr`] | durations in Go's notation, and IP ranges |
 //! | [`process`] | disables core dumps and raises the limit of open files |
+//! | [`stop_signals`] | Ctrl-C, SIGTERM and a closed terminal |
 //! | [`service_manager`] | notifies systemd |
 //! | [`process_metrics`] | CPU time, memory and open files of this process |
 //! | [`spire_snake_case`] | a method's name in SPIRE's metrics |
@@ -45,6 +46,7 @@ pub mod secret_file;
 pub mod secrets;
 pub mod service_manager;
 mod snake_case;
+pub mod stop_signals;
 mod tls_signatures;
 pub mod token_bucket;
 pub mod unix_socket;

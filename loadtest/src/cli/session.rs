@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use chancery_base::stop_signals::StopSignals;
 use futures::future::{join_all, try_join_all};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::progress::Progress;
 use super::servers::Found;
@@ -37,6 +37,7 @@ impl Session {
         progress: &Progress,
         work: impl AsyncFnOnce(&Subject) -> Result<T, Failure>,
     ) -> Result<(T, Vec<String>), Failure> {
+        let mut stop = StopSignals::register()?;
         let targets = match &self.found {
             Found::Clusters(targets) => &targets[..],
             Found::Agent { .. } => &[],
@@ -60,7 +61,7 @@ impl Session {
         };
         let done = tokio::select! {
             done = done => done,
-            () = stopped() => Err(Failure::new(FAILURE, "stopped")),
+            () = stop.received() => Err(Failure::new(FAILURE, "stopped")),
         };
         progress.step("measurements removed from the servers", 0, 1);
         let removed = clusters().map(|(target, cleanup)| cleanup.remove_all(target));
@@ -115,17 +116,6 @@ impl Session {
             .instance
             .map(|instance| Histograms::new(instance, &source));
         Ok((Report::new(&source), histograms))
-    }
-}
-
-/// Waits for Ctrl-C or SIGTERM, so that the fleet is still removed.
-async fn stopped() {
-    let Ok(mut terminate) = signal(SignalKind::terminate()) else {
-        return std::future::pending().await;
-    };
-    tokio::select! {
-        _ = tokio::signal::ctrl_c() => {}
-        _ = terminate.recv() => {}
     }
 }
 

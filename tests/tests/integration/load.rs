@@ -17,6 +17,7 @@ use chancery_api::spire::api::types::Agent;
 use chancery_tests::cluster::{Cluster, Node, Options, bin_dir, entry_ids, eventually, text};
 use chancery_tests::faults::clock;
 use chancery_tests::tls::connect_admin;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// Small enough for a busy machine; agents sync often, so that the test does not wait for them.
@@ -124,6 +125,35 @@ async fn load_every_scenario_reports_and_cleans_up() -> anyhow::Result<()> {
         "{}",
         text(&output)
     );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn load_after_stop_signal_cleans_up() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        ..Options::default()
+    })?;
+    let node = &cluster.nodes()[0];
+    for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
+        let running = run(&cluster, "sign", &["--rate=5", "--set=duration=2m"])?
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        eventually("an agent", Duration::from_secs(60), || async {
+            Ok(agents(node).await?.pop())
+        })
+        .await?;
+        kill_process(Pid::from_child(&running), signal)?;
+        let output = tokio::task::spawn_blocking(|| running.wait_with_output()).await??;
+        let (entries, agents) = (entry_ids(node).await?, agents(node).await?);
+        ensure!(
+            entries.is_empty() && agents.is_empty(),
+            "{signal:?} left {entries:?} {agents:?}"
+        );
+        check_output(&output, 1, "stopped")?;
+    }
     Ok(())
 }
 
