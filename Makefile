@@ -12,10 +12,13 @@ SERVERS := $(DEV) --bin chancery --bin chancery-agent --examples
 # The same packages as `make build`; a different set would rebuild dependencies with other features.
 RELEASE := -p chancery-node -p chancery-agent -p chancery-load -p chancery-tests --features chancery-tests/measure
 # `make faults` and `make reliability` run servers as users do, without debug assertions, which could hide a fault.
-# They share their dependencies with `make build`, or with `make dist` if PROFILE=dist. Their programs have a folder of
+# They share their dependencies with `make build`, or with the measurements if PROFILE=dist. Their programs have a folder of
 # their own, so that they never reach a package.
 PROFILE := release
 FAULTS_BIN = $$(scripts/bin-dir faults/$(PROFILE))
+BUILD_FAULTS = CARGO_BUILD_BUILD_DIR="$$(dirname "$$(scripts/bin-dir)")" scripts/progress $(CARGO) build --profile $(PROFILE) --target-dir "$$(scripts/bin-dir faults)"
+# The shim needs a command of its own: with `--lib`, cargo would compile all dependencies of the programs again.
+SHIM := -p chancery-pkcs11-shim --lib
 REGION_SCENARIOS := near,agents,barrier,failover,links,leader
 # The installed programs.
 PROGRAMS := chancery chancery-agent chancery-load
@@ -91,8 +94,8 @@ full-counts: is-root setup test-programs
 	@CHANCERY_TEST_LONG=1 scripts/test --profile long $(DEV) $(ARGS)
 
 fault-programs: setup-release setup
-	@CARGO_BUILD_BUILD_DIR="$$(dirname "$$(scripts/bin-dir)")" scripts/progress $(CARGO) build --profile $(PROFILE) $(RELEASE) -p chancery-pkcs11-shim --lib \
-		--features chancery-node/faults --target-dir "$$(scripts/bin-dir faults)" --bin chancery --bin chancery-agent --bin chancery-faults
+	@$(BUILD_FAULTS) $(RELEASE) --features chancery-node/faults --bin chancery --bin chancery-agent --bin chancery-faults
+	@$(BUILD_FAULTS) $(SHIM)
 
 reliability: fault-programs ## a fixed number of rounds of every fault; resumes after an interruption (SEED=n)
 	@bin="$(FAULTS_BIN)"; "$$bin/chancery-faults" --counts full --seed $(or $(SEED),1) \
@@ -142,10 +145,9 @@ compare: ## processor time beside stock SPIRE's, into docs/contributing/benchmar
 compare-release: figure-programs ## fails if an operation costs over 10 % more than in the last release (OTHER_BIN_DIR=folder with other programs)
 	@other="$(or $(OTHER_BIN_DIR),$$(scripts/last-release --dist))" && $(FIGURES) release --other "$$other" $(ARGS)
 
-# The shim has a command of its own: with `--lib`, cargo would compile all dependencies of the programs again.
 token-rate: setup-release setup ## signing rate of the nodes compared with that of their PKCS#11 token, at three token speeds
 	@$(BUILD_DIST) --bin chancery-token-rate
-	@scripts/progress $(CARGO) build --profile dist -p chancery-pkcs11-shim --lib
+	@scripts/progress $(CARGO) build --profile dist $(SHIM)
 	@$$(scripts/bin-dir dist)/chancery-token-rate $(ARGS)
 
 scaling: setup-release setup ## signing rate of 1, 2 and 4 downstream clusters of one root
