@@ -34,6 +34,8 @@ BUILD_DIST = scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALL
 
 # `--version` shows it.
 build dist bench figure-programs token-rate scaling estate: export CHANCERY_COMMIT = $(shell git rev-parse --short=12 HEAD 2>/dev/null)$(shell git diff --quiet HEAD 2>/dev/null || echo -dirty)
+# Line numbers for backtraces and profiles.
+build fault-programs: export CARGO_PROFILE_RELEASE_DEBUG ?= line-tables-only
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 25
