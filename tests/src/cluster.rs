@@ -402,6 +402,18 @@ impl Cluster {
         kill(self.node(id)?.pid, signal)
     }
 
+    /// Adds a line to `[keys.pkcs11]` of every node, which [`Options::extra`] cannot do. It takes
+    /// effect at the next restart.
+    pub fn add_pkcs11_setting(&self, line: &str) -> anyhow::Result<()> {
+        let section = "[keys.pkcs11]\n";
+        for node in self.nodes() {
+            let config = std::fs::read_to_string(&node.config)?;
+            let (before, after) = config.split_once(section).context(section)?;
+            std::fs::write(&node.config, format!("{before}{section}{line}\n{after}"))?;
+        }
+        Ok(())
+    }
+
     /// Restarts a node (`all`: every node) with `env` and waits until it is ready.
     pub fn restart(&mut self, id: &str, env: &[(&str, &str)]) -> anyhow::Result<()> {
         self.restart_with(id, env, &[])

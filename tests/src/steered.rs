@@ -20,6 +20,14 @@ impl Steered {
     /// # Errors
     /// The shim or SoftHSM is missing, or the cluster does not start.
     pub fn start(options: &Options<'_>) -> anyhow::Result<Self> {
+        Self::start_with(options, None)
+    }
+
+    /// The same with a further line in `[keys.pkcs11]`.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_with(options: &Options<'_>, setting: Option<&str>) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
         let steering = Steering::new(directory.path())?;
         let softhsm = softhsm_module()?;
@@ -29,11 +37,15 @@ impl Steered {
             .map(|(name, value)| (*name, value.to_str().unwrap_or_default()))
             .collect();
         let shim = module_path().context("the shim is not built")?;
-        let cluster = Cluster::start(&Options {
+        let mut cluster = Cluster::start(&Options {
             env: &environment,
             module: Some(&shim),
             ..*options
         })?;
+        if let Some(setting) = setting {
+            cluster.add_pkcs11_setting(setting)?;
+            cluster.restart("all", &environment)?;
+        }
         Ok(Self {
             cluster,
             steering,

@@ -67,14 +67,7 @@ impl Bench {
             module: Some(shim),
             ..Options::default()
         })?;
-        // `extra` cannot add a key to this section.
-        let section = "[keys.pkcs11]\n";
-        for node in cluster.nodes() {
-            let config = std::fs::read_to_string(&node.config)?;
-            let (before, after) = config.split_once(section).context(section)?;
-            let config = format!("{before}{section}sessions = {SESSIONS}\n{after}");
-            std::fs::write(&node.config, config)?;
-        }
+        cluster.add_pkcs11_setting(&format!("sessions = {SESSIONS}"))?;
         cluster.restart("all", environment)?;
         let first = &cluster.nodes()[0];
         let token = cluster.token(first).await?;

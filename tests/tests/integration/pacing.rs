@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::ensure;
-use chancery_pkcs11_shim::Control;
+use chancery_pkcs11_shim::{Call, Control, Rule};
 use chancery_tests::agent::{Agent, attest_call, key_and_csr};
 use chancery_tests::cluster::{Node, Options, eventually};
 use chancery_tests::steered::Steered;
@@ -17,20 +17,26 @@ use tokio::task::JoinSet;
 const ATTESTATIONS: usize = 150;
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Attestations that wait, according to the node's metrics.
-fn waiting(node: &Node) -> anyhow::Result<usize> {
-    let series = "chancery_signing_waiting{class=\"attestation\"}";
-    Ok(node.metric(|one| one == series)? as usize)
+/// Waits until the node's metrics show more than `count` SVIDs of a class in its queue.
+async fn queued(node: &Node, class: &str, count: usize) -> anyhow::Result<()> {
+    let series = format!("chancery_signing_waiting{{class=\"{class}\"}}");
+    eventually(&format!("{series} above {count}"), LIMIT, || async {
+        let waiting = node.metric(|one| one == series)? as usize;
+        ensure!(waiting > count, "it is {waiting}");
+        Ok(Some(()))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renewal_during_mass_attestation_is_served_first() -> anyhow::Result<()> {
-    let Steered {
-        cluster, steering, ..
-    } = &Steered::start(&Options {
+    let options = Options {
         nodes: 1,
         ..Options::default()
-    })?;
+    };
+    let Steered {
+        cluster, steering, ..
+    } = &Steered::start_with(&options, Some("deadline = \"1m\""))?;
     let node = &cluster.nodes()[0];
     let trust = cluster.trust()?;
     let token = cluster.token(node).await?;
@@ -46,8 +52,9 @@ async fn renewal_during_mass_attestation_is_served_first() -> anyhow::Result<()>
         connections.push(connect(&node.api, &trust, None, None).await?);
     }
 
+    // The token signs nothing until the calls are queued, however slowly they arrive.
     steering.set(&Control {
-        signatures_per_second: Some(25),
+        rules: vec![Rule::hangs(Call::Sign)],
         ..Control::default()
     })?;
     let attested = Arc::new(AtomicUsize::new(0));
@@ -61,14 +68,18 @@ async fn renewal_during_mass_attestation_is_served_first() -> anyhow::Result<()>
             Ok::<_, tonic::Status>(())
         });
     }
-    eventually("attestations are queued", LIMIT, || async {
-        let waits = waiting(node)? > ATTESTATIONS / 2;
-        Ok(waits.then_some(()))
-    })
-    .await?;
+    queued(node, "attestation", ATTESTATIONS * 3 / 4).await?;
+    let renewing = tokio::spawn(async move {
+        agent.renew(renews_on).await?;
+        anyhow::Ok(attested.load(Ordering::SeqCst))
+    });
+    queued(node, "renewal", 0).await?;
 
-    agent.renew(renews_on).await?;
-    let before = attested.load(Ordering::SeqCst);
+    steering.set(&Control {
+        signatures_per_second: Some(25),
+        ..Control::default()
+    })?;
+    let before = renewing.await??;
     ensure!(
         before < ATTESTATIONS * 2 / 3,
         "{before} of {ATTESTATIONS} attestations were served before the renewal"
