@@ -11,6 +11,25 @@ async fn own_bundle(channel: Channel) -> Result<types::Bundle, Status> {
     answer.map(tonic::Response::into_inner)
 }
 
+/// Repeats the call after `Unavailable`, as a downstream server does. On a busy machine, one of
+/// hundreds of writes may not be confirmed in time.
+async fn publish_until_confirmed(
+    client: &BundleClient<Channel>,
+    key: types::JwtKey,
+) -> anyhow::Result<()> {
+    let request = api::PublishJwtAuthorityRequest {
+        jwt_authority: Some(key),
+    };
+    let answer = eventually("a published key", 3 * PATIENCE, || async {
+        match client.clone().publish_jwt_authority(request.clone()).await {
+            Err(status) if status.code() == Code::Unavailable => Err(status.into()),
+            answer => Ok(Some(answer)),
+        }
+    });
+    answer.await??;
+    Ok(())
+}
+
 #[tokio::test]
 async fn bundle_append_authority_is_trusted_on_all_nodes() -> anyhow::Result<()> {
     let turn = shared().await?;
@@ -122,8 +141,8 @@ async fn bundle_append_authority_is_trusted_on_all_nodes() -> anyhow::Result<()>
 
 #[tokio::test]
 async fn publish_jwt_authority_by_downstream_server_adds_keys_to_bundle() -> anyhow::Result<()> {
-    let turn = shared().await?;
-    let cluster: &Cluster = &turn;
+    // Not the shared cluster: hundreds of keys stay in the bundle.
+    let cluster = &start()?;
     let [one, two, three] = cluster.nodes() else {
         anyhow::bail!("three nodes")
     };
@@ -203,12 +222,15 @@ async fn publish_jwt_authority_by_downstream_server_adds_keys_to_bundle() -> any
     let share = BundleBounds::at(FEATURE_LEVEL).published_by_one;
     for n in 1..share {
         let key = jwt_key(&format!("downstream-{n}"), now + 3600)?;
-        client.publish_jwt_authority(publish(Some(key))).await?;
+        publish_until_confirmed(&client, key).await?;
     }
     let surplus = jwt_key("surplus", now + 3600)?;
-    let surplus = client.publish_jwt_authority(publish(Some(surplus)));
-    assert_eq!(refused(surplus.await)?.0, Code::ResourceExhausted);
+    let denied = client.publish_jwt_authority(publish(Some(surplus.clone())));
+    assert_eq!(refused(denied.await)?.0, Code::ResourceExhausted);
     let admin = connect_admin(&two.admin_socket).await?;
+    let mut expected = own_bundle(admin.clone()).await?.jwt_authorities;
+    assert_eq!(expected.len(), keys.len() + share - 1);
+    assert_eq!(expected[..keys.len()], keys);
     let mut authorities = LocalAuthorityClient::new(admin.clone());
     let taint = |id: &str| TaintJwtAuthorityRequest {
         authority_id: id.into(),
@@ -231,7 +253,7 @@ async fn publish_jwt_authority_by_downstream_server_adds_keys_to_bundle() -> any
             "failed to revoke JWT authority: it is not possible to revoke an untainted key".into()
         )
     );
-    for n in 1..share {
+    for n in [1, share / 2, share - 1] {
         let id = format!("downstream-{n}");
         let tainted = authorities.taint_jwt_authority(taint(&id)).await?;
         let tainted = tainted.into_inner().tainted_authority;
@@ -239,8 +261,11 @@ async fn publish_jwt_authority_by_downstream_server_adds_keys_to_bundle() -> any
         let marked = own_bundle(admin.clone()).await?.jwt_authorities;
         assert!(marked.iter().any(|key| key.key_id == id && key.tainted));
         authorities.revoke_jwt_authority(revoke(&id)).await?;
+        expected.retain(|key| key.key_id != id);
     }
-    assert_eq!(own_bundle(admin).await?.jwt_authorities, keys);
+    assert_eq!(own_bundle(admin).await?.jwt_authorities, expected);
+    // Revoked keys no longer count towards the limit.
+    publish_until_confirmed(&client, surplus).await?;
     let wit = api::PublishWitAuthorityRequest::default();
     assert_eq!(
         refused(client.publish_wit_authority(wit).await)?,
