@@ -2,6 +2,7 @@
 
 use chancery_raft_store::command::FEATURE_LEVEL;
 use chancery_raft_store::model::BundleBounds;
+use chancery_tests::cluster::count;
 
 use super::*;
 
@@ -253,7 +254,7 @@ async fn publish_jwt_authority_by_downstream_server_adds_keys_to_bundle() -> any
             "failed to revoke JWT authority: it is not possible to revoke an untainted key".into()
         )
     );
-    for n in [1, share / 2, share - 1] {
+    for n in 1..=count(3, share - 1) {
         let id = format!("downstream-{n}");
         let tainted = authorities.taint_jwt_authority(taint(&id)).await?;
         let tainted = tainted.into_inner().tainted_authority;
