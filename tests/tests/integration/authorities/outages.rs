@@ -193,10 +193,9 @@ async fn expired_keys_in_a_token_are_deleted_only_if_configured() -> anyhow::Res
         })
         .await?;
     }
-    let config = &scene.node().config;
-    let allowed = "[keys.pkcs11]\ndelete_expired_keys = true\n";
-    let changed = std::fs::read_to_string(config)?.replace("[keys.pkcs11]\n", allowed);
-    std::fs::write(config, changed)?;
+    scene
+        .cluster
+        .add_pkcs11_setting("delete_expired_keys = true")?;
     scene.restart()?;
     scene.set_clock(9 * DAY)?;
     for key in ["/jwt/1", "/jwt/2", "/jwt/3", "/x509/1"] {
