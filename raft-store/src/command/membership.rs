@@ -34,7 +34,11 @@ use crate::model::{AuthorityScope, IssuanceMode, NodeToken};
 /// * 20: locks and rekeys.
 /// * 21: only a repeat of a join token needs proof of the agent's key.
 /// * 22: stricter rules for invitations, locks, renewals and departments; outcomes of requests expire.
-pub const FEATURE_LEVEL: u32 = 22;
+/// * 23: running time; compromised authorities; one repeat of an interrupted login.
+pub const FEATURE_LEVEL: u32 = 23;
+
+/// Feature level from which a wrong date or an interruption does no lasting damage.
+pub const SHORT_FAULTS_LEVEL: u32 = 23;
 
 /// Feature level of the rules that `Txn::has_stricter_rules` guards.
 pub const STRICTER_RULES_LEVEL: u32 = 22;
