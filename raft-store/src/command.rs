@@ -34,8 +34,8 @@ pub use self::agent::{
 };
 pub use self::audit::{Actor, RecordCheckpoints};
 pub use self::authority::{
-    AbandonKey, AuthorityName, BeginKey, InheritAuthority, ProveAuthority, RecordAuthority,
-    RecordDownstreamCa, RecordServerSvid, SetSigningRequest,
+    AbandonKey, AuthorityName, BeginKey, InheritAuthority, MarkCompromised, ProveAuthority,
+    RecordAuthority, RecordDownstreamCa, RecordServerSvid, SetSigningRequest,
 };
 pub use self::breach::{Breach, Rule};
 pub use self::department::{
@@ -117,7 +117,7 @@ pub struct Proposal {
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
                 90, 91, 92, 93, 100, 101, 102, 103, 104, 105, 106, 110, \
                 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133, \
-                140, 141, 142, 143, 150, 151, 152, 153, 154, 155, 160, 161, 162"
+                140, 141, 142, 143, 150, 151, 152, 153, 154, 155, 160, 161, 162, 171"
     )]
     pub command: Option<Command>,
 }
@@ -397,6 +397,9 @@ pub enum Command {
     /// Advances rekeys, removes locks that have ended, or takes over those of the parent.
     #[prost(message, tag = "162")]
     ChangeLocks(ChangeLocks),
+    /// Records that the keys of authorities may be stolen.
+    #[prost(message, tag = "171")]
+    MarkCompromised(MarkCompromised),
 }
 
 impl Proposal {
@@ -501,6 +504,7 @@ impl Command {
             Self::RedeemInvitation(_) => "redeem_invitation",
             Self::RevokeInvitation(_) => "revoke_invitation",
             Self::InheritAuthority(_) => "inherit_authority",
+            Self::MarkCompromised(_) => "mark_compromised",
             Self::SetLocks(_) => "set_locks",
             Self::LiftLocks(_) => "lift_locks",
             Self::ChangeLocks(_) => "change_locks",
@@ -530,6 +534,7 @@ impl Command {
                 AttestAgent::UNPROVEN_KEY_LEVEL
             }
             Self::RenewAgent(c) if !c.caller_serial.is_empty() => STRICTER_RULES_LEVEL,
+            Self::MarkCompromised(_) => SHORT_FAULTS_LEVEL,
             Self::InheritAuthority(_) => InheritAuthority::FEATURE_LEVEL,
             Self::SetSigningRequest(_) | Self::CertifyAuthority(_) => SigningRequest::FEATURE_LEVEL,
             Self::BeginKey(c) if c.slot == SigningRequest::SLOT => SigningRequest::FEATURE_LEVEL,

@@ -34,6 +34,7 @@ mod sampled_level_19;
 mod sampled_level_20;
 mod sampled_level_21;
 mod sampled_level_22;
+mod sampled_level_23;
 #[cfg(test)]
 mod sampled_records;
 #[cfg(test)]

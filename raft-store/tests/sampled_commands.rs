@@ -431,7 +431,8 @@ pub(crate) fn commands() -> Vec<(String, Sample)> {
         .chain(crate::sampled_returns::commands())
         .chain(crate::sampled_level_18::commands())
         .chain(crate::sampled_level_19::commands())
-        .chain(crate::sampled_level_20::commands());
+        .chain(crate::sampled_level_20::commands())
+        .chain(crate::sampled_level_23::commands());
     all.map(|command| {
         let name = format!("command-{}", command.name());
         let encode = |p: &Proposal| codec::encode_proposal(p);

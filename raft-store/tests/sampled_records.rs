@@ -53,6 +53,7 @@ pub(crate) fn selector(kind: &str, value: &str) -> Selector {
 pub(crate) fn authority() -> Authority {
     Authority {
         vacant: false,
+        compromised: false,
         certified_at: 0,
         id: "0a1b2c".into(),
         kind: AuthorityKind::X509.into(),

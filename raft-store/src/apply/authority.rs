@@ -5,10 +5,9 @@
 //! restarted node is refused, and after a crash the log still names the key.
 
 use super::{Ruling, bundle, issuance, scope, upstream};
-use crate::command::InheritAuthority;
 use crate::command::{
-    AbandonKey, AdoptKeys, AuthorityName, BeginKey, Outcome, ProveAuthority, PruneAuthorities,
-    RecordAuthority, Refusal,
+    AbandonKey, AdoptKeys, AuthorityName, BeginKey, InheritAuthority, MarkCompromised, Outcome,
+    ProveAuthority, PruneAuthorities, RecordAuthority, Refusal,
 };
 use crate::feed::ChangeKind;
 use crate::model::{
@@ -169,6 +168,19 @@ pub(super) fn activate(txn: &mut Txn<'_>, command: &AuthorityName) -> Ruling {
     authority.set_status(AuthorityStatus::Active);
     txn.put_authority(&authority);
     txn.changed(ChangeKind::BundleChanged);
+    Ok(Ok(Outcome::default()))
+}
+
+/// Changes no status: an active authority has to sign until verifiers know its successor. Idempotent.
+pub(super) fn mark_compromised(txn: &mut Txn<'_>, command: &MarkCompromised) -> Ruling {
+    for name in &command.authorities {
+        if let Some(mut authority) = txn.authority(name.kind, &name.id)?
+            && !authority.compromised
+        {
+            authority.compromised = true;
+            txn.put_authority(&authority);
+        }
+    }
     Ok(Ok(Outcome::default()))
 }
 

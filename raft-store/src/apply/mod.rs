@@ -231,6 +231,7 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::RecordAuthority(c) => authority::record(txn, c),
         Command::ProveAuthority(c) => authority::prove(txn, c),
         Command::ActivateAuthority(c) => authority::activate(txn, c),
+        Command::MarkCompromised(c) => authority::mark_compromised(txn, c),
         Command::TaintAuthority(c) => authority::taint(txn, c),
         Command::RevokeAuthority(c) => authority::revoke(txn, c),
         Command::PruneAuthorities(c) => authority::prune(txn, c),

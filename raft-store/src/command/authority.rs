@@ -69,6 +69,14 @@ pub struct AuthorityName {
     pub id: String,
 }
 
+/// See [`super::Command::MarkCompromised`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct MarkCompromised {
+    /// The authorities. Unknown ones are skipped, because they may have been pruned.
+    #[prost(message, repeated, tag = "1")]
+    pub authorities: Vec<AuthorityName>,
+}
+
 /// See [`super::Command::RecordServerSvid`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct RecordServerSvid {

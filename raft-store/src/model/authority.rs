@@ -164,6 +164,9 @@ pub struct Authority {
     /// Since feature level 19.
     #[prost(bool, tag = "23")]
     pub vacant: bool,
+    /// An administrator has declared that its key may be stolen. Since feature level 23.
+    #[prost(bool, tag = "24")]
+    pub compromised: bool,
 }
 
 impl Authority {
@@ -185,6 +188,7 @@ impl Authority {
     pub fn can_be_inherited(&self) -> bool {
         self.vacant
             && self.status() == AuthorityStatus::Old
+            && !self.compromised
             && !self.tainted
             && !self.upstream_tainted
     }

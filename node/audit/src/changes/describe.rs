@@ -392,7 +392,7 @@ fn authority(authority: Authority) -> Named {
         true => &authority.public_key,
         false => &authority.certificate,
     };
-    let value = json!({
+    let mut value = json!({
         "kind": authority.kind().as_str(),
         "status": word(authority.status()),
         "tainted": authority.tainted,
@@ -405,6 +405,10 @@ fn authority(authority: Authority) -> Named {
         "upstream_root": authority.upstream_root,
         "upstream_tainted": authority.upstream_tainted,
     });
+    // Only if set, so that nodes of different versions record the same values during an upgrade.
+    if authority.compromised {
+        value["compromised"] = true.into();
+    }
     (authority.id, value)
 }
 
