@@ -236,9 +236,9 @@ fn refused_login_is_reported_until_an_ordered_one_succeeds() {
 }
 
 #[test]
-fn interrupted_login_is_reported_and_not_repeated() {
+fn interrupted_login_without_a_granted_repeat_is_reported() {
     bench(
-        "interrupted_login_is_reported_and_not_repeated",
+        "interrupted_login_without_a_granted_repeat_is_reported",
         |bench| async move {
             // Simulates another process that died during an attempt.
             let serial = chancery_hsm::pkcs11::probe(&bench.config)

@@ -134,6 +134,7 @@ fn login(serial: &str, ordered: bool) -> Command {
         sequence: 1 + u64::from(ordered),
         ordered,
         holder_unreachable: false,
+        repeats: false,
     })
 }
 

@@ -233,6 +233,7 @@ pub(crate) fn logging_in() -> [Command; 2] {
             sequence: 4,
             ordered: true,
             holder_unreachable: false,
+            repeats: false,
         }),
         Command::SettleLogin(SettleLogin {
             serial: "5b1d6e0a2f3c4d7e".into(),

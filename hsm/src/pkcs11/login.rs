@@ -3,8 +3,8 @@
 //!
 //! Before a PIN reaches a token, a file on this machine records the attempt. If other nodes share
 //! the token ([`LoginCoordinator`]), they have also agreed that only this process tries. After a
-//! refusal, or an attempt with an unknown outcome, only an administrator can order another one, and
-//! must confirm it explicitly if the PIN is unchanged.
+//! refusal, only an administrator can order another attempt, and must confirm it explicitly if the
+//! PIN is unchanged. An interrupted attempt is repeated only if the coordinator grants that.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,6 +14,9 @@ use super::pin::Pin;
 use super::record::{Record, RecordLocations, Tried};
 use crate::ckr::{Ckr, is_device_error};
 use crate::error::{LOGIN_FAILED_REMEDY, SignerError, TokenName};
+
+/// Stands for the token's answer to a login that was interrupted. It is stored in replicated state.
+pub const LOGIN_INTERRUPTED: &str = "cut off";
 
 /// Who requests a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +68,17 @@ pub enum ClaimRefused {
     },
 }
 
+impl ClaimRefused {
+    /// A login of `by` was interrupted, and only an administrator may order the next one.
+    #[must_use]
+    pub fn interrupted(by: &str) -> Self {
+        Self::Refused {
+            by: by.to_owned(),
+            said: LOGIN_INTERRUPTED.to_owned(),
+        }
+    }
+}
+
 /// The nodes that share tokens, of which only one at a time tries its PIN on a token. Tokens are
 /// identified by serial. The methods may block for a few seconds at most.
 pub trait LoginCoordinator: fmt::Debug + Send + Sync {
@@ -74,6 +88,15 @@ pub trait LoginCoordinator: fmt::Debug + Send + Sync {
     /// # Errors
     /// [`ClaimRefused`].
     fn claim(&self, serial: &str, ordered: bool) -> Result<(), ClaimRefused>;
+
+    /// The same as [`Self::claim`] if the last login on this machine was interrupted. Until the token
+    /// accepts a PIN, all nodes together get one such claim. By default there is none.
+    ///
+    /// # Errors
+    /// [`ClaimRefused`].
+    fn claim_repeat(&self, _serial: &str) -> Result<(), ClaimRefused> {
+        Err(ClaimRefused::interrupted("this machine"))
+    }
 
     /// Reports the outcome of the attempt, at once or as soon as possible.
     fn settle(&self, serial: &str, end: LoginEnd);
@@ -118,14 +141,16 @@ pub enum LoginPrevented {
         /// The token's answer.
         said: String,
     },
-    /// A login of this machine was interrupted.
+    /// A login was interrupted, and may not be repeated.
     #[error(
-        "a login on token {token} was interrupted, and its result is unknown; no login tried: make sure that the \
-         PIN file is right, then run `chancery hsm retry`"
+        "a login of {by} on token {token} was interrupted, and its result is unknown; no login tried: make sure \
+         that the PIN file is right, then run `chancery hsm retry`"
     )]
     CutOff {
         /// The token.
         token: TokenName,
+        /// This machine, or a node.
+        by: String,
     },
     /// The token refused the PIN of another node that shares it.
     #[error(
@@ -243,7 +268,7 @@ impl LoginGuard {
         let council = self.council.as_deref();
         let serial = token.serial.as_str();
         let before = match policy {
-            LoginPolicy::Guarded => self.untried(&record, token)?,
+            LoginPolicy::Guarded => self.unrefused(&record, token)?,
             LoginPolicy::Operator { same_pin } => {
                 // An administrator's order also overrides a damaged record.
                 let before = record.of(serial).ok().flatten().cloned();
@@ -262,7 +287,9 @@ impl LoginGuard {
             }
         };
         let mut claimed = council.is_some();
-        if let Some(council) = council {
+        if policy == LoginPolicy::Guarded && before.is_some() {
+            self.claim_repeat(token)?;
+        } else if let Some(council) = council {
             let ordered = policy != LoginPolicy::Guarded;
             match council.claim(serial, ordered) {
                 Ok(()) => {}
@@ -306,30 +333,46 @@ impl LoginGuard {
         Ok(())
     }
 
-    /// Fails if a PIN of this machine was tried on the token and not accepted.
-    fn untried(&self, record: &Record, token: &TokenName) -> Result<Option<Tried>, SignerError> {
-        let Some(tried) = record.of(&token.serial)? else {
-            return Ok(None);
+    /// Fails if the token refused a PIN of this machine. Returns an interrupted attempt, if there is one.
+    fn unrefused(&self, record: &Record, token: &TokenName) -> Result<Option<Tried>, SignerError> {
+        let tried = record.of(&token.serial)?;
+        let Some(said) = tried.and_then(|tried| tried.said.clone()) else {
+            return Ok(tried.cloned());
         };
-        let token = token.clone();
-        let said = tried.said.clone();
         if let Some(council) = &self.council {
-            council.tried(&tried.serial, said.as_deref().unwrap_or("cut off"));
+            council.tried(&token.serial, &said);
         }
-        Err(match said {
-            Some(said) if is_device_error(&said) => {
-                let by = "this machine".to_owned();
-                LoginPrevented::Failed { token, by, said }.into()
+        let token = token.clone();
+        if is_device_error(&said) {
+            let by = "this machine".to_owned();
+            return Err(LoginPrevented::Failed { token, by, said }.into());
+        }
+        Err(LoginPrevented::Refused { token, said }.into())
+    }
+
+    /// Claims the repeat of an interrupted login. Without a coordinator nothing would count the repeats.
+    fn claim_repeat(&self, token: &TokenName) -> Result<(), LoginPrevented> {
+        let Some(council) = &self.council else {
+            return Err(barred(token, ClaimRefused::interrupted("this machine")));
+        };
+        council.claim_repeat(&token.serial).map_err(|refused| {
+            if matches!(refused, ClaimRefused::Refused { .. }) {
+                // Otherwise the other nodes keep waiting for the result.
+                council.tried(&token.serial, LOGIN_INTERRUPTED);
             }
-            Some(said) => LoginPrevented::Refused { token, said }.into(),
-            None => LoginPrevented::CutOff { token }.into(),
-        })
+            barred(token, refused)
+        })?;
+        tracing::warn!(target: "chancery::audit", event = "login_repeated", serial = token.serial);
+        Ok(())
     }
 }
 
 fn barred(token: &TokenName, refused: ClaimRefused) -> LoginPrevented {
     let token = token.clone();
     match refused {
+        ClaimRefused::Refused { by, said } if said == LOGIN_INTERRUPTED => {
+            LoginPrevented::CutOff { token, by }
+        }
         ClaimRefused::Refused { by, said } if is_device_error(&said) => {
             LoginPrevented::Failed { token, by, said }
         }
@@ -372,7 +415,7 @@ impl Attempt<'_> {
     }
 
     /// If the outcome cannot be written, the record still says that an attempt was begun, which
-    /// counts as a refusal.
+    /// counts as an interruption.
     fn note(&mut self, write: impl FnOnce(&mut Record, &str) -> Result<(), SignerError>) {
         let path = self.record.path().to_owned();
         if let Err(error) = write(&mut self.record, self.serial) {

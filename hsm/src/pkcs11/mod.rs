@@ -61,7 +61,7 @@ pub use existing::ExistingKey;
 use gate::ModuleGuard;
 pub use init::InitOutcome;
 use login::LoginPolicy;
-pub use login::{ClaimRefused, LoginCoordinator, LoginEnd, LoginPrevented};
+pub use login::{ClaimRefused, LOGIN_INTERRUPTED, LoginCoordinator, LoginEnd, LoginPrevented};
 use objects::Created;
 use pool::{Pool, PoolHandle};
 use queue::Lane;

@@ -94,6 +94,13 @@ impl StartedCluster {
     const WAIT_MAX: Duration = Duration::from_secs(3);
     const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
+    fn wait(&self) {
+        while !self.can_decide() && self.uptime.elapsed() < Self::WAIT_MAX {
+            // On the signer's own thread.
+            std::thread::sleep(Self::LOOK_INTERVAL);
+        }
+    }
+
     /// Whether a quorum has confirmed the state and the cluster is founded.
     fn can_decide(&self) -> bool {
         self.state.age().is_some() && !self.state.local().cluster().id.is_empty()
@@ -108,11 +115,15 @@ impl fmt::Debug for StartedCluster {
 
 impl LoginCoordinator for StartedCluster {
     fn claim(&self, serial: &str, ordered: bool) -> Result<(), ClaimRefused> {
-        while !ordered && !self.can_decide() && self.uptime.elapsed() < Self::WAIT_MAX {
-            // On the signer's own thread.
-            std::thread::sleep(Self::LOOK_INTERVAL);
+        if !ordered {
+            self.wait();
         }
         self.logins.claim(serial, ordered)
+    }
+
+    fn claim_repeat(&self, serial: &str) -> Result<(), ClaimRefused> {
+        self.wait();
+        self.logins.claim_repeat(serial)
     }
 
     fn settle(&self, serial: &str, end: LoginEnd) {

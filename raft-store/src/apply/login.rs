@@ -2,7 +2,7 @@
 //! only one at a time tries its PIN.
 
 use super::Ruling;
-use crate::command::{ClaimLogin, LoginEnd, Outcome, Refusal, SettleLogin};
+use crate::command::{ClaimLogin, LoginEnd, Outcome, Refusal, SHORT_FAULTS_LEVEL, SettleLogin};
 use crate::model::{LoginAttempt, LoginRefused, TokenLogin};
 use crate::store::StoreError;
 use crate::view::Txn;
@@ -12,7 +12,7 @@ const CUT_OFF_LEVEL: u32 = 4;
 
 /// Opens a login. It is refused if the token refused the last one, or if another login is open,
 /// unless an administrator orders it. Even an administrator must wait while the open login may
-/// still finish.
+/// still finish. One interrupted login may be replaced without an order, by any node.
 pub(super) fn claim(txn: &mut Txn<'_>, command: &ClaimLogin) -> Ruling {
     if !(1..=TokenLogin::SERIAL_BYTES_MAX).contains(&command.serial.len()) {
         return Ok(Err(Refusal::Malformed));
@@ -33,12 +33,16 @@ pub(super) fn claim(txn: &mut Txn<'_>, command: &ClaimLogin) -> Ruling {
     if login.refusal.is_some() && !command.ordered {
         return Ok(Err(Refusal::LoginRefused));
     }
+    let repeats = command.repeats && txn.feature_level()? >= SHORT_FAULTS_LEVEL;
     if let Some(open) = &login.attempt {
         let own = open.node_id == command.node_id;
         let lost = txn.now().saturating_sub(open.begun_at) >= TokenLogin::LOST_AFTER;
         // A node tries one PIN after the other, so its earlier attempt in the same start is over.
         let over = own && open.boot == command.boot && open.sequence < command.sequence;
-        let gone = !own && is_gone(txn, open, command)?;
+        let gone = match own {
+            true => repeats && open.boot < command.boot,
+            false => is_gone(txn, open, command)?,
+        };
         if gone && !command.ordered {
             login.lost += 1;
             if login.lost >= TokenLogin::LOST_MAX {
@@ -61,6 +65,10 @@ pub(super) fn claim(txn: &mut Txn<'_>, command: &ClaimLogin) -> Ruling {
                 at: txn.now(),
             });
         }
+    }
+    if repeats {
+        // The interrupted login counts even if it had no claim, like that of `hsm check`.
+        login.lost = login.lost.max(1);
     }
     login.attempt = Some(LoginAttempt {
         node_id: command.node_id,

@@ -24,6 +24,9 @@ pub struct ClaimLogin {
     /// [`crate::model::TokenLogin::UNREACHABLE_AFTER`].
     #[prost(bool, tag = "6")]
     pub holder_unreachable: bool,
+    /// The last login on this node's machine was interrupted. Since feature level 23.
+    #[prost(bool, tag = "7")]
+    pub repeats: bool,
 }
 
 impl ClaimLogin {

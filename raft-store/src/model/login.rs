@@ -16,8 +16,8 @@ pub struct TokenLogin {
     /// The last refusal. After it, nodes do not log in until an administrator orders it.
     #[prost(message, optional, tag = "3")]
     pub refusal: Option<LoginRefused>,
-    /// Logins since the last successful one whose node was lost before it reported the outcome, and
-    /// that another node replaced. Each may have used up a try of the PIN.
+    /// Logins since the last successful one whose node was lost or restarted before it knew the outcome,
+    /// and that another login replaced. Each may have used up a try of the PIN.
     #[prost(uint32, tag = "4")]
     pub lost: u32,
 }

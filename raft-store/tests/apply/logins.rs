@@ -30,6 +30,7 @@ fn claim(node_id: u64, boot: u64, sequence: u64) -> ClaimLogin {
         sequence,
         ordered: false,
         holder_unreachable: false,
+        repeats: false,
     }
 }
 
@@ -40,6 +41,13 @@ fn claims(node_id: u64, boot: u64, sequence: u64) -> Command {
 fn orders(node_id: u64, boot: u64, sequence: u64) -> Command {
     Command::ClaimLogin(ClaimLogin {
         ordered: true,
+        ..claim(node_id, boot, sequence)
+    })
+}
+
+fn repeats(node_id: u64, boot: u64, sequence: u64) -> Command {
+    Command::ClaimLogin(ClaimLogin {
+        repeats: true,
         ..claim(node_id, boot, sequence)
     })
 }
@@ -268,4 +276,36 @@ fn claim_login_malformed_is_refused() {
         Refusal::TooManyTokens
     );
     assert_eq!(world.of(Table::TokenLogins), TokenLogin::COUNT_MAX);
+}
+
+#[test]
+fn claim_login_after_interruption_is_repeated_once_in_the_cluster() {
+    let mut world = world();
+    world.ok(claims(1, 1, 1));
+    assert_eq!(
+        world.refused(repeats(1, 2, 1)),
+        Refusal::LoginUnderWay,
+        "older versions rule otherwise"
+    );
+    let level = FEATURE_LEVEL;
+    world.ok(Command::RaiseFeatureLevel(RaiseFeatureLevel { level }));
+    assert_eq!(world.refused(repeats(2, 2, 1)), Refusal::LoginUnderWay);
+    world.ok(repeats(1, 2, 2));
+    // A repeat that never reached the token is not used up.
+    world.ok(settles(1, 2, 2, LoginEnd::NotTried));
+    world.ok(repeats(1, 2, 3));
+    world.time_ms += 60_000;
+    let takes_over = Command::ClaimLogin(ClaimLogin {
+        holder_unreachable: true,
+        ..claim(2, 1, 1)
+    });
+    for third in [repeats(1, 3, 1), takes_over] {
+        assert_eq!(world.refused(third), Refusal::LoginRefused);
+    }
+    world.ok(settles(1, 2, 3, LoginEnd::Accepted));
+    assert_eq!(known(&world), None);
+
+    // The interrupted login had no claim.
+    world.ok(repeats(3, 1, 1));
+    assert_eq!(world.refused(repeats(3, 2, 1)), Refusal::LoginRefused);
 }

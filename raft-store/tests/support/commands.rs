@@ -416,6 +416,7 @@ fn login_command() -> impl Strategy<Value = Command> {
                 sequence,
                 ordered,
                 holder_unreachable,
+                repeats: sequence % 2 == 0,
             })
         },
     );

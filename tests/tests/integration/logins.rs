@@ -117,45 +117,78 @@ async fn login_wrong_pin_is_tried_once_across_nodes_and_restarts() -> anyhow::Re
     Ok(())
 }
 
+/// A cluster whose first node died after its PIN had reached `token`. The others find no token yet.
+async fn interrupted(nodes: usize, pin: &str, token: Control) -> anyhow::Result<Bench> {
+    let mut bench = Bench::new(nodes, pin)?;
+    bench.set_all(&Control {
+        token_absent: true,
+        ..quiet()
+    })?;
+    bench.start_all()?;
+    all_wait(&bench, &vec!["no token with label"; nodes], "away").await?;
+    bench.nodes[0].steering.set(&Control {
+        rules: vec![Rule::kills(Call::Login, When::After)],
+        ..token
+    })?;
+    bench.nodes[0].until_dead().await?;
+    ensure!(bench.logins()? == 1, "{} logins", bench.logins()?);
+    Ok(bench)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn login_node_killed_during_call_counts_as_attempt() -> anyhow::Result<()> {
-    for when in [When::Instead, When::After] {
-        let mut bench = Bench::new(3, RIGHT)?;
-        let away = Control {
-            token_absent: true,
-            ..quiet()
-        };
-        bench.set_all(&away)?;
-        bench.start_all()?;
-        all_wait(&bench, &["no token with label"; 3], "away").await?;
-        // The other nodes reach no token until the first has died during its login.
-        bench.nodes[0].steering.set(&Control {
-            rules: vec![Rule::kills(Call::Login, when)],
-            ..quiet()
-        })?;
-        bench.nodes[0].until_dead().await?;
-        let tried = bench.logins()?;
+async fn login_interrupted_once_is_repeated_without_a_command() -> anyhow::Result<()> {
+    for nodes in [1, 3] {
+        let mut bench = interrupted(nodes, RIGHT, quiet()).await?;
         bench.set_all(&quiet())?;
-        // The result of the login is unknown while its node is down.
-        for index in [1, 2] {
-            bench.until_says(index, "node 1 is trying its PIN").await?;
-        }
         bench.start(0)?;
-        bench
-            .until_says(0, "was interrupted, and its result is unknown")
-            .await?;
-        for index in [1, 2] {
-            bench
-                .until_says(index, "refused the PIN of node 1 (cut off)")
-                .await?;
-        }
-        ensure!(bench.logins()? == tried, "another login after {when:?}");
-        let retried = bench.cli(0, &["hsm", "retry"])?;
-        ensure!(retried.status.success(), "{}", text(&retried));
-        for index in 0..3 {
+        for index in 0..nodes {
             bench.until_open(index, LIMIT).await?;
         }
-        ensure!(bench.logins()? == tried + 3, "{} logins", bench.logins()?);
+        ensure!(bench.nodes[0].log()?.contains("login_repeated"));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn login_interrupted_twice_needs_an_order() -> anyhow::Result<()> {
+    let mut bench = interrupted(3, RIGHT, quiet()).await?;
+    bench.start(0)?;
+    bench.nodes[0].until_dead().await?;
+    bench.set_all(&quiet())?;
+    bench.start(0)?;
+    all_wait(
+        &bench,
+        &["was interrupted, and its result is unknown"; 3],
+        "twice",
+    )
+    .await?;
+    ensure!(bench.logins()? == 2, "{} logins", bench.logins()?);
+    let retried = bench.cli(1, &["hsm", "retry"])?;
+    ensure!(retried.status.success(), "{}", text(&retried));
+    for index in 0..3 {
+        bench.until_open(index, LIMIT).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn login_interrupted_with_wrong_pin_does_not_lock_the_token() -> anyhow::Result<()> {
+    for (pin_flags_hidden, why, logins) in [
+        (false, "USER_PIN_COUNT_LOW", 1),
+        (true, "CKR_PIN_INCORRECT", 2),
+    ] {
+        let token = || Control {
+            pin_flags_hidden,
+            ..quiet()
+        };
+        let mut bench = interrupted(1, "wrong-pin", token()).await?;
+        bench.set_all(&token())?;
+        for _ in 0..2 {
+            bench.start(0)?;
+            bench.until_says(0, why).await?;
+            bench.nodes[0].kill();
+        }
+        ensure!(bench.logins()? == logins, "{} logins", bench.logins()?);
     }
     Ok(())
 }
@@ -193,7 +226,10 @@ async fn login_holder_lost_moves_to_another_node() -> anyhow::Result<()> {
     for index in 0..2 {
         bench.until_open(index, LIMIT).await?;
     }
-    Ok(())
+    // The token has accepted a PIN since, so the lost node needs no command either.
+    bench.set_all(&quiet())?;
+    bench.start(2)?;
+    bench.until_open(2, LIMIT).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

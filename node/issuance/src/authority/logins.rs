@@ -6,7 +6,8 @@
 //! are known only to a file on each machine (`chancery_hsm::pkcs11`).
 //!
 //! This process closes each of its claims when the login has a result. A claim that an earlier
-//! start of this node left open is closed with the result in that file.
+//! start of this node left open is closed with the result in that file. If the file has no result, the
+//! login was interrupted, and the cluster grants one repeat.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -15,7 +16,9 @@ use chancery_cluster::ProposeError;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_hsm::pkcs11::{ClaimRefused, LoginCoordinator, LoginEnd};
-use chancery_raft_store::command::{ClaimLogin, Command, LoginEnd as End, Refusal, SettleLogin};
+use chancery_raft_store::command::{
+    ClaimLogin, Command, LoginEnd as End, Refusal, SHORT_FAULTS_LEVEL, SettleLogin,
+};
 use chancery_raft_store::model::{LoginAttempt, TokenLogin};
 use chancery_raft_store::{Change, ChangeKind};
 use tokio::runtime::Handle;
@@ -53,6 +56,17 @@ struct Inner {
     /// answers, even if this node has not applied it yet.
     heard: Mutex<Option<(String, ClaimRefused)>>,
     pending: mpsc::Sender<PendingResult>,
+}
+
+/// Why this node claims a login.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// It is not logged in.
+    Ordinary,
+    /// The last login on this machine was interrupted.
+    Repeat,
+    /// An administrator ordered it.
+    Ordered,
 }
 
 /// Waits to be written to the replicated state.
@@ -99,6 +113,18 @@ impl Logins {
 }
 
 impl Logins {
+    /// [`Inner::ask`] for a thread of the signer.
+    fn ask(&self, serial: &str, purpose: Purpose) -> Result<(), ClaimRefused> {
+        let inner = Arc::clone(&self.inner);
+        let serial = serial.to_owned();
+        self.wait(async move { inner.ask(&serial, purpose).await })
+            .unwrap_or_else(|| {
+                Err(ClaimRefused::Unasked {
+                    why: "this server is stopping".to_owned(),
+                })
+            })
+    }
+
     /// Runs a future on the runtime for a thread of the signer; `None` if the process is stopping.
     /// A timer that is polled outside of a runtime that is shutting down would panic.
     fn wait<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> Option<T> {
@@ -160,6 +186,7 @@ impl Recorder {
                 sequence: self.state.consensus().next_number(),
                 ordered: false,
                 holder_unreachable: false,
+                repeats: false,
             };
             let settle = SettleLogin {
                 serial: serial.clone(),
@@ -208,19 +235,25 @@ impl Inner {
         })
     }
 
-    async fn claim(&self, serial: &str, ordered: bool) -> Result<(), ClaimRefused> {
+    async fn claim(&self, serial: &str, purpose: Purpose) -> Result<(), ClaimRefused> {
+        if purpose == Purpose::Repeat && self.feature_level().await? < SHORT_FAULTS_LEVEL {
+            return Err(ClaimRefused::interrupted("this machine"));
+        }
         let until = Instant::now() + OTHERS_WAIT;
         loop {
             let mut feed = self.state.registry().subscribe_to_cluster();
-            // An ordered login replaces the open one.
-            if let Some(open) = self.left_open(serial).filter(|_| !ordered) {
+            // An ordered or repeated login replaces the open one.
+            if let Some(open) = self
+                .left_open(serial)
+                .filter(|_| purpose == Purpose::Ordinary)
+            {
                 // The file of this machine has no refusal, so that login never began or succeeded.
                 let close = self.close(serial, open, End::NotTried, "");
                 self.state.propose(close).await.map_err(unasked)?;
             }
             // The signer retries five times a second. Refusals that local state predicts are not
             // written to the log.
-            if let Some(predicted) = self.predicted_refusal(serial, ordered) {
+            if let Some(predicted) = self.predicted_refusal(serial, purpose) {
                 if predicted == Refusal::LoginUnderWay && Instant::now() < until {
                     self.login_changed(&mut feed, serial, until).await;
                     continue;
@@ -232,8 +265,9 @@ impl Inner {
                 node_id: self.state.consensus().me(),
                 boot: self.boot,
                 sequence: self.state.consensus().next_number(),
-                ordered,
+                ordered: purpose == Purpose::Ordered,
                 holder_unreachable: self.holder_is_lost(serial),
+                repeats: purpose == Purpose::Repeat,
             };
             let settle = SettleLogin {
                 serial: claim.serial.clone(),
@@ -254,7 +288,8 @@ impl Inner {
                 Ok(outcome) => outcome.accepted().map(drop),
                 Err(ProposeError::Level { .. }) => {
                     self.granted().take();
-                    if self.is_of_an_older_version().await? {
+                    // Older versions do not coordinate logins.
+                    if self.feature_level().await? < ClaimLogin::FEATURE_LEVEL {
                         return Ok(());
                     }
                     continue;
@@ -281,9 +316,9 @@ impl Inner {
         }
     }
 
-    /// Whether the cluster has members whose version does not coordinate logins. It passes a
-    /// barrier, because a node that has just started has an old state or none.
-    async fn is_of_an_older_version(&self) -> Result<bool, ClaimRefused> {
+    /// The cluster's feature level. It passes a barrier, because a node that has just started has an
+    /// old state or none.
+    async fn feature_level(&self) -> Result<u32, ClaimRefused> {
         let unasked = |why: String| ClaimRefused::Unasked { why };
         let current = self.state.barrier(CLAIM_LIMIT).await;
         current.map_err(|error| unasked(error.to_string()))?;
@@ -292,19 +327,22 @@ impl Inner {
         if cluster.id.is_empty() {
             return Err(unasked("the cluster is not founded yet".to_owned()));
         }
-        Ok(cluster.feature_level < ClaimLogin::FEATURE_LEVEL)
+        Ok(cluster.feature_level)
     }
 
     /// The refusal that this node's state predicts for a claim that no operator ordered.
-    fn predicted_refusal(&self, serial: &str, ordered: bool) -> Option<Refusal> {
-        let login = self.known(serial).filter(|_| !ordered)?;
+    fn predicted_refusal(&self, serial: &str, purpose: Purpose) -> Option<Refusal> {
+        let login = self.known(serial).filter(|_| purpose != Purpose::Ordered)?;
         let me = (self.state.consensus().me(), self.boot);
         if login.refusal.is_some() {
             return Some(Refusal::LoginRefused);
         }
         let open = login.attempt?;
-        let waits = (open.node_id, open.boot) != me && !self.is_lost(&open);
-        waits.then_some(Refusal::LoginUnderWay)
+        let is_repeated = purpose == Purpose::Repeat && self.left_open(serial).is_some();
+        if is_repeated || self.is_lost(&open) {
+            return (login.lost + 1 >= TokenLogin::LOST_MAX).then_some(Refusal::LoginRefused);
+        }
+        ((open.node_id, open.boot) != me).then_some(Refusal::LoginUnderWay)
     }
 
     /// Whether the node that claimed the login will never report its result.
@@ -351,10 +389,9 @@ impl Inner {
                 by: format!("node {}", refused.node_id),
                 said: refused.why,
             },
-            (Refusal::LoginRefused, Some(open), None) => ClaimRefused::Refused {
-                by: format!("node {}", open.node_id),
-                said: "the second interrupted login".to_owned(),
-            },
+            (Refusal::LoginRefused, Some(open), None) => {
+                ClaimRefused::interrupted(&format!("node {}", open.node_id))
+            }
             (Refusal::LoginRefused, None, None) => ClaimRefused::Refused {
                 by: "another node".to_owned(),
                 said: "this node does not know the reason yet".to_owned(),
@@ -373,19 +410,21 @@ impl Inner {
     }
 
     /// [`Inner::claim`] with a time limit.
-    async fn ask(&self, serial: &str, ordered: bool) -> Result<(), ClaimRefused> {
+    async fn ask(&self, serial: &str, purpose: Purpose) -> Result<(), ClaimRefused> {
         // Another node's login that was running then may have ended.
         let passed =
             |heard: &mut (String, ClaimRefused)| !matches!(heard.1, ClaimRefused::Refused { .. });
         self.heard().take_if(passed);
-        let claimed = tokio::time::timeout(CLAIM_LIMIT, self.claim(serial, ordered)).await;
+        let claimed = tokio::time::timeout(CLAIM_LIMIT, self.claim(serial, purpose)).await;
         let claimed = claimed.unwrap_or_else(|_| {
             Err(ClaimRefused::Unasked {
                 why: format!("no answer within {CLAIM_LIMIT:?}"),
             })
         });
         let claimed = claimed.map_err(|refused| match (&refused, &*self.heard()) {
-            (ClaimRefused::Unasked { .. }, Some((of, heard))) if of == serial && !ordered => {
+            (ClaimRefused::Unasked { .. }, Some((of, heard)))
+                if of == serial && purpose != Purpose::Ordered =>
+            {
                 heard.clone()
             }
             _ => refused,
@@ -427,13 +466,14 @@ fn unasked(error: ProposeError) -> ClaimRefused {
 
 impl LoginCoordinator for Logins {
     fn claim(&self, serial: &str, ordered: bool) -> Result<(), ClaimRefused> {
-        let (inner, serial) = (Arc::clone(&self.inner), serial.to_owned());
-        let claimed = self.wait(async move { inner.ask(&serial, ordered).await });
-        claimed.unwrap_or_else(|| {
-            Err(ClaimRefused::Unasked {
-                why: "this server is stopping".to_owned(),
-            })
-        })
+        match ordered {
+            true => self.ask(serial, Purpose::Ordered),
+            false => self.ask(serial, Purpose::Ordinary),
+        }
+    }
+
+    fn claim_repeat(&self, serial: &str) -> Result<(), ClaimRefused> {
+        self.ask(serial, Purpose::Repeat)
     }
 
     fn settle(&self, _: &str, end: LoginEnd) {
@@ -462,7 +502,7 @@ impl LoginCoordinator for Logins {
     }
 
     fn is_refused(&self, serial: &str) -> bool {
-        self.inner.predicted_refusal(serial, false) == Some(Refusal::LoginRefused)
+        self.inner.predicted_refusal(serial, Purpose::Ordinary) == Some(Refusal::LoginRefused)
     }
 
     fn tried(&self, serial: &str, said: &str) {

@@ -142,7 +142,10 @@ impl ClusterService {
         let me = self.state.consensus().me();
         let refused = state.token_logins().filter_map(|l| l.refusal.as_ref());
         let refused = refused.filter(|r| !chancery_hsm::is_device_error(&r.why));
-        refused.map(|r| r.node_id).find(|node| *node != me)
+        refused
+            .filter(|r| r.why != chancery_hsm::pkcs11::LOGIN_INTERRUPTED)
+            .map(|r| r.node_id)
+            .find(|node| *node != me)
     }
 
     /// Checks that a majority of the remaining voters is reachable. Without it the change could not
