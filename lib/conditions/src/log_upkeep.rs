@@ -23,14 +23,27 @@ pub fn start(log: LogFile) -> io::Result<impl Future<Output = ()>> {
     // The handler stays installed.
     drop(signal(SignalKind::user_defined1())?);
     Ok(async move {
-        let mut ticks = environment::ticks(&SystemClock, CHECK_INTERVAL);
-        loop {
-            tokio::select! {
-                Some(()) = hangup.recv() => reopen(&log),
-                Some(()) = user.recv() => reopen(&log),
-                _ = ticks.tick() => check(&log),
+        let reopens = async {
+            loop {
+                tokio::select! {
+                    Some(()) = hangup.recv() => {}
+                    Some(()) = user.recv() => {}
+                    else => return,
+                }
+                let log = log.clone();
+                // It fails only if the process is stopping.
+                let _ = tokio::task::spawn_blocking(move || reopen(&log)).await;
             }
-        }
+        };
+        let checks = async {
+            let mut ticks = environment::ticks(&SystemClock, CHECK_INTERVAL);
+            loop {
+                ticks.tick().await;
+                check(&log);
+            }
+        };
+        // Separate loops, because opening a file waits for a disk that hangs.
+        tokio::join!(reopens, checks);
     })
 }
 

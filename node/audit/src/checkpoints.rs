@@ -12,19 +12,22 @@ use chancery_raft_store::model::{AuditCheckpoint, Child};
 use chancery_raft_store::{Command, Directory};
 use tokio::time::Instant;
 
-use crate::outages::Outages;
 use crate::upkeep::{CHECKPOINT_INTERVAL, FIRST_LOOK_INTERVAL};
-use crate::{Audit, lock};
+use crate::{Audit, watchdog};
 
 /// How often the task looks for new checkpoints.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// A delay becomes a condition after this time. Shorter ones have conditions of their own.
 const DELAY_MAX: Duration = Duration::from_secs(60);
-/// The same for a delay of the disk.
-const SYNC_DELAY_MAX: Duration = Duration::from_secs(15);
 
-/// Proposes this node's checkpoints when they have changed, at most every 10 s. Never returns.
+/// Proposes this node's checkpoints when they have changed, at most every 10 s, and reports a disk that
+/// hangs. Never returns.
 pub async fn publish_checkpoints(audit: Audit, state: StateHandle) {
+    // Separate loops, because reading a checkpoint waits for a write that hangs.
+    tokio::join!(watchdog::run(&audit.inner), publish(&audit, &state));
+}
+
+async fn publish(audit: &Audit, state: &StateHandle) {
     let node_id = state.consensus().me();
     let started = Instant::now();
     let (mut next, mut failing_since) = (started, None);
@@ -34,11 +37,6 @@ pub async fn publish_checkpoints(audit: Audit, state: StateHandle) {
             false => LOOK_INTERVAL,
         };
         tokio::time::sleep(pause).await;
-        audit.inner.outages(Outages::check_writer);
-        let upkeep_is_late = lock(&audit.inner.upkeep_done).elapsed() > SYNC_DELAY_MAX;
-        let hangs = upkeep_is_late
-            .then_some("the audit log was not synced for 15 s; its disk is slow or hangs");
-        AUDIT_CHECKPOINTS_FAILING.set("upkeep", hangs);
         let (cluster_clock_ms, recorded) = {
             let directory = state.local();
             let is_supported = directory.cluster().feature_level >= AuditCheckpoint::FEATURE_LEVEL;

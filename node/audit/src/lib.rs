@@ -33,6 +33,7 @@ mod self_check;
 mod settings;
 mod tap;
 mod upkeep;
+mod watchdog;
 mod writer;
 
 #[cfg(test)]

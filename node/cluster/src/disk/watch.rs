@@ -15,6 +15,8 @@ use crate::status::Members;
 const STALL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often free space is measured.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+/// A measurement that takes longer counts as hanging.
+const MEASURE_LIMIT: Duration = Duration::from_secs(15);
 /// A failed measurement is a condition for this long.
 const FAILURE_LASTS: Duration = Duration::from_secs(3);
 
@@ -37,11 +39,6 @@ async fn watch_writes(disk: &Disk, consensus: &Consensus) {
         let was_stalled = std::mem::replace(&mut disk.state().stalled, stalled);
         match (was_stalled, stalled) {
             (false, true) => {
-                tracing::error!(
-                    data_dir = %disk.inner.data_dir.display(),
-                    for_ms = oldest.as_millis(),
-                    "the disk does not answer: this node leaves leadership to voters with faster disks"
-                );
                 let cause = format!(
                     "a write to the disk of {} has taken longer than {:?}",
                     disk.inner.data_dir.display(),
@@ -49,6 +46,12 @@ async fn watch_writes(disk: &Disk, consensus: &Consensus) {
                 );
                 DISK_STALLED.raise("", cause);
                 consensus.set_candidate(false);
+                // Last, because the log file may be on the same disk.
+                tracing::error!(
+                    data_dir = %disk.inner.data_dir.display(),
+                    for_ms = oldest.as_millis(),
+                    "the disk does not answer: this node leaves leadership to voters with faster disks"
+                );
             }
             (true, false) => {
                 tracing::info!("the disk answers again");
@@ -75,8 +78,18 @@ async fn watch_space(
     loop {
         ticks.tick().await;
         let (disk_, store_) = (disk.clone(), Arc::clone(store));
-        let measured = tokio::task::spawn_blocking(move || (store_.check(), measure(&disk_)));
-        let Ok((checked, Ok((free, held)))) = measured.await else {
+        let mut measuring = tokio::task::spawn_blocking(move || (store_.check(), measure(&disk_)));
+        let measured = loop {
+            if let Ok(measured) = tokio::time::timeout(MEASURE_LIMIT, &mut measuring).await {
+                break measured;
+            }
+            let data_dir = disk.inner.data_dir.display();
+            let cause = format!(
+                "measuring the free space of {data_dir} takes longer than {MEASURE_LIMIT:?}"
+            );
+            DISK_CHECK_FAILING.note_for(MEASURE_LIMIT + FAILURE_LASTS, "free space", cause);
+        };
+        let Ok((checked, Ok((free, held)))) = measured else {
             tracing::warn!("free space cannot be measured");
             let data_dir = disk.inner.data_dir.display();
             let cause = format!("the free space of {data_dir} cannot be measured");
