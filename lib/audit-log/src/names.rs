@@ -62,6 +62,11 @@ impl SegmentName {
         Self(Timestamp::from_millis(earliest.max(now.micros() / 1_000)))
     }
 
+    /// False if this name may have been chosen only to sort after `previous`.
+    pub(crate) fn is_from_clock(self, previous: Self) -> bool {
+        self > Self::next(Some(previous), previous.0)
+    }
+
     /// Parses exactly what `Display` writes.
     pub fn parse(text: &str) -> Option<Self> {
         let part = |from, to| text.get(from..to);
@@ -71,7 +76,7 @@ impl SegmentName {
         (name.to_string() == text).then_some(name)
     }
 
-    /// When the segment began.
+    /// When the segment began, unless a clock was wrong then or before.
     pub fn time(self) -> Timestamp {
         self.0
     }

@@ -121,9 +121,11 @@ impl Scan<'_> {
         oldest: SegmentName,
         from: Option<Position>,
     ) -> io::Result<()> {
+        // After a clock was ahead, names are later than the events.
+        let begins = dir.first_time(0)?.unwrap_or(oldest.time());
         let is_wanted = match from {
             Some(from) => from.segment < oldest,
-            None => self.filter.since.is_some_and(|since| since < oldest.time()),
+            None => self.filter.since.is_some_and(|since| since < begins),
         };
         let Some(link) = is_wanted.then(|| dir.link()).transpose()?.flatten() else {
             return Ok(());
@@ -140,7 +142,7 @@ impl Scan<'_> {
                 true => ", except the latest cluster-wide changes",
                 false => "",
             };
-            self.warn(format!("events before {} are deleted{rest}", oldest.time()));
+            self.warn(format!("events before {begins} are deleted{rest}"));
         }
         Ok(())
     }

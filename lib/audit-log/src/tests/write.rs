@@ -226,3 +226,54 @@ fn retain_clock_far_ahead_deletes_nothing() {
     assert_eq!(home.having("\"reason\":\"disk_space\"").len(), 1);
     assert_eq!(home.problems(), [""; 0]);
 }
+
+#[test]
+fn retain_after_a_short_wrong_date_keeps_every_event_for_its_age() {
+    let age = Duration::from_secs(30 * DAY as u64);
+    for wrong_by in [-400 * DAY, -DAY / 4, 400 * DAY] {
+        let home = Home::new();
+        let log = Log::new(
+            home.path(),
+            LogName::Admin,
+            key(1),
+            Retention { age, ..FOR_EVER },
+        );
+        let noon = DAY / 2;
+        log.append(at(0), &svids(1..2)).unwrap();
+        log.append(at(noon), &svids(2..3)).unwrap();
+        // The server restarts while the date is wrong.
+        for now in [at(noon + wrong_by), at(noon + wrong_by + 30)] {
+            log.append(now, &svids(3..4)).unwrap();
+            log.finish_segment().unwrap();
+            log.retain(now, now.min(at(noon))).unwrap();
+        }
+        log.append(at(noon + 31), &svids(4..5)).unwrap();
+        log.finish_segment().unwrap();
+        let now = at(30 * DAY + noon - 1);
+        log.retain(now, now).unwrap();
+        assert_eq!(home.having("/w/").len(), 5, "{wrong_by}");
+        assert_eq!(home.problems(), [""; 0]);
+
+        log.append(at(401 * DAY), &svids(5..6)).unwrap();
+        log.retain(at(440 * DAY), at(440 * DAY)).unwrap();
+        assert_eq!(home.having("/w/").len(), 1, "{wrong_by}");
+        assert_eq!(home.problems(), [""; 0]);
+    }
+}
+
+#[test]
+fn page_after_a_date_far_ahead_does_not_call_kept_events_deleted() {
+    let home = Home::new();
+    let log = home.log(1, LogName::Admin);
+    log.append(at(400 * DAY), &svids(1..2)).unwrap();
+    log.append(at(5), &svids(2..3)).unwrap();
+    assert!(log.make_room(at(6)).unwrap());
+    for (since, warnings) in [(4, 1), (5, 0)] {
+        let filter = Filter {
+            since: Some(at(since)),
+            ..Filter::default()
+        };
+        let found = page(home.path(), LogName::Admin, Start::Oldest, &filter).unwrap();
+        assert_eq!(found.warnings.len(), warnings, "{found:?}");
+    }
+}

@@ -6,10 +6,10 @@ use std::io;
 use super::Log;
 use super::files::{create_dir, sync_dir};
 use super::retention::{Old, Sizes};
+use crate::SegmentName;
 use crate::extract::{Extract, Extracts, summary};
 use crate::layout::SegmentDir;
 use crate::merkle::sha256;
-use crate::{SegmentName, Timestamp};
 
 /// A file takes whole blocks.
 const BLOCK_BYTES: u64 = 4 << 10;
@@ -47,7 +47,7 @@ impl Log {
         Ok(Old {
             name,
             bytes: file.len().next_multiple_of(BLOCK_BYTES),
-            ended: Timestamp::from_micros(name.time().micros() + self.retention.segment_micros()),
+            ended: self.retention.latest_end(name),
         })
     }
 

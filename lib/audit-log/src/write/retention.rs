@@ -27,6 +27,11 @@ impl Retention {
         (self.bytes / 16).clamp(128 << 10, 64 << 20)
     }
 
+    /// When a segment ends by its age.
+    pub(super) fn latest_end(self, name: SegmentName) -> Timestamp {
+        Timestamp::from_micros(name.time().micros() + self.segment_micros())
+    }
+
     /// Age at which a segment ends.
     pub(super) fn segment_micros(self) -> i64 {
         micros((self.age / 4).min(Duration::from_secs(24 * 3_600)))
@@ -63,7 +68,7 @@ impl Log {
             .micros()
             .saturating_sub(micros(self.retention.age));
         let is_young = |old: &Old| old.ended.micros() > oldest_kept;
-        let (mut count, mut dropped, mut cut_at) = (0, 0, None);
+        let (mut count, mut dropped, mut is_cut) = (0, 0, false);
         let bytes = loop {
             let extracted = total(&extracts[dropped..]);
             let bytes = extracted + total(&found[count..]);
@@ -74,12 +79,13 @@ impl Log {
                 (_, Some(old)) if !is_young(old) => count += 1,
                 (_, Some(old)) if bytes > room => {
                     extracts.extend(self.extract_if_room(sizes, old.name)?);
-                    (count, cut_at) = (count + 1, Some(old.ended));
+                    count += 1;
+                    is_cut = true;
                 }
                 _ => break bytes,
             }
         };
-        let reason = cut_at.map_or("age", |_| "size");
+        let reason = if is_cut { "size" } else { "age" };
         self.delete(
             sizes,
             &found[..count],
@@ -87,8 +93,9 @@ impl Log {
             reason,
             now,
         )?;
-        if cut_at.is_some() {
-            self.state().cut_at = cut_at;
+        if is_cut && let Some(oldest) = segments(&self.dir)?.first() {
+            let begins = SegmentDir::new(&self.dir, *oldest).first_time(0)?;
+            self.state().cut_at = Some(begins.unwrap_or(oldest.time()));
         }
         Ok(bytes + newest_bytes)
     }
@@ -153,13 +160,20 @@ impl Log {
             Ok(bytes)
         };
         let mut found = Vec::new();
-        for (name, next) in names.iter().zip(names.iter().skip(1)) {
+        // A segment has ended when a later one begins. The name of that one says when, unless the
+        // clock had stepped back.
+        let mut next_began = Timestamp::from_micros(i64::MAX);
+        for (name, next) in names.iter().zip(names.iter().skip(1)).rev() {
+            if next.is_from_clock(*name) {
+                next_began = next.time();
+            }
             found.push(Old {
                 name: *name,
                 bytes: bytes(*name)?,
-                ended: next.time(),
+                ended: next_began.max(self.retention.latest_end(*name)),
             });
         }
+        found.reverse();
         let newest = names.last().map_or(Ok(0), |name| bytes(*name))?;
         Ok((found, newest))
     }
