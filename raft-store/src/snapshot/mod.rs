@@ -239,6 +239,18 @@ pub fn decode<R: Read>(
     }
 }
 
+/// The index of the last log entry that a snapshot stream includes. Reads only its header.
+///
+/// # Errors
+/// What is wrong with the header.
+pub fn applied_index(mut input: impl Read) -> Result<u64, StoreError> {
+    read_magic(&mut input)?;
+    let header = Frame::unpack(&read_payload(&mut input)?)?
+        .header
+        .ok_or_else(|| bad("no header"))?;
+    Ok(crate::codec::decode_log_id(&header.applied)?.index)
+}
+
 /// Checks that a snapshot stream is complete and unchanged, without decoding its rows: several
 /// times faster than [`decode`].
 ///

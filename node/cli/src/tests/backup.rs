@@ -64,7 +64,7 @@ fn backup_save_received_file_gets_its_name_only_from_keep() {
             assert_eq!(std::fs::read(received.path())?, b"backup");
             assert!(!file.exists());
             anyhow::ensure!(verified, "damaged");
-            assert_eq!(received.keep("c", 0, host)?, file);
+            assert_eq!(received.keep("c", 0, |_| None, host)?, file);
             Ok(())
         });
         assert_eq!(outcome.success, verified, "{}", outcome.err);

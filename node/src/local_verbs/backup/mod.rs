@@ -3,7 +3,11 @@
 mod report;
 mod undone;
 
+use std::fs::File;
+use std::path::Path;
+
 use chancery_admin_client::{Format, Host, output, text};
+use chancery_raft_store::snapshot;
 use chancery_server_cli::{BackupFile, BackupRestore, ReceivedBackup};
 use chancery_server_config::Config;
 
@@ -19,8 +23,15 @@ pub(super) fn keep(received: ReceivedBackup, host: &mut Host<'_>) -> anyhow::Res
     let origin = origin.ok_or_else(|| BackupError::Snapshot(received.path().to_owned()))?;
     let format = received.output();
     let created_unix_s = origin.created_at_ms.div_euclid(1000);
-    let file = received.keep(&survey.header.cluster_id, created_unix_s, host)?;
+    let file = received.keep(&survey.header.cluster_id, created_unix_s, log_index, host)?;
     print(&Report::new(&file, bytes, &survey, true), format, host)
+}
+
+/// `None` if the file is not a readable backup.
+fn log_index(path: &Path) -> Option<u64> {
+    // Opening a named pipe would wait for a writer.
+    let file = path.is_file().then(|| File::open(path))?.ok()?;
+    snapshot::applied_index(file).ok()
 }
 
 pub(super) fn inspect(file: &BackupFile, host: &mut Host<'_>) -> anyhow::Result<()> {

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use chancery_api::chancery::backup::v1::{SaveRequest, SaveResponse};
+use chancery_raft_store::{codec, snapshot};
 use chancery_server_cli::testing::{Answer, FakeServer, Outcome};
 
 use super::{run, run_at};
@@ -178,6 +179,47 @@ fn backup_copy_to_directory_deletes_only_old_backups_of_its_cluster() {
     assert!(copy("1").success);
     assert_eq!(names(&directory), [other_cluster, written, by_hand, in_use]);
     assert_eq!(fs::read(directory.join(written)).unwrap(), sample());
+}
+
+#[test]
+fn backup_copy_after_a_wrong_date_keeps_the_newest_backups() {
+    // In the order in which they were saved.
+    for years in [[2024, 2025, 1970], [2024, 2099, 2025]] {
+        let folder = tempfile::tempdir().unwrap();
+        let files = years.map(|year| {
+            folder
+                .path()
+                .join(format!("chancery-{year}0101T000000Z-c.backup"))
+        });
+        let mut survey = snapshot::inspect(&sample()[..]).unwrap();
+        for (index, file) in (1..).zip(&files) {
+            survey.applied.index = index;
+            survey.header.applied = codec::encode_log_id(&survey.applied);
+            let encoder = snapshot::Encoder::new(Vec::new(), survey.header.clone()).unwrap();
+            fs::write(file, encoder.finish().unwrap()).unwrap();
+        }
+        let directory = folder.path().to_str().unwrap();
+        let from = format!("{directory}/from");
+        fs::write(&from, sample()).unwrap();
+        let outcome = run(
+            &[
+                "backup",
+                "copy",
+                "-from",
+                &from,
+                "-directory",
+                directory,
+                "-keep",
+                "2",
+            ],
+            "",
+        );
+        assert_eq!(
+            files.map(|file| file.exists()),
+            [false, true, true],
+            "{outcome:?}"
+        );
+    }
 }
 
 fn run_on(verb: &str, file: &Path, more: &[&str]) -> Outcome {

@@ -127,7 +127,8 @@ impl ReceivedBackup {
     }
 
     /// Gives the verified file its name, and returns the name. In a directory, the name has the
-    /// cluster and the time of the backup, and old backups are deleted afterwards.
+    /// cluster and the time of the backup, and old backups are deleted afterwards. `log_index` reads
+    /// the position of a backup file in the Raft log.
     ///
     /// # Errors
     /// If the file of `-file` exists, without `-force`; and if a file cannot be written or deleted.
@@ -135,6 +136,7 @@ impl ReceivedBackup {
         self,
         cluster_id: &str,
         created_unix_s: i64,
+        log_index: fn(&Path) -> Option<u64>,
         host: &mut Host<'_>,
     ) -> Result<PathBuf, CliError> {
         let to = &self.destination;
@@ -148,7 +150,7 @@ impl ReceivedBackup {
         let file = directory.join(&name);
         self.part.keep(&file)?;
         if let Some(keep) = to.keep {
-            directory::prune(directory, &name, keep.into(), host)?;
+            directory::prune(directory, &name, keep.into(), log_index, host)?;
         }
         Ok(file)
     }

@@ -38,10 +38,14 @@ pub(super) fn name(cluster_id: &str, created_unix_s: i64) -> String {
 
 /// Deletes old backups of the cluster of `written` until `keep` are left, and abandoned temporary
 /// files. `written` always stays, even if other names have later times.
+///
+/// A backup must be old both by its name and by its `log_index`. Neither is enough: the date may have
+/// been wrong, and the log of a cluster whose disks were set back repeats its indexes.
 pub(super) fn prune(
     directory: &Path,
     written: &str,
     keep: usize,
+    log_index: fn(&Path) -> Option<u64>,
     host: &mut Host<'_>,
 ) -> Result<(), CliError> {
     let unreadable = |source| CliError::File {
@@ -63,7 +67,11 @@ pub(super) fn prune(
         }
     }
     backups.sort();
-    backups.truncate(backups.len().saturating_sub(keep.saturating_sub(1)));
+    let surplus = backups.len().saturating_sub(keep.saturating_sub(1));
+    let mut by_index = backups.clone();
+    by_index.sort_by_cached_key(|name| log_index(&directory.join(name)));
+    backups.truncate(surplus);
+    backups.retain(|name| !by_index[surplus..].contains(name));
     for name in backups.into_iter().chain(abandoned) {
         let file = directory.join(name);
         match fs::remove_file(&file) {
