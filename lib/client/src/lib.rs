@@ -26,6 +26,8 @@ pub mod bundle_change;
 pub mod credentials;
 pub mod locks;
 #[doc(hidden)]
+pub mod missed_roots;
+#[doc(hidden)]
 pub mod node_keys;
 pub mod proxy;
 pub mod seen;

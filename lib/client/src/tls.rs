@@ -155,30 +155,40 @@ impl ServerCertVerifier for ServerIsSpire {
         let Some(trust) = &self.trust else {
             return Ok(ServerCertVerified::assertion());
         };
-        let chain: Vec<CertificateDer<'_>> = std::iter::once(end_entity.clone())
-            .chain(intermediates.iter().cloned())
-            .collect();
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let facts = verify_chain(
-            &chain,
-            &trust.trust_domain,
-            &trust.roots,
-            Purpose::Server,
-            now,
-        )
-        .map_err(|e| match e {
-            VerifyError::UnknownIssuer(_) => CertificateError::UnknownIssuer.into(),
-            VerifyError::Expired => CertificateError::Expired.into(),
-            e => rustls::Error::General(e.to_string()),
-        })?;
-        if facts.id == SpiffeId::server(&trust.trust_domain) {
-            Ok(ServerCertVerified::assertion())
-        } else {
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::ApplicationVerificationFailure,
-            ))
-        }
+        verify_server(trust, end_entity, intermediates, now)
     }
 
     chancery_base::verify_handshake_signatures!();
+}
+
+/// Verifies a server SVID as of the Unix second `at`.
+pub(crate) fn verify_server(
+    trust: &Trust,
+    end_entity: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    at: i64,
+) -> Result<ServerCertVerified, rustls::Error> {
+    let chain: Vec<CertificateDer<'_>> = std::iter::once(end_entity.clone())
+        .chain(intermediates.iter().cloned())
+        .collect();
+    let facts = verify_chain(
+        &chain,
+        &trust.trust_domain,
+        &trust.roots,
+        Purpose::Server,
+        at,
+    )
+    .map_err(|e| match e {
+        VerifyError::UnknownIssuer(_) => CertificateError::UnknownIssuer.into(),
+        VerifyError::Expired => CertificateError::Expired.into(),
+        e => rustls::Error::General(e.to_string()),
+    })?;
+    if facts.id == SpiffeId::server(&trust.trust_domain) {
+        Ok(ServerCertVerified::assertion())
+    } else {
+        Err(rustls::Error::InvalidCertificate(
+            CertificateError::ApplicationVerificationFailure,
+        ))
+    }
 }

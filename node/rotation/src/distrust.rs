@@ -1,21 +1,50 @@
-//! Taints and revokes compromised authorities, and reports which of them are still trusted.
+//! Marks, taints and revokes compromised authorities, and reports which of them are still trusted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_inspect::HolderNames;
-use chancery_raft_store::model::Authority;
+use chancery_raft_store::command::{AuthorityName, Command, MarkCompromised, SHORT_FAULTS_LEVEL};
 use chancery_raft_store::model::AuthorityStatus::{Old, Revoked};
+use chancery_raft_store::model::{Authority, AuthorityKind};
 use chancery_telemetry::rfc3339;
 use tokio::time::Instant;
+use tonic::Status;
 
-use crate::{Pass, Stage, list};
+use crate::{Pass, Stage, kind_named, list};
 
 /// Time for the members to replace their server SVIDs, and to apply a revocation.
 const MEMBERS_LIMIT: Duration = Duration::from_secs(1);
 
 impl Pass<'_> {
+    /// Precedes every other step, so that `authority_compromised` reports an interrupted rotation.
+    pub(crate) async fn mark_compromised(&self) -> Result<(), Status> {
+        let state = &self.service.state;
+        if state.local().cluster().feature_level < SHORT_FAULTS_LEVEL {
+            return Ok(());
+        }
+        let mut named = BTreeSet::new();
+        for replaced in self.request.replaced.iter().chain(&self.request.all_kinds) {
+            let kind = kind_named(&replaced.kind)?;
+            named.extend(replaced.authority_ids.iter().map(|id| (kind, id)));
+        }
+        let authorities: Vec<_> = AuthorityKind::ALL
+            .into_iter()
+            .flat_map(|kind| state.local().authorities(kind))
+            .filter(|a| !a.compromised && named.contains(&(a.kind(), &a.id)))
+            .map(|a| AuthorityName {
+                kind: a.kind,
+                id: a.id.clone(),
+            })
+            .collect();
+        if !authorities.is_empty() {
+            let command = Command::MarkCompromised(MarkCompromised { authorities });
+            state.write(self.actor, command).await?;
+        }
+        Ok(())
+    }
+
     pub(crate) async fn distrust(&mut self) {
         let manual = self.service.manual(self.actor, self.request.force);
         let (tainted, untainted): (Vec<_>, Vec<_>) = self
@@ -52,6 +81,35 @@ impl Pass<'_> {
         self.check_upstream();
         if self.stage == Stage::Done {
             self.check_members().await;
+        }
+        if self.stage == Stage::Done && self.kind == AuthorityKind::X509 {
+            self.name_absent_hosts();
+        }
+    }
+
+    /// Hosts without an SVID of a new authority. Those whose SVIDs have expired were no holders, so the
+    /// rotation has not waited for them.
+    fn name_absent_hosts(&mut self) {
+        let now = self.service.state.earlier_clock();
+        let directory = self.service.state.local();
+        let renewed: BTreeSet<_> = directory
+            .authorities_of(self.kind)
+            .filter(|a| !self.ids.contains(&a.id))
+            .flat_map(|a| directory.holders_after(self.kind, &a.id, "", now))
+            .map(|(path, _)| path)
+            .collect();
+        let absent: Vec<_> = directory
+            .agents_after(0)
+            .filter(|agent| !agent.is_banned_for_good() && !renewed.contains(&*agent.path))
+            // Fleets that scale down leave such records behind.
+            .filter(|agent| !agent.can_reattest || now < agent.expires_at)
+            .collect();
+        if !absent.is_empty() {
+            let names = HolderNames::new(&directory);
+            self.progress.missing.push(format!(
+                "these hosts may trust the stolen root until they connect: {}",
+                list(absent.iter().map(|agent| names.of(&agent.path)))
+            ));
         }
     }
 

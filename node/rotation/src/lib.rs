@@ -4,11 +4,11 @@
 //! | --- | --- |
 //! | `selection` | selects the authorities to replace |
 //! | `successors` | prepares, publishes and activates their successors |
-//! | `distrust` | taints and revokes them |
+//! | `distrust` | marks them as compromised, taints and revokes them |
 //! | `owner` | takes a step on the node that has the key |
 //!
-//! A rotation has no state of its own. Each call reads the authorities after a barrier, so it can be repeated on
-//! any node.
+//! All state of a rotation is in the records of the authorities. Each call reads them after a barrier, so it can be
+//! repeated on any node.
 
 mod distrust;
 mod owner;
@@ -100,6 +100,9 @@ impl Rotation for RotationService {
             progress: api::Progress::default(),
         };
         self.state.ensure_latest().await?;
+        if pass.request.compromised {
+            pass.mark_compromised().await?;
+        }
         pass.advance_successors().await;
         // A taint before the activation would make agents renew twice.
         if pass.request.compromised && pass.stage != Stage::Publishing {

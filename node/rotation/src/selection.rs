@@ -4,6 +4,7 @@
 //! and its ID has the last insertion sequence, by which a later run selects the same ones.
 
 use chancery_api::chancery::rotation::v1 as api;
+use chancery_issuance::authority::rotation_id;
 use chancery_raft_store::model::{AuthorityKind, AuthorityStatus, Cluster};
 use tonic::Status;
 
@@ -43,7 +44,7 @@ pub(crate) fn plan(
             .collect(),
     };
     Ok(api::Plan {
-        id: id(directory.cluster(), last),
+        id: rotation_id(directory.cluster(), last),
         kinds: kinds
             .into_iter()
             .filter(|kind| directory.authorities_of(*kind).next().is_some())
@@ -53,17 +54,13 @@ pub(crate) fn plan(
     })
 }
 
-/// The digits at the end detect a mistyped sequence, which would leave stolen keys out.
-fn id(cluster: &Cluster, sequence: u64) -> String {
-    format!("{:.8}-{sequence}-{:02}", cluster.id, 97 - sequence % 97)
-}
-
 fn last_sequence(cluster: &Cluster, resume: &str) -> Option<u64> {
     if resume.is_empty() {
         return Some(cluster.last_sequence);
     }
     let sequence = resume.rsplit('-').nth(1)?.parse().ok()?;
-    (sequence <= cluster.last_sequence && id(cluster, sequence) == resume).then_some(sequence)
+    (sequence <= cluster.last_sequence && rotation_id(cluster, sequence) == resume)
+        .then_some(sequence)
 }
 
 #[cfg(test)]
@@ -84,7 +81,7 @@ mod tests {
             "0123abcd-5-40",
             "0123abcd-57",
             "é",
-            &id(&cluster, 61),
+            &rotation_id(&cluster, 61),
         ] {
             assert_eq!(last_sequence(&cluster, wrong), None, "{wrong}");
         }

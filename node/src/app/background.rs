@@ -5,7 +5,7 @@ use std::sync::Arc;
 use chancery_issuance::authority::revoke_of_former_members;
 use chancery_issuance::authority::{
     Driver, KeyCleanup, UpstreamTasks, keep_foreign_roots, keep_intermediates, keep_own_roots,
-    keep_server_svid, keep_upstream_bundle, report_conditions,
+    keep_server_svid, keep_upstream_bundle, report_conditions, retain_server_svids,
 };
 use tokio::task::JoinSet;
 
@@ -63,6 +63,12 @@ pub(super) fn spawn_authority_tasks(
         state.clone(),
         Arc::clone(tls),
         issuance.server_svid.clone(),
+    ));
+    tasks.spawn(retain_server_svids(
+        issuer.clone(),
+        Arc::clone(tls),
+        parts.config.data_dir.clone(),
+        parts.config.agents.return_within,
     ));
     tasks.spawn(keep_own_roots(
         issuer.clone(),

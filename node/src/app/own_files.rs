@@ -15,7 +15,7 @@ use rustix::process::geteuid;
 use super::data_dir::QUARANTINE;
 
 /// Names of files and folders in a data directory, without an extension.
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 13] = [
     "acme",
     "epoch",
     "high-water",
@@ -24,6 +24,7 @@ const NAMES: [&str; 12] = [
     "lock",
     QUARANTINE,
     "reserve",
+    chancery_issuance::authority::SERVER_SVIDS_FOLDER,
     "snapshots",
     "store",
     "unnoted-holders",

@@ -55,7 +55,7 @@ pub use peer_proof::{Proof, Role, proof, verify_proof};
 pub use peer_tls::{ConnectError, PeerConnection, PeerKey, PeerKeyError, PeerTls, PinPolicy};
 pub use services::Services;
 pub use source::Source;
-pub use tls::{ServerIdentity, ServerIdentityError, TlsState};
+pub use tls::{RetainedIdentity, ServerIdentity, ServerIdentityError, TlsState};
 pub use tls_clock::TlsClock;
 
 #[cfg(any(test, feature = "testing"))]

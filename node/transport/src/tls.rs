@@ -25,6 +25,8 @@ use crate::sign_in_tls::{ALPN_NODE_KEY, key_of};
 
 /// The only supported application protocol.
 pub(super) const ALPN_HTTP2: &[u8] = b"h2";
+/// How many of a client's other protocols can select a certificate.
+const PROTOCOLS_MAX: usize = 256;
 
 /// Why a certificate and a key cannot be used by the server.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +67,15 @@ impl fmt::Debug for ServerIdentity {
     }
 }
 
+/// A server SVID for agents that have missed the current root. It may have expired.
+#[derive(Debug)]
+pub struct RetainedIdentity {
+    /// Only clients that offer this ALPN protocol receive it.
+    pub protocol: Vec<u8>,
+    /// The SVID with its key.
+    pub identity: ServerIdentity,
+}
+
 /// The server's SVID and the trust bundles, which every handshake reads.
 #[derive(Debug)]
 pub struct TlsState {
@@ -72,6 +83,7 @@ pub struct TlsState {
     admins: ArcSwap<BTreeSet<SpiffeId>>,
     identity: watch::Sender<Option<ServerIdentity>>,
     node_key: OnceLock<ServerIdentity>,
+    retained: ArcSwap<Vec<RetainedIdentity>>,
     roots: ArcSwap<BTreeMap<TrustDomain, Vec<Vec<u8>>>>,
     /// Counts the changes that have removed a root.
     removals: watch::Sender<u64>,
@@ -86,6 +98,7 @@ impl TlsState {
             admins: ArcSwap::from_pointee(admins.into_iter().collect()),
             identity: watch::Sender::new(None),
             node_key: OnceLock::new(),
+            retained: ArcSwap::default(),
             roots: ArcSwap::default(),
             removals: watch::Sender::new(0),
         })
@@ -104,6 +117,11 @@ impl TlsState {
     /// Clients of the agent port that ask for the node's key receive this one.
     pub fn set_node_key(&self, key: ServerIdentity) {
         self.node_key.get_or_init(|| key);
+    }
+
+    /// A client of the agent port receives the first of these that it asks for.
+    pub fn set_retained(&self, retained: Vec<RetainedIdentity>) {
+        self.retained.store(Arc::new(retained));
     }
 
     /// Serves the server's SVID on a port with a TLS configuration of its own.
@@ -211,7 +229,7 @@ impl TlsState {
             ServerConfig::builder_with_details(provider, Arc::new(TlsClock::new(clock)))
                 .with_protocol_versions(&[&version::TLS13, &version::TLS12])?
                 .with_client_cert_verifier(Arc::new(verifier))
-                .with_cert_resolver(Arc::new(IdentityOrKey(CurrentIdentity(self.clone()))));
+                .with_cert_resolver(Arc::new(RequestedIdentity(CurrentIdentity(self.clone()))));
         config.alpn_protocols = vec![ALPN_HTTP2.to_vec()];
         config.ignore_client_order = true;
         forbid_resumption(&mut config);
@@ -294,18 +312,28 @@ impl ResolvesServerCert for CurrentIdentity {
 }
 
 #[derive(Debug)]
-struct IdentityOrKey(CurrentIdentity);
+struct RequestedIdentity(CurrentIdentity);
 
-impl ResolvesServerCert for IdentityOrKey {
+impl ResolvesServerCert for RequestedIdentity {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let Self(identity) = self;
-        let mut protocols = hello.alpn().into_iter().flatten();
-        match protocols.any(|protocol| protocol == ALPN_NODE_KEY) {
-            true => identity.0.node_key.get().map(|key| key.0.clone()),
-            false => {
-                drop(protocols);
-                identity.resolve(hello)
-            }
+        let offered: BTreeSet<_> = hello
+            .alpn()
+            .into_iter()
+            .flatten()
+            .filter(|name| *name != ALPN_HTTP2)
+            .take(PROTOCOLS_MAX)
+            .collect();
+        if offered.contains(ALPN_NODE_KEY) {
+            return identity.0.node_key.get().map(|key| key.0.clone());
+        }
+        let retained = identity.0.retained.load();
+        match retained
+            .iter()
+            .find(|one| offered.contains(&one.protocol[..]))
+        {
+            Some(found) => Some(found.identity.0.clone()),
+            None => identity.resolve(hello),
         }
     }
 }

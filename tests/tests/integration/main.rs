@@ -49,6 +49,7 @@ mod load;
 mod logins;
 mod membership;
 mod migrate;
+mod missed_roots;
 mod nested;
 mod node_attestors;
 mod oidc;

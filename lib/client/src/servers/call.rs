@@ -1,5 +1,6 @@
 //! Sends one call to nodes until one answers.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chancery_base::environment;
@@ -204,6 +205,9 @@ impl<'a> Call<'a> {
             // A busy node keeps its connection; a new one would add to its load.
             if outcome == Outcome::Failed {
                 lock(&self.servers.connections).remove(&address);
+            }
+            if is_stranger(&status) {
+                shared.unknown_root_seen.store(true, Ordering::Relaxed);
             }
             self.keep_error(status);
             ask_another = true;

@@ -15,6 +15,7 @@ mod dial;
 mod locate;
 mod names;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -70,6 +71,8 @@ struct Shared {
     locations: watch::Sender<()>,
     /// The node of the last call.
     called: watch::Sender<Option<Address>>,
+    /// A node has presented a certificate of an unknown root.
+    unknown_root_seen: AtomicBool,
 }
 
 impl Servers {
@@ -92,6 +95,7 @@ impl Servers {
             nodes_updated: Notify::new(),
             locations: watch::Sender::new(()),
             called: watch::Sender::new(None),
+            unknown_root_seen: AtomicBool::new(false),
         });
         shared.update_nodes();
         let connections = shared.connections(client_config(trust, None)?);
@@ -249,6 +253,11 @@ impl Servers {
         let ticket = self.shared.begin(address.clone());
         self.shared.end(&ticket, Outcome::Failed);
         lock(&self.connections).remove(address);
+    }
+
+    /// Whether a node has presented a certificate of an unknown root since this was last called.
+    pub(crate) fn take_unknown_root_seen(&self) -> bool {
+        self.shared.unknown_root_seen.swap(false, Ordering::Relaxed)
     }
 
     async fn ask<T, F>(

@@ -13,6 +13,10 @@ kinds! {
         meaning: "A node cannot renew its server SVID. Its agent port closes when the current one expires.",
         remedy: "Check the node's access to its keys, and its CredentialComposer plugins.",
         runbook: "runbooks/hsm.md#if-signing-stops";
+    SERVER_SVID_NOT_STORED: "server_svid_not_stored", Warning,
+        meaning: "A node cannot write or read the server SVIDs that it retains. Hosts that miss a new root may be unable to return through this node.",
+        remedy: "Check the free space and the permissions of the node's data directory. If the named file is damaged, delete it.",
+        runbook: "guides/agent/return.md#if-a-host-misses-a-root";
     INTERMEDIATE_RENEWAL_FAILING: "intermediate_renewal_failing", Warning,
         meaning: "A node cannot get a new intermediate CA. It signs X.509-SVIDs until the current one expires.",
         remedy: "Restore access to the HSM. Do not restart the node until then, because it would lose its intermediate CA.",
@@ -49,6 +53,10 @@ kinds! {
         meaning: "The next authority is due, but it does not exist or a member cannot use it. Signing stops when the active authority expires.",
         remedy: "Check the named node's access to the HSM. With `chancery cluster transfer-leader`, another node creates a shared key.",
         runbook: "runbooks/hsm.md#if-a-rotation-fails-or-stalls";
+    AUTHORITY_COMPROMISED: "authority_compromised", Critical,
+        meaning: "`chancery rotate -compromised` has begun but not finished, so keys that may be stolen are still trusted.",
+        remedy: "Unless the rotation is still running, continue it with the command in the cause.",
+        runbook: "runbooks/a-stolen-ca-key.md#if-it-does-not-finish";
     AUTHORITIES_EXPIRED: "authorities_expired", Warning,
         meaning: "All X.509 authorities expired before a successor existed, for example while the cluster was off. Agents that attested before then cannot connect.",
         remedy: "Give agents and partners the output of `chancery bundle show`, and agents with a join token a new token. Evict agents that will not return.",

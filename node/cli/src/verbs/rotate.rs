@@ -156,6 +156,7 @@ impl Rotate {
             let is_over = began.elapsed() >= wait || kind.replaced.kind != "x509";
             let message = api::AdvanceRequest {
                 replaced: Some(kind.replaced.clone()),
+                all_kinds: plan.kinds.clone(),
                 compromised: self.compromised,
                 force: self.force,
                 ignore_holders: self.force

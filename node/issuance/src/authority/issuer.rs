@@ -579,6 +579,11 @@ impl Issuer {
         usable.filter(signs).map(|a| a.expires_at).max()
     }
 
+    /// Lifetime of agents' SVIDs in seconds.
+    pub(super) fn agent_ttl(&self) -> i64 {
+        self.inner.lifetimes.load().agent
+    }
+
     /// Replaces the default lifetimes.
     pub fn set_lifetimes(&self, lifetimes: Lifetimes) {
         self.inner.lifetimes.store(Arc::new(lifetimes));

@@ -38,7 +38,7 @@ use tokio::sync::{Notify, broadcast};
 
 use chancery_cluster::state_handle::StateHandle;
 
-pub use conditions::report_conditions;
+pub use conditions::{report_conditions, rotation_id};
 pub use driver::{AuthoritySettings, Driver};
 pub use foreign_roots::{copy_foreign_roots, keep_foreign_roots};
 pub use former_members::revoke_of_former_members;
@@ -49,7 +49,7 @@ pub use key_cleanup::KeyCleanup;
 pub use logins::Logins;
 pub use manual_rotation::{ManualRotation, OtherKey, Slot, StepFailed};
 pub use own_roots::keep_own_roots;
-pub use server_svid::{ServerSvid, keep_server_svid};
+pub use server_svid::{SERVER_SVIDS_FOLDER, ServerSvid, keep_server_svid, retain_server_svids};
 pub use upstream_bundle::keep_upstream_bundle;
 pub use upstream_tasks::UpstreamTasks;
 

@@ -1,7 +1,10 @@
-//! The server SVID for agents. Its key is in memory. It is renewed at half of its lifetime, and at
-//! once if another authority is to sign it ([`earlier`]) or the issuance mode changes.
+//! The server SVID for agents. It is renewed at half of its lifetime, and at once if another authority
+//! is to sign it ([`earlier`]) or the issuance mode changes. Its key is only in memory, unless agents may
+//! return after an outage ([`retained`]).
 
 mod earlier;
+mod retained;
+mod stored;
 mod wait;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,8 +18,11 @@ use chancery_raft_store::model::{Authority, AuthorityKind, IssuanceMode};
 use chancery_raft_store::{ChangeKind, Directory};
 use chancery_transport::{ServerIdentity, TlsState};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use zeroize::Zeroizing;
 
 use self::earlier::Earlier;
+pub use self::retained::retain_server_svids;
+pub use self::stored::SERVER_SVIDS_FOLDER;
 use super::change;
 use super::conditions::Lasting;
 use super::driver::record_server_svid;
@@ -37,6 +43,8 @@ pub struct ServerSvid {
 struct Current {
     /// Leaf first, without the root.
     chain: Arc<Vec<Vec<u8>>>,
+    /// PKCS#8 DER.
+    key: Arc<Zeroizing<Vec<u8>>>,
     /// Its issuer.
     source: SvidIssuer,
     made_at: i64,
@@ -262,19 +270,13 @@ async fn renew(
         }
         None => issuer.sign_server_svid().await?,
     };
-    let chain = svid
-        .chain
-        .iter()
-        .map(|der| CertificateDer::from(der.clone()))
-        .collect();
-    let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.to_vec()));
-    let identity = ServerIdentity::new(chain, &key)
-        .map_err(|e| IssueFailed::Invalid(chancery_base::errors::chain(&e)))?;
+    let identity = tls_identity(&svid.chain, &key).map_err(IssueFailed::Invalid)?;
     // Clients that connect from now on need the current roots.
     tls.set_roots(issuer.trust_domain(), issuer.bundle().roots());
     tls.set_identity(Some(identity));
     Ok(Current {
         chain: Arc::new(svid.chain),
+        key: Arc::new(key),
         source: SvidIssuer {
             authority_id: svid.authority_id,
             mode,
@@ -282,6 +284,13 @@ async fn renew(
         made_at: now,
         not_after: svid.expires_at,
     })
+}
+
+/// `key` is PKCS#8 DER.
+fn tls_identity(chain: &[Vec<u8>], key: &[u8]) -> Result<ServerIdentity, String> {
+    let chain = chain.iter().cloned().map(CertificateDer::from).collect();
+    ServerIdentity::new(chain, &PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key)))
+        .map_err(|error| chancery_base::errors::chain(&error))
 }
 
 #[cfg(test)]
@@ -292,6 +301,7 @@ mod tests {
     fn is_due_clock_was_ahead_is_replaced_at_once() {
         let svid = Current {
             chain: Arc::default(),
+            key: Arc::default(),
             source: SvidIssuer {
                 authority_id: String::new(),
                 mode: IssuanceMode::default(),

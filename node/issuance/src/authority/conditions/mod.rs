@@ -2,6 +2,7 @@
 //! to show them.
 
 mod chain;
+mod compromised;
 mod expired;
 mod partners;
 mod signing;
@@ -10,8 +11,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chancery_conditions::Kind;
-use chancery_conditions::catalogue::authorities::{AUTHORITIES_EXPIRED, PARTNERS_LEARN_LATE};
+use chancery_conditions::catalogue::authorities::{
+    AUTHORITIES_EXPIRED, AUTHORITY_COMPROMISED, PARTNERS_LEARN_LATE,
+};
 
+pub use self::compromised::rotation_id;
 use self::partners::Partners;
 use super::Issuer;
 
@@ -36,6 +40,7 @@ pub async fn report_conditions(issuer: Issuer, refresh_hint: Option<Duration>) {
 
 async fn watch_state(issuer: &Issuer, refresh_hint: Option<Duration>) {
     let mut expired = Lasting::at_once(&AUTHORITIES_EXPIRED);
+    let mut stolen = Lasting::at_once(&AUTHORITY_COMPROMISED);
     let mut late = Lasting::at_once(&PARTNERS_LEARN_LATE);
     let mut partners = refresh_hint.map(Partners::new);
     loop {
@@ -47,6 +52,8 @@ async fn watch_state(issuer: &Issuer, refresh_hint: Option<Duration>) {
         };
         let mut new = expired.update(boottime, lapse.map(|cause| (String::new(), cause)));
         new.extend(late.update(boottime, too_new.into_iter().flatten()));
+        let unfinished = compromised::cause(&issuer.state().local(), now);
+        new.extend(stolen.update(boottime, unfinished.map(|cause| (String::new(), cause))));
         for cause in new {
             tracing::warn!("{cause}");
         }

@@ -1,0 +1,188 @@
+//! Fetches the current roots for an agent that was offline while all roots that it knows were replaced.
+//!
+//! Servers retain their last server SVID below each root. The agent lists its roots in the TLS handshake,
+//! and a server presents the SVID below one of them. That SVID, and its CAs, may have expired since. The
+//! agent accepts them only if they were still valid when it received its own last SVID. So a stolen key
+//! of an expired certificate is useless against agents that have renewed since the expiry.
+//!
+//! The connection carries one request for the public bundle, and no credential.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use chancery_identity::bundle::X509Authority;
+use chancery_identity::x509_svid::read_validity;
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+
+use crate::attest::{get_bundle, own_bundle};
+use crate::credentials::Svid;
+use crate::servers::Servers;
+use crate::tls::{Trust, client_config, verify_server};
+
+/// Roots that one handshake lists at most.
+const LISTED_MAX: usize = 128;
+/// Length of an ALPN protocol name at most (RFC 7301 §3.1).
+const PROTOCOL_BYTES_MAX: usize = 255;
+/// Seconds since the expiry of an accepted SVID at most: the longest return window that servers allow.
+const EXPIRED_FOR_MAX: i64 = 365 * 86_400;
+
+/// Returns the servers' roots (DER) if they differ from the `known` ones. `last` is the agent's last SVID.
+///
+/// Call it after any failed call. It does nothing unless a node has presented an unknown root since the
+/// previous time. The call's error does not always show that, because another node may be down.
+pub async fn fetch(servers: &Servers, known: Trust, last: &Svid) -> Option<Vec<Vec<u8>>> {
+    if !servers.take_unknown_root_seen() {
+        return None;
+    }
+    let roots = request(servers, &known, last)
+        .await
+        .inspect_err(|error| tracing::warn!(%error, "cannot fetch the current roots"))
+        .ok()
+        .filter(|roots| *roots != known.roots)?;
+    tracing::info!("received roots that were missed while offline");
+    Some(roots)
+}
+
+/// The ALPN protocol name by which a client says that it trusts the root with this authority ID.
+pub fn protocol(root_id: &str) -> Vec<u8> {
+    format!("chancery-root-{root_id}").into_bytes()
+}
+
+async fn request(
+    servers: &Servers,
+    known: &Trust,
+    last: &Svid,
+) -> Result<Vec<Vec<u8>>, Box<dyn std::error::Error + Send + Sync>> {
+    // A server wrote this time, so a wrong clock of the host has not changed it.
+    let (last_renewal, _) = read_validity(last.chain.first().ok_or("the last SVID is empty")?)?;
+    let mut config = client_config(Some(known.clone()), None)?;
+    let verifier = ValidSince {
+        trust: known.clone(),
+        last_renewal,
+        algorithms: config.crypto_provider().signature_verification_algorithms,
+    };
+    config
+        .dangerous()
+        .set_certificate_verifier(Arc::new(verifier));
+    config.alpn_protocols.extend(protocols(&known.roots));
+    let servers = servers.as_nobody(Some(known.clone()))?;
+    servers.set_tls(config);
+    let bundle = servers.call(get_bundle).await?;
+    Ok(own_bundle(&bundle, &known.trust_domain)?.roots())
+}
+
+fn protocols(roots: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let mut roots: Vec<_> = roots
+        .iter()
+        .filter_map(|der| X509Authority::new(der.clone(), false).ok())
+        .collect();
+    roots.sort_by_cached_key(|root| Reverse(root.not_after()));
+    roots
+        .iter()
+        .map(|root| protocol(&root.authority_id()))
+        .filter(|name| name.len() <= PROTOCOL_BYTES_MAX)
+        .take(LISTED_MAX)
+        .collect()
+}
+
+/// Accepts a server SVID whose whole chain was valid at some time since the agent's last renewal.
+#[derive(Debug)]
+struct ValidSince {
+    trust: Trust,
+    /// Unix seconds.
+    last_renewal: i64,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for ValidSince {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+        let earliest = self.last_renewal.max(now - EXPIRED_FOR_MAX);
+        let first_valid = std::iter::once(leaf)
+            .chain(intermediates)
+            .filter_map(|der| read_validity(der).ok())
+            .map(|(not_before, _)| not_before)
+            .fold(earliest, i64::max);
+        verify_server(&self.trust, leaf, intermediates, first_valid.min(now))
+    }
+
+    chancery_base::verify_handshake_signatures!();
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use chancery_identity::id::TrustDomain;
+    use rcgen::{CertificateParams, CertifiedIssuer, KeyPair, SanType, date_time_ymd};
+
+    use super::*;
+
+    const SERVER: &str = "spiffe://example.org/spire/server";
+
+    fn day(number: i64) -> i64 {
+        date_time_ymd(2030, 1, 1).unix_timestamp() + (number - 1) * 86_400
+    }
+
+    /// A root that expires on day 20.
+    fn root() -> CertifiedIssuer<'static, KeyPair> {
+        let mut params = CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.not_after = date_time_ymd(2030, 1, 20);
+        CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    }
+
+    #[test]
+    fn verify_server_cert_accepts_only_a_server_that_was_valid_since_the_last_renewal() {
+        let known = root();
+        let unknown = root();
+        for (case, issuer, id, valid, renewed, now, expected) in [
+            ("valid at the renewal", &known, SERVER, 5..7, 6, 40, true),
+            ("issued after it", &known, SERVER, 5..7, 2, 40, true),
+            ("expired before it", &known, SERVER, 5..7, 8, 9, false),
+            ("not valid yet", &known, SERVER, 5..7, 2, 4, false),
+            ("expired for a year", &known, SERVER, 5..7, 6, 380, false),
+            ("root expired first", &known, SERVER, 5..30, 21, 22, false),
+            ("unknown root", &unknown, SERVER, 5..7, 6, 40, false),
+            (
+                "workload",
+                &known,
+                "spiffe://example.org/w",
+                5..7,
+                6,
+                40,
+                false,
+            ),
+        ] {
+            let mut params = CertificateParams::default();
+            params.subject_alt_names = vec![SanType::URI(id.try_into().unwrap())];
+            params.not_before = date_time_ymd(2030, 1, valid.start);
+            params.not_after = date_time_ymd(2030, 1, valid.end);
+            let leaf = params
+                .signed_by(&KeyPair::generate().unwrap(), issuer)
+                .unwrap();
+            let verifier = ValidSince {
+                trust: Trust {
+                    trust_domain: TrustDomain::parse("example.org").unwrap(),
+                    roots: vec![known.der().to_vec()],
+                },
+                last_renewal: day(renewed),
+                algorithms: rustls::crypto::aws_lc_rs::default_provider()
+                    .signature_verification_algorithms,
+            };
+            let now = UnixTime::since_unix_epoch(Duration::from_secs(day(now).unsigned_abs()));
+            let name = ServerName::try_from("server").unwrap();
+            let verified = verifier.verify_server_cert(leaf.der(), &[], &name, &[], now);
+            assert_eq!(verified.is_ok(), expected, "{case}: {verified:?}");
+        }
+    }
+}

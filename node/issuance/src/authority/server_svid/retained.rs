@@ -1,0 +1,309 @@
+//! Retains this node's last server SVID below each root, for agents that were offline while the root was
+//! replaced. [`missed_roots`] explains when they accept it.
+//!
+//! Nothing is signed for this, so no certificate lives longer and no CA key has to stay. The current SVID
+//! is stored too, because its root may be revoked while this node is down.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use chancery_base::environment;
+use chancery_client::missed_roots;
+use chancery_conditions::catalogue::authorities::SERVER_SVID_NOT_STORED;
+use chancery_raft_store::Directory;
+use chancery_transport::{RetainedIdentity, TlsState};
+use tokio::time::Instant;
+
+use super::stored::{StoredSvid, SvidFolder};
+use super::{INTERVAL, find};
+use crate::authority::Issuer;
+
+/// Enough for 30 days with a new root every six hours.
+const RETAINED_MAX: usize = 128;
+/// Running time for which an SVID must be of no use before it is deleted, because the date may be wrong.
+const DELETED_AFTER: Duration = Duration::from_secs(86_400);
+
+/// Keeps the retained SVIDs in `tls` and on disk. `return_within` is the configured window in seconds.
+/// It is a task of its own, so that a hanging disk does not delay the renewal of the server SVID.
+pub async fn retain_server_svids(
+    issuer: Issuer,
+    tls: Arc<TlsState>,
+    data_dir: PathBuf,
+    return_within: u32,
+) {
+    let clock = issuer.state().consensus().clock();
+    let mut retained = RetainedSvids::new(&data_dir);
+    loop {
+        tokio::time::sleep(environment::until_next(&**clock, INTERVAL)).await;
+        retained.add_current(&issuer);
+        let window = longest_window(&issuer.state().local(), return_within);
+        // An agent's window begins when its own SVID expires.
+        let needed_for = (window > 0).then(|| i64::from(window) + issuer.agent_ttl());
+        tls.set_retained(retained.select(issuer.now(), needed_for));
+        if retained.needs_sync() {
+            let sync = tokio::task::spawn_blocking(move || {
+                SERVER_SVID_NOT_STORED.set("", retained.sync().err());
+                retained
+            });
+            retained = sync.await.unwrap_or_else(|_| RetainedSvids::new(&data_dir));
+        }
+    }
+}
+
+/// Enrolled nodes of departments have windows of their own.
+fn longest_window(directory: &Directory, configured: u32) -> u32 {
+    directory
+        .departments()
+        .all()
+        .flat_map(|department| &department.enrolled)
+        .filter_map(|id| {
+            directory
+                .agent(&directory.entry(id)?.parent_path)?
+                .return_within
+        })
+        .fold(configured, u32::max)
+}
+
+struct RetainedSvids {
+    folder: SvidFolder,
+    by_root: BTreeMap<String, RetainedSvid>,
+    /// Every file of the folder has been read.
+    is_loaded: bool,
+    /// The last [`Self::sync`] has succeeded.
+    is_synced: bool,
+}
+
+struct RetainedSvid {
+    svid: StoredSvid,
+    is_saved: bool,
+    /// Since when no agent may return with its help.
+    unused_since: Option<Instant>,
+}
+
+impl RetainedSvids {
+    fn new(data_dir: &Path) -> Self {
+        Self {
+            folder: SvidFolder::of(data_dir),
+            by_root: BTreeMap::new(),
+            is_loaded: false,
+            is_synced: false,
+        }
+    }
+
+    fn add_current(&mut self, issuer: &Issuer) {
+        let Some(current) = issuer.server_svid().get() else {
+            return;
+        };
+        match find(&issuer.state().local(), &current.source.authority_id) {
+            Some(ca) if ca.has_upstream_root() => {
+                self.add(&ca.upstream_root, &current.chain, &current.key)
+            }
+            Some(root) => self.add(&root.id, &current.chain, &current.key),
+            None => {}
+        }
+    }
+
+    /// Replaces the SVID below this root.
+    fn add(&mut self, root_id: &str, chain: &[Vec<u8>], key: &[u8]) {
+        if self
+            .by_root
+            .get(root_id)
+            .is_none_or(|last| last.svid.chain != chain)
+            && let Ok(svid) = StoredSvid::new(chain.to_vec(), key)
+        {
+            let added = RetainedSvid {
+                svid,
+                is_saved: false,
+                unused_since: None,
+            };
+            self.by_root.insert(root_id.to_owned(), added);
+        }
+    }
+
+    /// The SVIDs to serve at the Unix second `now`, newest first. Marks the others as unused. `needed_for`
+    /// is in seconds after an SVID's expiry; `None` if no agent may return.
+    fn select(&mut self, now: i64, needed_for: Option<i64>) -> Vec<RetainedIdentity> {
+        let mut all = Vec::from_iter(&mut self.by_root);
+        all.sort_by_key(|(_, one)| Reverse(one.svid.not_after));
+        let mut selected = Vec::new();
+        for (root_id, one) in all {
+            if needed_for.is_none_or(|seconds| now > one.svid.not_after + seconds) {
+                one.unused_since.get_or_insert_with(Instant::now);
+                continue;
+            }
+            one.unused_since = None;
+            // Agents would refuse one that was issued while the clock was ahead.
+            if one.svid.not_before <= now {
+                selected.push(RetainedIdentity {
+                    protocol: missed_roots::protocol(root_id),
+                    identity: one.svid.identity.clone(),
+                });
+            }
+        }
+        selected
+    }
+
+    fn needs_sync(&self) -> bool {
+        !self.is_synced
+            || self.by_root.values().any(RetainedSvid::needs_saving)
+            || self.next_to_delete().is_some()
+    }
+
+    /// Reads, deletes and writes files. A failure of one step does not prevent the others.
+    fn sync(&mut self) -> Result<(), String> {
+        let result = self.load().and(self.prune()).and(self.save());
+        self.is_synced = result.is_ok();
+        result
+    }
+
+    fn load(&mut self) -> Result<(), String> {
+        if self.is_loaded {
+            return Ok(());
+        }
+        let mut result = Ok(());
+        for (root_id, read) in self.folder.read()? {
+            match read {
+                Ok(svid) => {
+                    let loaded = RetainedSvid {
+                        svid,
+                        is_saved: true,
+                        unused_since: None,
+                    };
+                    self.by_root.entry(root_id).or_insert(loaded);
+                }
+                Err(why) => result = Err(why),
+            }
+        }
+        self.is_loaded = result.is_ok();
+        result
+    }
+
+    fn prune(&mut self) -> Result<(), String> {
+        while let Some(root_id) = self.next_to_delete().cloned() {
+            self.folder.delete(&root_id)?;
+            if self
+                .by_root
+                .remove(&root_id)
+                .is_some_and(|one| one.is_saved)
+            {
+                tracing::info!(root = root_id, "deleted a retained server SVID");
+            }
+        }
+        Ok(())
+    }
+
+    fn save(&mut self) -> Result<(), String> {
+        for (root_id, one) in &mut self.by_root {
+            if one.needs_saving() {
+                self.folder.save(root_id, &one.svid)?;
+                one.is_saved = true;
+            }
+        }
+        Ok(())
+    }
+
+    fn next_to_delete(&self) -> Option<&String> {
+        self.by_root
+            .iter()
+            .filter(|(_, one)| self.by_root.len() > RETAINED_MAX || one.is_obsolete())
+            .min_by_key(|(_, one)| one.svid.not_after)
+            .map(|(root_id, _)| root_id)
+    }
+}
+
+impl RetainedSvid {
+    fn needs_saving(&self) -> bool {
+        !self.is_saved && self.unused_since.is_none()
+    }
+
+    fn is_obsolete(&self) -> bool {
+        self.unused_since
+            .is_some_and(|since| since.elapsed() >= DELETED_AFTER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::SERVER_SVIDS_FOLDER;
+    use super::*;
+
+    const NOW: i64 = 2_000_000_000;
+    const WINDOW: Option<i64> = Some(1_000);
+
+    fn add(retained: &mut RetainedSvids, root_id: &str, not_after: i64) {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        params.not_after = time::OffsetDateTime::from_unix_timestamp(not_after).unwrap();
+        let leaf = params.self_signed(&key).unwrap();
+        retained.add(root_id, &[leaf.der().to_vec()], &key.serialize_der());
+    }
+
+    fn served_after_restart(data_dir: &Path) -> Vec<Vec<u8>> {
+        let mut retained = RetainedSvids::new(data_dir);
+        retained.sync().unwrap();
+        retained
+            .select(NOW, WINDOW)
+            .into_iter()
+            .map(|one| one.protocol)
+            .collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sync_after_the_window_deletes_only_after_a_day_of_running_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut retained = RetainedSvids::new(dir.path());
+        add(&mut retained, "a", NOW);
+        // The date is wrong twice, and right in between.
+        let late = NOW + 1_001;
+        for (now, stored) in [(NOW, 1), (late, 1), (NOW, 1), (late, 1), (late, 0)] {
+            assert_eq!(retained.select(now, WINDOW).is_empty(), now == late);
+            tokio::time::advance(DELETED_AFTER / 2).await;
+            retained.sync().unwrap();
+            assert_eq!(served_after_restart(dir.path()).len(), stored);
+        }
+    }
+
+    #[test]
+    fn sync_without_returns_writes_no_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut retained = RetainedSvids::new(dir.path());
+        add(&mut retained, "a", NOW);
+        assert!(retained.select(NOW, None).is_empty());
+        retained.sync().unwrap();
+        assert!(!dir.path().join(SERVER_SVIDS_FOLDER).exists());
+    }
+
+    #[test]
+    fn sync_damaged_file_is_reported_and_the_others_are_stored() {
+        let dir = tempfile::tempdir().unwrap();
+        let damaged = dir.path().join(SERVER_SVIDS_FOLDER).join("c.pem");
+        std::fs::create_dir(damaged.parent().unwrap()).unwrap();
+        chancery_base::replace_file(&damaged, b"damaged").unwrap();
+        let mut retained = RetainedSvids::new(dir.path());
+        add(&mut retained, "a", NOW - 1);
+        add(&mut retained, "b", NOW);
+        assert!(retained.sync().unwrap_err().contains("c.pem"));
+        assert!(retained.needs_sync());
+        std::fs::remove_file(damaged).unwrap();
+        assert_eq!(
+            served_after_restart(dir.path()),
+            ["b", "a"].map(missed_roots::protocol)
+        );
+    }
+
+    #[test]
+    fn prune_above_the_limit_deletes_the_oldest() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut retained = RetainedSvids::new(dir.path());
+        add(&mut retained, "oldest", NOW - 1);
+        for root in 0..RETAINED_MAX {
+            add(&mut retained, &root.to_string(), NOW);
+        }
+        retained.prune().unwrap();
+        assert_eq!(retained.by_root.len(), RETAINED_MAX);
+        assert!(!retained.by_root.contains_key("oldest"));
+    }
+}

@@ -1,0 +1,15 @@
+//! Hosts and departments that are off while the roots are replaced. The steps are in `missed_roots.sh`.
+
+fn run(scenario: &str) -> anyhow::Result<()> {
+    crate::scenario::run("missed_roots.sh", scenario)
+}
+
+#[test]
+fn rotate_compromised_interrupted_is_reported_and_absent_hosts_return() -> anyhow::Result<()> {
+    run("compromised")
+}
+
+#[test]
+fn return_nine_days_after_the_parent_rotated_works_for_department_and_host() -> anyhow::Result<()> {
+    run("department")
+}

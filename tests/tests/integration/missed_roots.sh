@@ -1,0 +1,68 @@
+# shellcheck shell=bash
+# The scenarios of missed_roots.rs.
+# shellcheck disable=SC2119 # The flags of first are optional.
+set -u
+# shellcheck source=tests/tests/integration/scenario.sh
+. "$(dirname "$0")/scenario.sh"
+
+# The workload's SVID is below the newest root of server 1, and the workload trusts what that server trusts.
+serves() {
+    chancery-agent api fetch x509 -socketPath "$1/public/api.sock" -write "$1" &&
+        cmp <(at 1 bundle show) "$1/bundle.0.pem" &&
+        openssl verify -no_check_time -CAfile <(at 1 bundle show | tac | sed /BEGIN/q | tac) -untrusted "$1/svid.0.pem" "$1/svid.0.pem"
+}
+retains() { [ "$(find "$1" -path '*/server-svids/*.pem' | wc -l)" = "$2" ]; }
+authority() { at 1 localauthority x509 "$1" | awk '/Authority ID/ && !seen++ { print $3 }'; }
+
+compromised() {
+    first
+    for name in early late; do host 1 "$name" ''; stop "$name"; done
+    refuses 'still trusted' at 1 rotate -compromised -wait 1s
+    stop 1; start 1
+    eventually refuses 'a compromised authority still signs' at 1 cluster status -check
+    read -ra resume < <(grep -om1 'rotate -compromised -kind x509 -kind jwt -resume [-0-9a-f]*' out)
+    prints mark_compromised at 1 audit search -log admin -output json
+
+    # This host starts when the server has left the old root, and the rotation waits for its holders.
+    eventually refuses "these hold .*$S/early" at 1 "${resume[@]}" -wait 1s
+    eventually retains 1 2
+    run_agent early
+    eventually serves early
+    refuses 'a compromised authority is still trusted' at 1 cluster status -check
+
+    prints "stolen root until they connect: $S/late\$" at 1 "${resume[@]}" -force -wait 1s
+    eventually lacks compromised at 1 cluster status
+    stop 1; start 1
+    run_agent late
+    eventually serves late
+    roots 1 1
+}
+
+department() {
+    mkdir clock
+    export CHANCERY_FAULT_CLOCK_DIR="$PWD/clock"
+    first
+    at 1 invite department shop | set_up 2 join
+    start 2
+    at 1 department update shop -returnWithin 30d
+    host 2 till /shop
+    eventually retains 2 1
+    stop till; stop 2
+    # The error of a server that is down must not hide that the other one has an unknown root.
+    sed -i "s/^servers = \[/&\"127.0.0.1:$PORT\", /" till/agent.toml
+    grep -q ":$PORT" till/agent.toml
+
+    old=$(authority show)
+    at 1 localauthority x509 activate -authorityID "$(authority prepare)"
+    at 1 localauthority x509 taint -authorityID "$old"
+    eventually at 1 localauthority x509 revoke -authorityID "$old" -force
+
+    # The department's CA below the old root expires after seven days.
+    stop 1
+    echo $((9 * 86400 * 1000)) >clock/all
+    start 1; start 2
+    run_agent till
+    eventually serves till
+}
+
+"$1"
