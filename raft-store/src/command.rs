@@ -60,7 +60,7 @@ pub use self::lock::{ChangeLocks, LiftLocks, LockChange, SetLocks};
 pub use self::login::{ClaimLogin, LoginEnd, SettleLogin};
 pub use self::membership::{
     ACCESS_TOKENS_LEVEL, AdmitMember, AnnounceMember, ChangeMembers, CreateNodeToken,
-    FEATURE_LEVEL, Found, RaiseFeatureLevel, RemoveMember, SHORT_FAULTS_LEVEL,
+    FEATURE_LEVEL, Found, RaiseFeatureLevel, RecordTime, RemoveMember, SHORT_FAULTS_LEVEL,
     STRICTER_RULES_LEVEL, SWARMS_LEVEL, SetClock, VoterClock,
 };
 pub use self::nested::{KeyChanges, NoteChild, PruneChildren, RetireChild, SyncUpstream};
@@ -109,6 +109,9 @@ pub struct Proposal {
     /// Who caused it; missing for background work, and if a leader of an older version dropped it.
     #[prost(message, optional, tag = "4")]
     pub actor: Option<Actor>,
+    /// The cluster's [running time](crate::model::RunningTime), set by the leader. Used from feature level 23.
+    #[prost(int64, tag = "5")]
+    pub running_ms: i64,
     /// What to do. Missing in a proposal of a newer version: the node stops.
     #[prost(
         oneof = "Command",
@@ -117,7 +120,7 @@ pub struct Proposal {
                 62, 63, 64, 65, 66, 70, 71, 75, 76, 77, 80, 81, 82, 85, \
                 90, 91, 92, 93, 100, 101, 102, 103, 104, 105, 106, 110, \
                 120, 121, 122, 123, 124, 125, 126, 127, 128, 129, 130, 131, 132, 133, \
-                140, 141, 142, 143, 150, 151, 152, 153, 154, 155, 160, 161, 162, 171"
+                140, 141, 142, 143, 150, 151, 152, 153, 154, 155, 160, 161, 162, 169, 170, 171"
     )]
     pub command: Option<Command>,
 }
@@ -397,6 +400,12 @@ pub enum Command {
     /// Advances rekeys, removes locks that have ended, or takes over those of the parent.
     #[prost(message, tag = "162")]
     ChangeLocks(ChangeLocks),
+    /// Changes only the time, so that an idle cluster keeps its running time across a restart.
+    #[prost(message, tag = "169")]
+    RecordTime(RecordTime),
+    /// Sets the cluster clock back, because the voters' clocks have returned from a jump.
+    #[prost(message, tag = "170")]
+    UndoClockJump(SetClock),
     /// Records that the keys of authorities may be stolen.
     #[prost(message, tag = "171")]
     MarkCompromised(MarkCompromised),
@@ -408,6 +417,7 @@ impl Proposal {
         Self {
             request,
             time_ms: 0,
+            running_ms: 0,
             clocks: Vec::new(),
             actor: None,
             command: Some(command),
@@ -460,6 +470,8 @@ impl Command {
             Self::RemoveMember(_) => "remove_member",
             Self::RaiseFeatureLevel(_) => "raise_feature_level",
             Self::SetClock(_) => "set_clock",
+            Self::RecordTime(_) => "record_time",
+            Self::UndoClockJump(_) => "undo_clock_jump",
             Self::PruneAuthorities(_) => "prune_authorities",
             Self::AdoptKeys(_) => "adopt_keys",
             Self::ClaimLogin(_) => "claim_login",
@@ -516,7 +528,10 @@ impl Command {
     /// Whether a node needs the command to start signing. Such commands are small and rare, and are
     /// written even when disk space is short for others.
     pub fn is_vital(&self) -> bool {
-        matches!(self, Self::ClaimLogin(_) | Self::SettleLogin(_))
+        matches!(
+            self,
+            Self::UndoClockJump(_) | Self::ClaimLogin(_) | Self::SettleLogin(_)
+        )
     }
 
     /// Feature level that the cluster must have reached before the command may be proposed: an
@@ -534,7 +549,9 @@ impl Command {
                 AttestAgent::UNPROVEN_KEY_LEVEL
             }
             Self::RenewAgent(c) if !c.caller_serial.is_empty() => STRICTER_RULES_LEVEL,
-            Self::MarkCompromised(_) => SHORT_FAULTS_LEVEL,
+            Self::MarkCompromised(_) | Self::RecordTime(_) | Self::UndoClockJump(_) => {
+                SHORT_FAULTS_LEVEL
+            }
             Self::InheritAuthority(_) => InheritAuthority::FEATURE_LEVEL,
             Self::SetSigningRequest(_) | Self::CertifyAuthority(_) => SigningRequest::FEATURE_LEVEL,
             Self::BeginKey(c) if c.slot == SigningRequest::SLOT => SigningRequest::FEATURE_LEVEL,

@@ -370,6 +370,11 @@ impl Directory {
         &self.cluster
     }
 
+    /// The settled time of the last command. The leader writes one at least every ten minutes.
+    pub fn settled_time(&self) -> crate::model::SettledTime {
+        self.cluster.time().settled()
+    }
+
     /// Rolling digest of the state, lower-case hex.
     pub fn digest_hex(&self) -> String {
         hex::encode(&self.digest)

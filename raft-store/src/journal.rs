@@ -361,10 +361,12 @@ impl Scope {
             | Command::ReportRenewals(_)
             | Command::PruneHolders(_)
             | Command::ClaimQuota(_)
+            | Command::RecordTime(_)
             | Command::UseProof(_) => Self::Nothing,
             Command::Found(_)
             | Command::RaiseFeatureLevel(_)
             | Command::SetClock(_)
+            | Command::UndoClockJump(_)
             | Command::SetIssuanceMode(_)
             | Command::SetAuthorityScope(_)
             | Command::AllowReturns(_)

@@ -23,6 +23,7 @@ mod set;
 mod shared;
 mod swarm;
 mod text;
+mod time;
 
 pub use self::access::{Binding, Right, Rights, Role, SignIn};
 pub use self::agent::{Agent, JoinToken, PendingSvid, TokenUse};
@@ -50,3 +51,4 @@ pub use self::set::Set;
 pub use self::shared::{Shareable, Shared};
 pub use self::swarm::{Revocation, Share, Swarm, SwarmQuota, SwarmUsers};
 pub use self::text::Text;
+pub use self::time::{ClusterTime, Jump, NodeTime, RunningTime, SettledTime, Timeline};

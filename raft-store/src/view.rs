@@ -30,8 +30,8 @@ pub(crate) use self::revocation::revocation_key;
 pub(crate) use self::swarm::used_proof_key;
 use crate::feed::{Change, ChangeKind, FeedIndex};
 use crate::model::{
-    Agent, Authority, Cluster, Department, DownstreamCa, Entry, JoinToken, KeyIntent, Member,
-    NodeToken, Selector,
+    Agent, Authority, Cluster, ClusterTime, Department, DownstreamCa, Entry, JoinToken, KeyIntent,
+    Member, NodeToken, Selector, SettledTime,
 };
 use crate::store::{Row, StoreError};
 
@@ -267,7 +267,7 @@ pub struct Txn<'a> {
     cluster_changed: bool,
     changes: Vec<Change>,
     log_index: u64,
-    clock_ms: i64,
+    time: ClusterTime,
 }
 
 impl<'a> Txn<'a> {
@@ -281,23 +281,33 @@ impl<'a> Txn<'a> {
             cluster_changed: false,
             changes: Vec::new(),
             log_index,
-            clock_ms,
+            time: ClusterTime::steady(clock_ms),
         }
     }
 
     /// Sets another cluster time.
-    pub fn at(self, clock_ms: i64) -> Self {
-        Self { clock_ms, ..self }
+    pub fn at(self, time: ClusterTime) -> Self {
+        Self { time, ..self }
+    }
+
+    /// The time of this command.
+    pub fn time(&self) -> ClusterTime {
+        self.time
+    }
+
+    /// The time by which expired records are removed.
+    pub fn settled(&self) -> SettledTime {
+        self.time.settled()
     }
 
     /// Cluster clock in Unix seconds.
     pub fn now(&self) -> i64 {
-        self.clock_ms.div_euclid(1000)
+        self.time.unix_seconds()
     }
 
     /// Cluster clock in Unix milliseconds.
     pub fn now_ms(&self) -> i64 {
-        self.clock_ms
+        self.time.unix_ms()
     }
 
     /// Index of the log entry that is applied.
@@ -666,12 +676,17 @@ impl Txn<'_> {
     pub fn forget_ended_downstream_cas(&mut self, limit: usize) -> Result<(), StoreError> {
         for (key, bytes) in self.pairs(Table::DownstreamCas, &[], limit)? {
             let ca: DownstreamCa = decode(Table::DownstreamCas, &bytes)?;
-            if ca.expires_at >= self.now() {
+            if !self.settled().has_passed(ca.expires_at) {
                 break;
             }
             self.remove(Table::DownstreamCas, &key);
         }
         Ok(())
+    }
+
+    /// The key intents of all slots.
+    pub fn intents(&self) -> Result<Vec<KeyIntent>, StoreError> {
+        self.records(Table::Intents, &[], usize::MAX / 4)
     }
 
     /// Key intent of a slot.
@@ -741,7 +756,8 @@ impl Txn<'_> {
     /// Removes expired node tokens among the first `limit`.
     pub fn forget_expired_node_tokens(&mut self, limit: usize) -> Result<(), StoreError> {
         for (key, bytes) in self.pairs(Table::NodeTokens, &[], limit)? {
-            if decode::<NodeToken>(Table::NodeTokens, &bytes)?.expires_at < self.now() {
+            let token: NodeToken = decode(Table::NodeTokens, &bytes)?;
+            if self.settled().has_passed(token.expires_at) {
                 self.remove(Table::NodeTokens, &key);
             }
         }

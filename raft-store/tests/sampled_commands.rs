@@ -385,6 +385,7 @@ pub(crate) fn proposal(command: Command) -> Proposal {
         time_ms: 1_800_000_000_123,
         clocks: Vec::new(),
         actor: None,
+        running_ms: 0,
         command: Some(command),
     }
 }

@@ -20,12 +20,14 @@ fn lock(kind: i32) -> Lock {
         refuse_before: 10,
         enforce_at: 11,
         repeat_at: 12,
+        origin_ms: None,
     }
 }
 
 pub(crate) fn commands() -> Vec<Command> {
     vec![
         Command::SetLocks(SetLocks {
+            seconds: None,
             lock: Some(lock(1)),
             rekeys: vec![lock(3)],
         }),

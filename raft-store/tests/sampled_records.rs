@@ -53,6 +53,7 @@ pub(crate) fn selector(kind: &str, value: &str) -> Selector {
 pub(crate) fn authority() -> Authority {
     Authority {
         vacant: false,
+        activated_at: None,
         compromised: false,
         certified_at: 0,
         id: "0a1b2c".into(),
@@ -266,6 +267,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         holder_rows: 0,
         upstream: None,
         revocations: 0,
+        timeline: None,
     };
     let cluster_of_level_1 = Cluster {
         feature_level: 1,

@@ -63,7 +63,9 @@ impl Clock for SystemClock {
             .saturating_mul(1_000)
             .saturating_add(now.tv_nsec / 1_000_000);
         #[cfg(feature = "faults")]
-        let ms = ms.saturating_add(wrong_by_ms());
+        let ms = ms
+            .saturating_add(fault_ms(&[&std::process::id().to_string(), "all"]))
+            .saturating_add(fault_ms(&["skipped"]));
         ms
     }
 
@@ -75,22 +77,22 @@ impl Clock for SystemClock {
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         // Both fields are never negative on this clock. If they were, state would only look older,
         // which is safe.
-        Duration::new(
-            u64::try_from(now.tv_sec).unwrap_or(0),
-            u32::try_from(now.tv_nsec).unwrap_or(0),
-        )
+        let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
+        #[cfg(feature = "faults")]
+        let seconds = seconds.saturating_add_signed(fault_ms(&["skipped"]) / 1_000);
+        Duration::new(seconds, u32::try_from(now.tv_nsec).unwrap_or(0))
     }
 }
 
-/// Fault for tests: the error of this process's clock, from the file named by its process ID in
-/// `CHANCERY_FAULT_CLOCK_DIR`, otherwise from the file `all`. It is read at each call, so a test
-/// can make the clock jump.
+/// Fault for tests: the milliseconds in the first of these files in `CHANCERY_FAULT_CLOCK_DIR`. The file
+/// named by the process ID, or else `all`, has the error of the date. `skipped` has time that passes on
+/// both clocks. They are read at each call, so a test can make the clocks jump.
 #[cfg(feature = "faults")]
-fn wrong_by_ms() -> i64 {
+fn fault_ms(files: &[&str]) -> i64 {
     static DIR: std::sync::OnceLock<Option<std::path::PathBuf>> = std::sync::OnceLock::new();
     let dir = DIR.get_or_init(|| std::env::var_os("CHANCERY_FAULT_CLOCK_DIR").map(Into::into));
     let Some(dir) = dir else { return 0 };
-    [std::process::id().to_string().as_str(), "all"]
+    files
         .iter()
         .find_map(|name| {
             std::fs::read_to_string(dir.join(name))

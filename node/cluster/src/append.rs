@@ -116,9 +116,11 @@ impl Consensus {
     async fn append(self, group: Vec<Append>) {
         let group = self.check_disk(group);
         let (time_ms, clocks) = self.stamp().await;
+        let running = self.running_time(self.registry().read().cluster());
         let stamped = |append: Append| {
             let proposal = Proposal {
                 time_ms,
+                running_ms: running.0,
                 clocks: clocks.clone(),
                 ..append.proposal
             };

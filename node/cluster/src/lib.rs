@@ -48,6 +48,7 @@ mod report;
 mod role_changes;
 mod rollback;
 mod round_trips;
+mod running_time;
 pub mod server;
 pub mod state_handle;
 pub mod stateful_set;

@@ -134,8 +134,8 @@ fn update_clocks(view: &View<'_>) {
         "",
         (ahead_ms > CLUSTER_CLOCK_WITHIN_MS && !view.are_clocks_tied).then(|| {
             format!(
-                "the cluster's time is {} s ahead of its members' clocks, which were wrong before: \
-             nothing expires until they reach it; `chancery cluster clock set` sets it",
+                "the cluster's time is {} s ahead of its members' clocks: correct them if they are \
+                 wrong; if they are right, `chancery cluster clock set` sets it",
                 ahead_ms / 1_000
             )
         }),

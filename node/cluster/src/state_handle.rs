@@ -123,7 +123,19 @@ impl StateHandle {
         self.consensus.clock().now_unix_ms().div_euclid(1000)
     }
 
-    /// The same, unless it is far behind the voters' clocks. For checks of expiry.
+    /// The time that a command would have now. Do not call it while holding [`StateHandle::local`].
+    pub fn cluster_time(&self) -> chancery_raft_store::model::ClusterTime {
+        self.consensus.cluster_time(self.local().cluster())
+    }
+
+    /// The earlier of this node's clock and the settled time, in Unix seconds. What has expired by then
+    /// may be forgotten. Do not call it while holding [`StateHandle::local`].
+    pub fn settled_clock(&self) -> i64 {
+        self.own_clock()
+            .min(self.cluster_time().settled().unix_seconds())
+    }
+
+    /// This node's clock, unless it is far behind the voters' clocks. For checks of expiry.
     pub fn expiry_clock(&self) -> i64 {
         self.own_clock().max(self.consensus.time_passed())
     }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use chancery_raft_store::apply::clock::{AGREE_WITHIN_MS, STEP_MAX_MS};
 use chancery_raft_store::command::VoterClock;
+use chancery_raft_store::model::{Cluster, ClusterTime, NodeTime, RunningTime};
 use tokio::sync::Notify;
 
 use chancery_base::environment::Clock;
@@ -20,6 +21,7 @@ use chancery_base::environment::Clock;
 use super::Consensus;
 use super::clock_vote::{self, Reading, Verdict};
 use super::member_conditions::CLOCK_WITHIN_MS;
+use super::running_time::RunningClock;
 
 /// A node whose clock is further off does not sign. Certificates are backdated by the same ten
 /// seconds.
@@ -50,6 +52,15 @@ pub enum ClockError {
         /// Median clock minus this clock.
         offset_ms: i64,
     },
+    /// The clocks agree, but the cluster has already run at a later date.
+    #[error(
+        "the servers' clocks are {seconds} s behind the cluster's time: correct them, or run \
+         `chancery cluster clock set` if they are right"
+    )]
+    BehindCluster {
+        /// The difference.
+        seconds: i64,
+    },
 }
 
 /// The voters' time.
@@ -63,6 +74,7 @@ pub(super) struct VoterTime {
     agreed_less_boot: AtomicI64,
     is_tied: AtomicBool,
     judged: Notify,
+    running: RunningClock,
 }
 
 impl Default for VoterTime {
@@ -72,6 +84,7 @@ impl Default for VoterTime {
             agreed_less_boot: AtomicI64::new(UNKNOWN),
             is_tied: AtomicBool::new(false),
             judged: Notify::new(),
+            running: RunningClock::default(),
         }
     }
 }
@@ -182,6 +195,38 @@ impl Consensus {
             .iter()
             .map(|(id, read)| (*id, read.clock))
             .collect();
+    }
+
+    /// How long the cluster has run; `cluster` is from this node's state.
+    pub(super) fn running_time(&self, cluster: &Cluster) -> RunningTime {
+        let running = &self.inner.voter_time.running;
+        running.read(cluster.time().running(), boot_ms(&**self.clock()))
+    }
+
+    /// The time that a command would have now; `cluster` is from this node's state.
+    pub fn cluster_time(&self, cluster: &Cluster) -> ClusterTime {
+        let clock_ms = match self.checked_now_ms() {
+            Ok(own_ms) => Some(own_ms),
+            Err(_) if self.are_clocks_tied() => None,
+            Err(_) => self.agreed_now_ms(),
+        };
+        let clock = NodeTime(clock_ms.unwrap_or(cluster.clock_ms));
+        cluster.time_at(clock, self.running_time(cluster))
+    }
+
+    /// Checks that this node may put its date into a lasting record, such as a root certificate.
+    ///
+    /// # Errors
+    /// [`ClockError::BehindCluster`] if the date is more than ten seconds behind the cluster's.
+    pub fn ensure_not_behind(&self) -> Result<(), ClockError> {
+        let cluster_ms = self.registry().read().cluster().clock_ms;
+        let behind_ms = cluster_ms.saturating_sub(self.clock().now_unix_ms());
+        match behind_ms > SIGNS_WITHIN_MS.cast_signed() {
+            true => Err(ClockError::BehindCluster {
+                seconds: behind_ms / 1_000,
+            }),
+            false => Ok(()),
+        }
     }
 
     /// The last time on which the voters agreed, as of now, in Unix milliseconds.

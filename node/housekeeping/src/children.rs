@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{PruneChildren, SyncUpstream};
-use chancery_raft_store::model::{BundleAuthority, Child};
+use chancery_raft_store::model::{BundleAuthority, Child, ClusterTime};
 
-/// The command that removes what is no longer needed at `now` (Unix seconds), if there is anything.
-pub(super) fn prune_children(directory: &Directory, now: i64) -> Option<PruneChildren> {
+/// The command that removes what is no longer needed, if there is anything.
+pub(super) fn prune_children(directory: &Directory, time: ClusterTime) -> Option<PruneChildren> {
+    let now = time.settled().unix_seconds();
     if directory.cluster().feature_level < SyncUpstream::FEATURE_LEVEL {
         return None;
     }
@@ -34,7 +35,7 @@ pub(super) fn prune_children(directory: &Directory, now: i64) -> Option<PruneChi
     };
     let is_orphan = |key: &BundleAuthority| {
         let by = (key.publisher.as_str(), key.cluster_id.as_str());
-        !key.is_fresh(now) && !holders.contains(&by)
+        !key.is_fresh(time.unix_seconds()) && !holders.contains(&by)
     };
     let children = directory.children().map(|child| child.path.as_str());
     let unlisted: BTreeSet<_> = children.filter(|path| is_gone(path)).collect();
@@ -106,7 +107,7 @@ mod tests {
     }
 
     fn unlisted(directory: &Directory, now: i64) -> Option<Vec<String>> {
-        prune_children(directory, now).map(|command| command.unlisted)
+        prune_children(directory, ClusterTime::steady(now * 1_000)).map(|command| command.unlisted)
     }
 
     #[test]

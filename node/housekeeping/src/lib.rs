@@ -3,7 +3,8 @@
 //! clusters.
 //!
 //! The leader lists candidates from its memory, a bounded number at a time. The command checks each
-//! of them again by the cluster clock. Pruning runs in the background: an expired entry is served
+//! of them again by the settled time, so a wrong date prunes nothing.
+//! Pruning runs in the background: an expired entry is served
 //! until it is pruned (as by SPIRE, where expiry is no security feature), and without a leader it
 //! is pruned later.
 //!
@@ -14,6 +15,7 @@ mod children;
 pub mod events;
 mod quotas;
 mod schedule;
+mod time;
 
 use std::time::Duration;
 
@@ -28,7 +30,7 @@ use chancery_raft_store::command::{
     Command, NoteHolders, Outcome, PruneAgents, PruneBundle, PruneEntries, PruneHolders,
     PruneJoinTokens, Refusal,
 };
-use chancery_raft_store::model::{BundleAuthority, Entry};
+use chancery_raft_store::model::{BundleAuthority, ClusterTime, Entry, NodeTime};
 
 use self::schedule::Schedule;
 
@@ -131,6 +133,10 @@ impl Housekeeping {
 
     /// Never returns.
     pub async fn run(self) {
+        tokio::join!(time::keep(&self.state), self.run_jobs());
+    }
+
+    async fn run_jobs(&self) {
         let mut jobs = vec![
             (Job::Entries, self.intervals.entries),
             (Job::JoinTokens, self.intervals.entries),
@@ -216,7 +222,7 @@ impl Housekeeping {
     }
 
     async fn prune_entries(&self) -> Result<(), PruneError> {
-        while let Some(command) = self.candidates(expired_entries) {
+        while let Some(command) = self.candidates_at(expired_entries) {
             let outcome = self.propose(Command::PruneEntries(command)).await?;
             for entry in entries_of(&outcome) {
                 events::pruned_entry(&self.trust_domain, entry);
@@ -298,7 +304,7 @@ impl Housekeeping {
     }
 
     async fn prune_children(&self) -> Result<(), PruneError> {
-        while let Some(command) = self.candidates(children::prune_children) {
+        while let Some(command) = self.candidates_at(children::prune_children) {
             let outcome = self.propose(Command::PruneChildren(command)).await?;
             outcome.pruned.iter().for_each(events::pruned_published_key);
             if outcome.pruned.is_empty() && outcome.removed == 0 {
@@ -309,13 +315,19 @@ impl Housekeeping {
     }
 
     /// The command that `find` makes of the state, if this node leads and something has expired.
-    fn candidates<C>(&self, find: impl Fn(&Directory, i64) -> Option<C>) -> Option<C> {
+    fn candidates_at<C>(&self, find: impl Fn(&Directory, ClusterTime) -> Option<C>) -> Option<C> {
         let consensus = self.state.consensus();
         if !consensus.is_leader() {
             return None;
         }
-        let now = consensus.checked_now_ms().ok()?.div_euclid(1000);
-        find(&self.state.local(), now)
+        let clock = NodeTime(consensus.checked_now_ms().ok()?);
+        let time = self.state.cluster_time().not_after(clock);
+        find(&self.state.local(), time)
+    }
+
+    /// The same by the settled time, in Unix seconds.
+    fn candidates<C>(&self, find: impl Fn(&Directory, i64) -> Option<C>) -> Option<C> {
+        self.candidates_at(|directory, time| find(directory, time.settled().unix_seconds()))
     }
 
     async fn propose(&self, command: Command) -> Result<Outcome, PruneError> {
@@ -328,9 +340,15 @@ fn entries_of(outcome: &Outcome) -> impl Iterator<Item = &Entry> {
     outcome.entries.iter().filter_map(|r| r.entry.as_ref())
 }
 
-fn expired_entries(directory: &Directory, now: i64) -> Option<PruneEntries> {
-    let expired = directory.expired_entries(now).take(CANDIDATES_MAX);
-    let ids: Vec<_> = expired.cloned().collect();
+fn expired_entries(directory: &Directory, time: ClusterTime) -> Option<PruneEntries> {
+    let is_certain = |id: &&String| {
+        let entry = directory.entry(id);
+        entry.is_some_and(|entry| time.has_outlived(entry.created_at, entry.expires_at))
+    };
+    let expired = directory
+        .expired_entries(time.unix_seconds())
+        .filter(is_certain);
+    let ids: Vec<_> = expired.take(CANDIDATES_MAX).cloned().collect();
     (!ids.is_empty()).then_some(PruneEntries { ids })
 }
 
@@ -431,15 +449,20 @@ mod tests {
         let mut directory = Directory::default();
         entry(&mut directory, 1, 0);
         entry(&mut directory, 2, NOW);
-        assert_eq!(expired_entries(&directory, NOW), None);
         assert_eq!(
-            expired_entries(&directory, NOW + 1).unwrap().ids,
+            expired_entries(&directory, ClusterTime::steady(NOW * 1_000)),
+            None
+        );
+        assert_eq!(
+            expired_entries(&directory, ClusterTime::steady((NOW + 1) * 1_000))
+                .unwrap()
+                .ids,
             ["e00002"]
         );
         for number in 10..10 + 2 * CANDIDATES_MAX as u64 {
             entry(&mut directory, number, NOW - 1);
         }
-        let command = expired_entries(&directory, NOW).unwrap();
+        let command = expired_entries(&directory, ClusterTime::steady(NOW * 1_000)).unwrap();
         assert_eq!(command.ids.len(), CANDIDATES_MAX);
         assert!(!command.ids.contains(&"e00002".to_owned()));
     }

@@ -104,15 +104,14 @@ impl Locks for LocksService {
             dry_run: asked.dry_run,
         };
         let (kind, target) = self.target(&call.sight, asked.target.as_ref())?;
+        let seconds = Some(asked.seconds).filter(|seconds| *seconds > 0);
+        let now = self.state.cluster_time();
         let lock = Lock {
             kind: kind.into(),
             target,
             reason: asked.reason.clone(),
             created_by: actor.id.clone(),
-            until: match asked.seconds {
-                0 => 0,
-                seconds => self.state.own_clock() + i64::from(seconds),
-            },
+            until: seconds.map_or(0, |seconds| now.unix_seconds() + i64::from(seconds)),
             ..Lock::default()
         };
         let identities = match (kind, self.path(&lock)) {
@@ -125,8 +124,12 @@ impl Locks for LocksService {
         for rekey in &mut rekeys {
             rekey.refuse_before = rekey.renew_before;
         }
-        let lock = Some(lock);
-        Ok(identities.report(self.set(&call, SetLocks { lock, rekeys }).await?))
+        let command = SetLocks {
+            lock: Some(lock),
+            rekeys,
+            seconds,
+        };
+        Ok(identities.report(self.set(&call, command).await?))
     }
 
     async fn rekey(
@@ -155,7 +158,11 @@ impl Locks for LocksService {
             .collect::<Result<_, _>>()?;
         let identities = self.identities_of_platforms(&call.sight, ids.iter().map(SpiffeId::path));
         let rekeys = self.rekeys(&call, &(&ids | &identities.privileged), &asked.reason)?;
-        Ok(identities.report(self.set(&call, SetLocks { lock: None, rekeys }).await?))
+        let command = SetLocks {
+            rekeys,
+            ..SetLocks::default()
+        };
+        Ok(identities.report(self.set(&call, command).await?))
     }
 
     async fn delete_lock(

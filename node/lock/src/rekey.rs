@@ -40,6 +40,10 @@ impl LocksService {
         if !ids.is_empty() {
             // With a wrong clock, the cutoff would refuse too much or too little.
             state.ensure_still_fresh()?;
+            state
+                .consensus()
+                .ensure_not_behind()
+                .map_err(|why| Status::unavailable(format!("cannot rekey now: {why}")))?;
         }
         let unconfirmed = Holds {
             everywhere: false,

@@ -6,7 +6,7 @@ use chancery_base::environment;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::authorities::PRUNING_FAILING;
 use chancery_raft_store::command::{ChangeLocks, LockChange};
-use chancery_raft_store::model::{Lock, LockOwner};
+use chancery_raft_store::model::{ClusterTime, Lock, LockOwner, NodeTime};
 use chancery_raft_store::{Command, Directory};
 
 use crate::effect::Lifetimes;
@@ -23,7 +23,9 @@ pub async fn run(state: StateHandle) {
         ticks.tick().await;
         let mut changes = Vec::new();
         if state.consensus().is_leader() && state.ensure_still_fresh().is_ok() {
-            let (now, cutoff) = (state.earlier_clock(), rekey::cutoff(&state));
+            let clock = NodeTime(state.consensus().clock().now_unix_ms());
+            let now = state.cluster_time().not_after(clock);
+            let cutoff = rekey::cutoff(&state);
             let directory = state.local();
             let all = directory.locks().after(&[]);
             let due = all.filter_map(|lock| due_change(&directory, lock, now, cutoff));
@@ -44,15 +46,20 @@ pub async fn run(state: StateHandle) {
     }
 }
 
-fn due_change(directory: &Directory, lock: &Lock, now: i64, cutoff: i64) -> Option<LockChange> {
+fn due_change(
+    directory: &Directory,
+    lock: &Lock,
+    now: ClusterTime,
+    cutoff: i64,
+) -> Option<LockChange> {
     let is_enforced = lock.refuse_before >= lock.renew_before;
     let after = match lock {
         _ if lock.owner() == LockOwner::Parent => return None,
-        _ if !is_enforced && lock.enforce_at <= now => Some(Lock {
+        _ if !is_enforced && lock.enforce_at <= now.unix_seconds() => Some(Lock {
             refuse_before: lock.renew_before,
             ..lock.clone()
         }),
-        _ if (1..=now).contains(&lock.repeat_at) => {
+        _ if lock.is_repeat_due(now) => {
             let path = target::path(&directory.cluster().trust_domain, &lock.target);
             let lifetimes = Lifetimes::of(directory, path.unwrap_or_default(), cutoff);
             // What the other node has signed is not in the ledger yet. It lasts as long as what the others signed.
@@ -65,7 +72,7 @@ fn due_change(directory: &Directory, lock: &Lock, now: i64, cutoff: i64) -> Opti
                 ..lock.clone()
             })
         }
-        _ if is_enforced && lock.repeat_at == 0 && (1..=now).contains(&lock.until) => None,
+        _ if is_enforced && lock.repeat_at == 0 && lock.has_ended(now) => None,
         _ => return None,
     };
     Some(LockChange {
@@ -94,7 +101,7 @@ mod tests {
         for now in 100..2_000 {
             let change = rekey
                 .as_ref()
-                .and_then(|r| due_change(&directory, r, now, now + 2));
+                .and_then(|r| due_change(&directory, r, ClusterTime::steady(now * 1_000), now + 2));
             if let Some(change) = change {
                 rekey = change.after;
                 steps.push((

@@ -88,7 +88,14 @@ pub(super) fn prepare(txn: &mut Txn<'_>, draft: &Authority, intent: KeyIntent) -
     }
     for mut earlier in txn.authorities(draft.kind)? {
         if earlier.slot == draft.slot && earlier.status() == AuthorityStatus::Prepared {
-            earlier.set_status(AuthorityStatus::Revoked);
+            if earlier.expires_at <= txn.now() && earlier.expires_at > txn.settled().unix_seconds()
+            {
+                // It has expired only by a jump of the date, so `reinstate` may need it.
+                earlier.set_status(AuthorityStatus::Old);
+                earlier.activated_at = Some(txn.now());
+            } else {
+                earlier.set_status(AuthorityStatus::Revoked);
+            }
             txn.put_authority(&earlier);
         }
     }
@@ -138,12 +145,15 @@ pub(super) fn prove(txn: &mut Txn<'_>, command: &ProveAuthority) -> Ruling {
 }
 
 /// Starts signing with a prepared authority. The active authority of the same slot becomes old and
-/// stays in the bundle. A slot never returns to an earlier epoch: a deposed leader's late step must
-/// not undo a rotation.
+/// stays in the bundle. A slot returns to an earlier epoch only by [`reinstate`]: a deposed leader's
+/// late step must not undo a rotation.
 pub(super) fn activate(txn: &mut Txn<'_>, command: &AuthorityName) -> Ruling {
     let Some(mut authority) = txn.authority(command.kind, &command.id)? else {
         return Ok(Err(Refusal::NotFound));
     };
+    if authority.status() == AuthorityStatus::Old {
+        return reinstate(txn, &authority);
+    }
     if authority.status() != AuthorityStatus::Prepared
         || !scope::accepts_authority(txn, &authority.slot)?
     {
@@ -166,7 +176,37 @@ pub(super) fn activate(txn: &mut Txn<'_>, command: &AuthorityName) -> Ruling {
         txn.put_authority(&other);
     }
     authority.set_status(AuthorityStatus::Active);
+    authority.activated_at = txn.time().origin_ms().map(|_| txn.now());
     txn.put_authority(&authority);
+    txn.changed(ChangeKind::BundleChanged);
+    Ok(Ok(Outcome::default()))
+}
+
+/// Undoes the rotations that happened at a wrong date. Nothing is revoked, because this date may be
+/// wrong too.
+fn reinstate(txn: &mut Txn<'_>, displaced: &Authority) -> Ruling {
+    let mut of_slot = txn.authorities(displaced.kind)?;
+    of_slot.retain(|other| other.slot == displaced.slot);
+    if Authority::displaced(of_slot.iter(), txn.time()) != Some(displaced) {
+        return Ok(Err(Refusal::Conflict));
+    }
+    for before in of_slot {
+        let mut authority = before.clone();
+        if authority.id == displaced.id {
+            authority.set_status(AuthorityStatus::Active);
+        } else if authority.status() == AuthorityStatus::Active {
+            authority.set_status(AuthorityStatus::Old);
+            authority.tainted |= authority.upstream_tainted;
+        }
+        // A successor from before the jump, such as the spare of an offline CA, waits again.
+        if authority.epoch > displaced.epoch && authority.may_sign_again(txn.now()) {
+            authority.set_status(AuthorityStatus::Prepared);
+            authority.activated_at = None;
+        }
+        if authority != before {
+            txn.put_authority(&authority);
+        }
+    }
     txn.changed(ChangeKind::BundleChanged);
     Ok(Ok(Outcome::default()))
 }
@@ -289,11 +329,10 @@ pub(super) fn retire_of_removed(txn: &mut Txn<'_>) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Forgets authorities that expired at least a day ago by the cluster clock, whatever their status:
+/// Forgets authorities that [can be pruned](Authority::can_be_pruned):
 /// nothing that they signed is valid any more. Refused as a whole if the trust bundle would be left
 /// without a root, or would lose its last JWT key.
 pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneAuthorities) -> Ruling {
-    let before = txn.now().saturating_sub(BundleAuthority::KEPT_AFTER_END);
     let mut ended = Vec::new();
     for kind in AuthorityKind::ALL.map(i32::from) {
         let named = |id: &str| {
@@ -303,7 +342,7 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneAuthorities) -> Ruling {
         let (going, kept): (Vec<_>, Vec<_>) = txn
             .authorities(kind)?
             .into_iter()
-            .partition(|authority| authority.expires_at <= before && named(&authority.id));
+            .partition(|authority| authority.can_be_pruned(txn.time()) && named(&authority.id));
         let shrinks = going.iter().any(Authority::is_in_bundle);
         let stays = kept.iter().any(Authority::is_in_bundle)
             || txn

@@ -229,9 +229,11 @@ pub(super) fn presence(
 /// Removes authorities that expired at least a day ago, unless the bundle would be left without a
 /// root, or would lose its last JWT key.
 pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneBundle) -> Ruling {
-    let before = command
-        .expires_before
-        .min(txn.now().saturating_sub(BundleAuthority::KEPT_AFTER_END));
+    let before = command.expires_before.min(
+        txn.settled()
+            .unix_seconds()
+            .saturating_sub(BundleAuthority::KEPT_AFTER_END),
+    );
     let (ended, kept): (Vec<_>, Vec<_>) = txn
         .bundle_authorities()?
         .into_iter()

@@ -96,6 +96,7 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneChildren) -> Ruling {
         return Ok(Err(Refusal::Malformed));
     }
     let now = txn.now();
+    let settled = txn.settled().unix_seconds();
     let children = txn.children()?;
     let holders = txn.holders_of_cas(CAS_MAX)?;
     let mut gone: BTreeSet<&String> = command.unlisted.iter().collect();
@@ -120,7 +121,7 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneChildren) -> Ruling {
         key.is_published_key() && !has_ca && !key.is_fresh(now)
     };
     let mut keys = txn.bundle_authorities()?;
-    keys.retain(|key| key.is_spent(now) || is_orphan(key));
+    keys.retain(|key| key.is_spent(settled) || is_orphan(key));
     keys.truncate(REMOVED_MAX);
     let mut outcome = Outcome {
         pruned: remove_keys(txn, keys)?,
@@ -136,7 +137,7 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneChildren) -> Ruling {
     };
     let is_forgotten = |child: &Child| {
         let name = (child.path.clone(), child.cluster_id.clone());
-        child.last_seen.saturating_add(Child::REMOVED_AFTER) <= now
+        child.last_seen.saturating_add(Child::REMOVED_AFTER) <= settled
             && holders
                 .as_ref()
                 .is_some_and(|holders| !holders.contains(&name))

@@ -1,8 +1,8 @@
 //! The cluster clock: the latest time that any command carried.
 
-use super::Ruling;
+use super::{Ruling, lock};
 use crate::command::{Outcome, Proposal, Refusal, SetClock, VoterClock};
-use crate::model::Cluster;
+use crate::model::{Cluster, NodeTime};
 use crate::store::StoreError;
 use crate::view::Txn;
 
@@ -53,7 +53,46 @@ pub(super) fn set(txn: &mut Txn<'_>, command: &SetClock) -> Ruling {
     if command.clock_ms < 1 {
         return Ok(Err(Refusal::Malformed));
     }
+    let running = txn.time().running();
+    cluster.timeline = cluster.timeline_at(txn.now_ms(), running);
     cluster.clock_ms = command.clock_ms;
+    if let Some(timeline) = &mut cluster.timeline {
+        timeline.follow(txn.now_ms(), command.clock_ms, running);
+    }
     txn.put_cluster(&cluster);
+    let back_ms = txn.now_ms().saturating_sub(command.clock_ms);
+    if cluster.timeline.is_some() && back_ms > AGREE_WITHIN_MS.cast_signed() {
+        correct_records(txn, command.clock_ms.div_euclid(1_000))?;
+    }
     Ok(Ok(Outcome::default()))
+}
+
+/// Unlike [`set`], it never goes back behind the settled time.
+pub(super) fn undo_jump(txn: &mut Txn<'_>, command: &SetClock) -> Ruling {
+    match txn.time().before_jump(NodeTime(command.clock_ms)) {
+        Some(clock_ms) => set(txn, &SetClock { clock_ms }),
+        None => Ok(Err(Refusal::Conflict)),
+    }
+}
+
+/// Corrects dates after `now` (Unix seconds) for which the cluster would otherwise wait.
+fn correct_records(txn: &mut Txn<'_>, now: i64) -> Result<(), StoreError> {
+    for mut intent in txn.intents()? {
+        if intent.recorded_at > now {
+            intent.recorded_at = now;
+            txn.put_intent(&intent);
+        }
+    }
+    for mut child in txn.children()? {
+        if child.last_seen > now {
+            child.last_seen = now;
+            txn.put_child(&child);
+        }
+    }
+    txn.change_cluster(|cluster| {
+        if let Some(upstream) = &mut cluster.upstream {
+            upstream.seen_at = upstream.seen_at.min(now);
+        }
+    })?;
+    lock::correct_cutoffs(txn, now)
 }

@@ -182,7 +182,10 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneEntries) -> Ruling {
     let mut room = Room::new();
     for id in &command.ids {
         let result = match txn.entry(id)? {
-            Some(entry) if entry.expires_at != 0 && entry.expires_at < txn.now() => {
+            Some(entry)
+                if entry.expires_at != 0
+                    && txn.time().has_outlived(entry.created_at, entry.expires_at) =>
+            {
                 txn.remove_entry(&entry);
                 outcome.removed += 1;
                 room.fit(gone(entry))

@@ -36,9 +36,9 @@ pub(super) fn create(txn: &mut Txn<'_>, command: &CreateInvitation) -> Ruling {
     }
     let (mut beside, mut of_departments) = (0, 0);
     for other in txn.invitations()? {
-        if other.expires_at < txn.now() {
+        if txn.settled().has_passed(other.expires_at) {
             txn.remove_invitation(&other);
-        } else {
+        } else if other.expires_at >= txn.now() {
             beside += usize::from(other.department == new.department);
             of_departments += usize::from(!other.department.is_empty());
         }

@@ -62,7 +62,7 @@ fn one(
     {
         return Ok(Refusal::None);
     }
-    if note.until <= txn.now() {
+    if note.until <= txn.settled().unix_seconds() {
         if before.is_some() {
             txn.remove_holder(&holder);
             cluster.holder_rows = cluster.holder_rows.saturating_sub(1);
@@ -78,7 +78,7 @@ fn one(
     }
     // An SVID expires no later than the authority that signed it.
     holder.until = holder.until.min(authority.expires_at);
-    if holder.until <= txn.now() {
+    if holder.until <= txn.settled().unix_seconds() {
         return Ok(Refusal::NotFound);
     }
     if before.is_none() && cluster.holder_rows >= Holder::ROWS_MAX {
@@ -134,7 +134,9 @@ pub(super) fn keep_deleted_agent(txn: &mut Txn<'_>, path: &str) -> Result<(), St
         for authority in txn.authorities(kind)? {
             let signed = txn.holders_named(kind, &authority.id, Holder::AGENTS, STARTS_MAX)?;
             let until = signed.iter().map(|row| row.until).max().unwrap_or(0);
-            if until <= txn.now() || authority.status() == AuthorityStatus::Revoked {
+            if until <= txn.settled().unix_seconds()
+                || authority.status() == AuthorityStatus::Revoked
+            {
                 continue;
             }
             let name = AuthorityName {
@@ -160,7 +162,7 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneHolders) -> Ruling {
         let Some(row) = txn.holder_by_key(key)? else {
             continue;
         };
-        if row.until < txn.now() {
+        if txn.settled().has_passed(row.until) {
             txn.remove_holder(&row);
             outcome.removed += 1;
         }

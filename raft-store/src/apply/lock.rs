@@ -35,7 +35,10 @@ pub(super) fn set(txn: &mut Txn<'_>, limits: &Confinement, command: &SetLocks) -
                 lock.until = lock.until.max(earlier.until);
                 lock.renew_before = lock.renew_before.max(earlier.renew_before);
                 lock.refuse_before = lock.refuse_before.max(earlier.refuse_before);
-                lock.repeat_at = lock.repeat_at.max(earlier.repeat_at);
+                // The repeat of a rekey from a wrong date may be years away.
+                if earlier.origin_ms.is_none() || earlier.created_at <= lock.created_at {
+                    lock.repeat_at = lock.repeat_at.max(earlier.repeat_at);
+                }
             }
             Some(_) => {}
             None => added.push(lock.clone()),
@@ -73,11 +76,28 @@ pub(super) fn change(txn: &mut Txn<'_>, command: &ChangeLocks) -> Ruling {
         }
         if after.is_some() {
             put(txn, lock)?;
-        } else if lock.owner() == LockOwner::Parent || (1..=txn.now()).contains(&lock.until) {
+        } else if lock.owner() == LockOwner::Parent || lock.has_ended(txn.time()) {
             remove(txn, lock)?;
         }
     }
     Ok(Ok(Outcome::default()))
+}
+
+/// The date has gone back to `now` (Unix seconds). Nodes do not sign a rekeyed ID before its cutoff, so the
+/// cutoff goes back too. The rekey is repeated at the former cutoff, in case that date was right after all.
+pub(super) fn correct_cutoffs(txn: &mut Txn<'_>, now: i64) -> Result<(), StoreError> {
+    for lock in txn.locks()? {
+        if lock.renew_before > now && lock.owner() != LockOwner::Parent {
+            txn.put_lock(&Lock {
+                renew_before: now,
+                refuse_before: now,
+                repeat_at: lock.repeat_at.max(lock.renew_before),
+                ..lock.clone()
+            });
+            revise_entries(txn, &lock)?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether the host with this agent path has a lock, also after its agent was evicted.
@@ -100,7 +120,15 @@ fn is_lockable(lock: &Lock) -> bool {
 fn owned(txn: &Txn<'_>, limits: &Confinement, command: &SetLocks) -> Verdict<Vec<Lock>> {
     let owned = |lock: &Lock| -> Verdict<Lock> {
         let owner = limits.lock_owner(txn, command.lock.as_ref().unwrap_or(lock))?;
+        let origin_ms = txn.time().origin_ms();
+        let seconds = command
+            .seconds
+            .filter(|_| origin_ms.is_some() && lock.kind() != LockKind::Rekey);
         Ok(Lock {
+            origin_ms,
+            until: seconds.map_or(lock.until, |seconds| {
+                txn.now().saturating_add(seconds.into())
+            }),
             owner: owner.into(),
             department: department(txn, lock)?,
             created_at: txn.now(),

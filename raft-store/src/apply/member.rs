@@ -68,8 +68,11 @@ pub(super) fn admit(txn: &mut Txn<'_>, command: &AdmitMember) -> Ruling {
         let Some(token) = txn.node_token(&command.token_sha256)? else {
             return Ok(Err(Refusal::TokenUnknown));
         };
-        txn.remove_node_token(&token.sha256);
-        if token.expires_at < txn.now() {
+        let has_expired = token.expires_at < txn.now();
+        if !has_expired || txn.settled().has_passed(token.expires_at) {
+            txn.remove_node_token(&token.sha256);
+        }
+        if has_expired {
             return Ok(Err(Refusal::TokenExpired));
         }
         Some(token)

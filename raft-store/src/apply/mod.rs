@@ -40,7 +40,7 @@ use crate::command::{
     Command, FEATURE_LEVEL, Outcome, Principal, Proposal, RaiseFeatureLevel, Refusal,
 };
 use crate::feed::Change;
-use crate::model::Cluster;
+use crate::model::{Cluster, ClusterTime, RunningTime};
 use crate::store::StoreError;
 use crate::view::{Table, Txn, View, Writes, meta};
 
@@ -110,7 +110,9 @@ pub fn apply(
         true => clock::after(before, proposal),
         false => before.clock_ms,
     };
-    let mut txn = txn.at(clock_ms);
+    let timeline = before.timeline_at(clock_ms, RunningTime(proposal.running_ms));
+    let has_time_moved = before.clock_ms != clock_ms || before.timeline != timeline;
+    let mut txn = txn.at(ClusterTime::new(clock_ms, timeline.as_ref()));
 
     if let Some(request) = &proposal.request
         && let Some(memory) = txn.remembered(request)?
@@ -160,9 +162,14 @@ pub fn apply(
         }
     };
 
-    let is_set = matches!(command, Command::SetClock(_)) && outcome.refusal() == Refusal::None;
-    if txn.cluster()?.map_or(0, |c| c.clock_ms) != clock_ms && !is_set {
-        txn.change_cluster(|cluster| cluster.clock_ms = clock_ms)?;
+    let is_set = matches!(command, Command::SetClock(_) | Command::UndoClockJump(_))
+        && outcome.refusal() == Refusal::None;
+    // `Found` writes the cluster's record anew.
+    if (has_time_moved || txn.cluster()?.map_or(0, |c| c.clock_ms) != clock_ms) && !is_set {
+        txn.change_cluster(|cluster| {
+            cluster.clock_ms = clock_ms;
+            cluster.timeline = timeline;
+        })?;
     }
     if let Some(request) = &proposal.request {
         txn.remember(request, outcome.encode_to_vec())?;
@@ -270,6 +277,8 @@ fn execute(txn: &mut Txn<'_>, limits: &mut Confinement, command: &Command) -> Ru
         Command::UseProof(c) => swarm::use_proof(txn, c),
         Command::ClaimQuota(c) => swarm::claim(txn, c),
         Command::SetClock(c) => clock::set(txn, c),
+        Command::UndoClockJump(c) => clock::undo_jump(txn, c),
+        Command::RecordTime(_) => Ok(Ok(Outcome::default())),
         Command::CreateDepartment(c) => department::create(txn, c),
         Command::UpdateDepartment(c) => department::update(txn, c),
         Command::SuspendDepartment(c) => department::suspend(txn, c, true),

@@ -130,7 +130,7 @@ fn drop_others(txn: &mut Txn<'_>, command: &SyncUpstream) -> Result<bool, StoreE
     let in_use: BTreeSet<_> = txn
         .authorities(AuthorityKind::X509.into())?
         .into_iter()
-        .filter(|own| own.expires_at > txn.now())
+        .filter(|own| own.expires_at > txn.settled().unix_seconds())
         .filter(|own| own.status() == AuthorityStatus::Active)
         .map(|own| own.upstream_root)
         .collect();

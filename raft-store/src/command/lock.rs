@@ -13,6 +13,9 @@ pub struct SetLocks {
     /// With a lock they are those of its host's identities, and the right for the host is enough.
     #[prost(message, repeated, tag = "2")]
     pub rekeys: Vec<Lock>,
+    /// How long the lock lasts. From feature level 23, `apply` computes [`Lock::until`] from it.
+    #[prost(uint32, optional, tag = "3")]
+    pub seconds: Option<u32>,
 }
 
 /// See [`super::Command::LiftLocks`].

@@ -185,3 +185,7 @@ pub struct SetClock {
     #[prost(int64, tag = "1")]
     pub clock_ms: i64,
 }
+
+/// See [`super::Command::RecordTime`].
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct RecordTime {}

@@ -2,7 +2,7 @@
 
 use prost::{Enumeration, Message};
 
-use super::Child;
+use super::{BundleAuthority, Child, ClusterTime};
 
 /// What an authority signs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
@@ -167,9 +167,63 @@ pub struct Authority {
     /// An administrator has declared that its key may be stolen. Since feature level 23.
     #[prost(bool, tag = "24")]
     pub compromised: bool,
+    /// The cluster's date (Unix seconds) at which it stopped being prepared. Since feature level 23.
+    #[prost(int64, optional, tag = "25")]
+    pub activated_at: Option<i64>,
 }
 
 impl Authority {
+    /// Seconds by which its dates may be in the future, because the nodes' clocks differ.
+    const FUTURE_MAX: i64 = 60;
+
+    /// Whether it becomes valid well after `now` (Unix seconds): one of the two dates is wrong.
+    pub fn is_from_future(&self, now: i64) -> bool {
+        self.issued_at > now.saturating_add(Self::FUTURE_MAX)
+    }
+
+    /// Whether its record and its key may be removed: it expired a day ago, or it was created at a wrong
+    /// date and the date has been right for a day.
+    pub fn can_be_pruned(&self, time: ClusterTime) -> bool {
+        let kept_until = self
+            .expires_at
+            .saturating_add(BundleAuthority::KEPT_AFTER_END);
+        let is_left_over = time.origin_ms().is_some()
+            && time.is_steady()
+            && self.is_from_future(time.unix_seconds())
+            && self.status() != AuthorityStatus::Active
+            && self.certified_at == 0;
+        kept_until <= time.settled().unix_seconds() || is_left_over
+    }
+
+    /// Among the authorities of one slot, the old one that has to sign again: it was the last one to become
+    /// active before `time`, so only a wrong date has replaced it.
+    pub fn displaced<'a>(
+        of_slot: impl Iterator<Item = &'a Self> + Clone,
+        time: ClusterTime,
+    ) -> Option<&'a Self> {
+        let now = time.unix_seconds();
+        let active = of_slot
+            .clone()
+            .find(|a| a.status() == AuthorityStatus::Active)?;
+        let has_begun = |a: &&Self| match a.activated_at {
+            Some(at) => at <= now.saturating_add(Self::FUTURE_MAX),
+            None => {
+                matches!(a.status(), AuthorityStatus::Active | AuthorityStatus::Old) || a.tainted
+            }
+        };
+        let last = of_slot.filter(has_begun).max_by_key(|a| a.epoch)?;
+        let has_dates = last.activated_at.or(active.activated_at).is_some();
+        (has_dates && last.may_sign_again(now)).then_some(last)
+    }
+
+    /// Whether it is old, valid at `now` (Unix seconds), and not suspected.
+    pub(crate) fn may_sign_again(&self, now: i64) -> bool {
+        self.status() == AuthorityStatus::Old
+            && !(self.tainted || self.upstream_tainted || self.compromised)
+            && !self.is_from_future(now)
+            && now < self.expires_at
+    }
+
     /// Whether an upstream CA signed its certificate. Such an authority is not a root of the
     /// bundle.
     pub fn has_upstream_root(&self) -> bool {

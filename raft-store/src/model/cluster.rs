@@ -2,7 +2,7 @@
 
 use prost::{Enumeration, Message};
 
-use super::{AuditCheckpoint, AuthorityScope, IssuanceMode, UpstreamSeen};
+use super::{AuditCheckpoint, AuthorityScope, IssuanceMode, Timeline, UpstreamSeen};
 
 /// A node of the cluster: a voter or a learner.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -129,6 +129,9 @@ pub struct Cluster {
     /// Number of [`super::Revocation`]s that are not withdrawn. Since feature level 10.
     #[prost(uint64, tag = "100")]
     pub revocations: u64,
+    /// Running time, and recent jumps of `clock_ms`. Since feature level 23.
+    #[prost(message, optional, tag = "101")]
+    pub timeline: Option<Timeline>,
 }
 
 /// How an epoch of a cluster ended.

@@ -4,6 +4,8 @@
 
 use prost::{Enumeration, Message};
 
+use super::ClusterTime;
+
 /// A lock or a rekey. Times are Unix seconds.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Lock {
@@ -43,6 +45,9 @@ pub struct Lock {
     /// Of a rekey: when the leader repeats it, because a node may sign from older state until then; 0 for never.
     #[prost(int64, tag = "12")]
     pub repeat_at: i64,
+    /// [`ClusterTime::origin_ms`] at its creation. Since feature level 23.
+    #[prost(int64, optional, tag = "13")]
+    pub origin_ms: Option<i64>,
 }
 
 /// What a [`Lock`] is about.
@@ -86,6 +91,28 @@ impl Lock {
         let mut key = self.kind().key_prefix(&self.target);
         key.push(self.owner() as u8);
         key
+    }
+
+    /// Whether the leader may remove it.
+    pub fn has_ended(&self, time: ClusterTime) -> bool {
+        self.has_reached(self.until, time)
+    }
+
+    /// Whether the leader has to repeat this rekey.
+    pub fn is_repeat_due(&self, time: ClusterTime) -> bool {
+        self.has_reached(self.repeat_at, time)
+    }
+
+    /// Only running time counts since its creation, so no jump of the date shortens it.
+    fn has_reached(&self, deadline: i64, time: ClusterTime) -> bool {
+        let reached = self
+            .origin_ms
+            .map_or(time.settled().unix_seconds(), |origin_ms| {
+                origin_ms.saturating_add(time.running().0).div_euclid(1_000)
+            });
+        // The credentials that a rekey refuses expire by the date.
+        let waits_for_date = self.kind() == LockKind::Rekey && time.unix_seconds() < deadline;
+        deadline > 0 && deadline <= reached && !waits_for_date
     }
 
     /// It counts once for each 256 bytes of its target.

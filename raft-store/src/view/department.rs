@@ -252,7 +252,10 @@ impl Txn<'_> {
     /// Removes those of the `limit` oldest sign-ins that have ended and whose token has expired.
     pub fn forget_sign_ins(&mut self, limit: usize) -> Result<(), StoreError> {
         for sign_in in self.records::<SignIn>(Table::SignIns, &[], limit)? {
-            if sign_in.token_expires_at < self.now() && !sign_in.is_valid(self.now()) {
+            let settled = self.settled();
+            if settled.has_passed(sign_in.token_expires_at)
+                && !sign_in.is_valid(settled.unix_seconds())
+            {
                 self.remove(Table::SignIns, &sign_in.row_key());
             }
         }

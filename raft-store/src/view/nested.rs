@@ -55,7 +55,7 @@ impl Txn<'_> {
         let mut holders = BTreeSet::new();
         for (_, bytes) in rows {
             let ca: DownstreamCa = decode(Table::DownstreamCas, &bytes)?;
-            if ca.expires_at >= self.now() && trusted.contains(&ca.authority_id) {
+            if !self.settled().has_passed(ca.expires_at) && trusted.contains(&ca.authority_id) {
                 holders.insert((ca.caller_path, ca.cluster_id));
             }
         }

@@ -62,9 +62,15 @@ impl Txn<'_> {
 
     /// Removes at most `limit` revocations that have ended, the oldest first.
     pub fn forget_ended_revocations(&mut self, limit: usize) -> Result<(), StoreError> {
+        // After an outage, ended revocations must not use up the room for new ones.
+        let count = self.cluster()?.map_or(0, |cluster| cluster.revocations);
+        let ended_before = match count >= Revocation::COUNT_MAX / 2 {
+            true => self.now(),
+            false => self.settled().unix_seconds(),
+        };
         for (_, bytes) in self.pairs(Table::Revocations, &[], limit)? {
             let revocation: Revocation = decode(Table::Revocations, &bytes)?;
-            if revocation.until >= self.now() {
+            if revocation.until >= ended_before {
                 break;
             }
             self.remove_revocation(&revocation)?;

@@ -85,7 +85,11 @@ impl Txn<'_> {
 
     /// Removes at most `limit` proof tokens that have expired by every node's clock.
     pub fn forget_ended_proofs(&mut self, limit: usize) -> Result<(), StoreError> {
-        let ended = self.now().saturating_sub(Revocation::MARGIN).to_be_bytes();
+        let ended = self
+            .settled()
+            .unix_seconds()
+            .saturating_sub(Revocation::MARGIN)
+            .to_be_bytes();
         for key in self.keys(Table::UsedProofs, &[], limit)? {
             if key.as_slice() < ended.as_slice() {
                 self.remove(Table::UsedProofs, &key);

@@ -23,6 +23,7 @@ pub(super) fn lock(kind: LockKind, path: &str) -> Lock {
 
 pub(super) fn set(lock: Lock) -> Command {
     Command::SetLocks(SetLocks {
+        seconds: None,
         lock: Some(lock),
         rekeys: Vec::new(),
     })
@@ -83,7 +84,11 @@ fn set_locks_server_id_or_too_many_is_refused() {
     assert_eq!(world.of(Table::Locks), 0);
     let long = |number| lock(LockKind::Rekey, &format!("/{number:0>2000}"));
     let rekeys = (0..Lock::COUNT_MAX / long(0).weight()).map(long).collect();
-    world.ok(Command::SetLocks(SetLocks { lock: None, rekeys }));
+    world.ok(Command::SetLocks(SetLocks {
+        seconds: None,
+        lock: None,
+        rekeys,
+    }));
     assert_eq!(
         world.refused(set(lock(LockKind::Id, "/a"))),
         Refusal::TooManyLocks

@@ -51,7 +51,11 @@ fn set_locks_rekey_after_a_restore_repeats_no_revision() {
             renew_before: 1,
             ..lock(LockKind::Rekey, "/web")
         }];
-        world.ok(Command::SetLocks(SetLocks { lock: None, rekeys }));
+        world.ok(Command::SetLocks(SetLocks {
+            seconds: None,
+            lock: None,
+            rekeys,
+        }));
         world.entry("e").unwrap().revision_number
     });
     assert_eq!(revisions, [1, 500]);

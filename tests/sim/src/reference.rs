@@ -65,6 +65,7 @@ pub fn key_of(proposal: &Proposal) -> Vec<u8> {
     let bare = Proposal {
         request: None,
         time_ms: 0,
+        running_ms: 0,
         clocks: Vec::new(),
         ..proposal.clone()
     };

@@ -81,8 +81,13 @@ kinds! {
         remedy: "Correct the wrong clocks, or start another voter.",
         runbook: "runbooks/clocks.md#a-tie-that-cannot-be-decided";
 
+    CLOCKS_JUMPED: "clocks_jumped", Warning,
+        meaning: "Within the last hour, the clocks of the running servers jumped forward together by more than five minutes.",
+        remedy: "Check the date on the servers. If it is wrong, correct their time source within a day; the cluster then recovers by itself.",
+        runbook: "runbooks/clocks.md#all-clocks-are-ahead";
+
     CLUSTER_CLOCK_AHEAD: "cluster_clock_ahead", Warning,
-        meaning: "The cluster's time is ahead of its members' clocks.",
-        remedy: "Run `chancery cluster clock set`.",
+        meaning: "The cluster's time is ahead of its members' clocks. Either they are behind now, or they were ahead for more than a day.",
+        remedy: "Check the date on the servers, and correct it. Only if it is right, run `chancery cluster clock set`.",
         runbook: "runbooks/clocks.md#set-the-clusters-time";
 }

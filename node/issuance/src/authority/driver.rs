@@ -360,6 +360,7 @@ impl Driver {
                 .is_some_and(UpstreamTasks::is_unavailable),
             prunes: directory.cluster().feature_level >= PruneAuthorities::FEATURE_LEVEL,
             now,
+            time: consensus.cluster_time(directory.cluster()),
             up_for: whole_seconds(clock.boottime().saturating_sub(started)),
             scope_for: whole_seconds(clock.boottime().saturating_sub(moved)),
             authorities,
@@ -459,7 +460,7 @@ impl Driver {
                 slot = authority.slot,
                 key_id = hex::encode(&authority.key_id),
                 key_label = authority.key_label,
-                "removed an authority that expired long ago"
+                "removed an authority that expired long ago or was created at a wrong date"
             );
         }
         Ok(())

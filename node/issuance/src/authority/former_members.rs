@@ -7,7 +7,7 @@ use std::time::Duration;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::{AuthorityName, Command};
-use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
+use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, NodeTime};
 
 use crate::ledger::Ledger;
 
@@ -24,7 +24,8 @@ pub async fn revoke_of_former_members(state: StateHandle, ledger: Ledger) {
             if state.consensus().is_leader()
                 && let Ok(now_ms) = state.consensus().checked_now_ms()
             {
-                pass(&state, &ledger, kind, now_ms.div_euclid(1_000)).await;
+                let settled = state.cluster_time().not_after(NodeTime(now_ms)).settled();
+                pass(&state, &ledger, kind, settled.unix_seconds()).await;
             }
         }
     }

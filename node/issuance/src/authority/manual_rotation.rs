@@ -251,6 +251,10 @@ impl ManualRotation {
         {
             return Err(StepFailed::Clock(wrong));
         }
+        self.state
+            .consensus()
+            .ensure_not_behind()
+            .map_err(StepFailed::Clock)?;
         let epoch = loop {
             let intent = self.state.local().intent(&slot).cloned();
             let intent = intent.unwrap_or_default();

@@ -18,6 +18,10 @@
 //! sign, no successor replaces it that a recently seen member cannot use. After its expiry the
 //! others continue without such a member.
 //!
+//! A wrong date changes nothing for good. Clocks that are behind the cluster's time replace no
+//! authority. Clocks that are ahead look like a long outage, so authorities are replaced, but the
+//! earlier ones are kept and sign again when the date is right.
+//!
 //! This module does not know keys, tokens or the network.
 
 mod lapse;
@@ -34,7 +38,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chancery_raft_store::command::AuthorityName;
 use chancery_raft_store::model::{
-    Authority, AuthorityKind, AuthorityScope, AuthorityStatus, BundleAuthority, KeyIntent,
+    Authority, AuthorityKind, AuthorityScope, AuthorityStatus, ClusterTime, KeyIntent, NodeTime,
 };
 
 pub(super) use self::lapse::{Lapse, lapse};
@@ -42,6 +46,7 @@ pub use self::scope_change::{Left, left};
 use self::thresholds::{PRESENT_WITHIN, is_current, patience, provers_seen_within};
 pub(super) use self::thresholds::{PROVERS_SEEN_WITHIN, notice, request_at};
 pub use self::thresholds::{activate_at, learned_at, made_at, prepare_at, takes_over_at};
+use crate::issue::BACKDATE_SECONDS;
 
 /// A node that has just started waits this many seconds for the other members' status.
 const SETTLED_AFTER: i64 = 5;
@@ -76,6 +81,8 @@ pub struct PlanInput {
     pub prunes: bool,
     /// This node's clock, Unix seconds.
     pub now: i64,
+    /// The cluster's time, which decides what is removed or undone.
+    pub time: ClusterTime,
     /// Seconds since this node began to collect the members' status.
     pub up_for: i64,
     /// Seconds since this node saw the last change of scope; at most `up_for`.
@@ -103,6 +110,11 @@ impl PlanInput {
         let mut own = self.authorities.iter().filter(|a| a.node_id != 0);
         self.scope != AuthorityScope::Unspecified
             && own.any(|a| a.kind() == kind && a.status() == AuthorityStatus::Active)
+    }
+
+    /// Whether the cluster has already run at a later date than that of the nodes' clocks.
+    fn is_behind(&self) -> bool {
+        self.time.unix_seconds().saturating_sub(self.now) > BACKDATE_SECONDS
     }
 
     fn seen_within(&self, seconds: i64) -> impl Iterator<Item = u64> {
@@ -404,11 +416,45 @@ impl<'a> Slot<'a> {
 
     fn steps(&self) -> Vec<Step> {
         let mut steps = self.proofs();
+        if self.waits_for_date() {
+            return steps;
+        }
+        if let Some(displaced) = Authority::displaced(self.all(), self.input.time) {
+            steps.extend(self.in_charge().then(|| Step::Activate {
+                kind: self.kind,
+                id: displaced.id.clone(),
+            }));
+            return steps;
+        }
         if self.in_charge() {
             steps.extend(self.activation());
         }
         steps.extend(self.making());
         steps
+    }
+
+    /// Its authorities of any status.
+    fn all(&self) -> impl Iterator<Item = &'a Authority> + Clone {
+        self.input
+            .authorities
+            .iter()
+            .filter(|a| a.slot == self.name)
+    }
+
+    /// Whether the clocks are so far behind that a good authority looks not yet valid. It must not be
+    /// replaced, unless the active one is about to expire by these clocks too.
+    fn waits_for_date(&self) -> bool {
+        let now = self.input.now;
+        let looks_invalid = |a: &Authority| {
+            matches!(
+                a.status(),
+                AuthorityStatus::Prepared | AuthorityStatus::Active
+            ) && a.is_from_future(now)
+                && self.is_serviceable(a)
+        };
+        self.input.is_behind()
+            && self.all().any(looks_invalid)
+            && self.last.is_none_or(|last| now < activate_at(last))
     }
 
     fn proofs(&self) -> Vec<Step> {
@@ -576,13 +622,15 @@ fn prune(input: &PlanInput, kind: AuthorityKind) -> Option<Step> {
     if !input.leader || !input.prunes {
         return None;
     }
-    let before = input.now.saturating_sub(BundleAuthority::KEPT_AFTER_END);
+    let by_clock = input
+        .time
+        .not_after(NodeTime(input.now.saturating_mul(1_000)));
     let shows_lapse = lapse(input.authorities.iter(), input.now).map(|lapse| &lapse.last.id);
     let (ended, kept): (Vec<&Authority>, Vec<&Authority>) = input
         .authorities
         .iter()
         .filter(|a| a.kind() == kind)
-        .partition(|a| a.expires_at <= before);
+        .partition(|a| a.can_be_pruned(input.time) && a.can_be_pruned(by_clock));
     let shrinks = ended.iter().any(|a| a.is_in_bundle());
     let stays = !shrinks || kept.iter().any(|a| a.is_in_bundle());
     let authorities: Vec<_> = ended

@@ -178,7 +178,7 @@ impl BundleFollower<'_> {
         if !survey.unheard.is_empty() {
             return;
         }
-        let now = self.state.earlier_clock();
+        let now = self.state.settled_clock();
         let directory = self.state.local();
         let settled = old(&directory).into_iter().filter(|authority| {
             let was_old = before.iter().any(|before| before.id == authority.id);

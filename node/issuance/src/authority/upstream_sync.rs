@@ -36,7 +36,7 @@ pub(super) fn sync_command(
     let roots = missing(AuthorityKind::X509);
     let keys = AuthorityKind::BUNDLE_KEYS.map(missing).concat();
     let revoked = upstream.revoked();
-    let now = directory.cluster().clock_ms.div_euclid(1000);
+    let now = directory.settled_time().unix_seconds();
     let is_gone = |known: &BundleAuthority| {
         let has_expired = known.kind().signs_tokens() && (1..now).contains(&known.expires_at);
         has_expired || revoked.contains(&known.id)

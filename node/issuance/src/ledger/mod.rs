@@ -351,7 +351,7 @@ impl Ledger {
             }
             if to_sweep == 0 {
                 to_sweep = SWEEP_EVERY;
-                let at = now(&self.inner.state);
+                let at = self.inner.state.settled_clock();
                 self.tracker().sweep(at);
                 self.inner.issued.sweep(at);
             }
@@ -384,7 +384,8 @@ impl Ledger {
     async fn flush(&self, signing: &BTreeSet<(AuthorityKind, String)>) {
         loop {
             let signs = |kind, id: &str| signing.contains(&(kind, id.to_owned()));
-            let batch = self.tracker().take(now(&self.inner.state), signs);
+            let settled = self.inner.state.settled_clock();
+            let batch = self.tracker().take(settled, signs);
             let Some(batch) = batch else { break };
             let command = Command::NoteHolders(self.note(&batch));
             let outcome = self.inner.state.propose(command).await;

@@ -94,7 +94,7 @@ impl Stream {
                 Status::unavailable("the agent's authorization has changed; open a new stream")
             })?;
         }
-        let (now, trust_domain) = (state.earlier_clock(), &self.service.trust_domain);
+        let (now, trust_domain) = (state.settled_clock(), &self.service.trust_domain);
         let directory = state.local();
         let mut later = directory.swarms().revocations_after(self.sent);
         let (mut revocations, mut withdrawals) = (Vec::new(), Vec::new());

@@ -129,7 +129,7 @@ impl Driver {
             | AuthorityKind::Access => {
                 authority.id = jwt_key_id(intent);
                 // The same expiry at each try, unless that costs much of its lifetime.
-                if now - intent.recorded_at <= self.settings.ttl / 4 {
+                if (now - intent.recorded_at).abs() <= self.settings.ttl / 4 {
                     authority.expires_at = intent.recorded_at + self.settings.ttl;
                 }
                 if let Some(upstream_tasks) = self.upstream_tasks() {

@@ -18,8 +18,6 @@ pub(in crate::authority) const PROVERS_SEEN_WITHIN: i64 = 600;
 const INTENT_PATIENCE: i64 = 30;
 /// A node that was not seen for this long is unreachable.
 pub(super) const PRESENT_WITHIN: i64 = 5;
-/// A record may be this far in the future, because the nodes' clocks differ.
-const FUTURE_MAX: i64 = 60;
 
 fn life(authority: &Authority) -> i64 {
     authority
@@ -107,7 +105,7 @@ fn scaled(active: Option<&Authority>, most: i64) -> i64 {
 /// Whether an authority is valid at `now`. One that starts much later was created while clocks were
 /// wrong.
 pub(super) fn is_current(authority: &Authority, now: i64) -> bool {
-    authority.expires_at > now && authority.issued_at <= now.saturating_add(FUTURE_MAX)
+    authority.expires_at > now && !authority.is_from_future(now)
 }
 
 #[cfg(test)]
