@@ -1,18 +1,24 @@
 //! The commands and fields of feature level 23, as their stored samples have them.
 
-use chancery_raft_store::Command;
-use chancery_raft_store::command::{AuthorityName, MarkCompromised};
-use chancery_raft_store::model::Authority;
+use chancery_raft_store::command::{
+    AuthorityName, MarkCompromised, RecordTime, SetClock, SetLocks,
+};
+use chancery_raft_store::model::{Authority, Cluster, Jump, Lock, Timeline};
+use chancery_raft_store::{Command, Proposal};
 
 use crate::samples::{Sample, message};
 
 pub(crate) fn commands() -> Vec<Command> {
-    vec![Command::MarkCompromised(MarkCompromised {
-        authorities: vec![AuthorityName {
-            kind: 1,
-            id: "a".into(),
-        }],
-    })]
+    vec![
+        Command::RecordTime(RecordTime {}),
+        Command::UndoClockJump(SetClock { clock_ms: 1 }),
+        Command::MarkCompromised(MarkCompromised {
+            authorities: vec![AuthorityName {
+                kind: 1,
+                id: "a".into(),
+            }],
+        }),
+    ]
 }
 
 pub(crate) fn records() -> Vec<(String, Sample)> {
@@ -20,8 +26,41 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         compromised: true,
         ..Authority::default()
     };
-    vec![(
-        "record-compromised-authority".to_owned(),
-        message(compromised),
-    )]
+    let activated = Authority {
+        activated_at: Some(2),
+        ..Authority::default()
+    };
+    let timeline = Timeline {
+        running_ms: 1,
+        jumps: vec![Jump { ms: 2, age_ms: 3 }],
+        steady_since_ms: 4,
+    };
+    let cluster = Cluster {
+        timeline: Some(timeline),
+        ..Cluster::default()
+    };
+    let lock = Command::SetLocks(SetLocks {
+        lock: Some(Lock {
+            origin_ms: Some(5),
+            ..Lock::default()
+        }),
+        rekeys: Vec::new(),
+        seconds: Some(6),
+    });
+    let proposal = Proposal {
+        running_ms: 7,
+        ..Proposal::new(None, lock)
+    };
+    vec![
+        ("record-activated-authority".to_owned(), message(activated)),
+        ("record-cluster-with-timeline".to_owned(), message(cluster)),
+        (
+            "record-lock-with-running-time".to_owned(),
+            message(proposal),
+        ),
+        (
+            "record-compromised-authority".to_owned(),
+            message(compromised),
+        ),
+    ]
 }

@@ -11,7 +11,7 @@ use chancery_raft_store::{ChangeKind, Command, Refusal};
 
 use super::{START_MS, World};
 
-fn begin(epoch: u64) -> BeginKey {
+pub(super) fn begin(epoch: u64) -> BeginKey {
     BeginKey {
         slot: "x509".into(),
         epoch,
@@ -28,7 +28,7 @@ fn abandon(epoch: u64) -> Command {
     })
 }
 
-fn draft(epoch: u64) -> Authority {
+pub(super) fn draft(epoch: u64) -> Authority {
     Authority {
         id: format!("authority-{epoch}"),
         kind: AuthorityKind::X509.into(),
@@ -41,20 +41,20 @@ fn draft(epoch: u64) -> Authority {
     }
 }
 
-fn record(authority: Authority) -> Command {
+pub(super) fn record(authority: Authority) -> Command {
     Command::RecordAuthority(RecordAuthority {
         authority: Some(authority),
     })
 }
 
-fn name(epoch: u64) -> AuthorityName {
+pub(super) fn name(epoch: u64) -> AuthorityName {
     AuthorityName {
         kind: AuthorityKind::X509.into(),
         id: format!("authority-{epoch}"),
     }
 }
 
-fn authority(world: &World, epoch: u64) -> Authority {
+pub(super) fn authority(world: &World, epoch: u64) -> Authority {
     world
         .ask(|t| t.authority(AuthorityKind::X509.into(), &name(epoch).id))
         .unwrap()

@@ -36,7 +36,7 @@ fn lift(lock: Lock) -> Command {
     })
 }
 
-fn change(before: Option<Lock>, after: Option<Lock>) -> Command {
+pub(super) fn change(before: Option<Lock>, after: Option<Lock>) -> Command {
     let changes = vec![LockChange { before, after }];
     Command::ChangeLocks(ChangeLocks { changes })
 }

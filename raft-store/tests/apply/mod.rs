@@ -27,6 +27,7 @@ mod swarms;
 mod tokens;
 mod updates;
 mod upstream;
+mod wrong_dates;
 
 use chancery_raft_store::apply::apply;
 use chancery_raft_store::command::{
@@ -44,6 +45,8 @@ struct World {
     rows: Rows,
     index: u64,
     time_ms: i64,
+    /// 0 unless a test counts running time.
+    running_ms: i64,
     changes: Vec<ChangeKind>,
 }
 
@@ -55,6 +58,7 @@ impl World {
             rows: Rows::new(),
             index: 0,
             time_ms: START_MS,
+            running_ms: 0,
             changes: Vec::new(),
         }
     }
@@ -76,6 +80,7 @@ impl World {
     fn run(&mut self, command: Command) -> Outcome {
         let proposal = Proposal {
             time_ms: self.time_ms,
+            running_ms: self.running_ms,
             ..Proposal::new(None, command)
         };
         self.propose(&proposal)

@@ -198,7 +198,7 @@ async fn leader_clock_year_ahead_transfers_leadership() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cluster_clock_set_after_all_clocks_ahead_restores_time() -> anyhow::Result<()> {
+async fn cluster_clock_set_after_all_clocks_ahead_for_a_day_restores_time() -> anyhow::Result<()> {
     let (clocks, cluster) = Clocks::start()?;
     let first = &cluster.nodes()[0];
     let month_ms = 30 * 24 * HOUR_MS;
@@ -209,7 +209,15 @@ async fn cluster_clock_set_after_all_clocks_ahead_restores_time() -> anyhow::Res
         Ok(((ahead - month_ms).abs() < 10_000).then_some(()))
     })
     .await?;
-    clocks.set_all(0)?;
+    cluster.condition(first, "clocks_jumped").await?;
+    // After a day the cluster no longer goes back by itself.
+    let day_ms = 25 * HOUR_MS;
+    clocks.write("skipped", day_ms)?;
+    eventually("the next day", LIMIT, || async {
+        Ok((cluster_ahead_ms(&cluster, first)? > month_ms + HOUR_MS).then_some(()))
+    })
+    .await?;
+    clocks.set_all(-day_ms)?;
     eventually("advice", LIMIT, || async {
         let advice = cluster.status(first)?["advice"].to_string();
         Ok(advice

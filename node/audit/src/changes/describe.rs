@@ -97,7 +97,7 @@ impl Describer {
             Table::Sets => of("set", row, set),
             Table::SetMembers => set_member(row),
             Table::Meta => of("cluster", row, |found| {
-                cluster(found, command == "set_clock")
+                cluster(found, matches!(command, "set_clock" | "undo_clock_jump"))
             }),
             _ => None,
         }

@@ -38,9 +38,18 @@ impl Scene {
     }
 
     fn set_clock(&self, ahead: i64) -> anyhow::Result<()> {
+        self.write_clock("all", ahead)
+    }
+
+    /// So many seconds have passed since the start, while the node ran.
+    fn set_elapsed(&self, seconds: i64) -> anyhow::Result<()> {
+        self.write_clock("skipped", seconds)
+    }
+
+    fn write_clock(&self, file: &str, ahead: i64) -> anyhow::Result<()> {
         let new = self.clock.path().join("new");
         std::fs::write(&new, (ahead * 1000).to_string())?;
-        Ok(std::fs::rename(new, self.clock.path().join("all"))?)
+        Ok(std::fs::rename(new, self.clock.path().join(file))?)
     }
 
     fn kill(&self) -> anyhow::Result<()> {
@@ -133,13 +142,13 @@ async fn status_authorities_expired_is_reported_until_no_agent_is_missing() -> a
     let (cluster, node) = (&scene.cluster, scene.node());
     let token = cluster.token(node).await?;
     let agent = Agent::attest(&node.api, &cluster.trust()?, &token, None).await?;
-    scene.set_clock(21 * DAY)?;
+    scene.set_elapsed(21 * DAY)?;
     scene.until_key("/jwt/node-1/1", false).await?;
     until_conditions(node, &["authorities_expired", "1 agent has"]).await?;
     let output = cluster.cli(node, &["agent", "evict", "-spiffeID", &agent.svid.id])?;
     ensure!(output.status.success(), "{}", text(&output));
     // Without any agent it is reported for an hour.
-    scene.set_clock(21 * DAY + 2 * HOUR)?;
+    scene.set_elapsed(21 * DAY + 2 * HOUR)?;
     until_conditions(node, &[]).await
 }
 
@@ -164,7 +173,7 @@ async fn status_key_limit_stops_jwt_rotation_names_cause_and_effects() -> anyhow
     scene.fill("another-cluster").await?;
     until_conditions(scene.node(), &["key_limit_near", "1023 of at most 1024"]).await?;
     // The X.509 authority takes the last place.
-    scene.set_clock(25 * HOUR)?;
+    scene.set_elapsed(25 * HOUR)?;
     let expected = [
         "key_limit_reached",
         "rotation_failing JWT",
@@ -180,7 +189,7 @@ async fn expired_keys_in_a_token_are_deleted_only_if_configured() -> anyhow::Res
     scene.until_key("/jwt/1", true).await?;
     // Each step removes the JWT authority from before it.
     for (step, key) in [(1, "/jwt/2"), (2, "/jwt/3")] {
-        scene.set_clock(step * 3 * DAY)?;
+        scene.set_elapsed(step * 3 * DAY)?;
         scene.until_key(key, true).await?;
         eventually("one JWT key in the bundle", LIMIT, || async {
             let listed = scene.cluster.json(scene.node(), &["hsm", "keys"])?;
@@ -197,9 +206,36 @@ async fn expired_keys_in_a_token_are_deleted_only_if_configured() -> anyhow::Res
         .cluster
         .add_pkcs11_setting("delete_expired_keys = true")?;
     scene.restart()?;
-    scene.set_clock(9 * DAY)?;
+    scene.set_elapsed(9 * DAY)?;
     for key in ["/jwt/1", "/jwt/2", "/jwt/3", "/x509/1"] {
         scene.until_key(key, false).await?;
     }
     scene.until_key("/jwt/4", true).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_with_date_far_ahead_then_corrected_signs_with_the_same_root() -> anyhow::Result<()> {
+    let mut scene = Scene::start("disk", 0)?;
+    let trust = scene.cluster.trust()?;
+    let token = scene.cluster.token(scene.node()).await?;
+    let [root, ..] = show(scene.node()).await?;
+    scene.kill()?;
+    scene.set_clock(7_168 * DAY)?;
+    scene.restart()?;
+    let node = scene.node();
+    ensure!(show(node).await?[0] != root, "an expired root signs");
+
+    scene.set_clock(0)?;
+    eventually("an attestation below the same root", LIMIT, || async {
+        Agent::attest(&node.api, &trust, &token, None)
+            .await
+            .map(Some)
+    })
+    .await?;
+    ensure!(show(node).await?[0] == root);
+    scene.until_key("/jwt/node-1/1", true).await?;
+    until_conditions(node, &[]).await?;
+
+    scene.set_elapsed(DAY + HOUR)?;
+    scene.until_key("/jwt/node-1/2", false).await
 }

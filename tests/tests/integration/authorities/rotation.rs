@@ -107,7 +107,7 @@ async fn authority_one_day_after_expiry_is_removed_from_bundle() -> anyhow::Resu
     let ahead = |hours: i64| -> anyhow::Result<()> {
         let new = clocks.path().join("new");
         std::fs::write(&new, (hours * 3_600_000).to_string())?;
-        Ok(std::fs::rename(new, clocks.path().join("all"))?)
+        Ok(std::fs::rename(new, clocks.path().join("skipped"))?)
     };
     let state = || async {
         let bundle = bundle(node).await?;

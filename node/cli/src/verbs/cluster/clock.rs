@@ -31,7 +31,7 @@ pub(crate) struct Show {
 #[command(after_help = "Examples:\n  \
     chancery cluster clock set -yes\n  \
     chancery cluster clock set -unix 1800000000 -yes\n\n\
-    Use it after you have corrected the clocks of the members, because the cluster clock never goes back by itself. \
+    Use it after you have corrected clocks that were ahead for more than a day; a shorter jump is undone automatically. \
     Records then expire by the new time.")]
 pub(crate) struct Set {
     /// New time, in seconds since 1970; by default the node's clock

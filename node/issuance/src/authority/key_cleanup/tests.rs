@@ -87,6 +87,7 @@ impl Node {
             kinds: AuthorityKind::ALL.to_vec(),
             prunes: true,
             now: self.now,
+            time: chancery_raft_store::model::ClusterTime::steady(self.now * 1_000),
             usable: authorities.iter().map(|a| a.id.clone()).collect(),
             authorities,
             intents: self.directory.intents().cloned().collect(),

@@ -317,6 +317,7 @@ impl Cluster {
             of_past_epoch: BTreeSet::new(),
             prunes: true,
             now: self.now,
+            time: chancery_raft_store::model::ClusterTime::steady(self.now * 1_000),
             up_for: self.now - node.up_since,
             scope_for: self.now - self.moved.last().map_or(0, |at| *at).max(node.up_since),
             authorities,

@@ -12,6 +12,7 @@ fn input(shared: bool) -> PlanInput {
         kinds: vec![AuthorityKind::X509, AuthorityKind::Jwt],
         prunes: true,
         now: NOW,
+        time: ClusterTime::steady(NOW * 1_000),
         up_for: 1_000,
         scope_for: 1_000,
         seen: [(1, 0), (2, 0), (3, 0)].into(),
@@ -527,4 +528,17 @@ fn stalled_successor_missing_or_unproved_for_a_minute_is_reported() {
     assert_eq!(missing(&s), Some(Missing::Proofs([2].into())));
     s.leader = false;
     assert_eq!(missing(&s), None);
+}
+
+#[test]
+fn plan_clocks_behind_the_cluster_keeps_the_authority_until_the_time_is_set() {
+    let mut s = input(true);
+    s.authorities = vec![Authority {
+        slot: "x509".into(),
+        ..authority("a", AuthorityStatus::Active, &[1, 2, 3])
+    }];
+    s.now -= 400 * LIFE;
+    assert_eq!(x509(&s), []);
+    s.time = ClusterTime::steady(s.now * 1_000);
+    assert!(matches!(x509(&s)[..], [Step::Begin { .. }]));
 }
