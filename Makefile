@@ -165,7 +165,7 @@ docs: ## the manual as a site with search, into dist/site
 	@python3 -B scripts/manual/check.py
 	@mdbook=$$(command -v mdbook || scripts/cargo-tool mdbook) && python3 -B scripts/manual/build.py "$$mdbook" dist/site
 
-lint: setup-lint ## rustfmt, links and size of the manual, dependencies (licences, advisories, unused ones), shell, Python and Go files, clippy, rustdoc
+lint: setup-lint ## rustfmt, links of the manual, dependencies (licences, advisories, unused ones), shell, Python and Go files, clippy, rustdoc
 	@$(CARGO) fmt --all --check
 	@python3 -B -m unittest discover --quiet --start-directory scripts/manual
 	@python3 -B scripts/manual/check.py

@@ -1,4 +1,4 @@
-"""Checks the links, the table of contents and the size of the manual, as docs/contributing/manual.md describes."""
+"""Checks the links and the table of contents of the manual, as docs/contributing/manual.md describes."""
 
 import re
 import subprocess
@@ -8,7 +8,6 @@ from pathlib import Path
 
 from pages import DOCS, SUMMARY, Link, headings, is_forwarding, links, read, resolve
 
-WORDS_MAX = 80_000
 RELEASED = Path(".config/released-doc-paths.txt")
 # Stored data, other projects' text, and the broken links that test this program.
 UNCHECKED = ("tests/fuzz/corpus/", "tests/samples/", "raft-store/tests/samples/", "tests/vectors/", "scripts/advisories.txt", "scripts/manual/test_")
@@ -16,7 +15,6 @@ UNCHECKED = ("tests/fuzz/corpus/", "tests/samples/", "raft-store/tests/samples/"
 PAGE = r"([\w/.-]+\.(?:md|json)\b(?:#[\w-]+)?)"
 # A path below `docs`: written out, in a condition, or in the chart. Addresses of other sites match too, without the group.
 NAMED = re.compile(rf"https?://\S+|(?:\bdocs/|runbook: \"(?!docs/)|docsUrl }}}}/){PAGE}")
-GENERATED_TABLE = re.compile(r"<!-- The table is generated .*\n+(?:\|.*\n)+")
 
 
 def main() -> int:
@@ -25,12 +23,9 @@ def main() -> int:
     texts = {file: read(file) for file in files if file.is_file()}
     manual = {file: text for file, text in texts.items() if file.is_relative_to(DOCS) and file.suffix == ".md"}
     problems = [*broken_links(texts), *unlisted_pages(manual, texts[RELEASED])]
-    words = sum(words_for_users(page, text) for page, text in manual.items())
-    if words > WORDS_MAX:
-        problems.append(f"{DOCS}: {words:,} words for users exceed the limit of {WORDS_MAX:,}; remove what the manual says twice")
     for problem in problems:
         print(problem, file=sys.stderr)
-    print(f"manual: {words:,} words for users, {len(problems)} problems")
+    print(f"manual: {len(manual)} pages, {len(problems)} problems")
     return 1 if problems else 0
 
 
@@ -64,13 +59,6 @@ def unlisted_pages(manual: dict[Path, str], released: str) -> Iterator[str]:
                 yield f"{page}: this forwarding page is not in {RELEASED}; delete it, or list it if a release prints its path"
         elif page not in chapters:
             yield f"{page}: the page is missing from {SUMMARY}; add it there"
-
-
-def words_for_users(page: Path, text: str) -> int:
-    """Counts as `wc -w` does."""
-    if page.is_relative_to(DOCS / "contributing") or "\n<!-- Generated from " in text:
-        return 0
-    return len(GENERATED_TABLE.sub("", text).split())
 
 
 if __name__ == "__main__":

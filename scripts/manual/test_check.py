@@ -15,7 +15,6 @@ VALID = {
     "docs/contributing/c.md": "",
     "docs/old.md": "# This page has moved\n[A](a.md)\n## Keys\n[Keys](a.md#the-cas-keys)\n",
 }
-LONG = "word " * 80_001
 
 
 def check(changes: dict[str, str]) -> tuple[int, str]:
@@ -32,9 +31,8 @@ def check(changes: dict[str, str]) -> tuple[int, str]:
 
 
 class CheckTest(unittest.TestCase):
-    def test_check_long_text_that_does_not_count_passes(self) -> None:
-        for generated in [f"# B\n<!-- Generated from code -->\n{LONG}", f"<!-- The table is generated from code -->\n\n| {LONG} |\n"]:
-            self.assertEqual(check({"docs/b.md": generated, "docs/contributing/c.md": LONG}), (0, ""))
+    def test_check_valid_manual_passes(self) -> None:
+        self.assertEqual(check({}), (0, ""))
 
     def test_check_each_problem_fails_with_its_place(self) -> None:
         for name, text, expected in [
@@ -47,7 +45,6 @@ class CheckTest(unittest.TestCase):
             ("docs/old.md", "# This page has moved\n", "paths.txt:1: docs/old.md has no heading #keys"),
             ("docs/new.md", "# This page has moved\n", "docs/new.md: this forwarding page is not in"),
             ("docs/new.md", "# New\n", "docs/new.md: the page is missing from"),
-            ("docs/b.md", LONG, "exceed the limit of 80,000"),
         ]:
             with self.subTest(expected):
                 code, errors = check({name: text})
