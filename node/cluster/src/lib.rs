@@ -618,11 +618,22 @@ impl Consensus {
     /// Hands leadership to another voter, if this node leads and there is one.
     pub async fn step_down(&self) {
         let (voters, _) = self.voters_and_learners();
-        self.hand_over_to_any(&voters.into_iter().collect()).await;
+        self.hand_over_to_best(&voters.into_iter().collect()).await;
     }
 
-    /// Hands leadership to the voter in `heirs` with the longest log, if this node leads.
+    /// Hands leadership to the voter in `heirs` with the longest log, if this node leads. A voter that
+    /// has just failed to take over is left out, so that a caller that retries does not stop all writes.
     pub async fn hand_over_to_any(&self, heirs: &BTreeSet<u64>) {
+        let failed = self.failed_heir();
+        let others = heirs
+            .iter()
+            .copied()
+            .filter(|id| Some(*id) != failed)
+            .collect();
+        self.hand_over_to_best(&others).await;
+    }
+
+    async fn hand_over_to_best(&self, heirs: &BTreeSet<u64>) {
         if !self.is_leader() {
             return;
         }
@@ -645,6 +656,7 @@ impl Consensus {
     }
 
     async fn transfer_to(&self, target: u64) {
+        self.begin_transfer(target);
         // A stopped core has no leadership to transfer.
         let _ = self.inner.raft.trigger().transfer_leader(target).await;
         let another_leads = async {

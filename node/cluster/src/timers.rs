@@ -2,13 +2,15 @@
 //!
 //! openraft starts an election only after the lease and a whole election timeout, and allows no more
 //! time for a slow disk. So its timers are off, its settings only serve as time limits, and this module
-//! sends heartbeats and starts elections.
+//! sends heartbeats and starts elections. The exception is a transfer of leadership that fails: only
+//! openraft's timer can make the old leader start an election, so it is on for that.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chancery_base::environment::until_next;
+use chancery_base::lock;
 use chancery_raft_store::runtime;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
@@ -17,6 +19,12 @@ use tokio::time::Instant;
 
 use super::Consensus;
 use super::peer_health::WRITE_MAX;
+
+/// A transfer of leadership has failed after this many leases, plus the time for two writes. By then the
+/// followers have had time for an election of their own.
+const TRANSFER_LEASES: u32 = 3;
+/// After a failed transfer, its target is not chosen for this many leases. Each attempt stops writes.
+const RETRY_LEASES: u32 = 20;
 
 /// State of the timers of one node.
 ///
@@ -34,6 +42,17 @@ pub(super) struct Timers {
     hurried: Notify,
     /// False while this node must not start elections.
     is_candidate: AtomicBool,
+    /// The last transfer of leadership that this node began.
+    transfer: Mutex<Option<Transfer>>,
+}
+
+/// From its beginning, the leader sends no heartbeats and takes no writes for the rest of the term.
+#[derive(Clone, Copy, Debug)]
+struct Transfer {
+    term: u64,
+    target: u64,
+    deadline: Instant,
+    has_failed: bool,
 }
 
 impl Timers {
@@ -44,6 +63,7 @@ impl Timers {
             quiet_until: Mutex::new(Instant::now()),
             hurried: Notify::new(),
             is_candidate: AtomicBool::new(true),
+            transfer: Mutex::default(),
         }
     }
 
@@ -94,6 +114,16 @@ impl Timers {
         self.hurried.notify_one();
     }
 
+    /// Whether this node, which still leads in `term`, began a transfer in it that has timed out.
+    fn check_transfer(&self, term: u64) -> bool {
+        let mut last = lock(&self.transfer);
+        let Some(transfer) = last.as_mut().filter(|transfer| transfer.term == term) else {
+            return false;
+        };
+        transfer.has_failed = Instant::now() >= transfer.deadline;
+        transfer.has_failed
+    }
+
     /// Begins a random election timeout.
     fn countdown(&self) -> Countdown {
         let (min, max) = self.election;
@@ -129,6 +159,31 @@ impl Consensus {
         self.inner.timers.end_quiet();
     }
 
+    /// Begins the time limit of a transfer of leadership, unless one is running.
+    pub(super) fn begin_transfer(&self, target: u64) {
+        let timers = &self.inner.timers;
+        let term = self.leadership().term;
+        let limit =
+            TRANSFER_LEASES * timers.lease() + 2 * self.inner.writes.expected().min(WRITE_MAX);
+        let mut last = lock(&timers.transfer);
+        if last.is_none_or(|transfer| transfer.term != term) {
+            *last = Some(Transfer {
+                term,
+                target,
+                deadline: Instant::now() + limit,
+                has_failed: false,
+            });
+        }
+    }
+
+    /// The voter that recently failed to take over from this node.
+    pub(super) fn failed_heir(&self) -> Option<u64> {
+        let timers = &self.inner.timers;
+        let transfer = (*lock(&timers.transfer))?;
+        let is_recent = Instant::now() < transfer.deadline + RETRY_LEASES * timers.lease();
+        (transfer.has_failed && is_recent).then_some(transfer.target)
+    }
+
     /// Sets whether this node may start elections.
     pub fn set_candidate(&self, stands: bool) {
         let timers = &self.inner.timers;
@@ -154,6 +209,17 @@ impl Consensus {
                 let is_alone = voters.eq([metrics.id]);
                 (metrics.state == ServerState::Leader, metrics.vote, is_alone)
             };
+            let ends_transfer = leads
+                && timers.check_transfer(vote.leader_id.term)
+                && timers.is_candidate.load(Ordering::Relaxed);
+            if ends_transfer != raft.runtime_config().is_elect_enabled() {
+                raft.runtime_config().elect(ends_transfer);
+                if ends_transfer {
+                    tracing::warn!(
+                        "no other voter has taken over leadership; starting an election"
+                    );
+                }
+            }
             if !leads {
                 // The metrics show a new vote only once it is on disk.
                 let Ok(newest) = raft.with_raft_state(|state| *state.vote_ref()).await else {

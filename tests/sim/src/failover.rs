@@ -44,6 +44,8 @@ pub enum Leader {
     Firewalled,
     /// It receives ten writes.
     Busy,
+    /// It is behind a firewall, and hands over while so many followers are down that none can be elected.
+    HandsOverInVain,
 }
 
 /// Runs it on a new cluster.
@@ -73,6 +75,22 @@ pub async fn run(world: &Arc<World>, founders: u64, scenario: Scenario) -> Resul
     match scenario.leader {
         Leader::Killed => world.kill(leader),
         Leader::Firewalled => world.network().firewall(leader),
+        Leader::HandsOverInVain => {
+            let others = (1..=founders).filter(|id| ![leader, follower].contains(id));
+            for (id, _) in others.zip(0..founders / 2) {
+                world.kill(id);
+            }
+            world.network().firewall(leader);
+            let node = world
+                .running(leader)
+                .ok_or_else(|| Stuck("the leader does not run".into()))?;
+            world
+                .within(node.group, async move { node.consensus.step_down().await })
+                .await;
+            world.write(leader, create_entry("after"), LIMIT).await?;
+            let terms = term(world, leader)? - before;
+            return Ok(End::FailedOver { terms });
+        }
         Leader::Busy => {
             for number in 0..10 {
                 // Each needs a write of its own to the slow disks.

@@ -52,3 +52,21 @@ fn leader_with_a_slow_disk_hands_over() {
 fn leader_among_equally_slow_disks_stays() {
     mostly_takes(0, 8, Slow::All, (300, 700), Leader::Busy);
 }
+
+#[test]
+fn hand_over_that_no_follower_can_win_ends_with_a_leader() {
+    let scenario = Scenario {
+        slow: Slow::All,
+        write_ms: (0, 2),
+        leader: Leader::HandsOverInVain,
+    };
+    for seed in 1..=8 {
+        let report = run_failover(seed, scenario).expect("a runtime and a directory for the run");
+        assert!(
+            matches!(report.outcome, Ok(End::FailedOver { terms: 1.. })),
+            "seed {seed}: {:?}\n{}",
+            report.outcome,
+            report.nodes
+        );
+    }
+}
