@@ -64,6 +64,7 @@ pub mod requests;
 mod revocations;
 mod running;
 mod snapshot;
+mod stop_notice;
 mod svid_store;
 mod telemetry;
 pub mod workload;

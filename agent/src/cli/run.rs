@@ -197,6 +197,7 @@ async fn serve(
         anyhow::Ok(())
     };
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    let servers = manager.servers();
     let ended = tokio::select! {
         error = manager.run() => Err(error.into()),
         served = serving => served,
@@ -204,6 +205,9 @@ async fn serve(
         _ = tokio::signal::ctrl_c() => Ok(()),
     };
     service.stopping("Stopping");
+    if ended.is_ok() {
+        crate::stop_notice::send(&servers).await;
+    }
     plugins.all.stop().await;
     ended
 }

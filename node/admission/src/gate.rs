@@ -128,6 +128,9 @@ impl LocalGate {
             && denial.reason() == Some(Reason::AgentNotActive)
         {
             self.replaced.note(id.as_str(), from.ip().to_canonical());
+            self.contacts
+                .refused()
+                .note_replaced(&self.state.local(), id.path());
         }
         result.map_err(Denial::into_status)
     }

@@ -10,6 +10,8 @@ use chancery_api::chancery::inspect::v1::{Contact, Host};
 use chancery_base::environment::Clock;
 use chancery_conditions::catalogue;
 
+use crate::RefusedHosts;
+
 /// An agent that has not called for this long is forgotten.
 const KEPT: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// With more agents, those that are not connected are not noted.
@@ -24,6 +26,7 @@ pub struct Contacts {
     hasher: RandomState,
     /// By the hash of the agent's path, so that a call allocates nothing.
     agents: Arc<Mutex<HashMap<u64, Seen>>>,
+    refused: RefusedHosts,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -31,6 +34,7 @@ struct Seen {
     /// Seconds since boot.
     at: u64,
     streams: u32,
+    has_stopped: bool,
     address: Option<IpAddr>,
     /// One bit for each of [`condition_names`].
     conditions: u64,
@@ -46,6 +50,7 @@ impl Contacts {
     /// Without any agent.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
+            refused: RefusedHosts::new(Arc::clone(&clock)),
             clock,
             hasher: RandomState::new(),
             agents: Arc::default(),
@@ -62,10 +67,25 @@ impl Contacts {
         }
     }
 
+    /// Notes that the agent with this path shuts down on request.
+    pub fn note_stop(&self, path: &str) {
+        if let Some(seen) = self.agents().get_mut(&self.hasher.hash_one(path)) {
+            seen.has_stopped = true;
+        }
+    }
+
+    /// The agents that this node has refused.
+    pub fn refused(&self) -> &RefusedHosts {
+        &self.refused
+    }
+
     /// Notes a stream of the agent with this path.
     pub fn open(&self, path: &str) -> OpenContact {
         let (key, contacts) = (self.hasher.hash_one(path), self.clone());
-        self.agents().entry(key).or_default().streams += 1;
+        let mut agents = self.agents();
+        let seen = agents.entry(key).or_default();
+        seen.streams += 1;
+        seen.has_stopped = false;
         OpenContact { contacts, key }
     }
 
@@ -82,6 +102,7 @@ impl Contacts {
                     self.now().saturating_sub(seen.at)
                 },
                 is_connected,
+                has_stopped: seen.has_stopped,
             }),
             address: seen
                 .address

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`search`] | finds entries and agents by a text |
 //! | [`hosts`] | agents with their contacts, and the filters for them |
+//! | `host_conditions` | reports hosts that are refused or have vanished |
 //! | `holder_names` | what people call the holders of SVIDs |
 //! | [`explain`] | why a process on an agent has an identity, or none |
 //! | `contacts` | when each agent last called this node |
@@ -16,10 +17,12 @@ mod activity;
 mod contacts;
 pub mod explain;
 mod holder_names;
+mod host_conditions;
 pub mod hosts;
 mod reports;
 pub mod search;
 
 pub use self::contacts::{Contacts, OpenContact};
 pub use self::holder_names::HolderNames;
+pub use self::host_conditions::RefusedHosts;
 pub use self::reports::{PeerService, Reports};

@@ -69,8 +69,15 @@ impl Reports {
         &self.contacts
     }
 
-    /// Takes the samples. Never returns.
+    /// Takes the samples, and keeps the conditions of hosts current. Never returns.
     pub async fn run(self) {
+        tokio::join!(
+            self.sample(),
+            crate::host_conditions::watch(&self.state, &self)
+        );
+    }
+
+    async fn sample(&self) {
         let clock = self.state.consensus().clock();
         let mut ticks = environment::ticks(&**clock, PERIOD);
         for number in 1.. {

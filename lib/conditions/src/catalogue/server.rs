@@ -11,6 +11,16 @@ kinds! {
         remedy: "Give each host its own key and certificate. If you do not know one of the addresses, ban the agent.",
         runbook: "reference/node-attestation.md#cloned-hosts";
 
+    HOSTS_REFUSED: "hosts_refused", Warning,
+        meaning: "Attested hosts are refused, although they are neither banned nor locked. Their workloads get no new SVIDs.",
+        remedy: "Correct the cause, or let each host join again. Remove a host that you no longer need with `chancery agent evict`.",
+        runbook: "guides/hosts.md#refused-hosts";
+
+    HOSTS_VANISHED: "hosts_vanished", Warning,
+        meaning: "Most hosts that were online have lost contact within two minutes, without shutting down.",
+        remedy: "Check the network to the agent port, and the agent's log on one of the hosts. `chancery host list -offline` lists them.",
+        runbook: "guides/hosts.md#vanished-hosts";
+
     DISK_SLOW: "disk_slow", Warning,
         meaning: "Three synced writes in a row took 100 ms or more each, or two took 400 ms. Writes of the cluster may wait as long.",
         remedy: "Give the data directory a faster disk, or one that it does not share.",

@@ -59,6 +59,7 @@ pub(crate) struct AgentService {
     pub(crate) audit: Audit,
     pub(crate) agent_versions: AgentVersions,
     pub(crate) return_within: u32,
+    pub(crate) refused_hosts: chancery_inspect::RefusedHosts,
 }
 
 impl AgentService {

@@ -97,6 +97,10 @@ impl Watch for WatchService {
         let mut first = first.ok_or_else(|| {
             Status::invalid_argument("the stream was closed before the first request")
         })?;
+        if first.is_stopping {
+            self.watches.contacts().note_stop(&agent_path);
+            return Ok(Response::new(Box::pin(futures::stream::empty())));
+        }
         let state = &self.state;
         // A partitioned node would accept the stream and never receive a change.
         state.barrier(BARRIER_TIMEOUT).await.map_err(|error| {

@@ -96,6 +96,10 @@ impl Watches {
         watches
     }
 
+    pub(crate) fn contacts(&self) -> &Contacts {
+        &self.contacts
+    }
+
     fn streams(&self) -> MutexGuard<'_, Streams> {
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }

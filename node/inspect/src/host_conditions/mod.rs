@@ -1,0 +1,110 @@
+//! The conditions `hosts_refused` and `hosts_vanished`.
+//!
+//! A host may call any node, so each node asks all members for their contacts before it reports one.
+
+mod refused;
+mod vanished;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chancery_api::chancery::inspect::v1::{Contact, GetOwnReportRequest};
+use chancery_base::environment;
+use chancery_cluster::state_handle::StateHandle;
+use chancery_conditions::catalogue::server::{HOSTS_REFUSED, HOSTS_VANISHED};
+use chancery_raft_store::Directory;
+
+pub use self::refused::RefusedHosts;
+use self::vanished::Fleet;
+use crate::{HolderNames, Reports};
+
+/// Seconds between two rounds.
+const ROUND: u64 = 5;
+/// A host is present if it has called within this many seconds. SPIRE's agent calls every 5 s.
+const PRESENT_WITHIN: u64 = 10;
+/// Seconds by which the end of an agent's stream at one node may follow its notice to another.
+const STOP_TAKES: u64 = 2;
+/// Most names in a cause.
+const NAMED_MAX: usize = 5;
+
+/// The latest contact with any member, by the sequence of the agent.
+type Latest = BTreeMap<u64, Contact>;
+
+/// Never returns.
+pub(crate) async fn watch(state: &StateHandle, reports: &Reports) {
+    let refused = reports.contacts().refused();
+    let mut fleet = Fleet::default();
+    let mut ticks = environment::ticks(&**state.consensus().clock(), Duration::from_secs(ROUND));
+    loop {
+        ticks.tick().await;
+        // Without a quorum agents have no streams, and this node may be the one that is cut off.
+        if state.consensus().confirmed_leader().is_none() {
+            continue;
+        }
+        let mut sequences = fleet.next_round(&state.local());
+        sequences.extend(refused.sequences());
+        let Some(latest) = latest_contacts(state, reports, sequences).await else {
+            continue;
+        };
+        let directory = state.local();
+        HOSTS_REFUSED.replace(refused.update(&directory, &latest));
+        HOSTS_VANISHED.set("", fleet.update(&directory, &latest));
+    }
+}
+
+/// `None` if a member that runs has not reported: the hosts may be connected to it.
+async fn latest_contacts(
+    state: &StateHandle,
+    reports: &Reports,
+    host_sequences: Vec<u64>,
+) -> Option<Latest> {
+    let mut latest = Latest::new();
+    if host_sequences.is_empty() {
+        return Some(latest);
+    }
+    let request = GetOwnReportRequest {
+        host_sequences,
+        ..GetOwnReportRequest::default()
+    };
+    let mut reports = reports.of_members(&request).await;
+    reports.retain(|report| report.hosts.len() == request.host_sequences.len());
+    if reports.len() < state.members().answering().len() {
+        return None;
+    }
+    let order = |contact: &Contact| {
+        let delay = if contact.has_stopped {
+            0
+        } else {
+            STOP_TAKES + 1
+        };
+        (
+            !contact.is_connected,
+            contact.age_seconds.saturating_add(delay),
+        )
+    };
+    for report in reports {
+        for (sequence, host) in request.host_sequences.iter().zip(report.hosts) {
+            let Some(contact) = host.contact else {
+                continue;
+            };
+            let known = latest.entry(*sequence).or_insert(contact);
+            *known = std::cmp::min_by_key(*known, contact, order);
+        }
+    }
+    Some(latest)
+}
+
+/// The names of the first agents, and the number of the others.
+fn names(directory: &Directory, sequences: &[u64]) -> String {
+    let holders = HolderNames::new(directory);
+    let named: Vec<_> = sequences
+        .iter()
+        .take(NAMED_MAX)
+        .filter_map(|sequence| directory.agent_by_sequence(*sequence))
+        .map(|agent| holders.of(&agent.path))
+        .collect();
+    match sequences.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
