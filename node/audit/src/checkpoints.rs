@@ -37,16 +37,16 @@ async fn publish(audit: &Audit, state: &StateHandle) {
             false => LOOK_INTERVAL,
         };
         tokio::time::sleep(pause).await;
-        let (cluster_clock_ms, recorded) = {
+        let (settled_time, recorded) = {
             let directory = state.local();
             let is_supported = directory.cluster().feature_level >= AuditCheckpoint::FEATURE_LEVEL;
             let member = directory.member(node_id).filter(|_| is_supported).cloned();
-            (directory.cluster().clock_ms, member)
+            (directory.settled_time(), member)
         };
         audit
             .inner
-            .cluster_clock_ms
-            .store(cluster_clock_ms, Ordering::Relaxed);
+            .settled_time
+            .store(settled_time.unix_seconds(), Ordering::Relaxed);
         // A log's lock is held while the disk hangs.
         let reader = audit.clone();
         let checkpoints = tokio::task::spawn_blocking(move || reader.checkpoints());

@@ -81,8 +81,8 @@ struct Inner {
     refusals: Mutex<RefusalLimits>,
     /// Free bytes of the store's disk if the audit directory is on it, otherwise `u64::MAX`.
     shared_free: AtomicU64,
-    /// The cluster clock in Unix milliseconds; 0 while it is unknown.
-    cluster_clock_ms: AtomicI64,
+    /// The latest date that running time has confirmed, in Unix seconds; 0 while it is unknown.
+    settled_time: AtomicI64,
     /// Since the `upkeep` thread last finished its work.
     upkeep_done: Mutex<Stopwatch>,
 }
@@ -105,7 +105,7 @@ impl Audit {
             outages: Mutex::default(),
             refusals: Mutex::default(),
             shared_free: AtomicU64::new(u64::MAX),
-            cluster_clock_ms: AtomicI64::new(0),
+            settled_time: AtomicI64::new(0),
             upkeep_done: Mutex::new(Stopwatch::start()),
         };
         Self {

@@ -80,9 +80,9 @@ fn keep(inner: &Inner, name: LogName, log: &Log, signs: bool) -> io::Result<()> 
     let rotated = log.rotate(now());
     // Retention runs after a failure too, because it may make room.
     if signs || !matches!(rotated, Ok(false)) {
-        // One wrong clock must not delete the log: the cluster clock needs a majority for large steps.
-        let agreed = Timestamp::from_millis(inner.cluster_clock_ms.load(Ordering::Relaxed));
-        let bytes = log.retain(now(), now().min(agreed))?;
+        // A wrong date must not delete the log, even if all nodes have it.
+        let settled = Timestamp::from_seconds(inner.settled_time.load(Ordering::Relaxed));
+        let bytes = log.retain(now(), now().min(settled))?;
         chancery_telemetry::audit_bytes(name.as_str(), bytes);
         if let Some(begins) = log.take_cut() {
             let cause = format!(
