@@ -295,7 +295,10 @@ impl Consensus {
             }
             Step::HandOver(heirs) => {
                 self.hand_over_to_any(heirs).await;
-                return Ok(());
+                return match self.is_leader() {
+                    true => Err("no other voter has taken over".into()),
+                    false => Ok(()),
+                };
             }
             Step::Change(change) => {
                 return self.record(Command::ChangeMembers(change.clone())).await;
