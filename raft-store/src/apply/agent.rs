@@ -95,8 +95,12 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         let Some(token) = txn.join_token(&command.token_sha256)? else {
             return repeat(txn, command);
         };
-        txn.remove_join_token(&token.sha256);
-        if token.expires_at < txn.now() {
+        let has_expired = token.expires_at < txn.now();
+        // An expired token is deleted too, as in SPIRE, unless the date has jumped and may be wrong.
+        if !has_expired || txn.settled().has_passed(token.expires_at) {
+            txn.remove_join_token(&token.sha256);
+        }
+        if has_expired {
             return Ok(Err(Refusal::TokenExpired));
         }
         (department, return_within) = (token.department, token.return_within);
@@ -123,7 +127,7 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         attestation_type: command.attestation_type.clone(),
         selectors,
         serial: command.serial.clone(),
-        expires_at: command.expires_at,
+        expires_at: recorded_expiry(txn, command.expires_at, &command.return_key),
         pending: Vec::new(),
         can_reattest: command.can_reattest,
         agent_version,
@@ -144,10 +148,9 @@ pub(super) fn attest(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
 /// may have sent the call to two nodes and uses the response that arrives first.
 fn repeat(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     let now = txn.now();
+    let level = txn.feature_level()?;
     let may_repeat = |agent: &Agent| {
-        let first = agent.token_use.as_ref();
-        !command.is_key_unproven
-            && first.is_some_and(|first| first.allows_repeat(&command.key_sha256, now))
+        !command.is_key_unproven && agent.allows_repeat(&command.key_sha256, now, level)
     };
     let Some(mut agent) = txn.agent(&command.path)?.filter(may_repeat) else {
         return Ok(Err(Refusal::TokenUnknown));
@@ -157,7 +160,7 @@ fn repeat(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
     }
     agent.add_pending(PendingSvid {
         serial: command.serial.clone(),
-        expires_at: command.expires_at,
+        expires_at: recorded_expiry(txn, command.expires_at, &command.return_key),
         return_key: command.return_key.clone(),
     });
     txn.put_agent(&agent);
@@ -170,6 +173,15 @@ pub(super) fn attest_new(txn: &mut Txn<'_>, command: &AttestAgent) -> Ruling {
         return Ok(Err(Refusal::AlreadyExists));
     }
     attest(txn, command)
+}
+
+/// The expiry to record for a new SVID. The agent's return window begins there, so an SVID that was signed
+/// while the clocks were behind must not close it.
+fn recorded_expiry(txn: &Txn<'_>, expires_at: i64, return_key: &[u8]) -> i64 {
+    match return_key.is_empty() || txn.time().origin_ms().is_none() {
+        true => expires_at,
+        false => expires_at.max(txn.settled().unix_seconds()),
+    }
 }
 
 /// Records the agent as holder of the SVID that the command makes valid. Both happen, or neither.
@@ -204,7 +216,7 @@ pub(super) fn renew(txn: &mut Txn<'_>, command: &RenewAgent) -> Ruling {
     }
     agent.add_pending(PendingSvid {
         serial: command.serial.clone(),
-        expires_at: command.expires_at,
+        expires_at: recorded_expiry(txn, command.expires_at, &command.return_key),
         return_key: command.return_key.clone(),
     });
     txn.put_agent(&agent);
@@ -215,7 +227,7 @@ pub(super) fn renew(txn: &mut Txn<'_>, command: &RenewAgent) -> Ruling {
 /// skipped: another node activated it first, or the agent was deleted.
 pub(super) fn activate(txn: &mut Txn<'_>, command: &ActivateAgents) -> Ruling {
     for activation in &command.activations {
-        let Some(mut agent) = txn.agent(&activation.path)? else {
+        let Some(agent) = txn.agent(&activation.path)? else {
             continue;
         };
         let Some(at) = agent
@@ -225,15 +237,20 @@ pub(super) fn activate(txn: &mut Txn<'_>, command: &ActivateAgents) -> Ruling {
         else {
             continue;
         };
-        let mut newer = agent.pending.split_off(at);
-        let current = newer.remove(0);
-        agent.serial = current.serial;
-        agent.expires_at = current.expires_at;
-        agent.return_key = current.return_key;
-        agent.pending = newer;
-        txn.put_agent(&agent);
+        make_current(txn, agent, at);
     }
     Ok(Ok(Outcome::default()))
+}
+
+/// Makes the pending SVID with this index the current one, and drops older ones.
+pub(super) fn make_current(txn: &mut Txn<'_>, mut agent: Agent, index: usize) {
+    let mut newer = agent.pending.split_off(index);
+    let current = newer.remove(0);
+    agent.serial = current.serial;
+    agent.expires_at = current.expires_at;
+    agent.return_key = current.return_key;
+    agent.pending = newer;
+    txn.put_agent(&agent);
 }
 
 pub(super) fn ban(txn: &mut Txn<'_>, command: &AgentPath) -> Ruling {
@@ -286,14 +303,15 @@ pub(super) fn delete(txn: &mut Txn<'_>, command: &AgentPath) -> Ruling {
     Ok(Ok(Outcome::default()))
 }
 
-/// Evicts the candidates whose SVID expired long enough ago by the cluster clock. Banned agents
+/// Evicts the candidates whose SVID expired long enough ago by the settled time. Banned agents
 /// stay: the record is the ban.
 pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneAgents) -> Ruling {
     if command.expired_for < 0 {
         return Ok(Err(Refusal::Malformed));
     }
     txn.forget_deleted_entries()?;
-    let before = txn.now().saturating_sub(command.expired_for);
+    let settled = txn.settled().unix_seconds();
+    let before = settled.saturating_sub(command.expired_for);
     let mut outcome = Outcome::default();
     let mut room = entry::Room::new();
     for path in &command.paths {
@@ -304,7 +322,7 @@ pub(super) fn prune(txn: &mut Txn<'_>, command: &PruneAgents) -> Ruling {
         if agent.is_banned()
             || !may_come_back
             || agent.expires_at >= before
-            || agent.may_return(command.default_return_within, txn.now())
+            || agent.may_return(command.default_return_within, settled)
         {
             continue;
         }
@@ -343,7 +361,10 @@ pub(super) fn prune_join_tokens(txn: &mut Txn<'_>, command: &PruneJoinTokens) ->
     if command.expired_for < 0 {
         return Ok(Err(Refusal::Malformed));
     }
-    let before = txn.now().saturating_sub(command.expired_for);
+    let before = txn
+        .settled()
+        .unix_seconds()
+        .saturating_sub(command.expired_for);
     let mut outcome = Outcome::default();
     for sha256 in &command.sha256 {
         if txn

@@ -1,8 +1,10 @@
 //! Agents that return after their SVID has expired.
 
 use super::Ruling;
-use super::agent::{renew, token_of_agent};
-use crate::command::{NoteDownstreamMember, Outcome, Refusal, ReturnAgent, SetReturnWindow};
+use super::agent::{make_current, renew, token_of_agent};
+use crate::command::{
+    NoteDownstreamMember, Outcome, Refusal, ReturnAgent, SHORT_FAULTS_LEVEL, SetReturnWindow,
+};
 use crate::view::Txn;
 
 /// The new SVID is pending, so the last key works again if the response is lost.
@@ -14,10 +16,22 @@ pub(super) fn return_agent(txn: &mut Txn<'_>, command: &ReturnAgent) -> Ruling {
         Some(member) => txn.entry(&member.entry_id)?,
         None => None,
     };
-    match agent.check_return(&command.proof, cluster, entry.as_ref(), txn.now()) {
-        Ok(()) => renew(txn, &command.renewal),
-        Err(refusal) => Ok(Err(refusal)),
+    if let Err(refusal) = agent.check_return(&command.proof, cluster, entry.as_ref(), txn.now()) {
+        return Ok(Err(refusal));
     }
+    // The proof counts as the first use of a pending SVID. Otherwise a few lost responses would push
+    // the only key that the agent has out of the list.
+    let key = &command.proof.key_sha256;
+    let proven = agent
+        .pending
+        .iter()
+        .position(|svid| svid.return_key == *key && svid.serial != agent.serial);
+    if let Some(index) = proven.filter(|_| agent.return_key != *key)
+        && txn.feature_level()? >= SHORT_FAULTS_LEVEL
+    {
+        make_current(txn, agent, index);
+    }
+    renew(txn, &command.renewal)
 }
 
 pub(super) fn allow(txn: &mut Txn<'_>) -> Ruling {

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use prost::Message;
 
 use super::{DownstreamMember, Selector};
+use crate::command::SHORT_FAULTS_LEVEL;
 
 /// A renewed agent SVID that has not been used yet. In a restored state it may also stand for all
 /// SVIDs that the agent may have received after the backup, whose serial numbers are unknown.
@@ -103,13 +104,8 @@ pub struct TokenUse {
 }
 
 impl TokenUse {
-    /// Seconds for which the attestation can be repeated.
+    /// Seconds for which the attestation can always be repeated.
     pub const REPEAT_WITHIN: i64 = 60;
-
-    /// Whether this key may repeat the attestation at `now` (Unix seconds).
-    pub fn allows_repeat(&self, key_sha256: &[u8], now: i64) -> bool {
-        self.key_sha256 == key_sha256 && now <= self.at.saturating_add(Self::REPEAT_WITHIN)
-    }
 }
 
 impl Agent {
@@ -124,6 +120,24 @@ impl Agent {
     /// Whether an agent's SVID with this serial is the current one or pending.
     pub fn may_use(&self, serial: &str) -> bool {
         self.serial == serial || self.pending.iter().any(|pending| pending.serial == serial)
+    }
+
+    /// Whether this key has used the agent's join token.
+    pub fn is_first_key(&self, key_sha256: &[u8]) -> bool {
+        self.token_use
+            .as_ref()
+            .is_some_and(|first| first.key_sha256 == key_sha256)
+    }
+
+    /// Whether this key may repeat the attestation with the join token at `now` (Unix seconds). A host
+    /// that has crashed may do so for as long as the SVID that it did not receive is current and valid.
+    pub fn allows_repeat(&self, key_sha256: &[u8], now: i64, feature_level: u32) -> bool {
+        let is_recent = |first: &TokenUse| now <= first.at.saturating_add(TokenUse::REPEAT_WITHIN);
+        let is_current = feature_level >= SHORT_FAULTS_LEVEL
+            && self.return_key == key_sha256
+            && now < self.expires_at;
+        self.is_first_key(key_sha256)
+            && (is_current || self.token_use.as_ref().is_some_and(is_recent))
     }
 
     /// Whether it is banned for good, or by a lock.

@@ -2,12 +2,13 @@
 
 use chancery_raft_store::command::{
     AttestAgent, NoteDownstreamMember, PruneAgents, RenewAgent, ReturnAgent, ReturnProof,
+    SHORT_FAULTS_LEVEL,
 };
 use chancery_raft_store::model::{DownstreamMember, Entry};
 use chancery_raft_store::{Command, Refusal};
 
 use super::agents::activate;
-use super::{AGENT, START_MS, World, agent_path, attestation};
+use super::{AGENT, START_MS, World, agent_path, attestation, token};
 use crate::support::entry;
 
 const NOW: i64 = START_MS / 1_000;
@@ -110,4 +111,60 @@ fn prune_agents_within_the_window_keeps_the_agent() {
         };
         assert_eq!(world.ok(Command::PruneAgents(prune)).removed, removed);
     }
+}
+
+/// Runs a case below feature level 23 and at it. The last command must fail only below it.
+fn succeeds_from_level_23(refusal: Refusal, case: impl Fn(&mut World) -> Command) {
+    for level in [SHORT_FAULTS_LEVEL - 1, SHORT_FAULTS_LEVEL] {
+        let mut world = world();
+        world.change_cluster(|cluster| cluster.feature_level = level);
+        let last = case(&mut world);
+        if level < SHORT_FAULTS_LEVEL {
+            assert_eq!(world.refused(last), refusal);
+        } else {
+            world.ok(last);
+        }
+    }
+}
+
+/// A renewal for the key 3.
+fn renewal(expires_at: i64) -> Command {
+    Command::RenewAgent(RenewAgent {
+        path: AGENT.into(),
+        serial: "3".into(),
+        expires_at,
+        return_key: vec![3],
+        ..RenewAgent::default()
+    })
+}
+
+#[test]
+fn return_agent_with_a_pending_key_survives_lost_responses() {
+    succeeds_from_level_23(Refusal::ReturnKeyUnknown, |world| {
+        world.ok(renewal(NOW));
+        for _ in 0..4 {
+            world.ok(with(3, 100));
+        }
+        with(3, 100)
+    });
+}
+
+#[test]
+fn attest_agent_repeated_after_ten_minutes_needs_the_first_key() {
+    let attest = |key| {
+        Command::AttestAgent(AttestAgent {
+            token_sha256: vec![7; 32],
+            key_sha256: vec![key],
+            return_key: vec![key],
+            expires_at: NOW + 3_600,
+            ..attestation(AGENT, "1")
+        })
+    };
+    succeeds_from_level_23(Refusal::TokenUnknown, |world| {
+        world.ok(Command::CreateJoinToken(token(7, 60)));
+        world.ok(attest(1));
+        world.time_ms += 600_000;
+        assert_eq!(world.refused(attest(2)), Refusal::TokenUnknown);
+        attest(1)
+    });
 }

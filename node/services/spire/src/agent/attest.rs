@@ -25,7 +25,7 @@ use chancery_identity::csr::Csr;
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::signing::Holder;
 use chancery_raft_store::apply::{hidden_token, is_hidden_token};
-use chancery_raft_store::command::{AttestAgent, Command, Outcome};
+use chancery_raft_store::command::{AttestAgent, Command, Outcome, ReturnProof};
 use chancery_raft_store::model::AuthorityKind;
 use chancery_raft_store::{Actor, Refusal};
 use chancery_service::{status, wire};
@@ -36,7 +36,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status, Streaming};
 use tracing::Instrument as _;
 
-use super::{AgentService, renew, returns};
+use super::{AgentService, returns};
 
 /// Time for the agent to send its first message.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -196,29 +196,20 @@ async fn attest(
         let (agent, proof) = returns::verify(service, &params.payload, &params.csr, stream)
             .await
             .inspect_err(|status| failed(last_svid::NAME, None, status))?;
-        let failed = |status: &Status| failed(last_svid::NAME, Some(&agent), status);
-        returns::check(&service.state, &agent, &proof).inspect_err(failed)?;
-        let actor = Actor {
-            id: agent.to_string(),
-            ..call.actor.clone()
-        };
-        let svid = renew::sign(
-            service,
-            &agent,
-            &actor,
-            &params.csr,
-            call.deadline,
-            renew::Credential::Expired(proof),
-        )
-        .await
-        .inspect_err(failed)?;
-        return Ok(AttestationResult {
-            svid: Some(svid),
-            reattestable: false,
-        });
+        return returns::sign(service, call, &agent, &params.csr, proof)
+            .await
+            .inspect_err(|status| failed(last_svid::NAME, Some(&agent), status));
     }
     let attestation = match &*params.attestor {
-        join_token::NAME => verify_join_token(&service.state, &service.trust_domain, &params).await,
+        join_token::NAME => match verify_join_token(service, &params).await {
+            Ok(VerifiedToken::Attests(attestation)) => Ok(attestation),
+            Ok(VerifiedToken::Returns(agent, proof)) => {
+                return returns::sign(service, call, &agent, &params.csr, proof)
+                    .await
+                    .inspect_err(|status| failed(join_token::NAME, Some(&agent), status));
+            }
+            Err(status) => Err(status),
+        },
         attestor => {
             verify(
                 service,
@@ -444,13 +435,26 @@ impl AttestationParams {
     }
 }
 
+/// What a join token allows.
+enum VerifiedToken {
+    /// It is unused, or the key that has used it may repeat the attestation.
+    Attests(Attestation),
+    /// The caller's key has used it too long ago for a repeat. The host never received its SVID, so
+    /// the token names the agent instead. The rules of returns decide.
+    Returns(SpiffeId, ReturnProof),
+}
+
 /// Verifies a join token before an SVID is signed. If this node does not have the token, it reads
 /// again after a barrier: the token may have been created on another node just before.
 async fn verify_join_token(
-    state: &StateHandle,
-    trust_domain: &TrustDomain,
+    service: &AgentService,
     params: &AttestationParams,
-) -> Result<Attestation, Status> {
+) -> Result<VerifiedToken, Status> {
+    let AgentService {
+        state,
+        trust_domain,
+        ..
+    } = service;
     // The cluster's time stands still during a tie, so an expired token would be accepted.
     if state.consensus().are_clocks_tied() {
         return Err(Status::unavailable(format!(
@@ -468,26 +472,39 @@ async fn verify_join_token(
     let is_unused = |token: &JoinToken| state.local().has_join_token(token.sha256());
     let token = parse(text)?;
     if is_unused(&token) {
-        return Ok(token.attestation());
+        return Ok(VerifiedToken::Attests(token.attestation()));
     }
     state.ensure_latest().await?;
     [token, parse(&hidden_token(text))?]
         .into_iter()
-        .find(|token| is_unused(token) || is_repeat(state, token, &params.csr))
-        .map(JoinToken::attestation)
+        .find_map(|token| match is_unused(&token) {
+            true => Some(VerifiedToken::Attests(token.attestation())),
+            false => verify_used_token(service, token, &params.csr),
+        })
         .ok_or_else(status::token_unknown)
 }
 
-/// Whether the key of `csr` has just used this token. The command checks again.
-fn is_repeat(state: &StateHandle, token: &JoinToken, csr: &[u8]) -> bool {
-    let first = state
-        .local()
-        .agent(token.agent_id().path())
-        .and_then(|a| a.token_use.clone());
-    first.is_some_and(|first| {
-        let key = Csr::parse(csr).ok().and_then(|csr| proven_key(&csr));
-        key.is_some_and(|key| first.allows_repeat(&key, state.earlier_clock()))
-    })
+/// `None` unless the key of `csr` has used this token. The command checks again.
+fn verify_used_token(
+    service: &AgentService,
+    token: JoinToken,
+    csr: &[u8],
+) -> Option<VerifiedToken> {
+    let state = &service.state;
+    let agent = state.local().agent(token.agent_id().path()).cloned()?;
+    let key_sha256 = proven_key(&Csr::parse(csr).ok()?).filter(|key| agent.is_first_key(key))?;
+    let level = state.local().cluster().feature_level;
+    if agent.allows_repeat(&key_sha256, state.earlier_clock(), level) {
+        return Some(VerifiedToken::Attests(token.attestation()));
+    }
+    let proof = ReturnProof {
+        key_sha256,
+        signed_at: None,
+        expires_at: agent.expires_at,
+        default_return_within: service.return_within,
+    };
+    (agent.return_window(service.return_within) > 0)
+        .then(|| VerifiedToken::Returns(token.attestation().id, proof))
 }
 
 /// SHA-256 of the key of a request, if that key signed it. The signature matters, because the

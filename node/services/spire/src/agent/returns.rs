@@ -4,6 +4,7 @@
 //! may be stolen.
 
 use aws_lc_rs::digest::{SHA256, digest};
+use chancery_api::spire::api::server::agent::v1::attest_agent_response::Result as AttestationResult;
 use chancery_attest::Challenger;
 use chancery_attest::signed_here::signed_here;
 use chancery_base::environment::random;
@@ -15,13 +16,14 @@ use chancery_identity::key::{PublicKey, SignatureAlgorithm};
 use chancery_identity::pem;
 use chancery_identity::x509_svid::{Purpose, read_svid, verify_chain};
 use chancery_issuance::issue::BACKDATE_SECONDS;
-use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{RETURNS_LEVEL, ReturnProof};
 use chancery_raft_store::model::{AuthorityKind, AuthorityStatus};
+use chancery_raft_store::{Actor, Refusal};
 use chancery_service::status;
 use tonic::Status;
 
-use super::AgentService;
+use super::attest::CallInfo;
+use super::{AgentService, renew};
 
 /// Verifies that the caller has the key of the SVID in `payload`. Returns the agent that it names.
 pub(super) async fn verify(
@@ -64,8 +66,29 @@ pub(super) async fn verify(
     Ok((svid.id, proof))
 }
 
+/// Signs the next SVID of an agent that has proved its key, if it may return.
+pub(super) async fn sign(
+    service: &AgentService,
+    call: &CallInfo,
+    agent: &SpiffeId,
+    csr: &[u8],
+    proof: ReturnProof,
+) -> Result<AttestationResult, Status> {
+    check(&service.state, agent, &proof)?;
+    let actor = Actor {
+        id: agent.to_string(),
+        ..call.actor.clone()
+    };
+    let credential = renew::Credential::Expired(proof);
+    let svid = renew::sign(service, agent, &actor, csr, call.deadline, credential).await?;
+    Ok(AttestationResult {
+        svid: Some(svid),
+        reattestable: false,
+    })
+}
+
 /// Refuses a return before an SVID is signed. The command checks again.
-pub(super) fn check(state: &StateHandle, id: &SpiffeId, proof: &ReturnProof) -> Result<(), Status> {
+fn check(state: &StateHandle, id: &SpiffeId, proof: &ReturnProof) -> Result<(), Status> {
     let now = state.earlier_clock();
     let directory = state.local();
     directory
