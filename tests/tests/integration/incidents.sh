@@ -176,7 +176,7 @@ stolen_host() {
     refuses 'was rekeyed' validate web-2 "$token"
     validate web-2 "$(token_of web-2 "$S/web")"
     refuses 'no identity issued' agent_api web-1 fetch x509
-    prints host_locked chancery-agent healthcheck -socketPath web-1/public/api.sock
+    refuses host_locked chancery-agent healthcheck -socketPath web-1/public/api.sock
     [ "$(grep -c 'failed to fetch' out)" = 0 ]
     prints '^web-1 +locked' at 1 host list -banned
     prints 'the host is locked' at 1 explain -agent web-1 -selector "unix:uid:$UID"

@@ -1,0 +1,150 @@
+# shellcheck shell=bash
+# The scenarios of host_faults.rs.
+# shellcheck disable=SC2119 # The flags of first are optional.
+set -u
+# shellcheck source=tests/tests/integration/scenario.sh
+. "$(dirname "$0")/scenario.sh"
+
+DATA=web-1/chancery-agent.data
+ask() { chancery-agent "$@" -socketPath web-1/public/api.sock; }
+# A new audience needs a signature of the server.
+works() { ask api fetch jwt -audience "a$RANDOM"; }
+logged() { [ "$(grep -c -- "$2" "$3.log")" -ge "$1" ]; } # how often, the text, the machine
+has_exited() { ! kill -0 "${PID[$1]}"; }
+# A folder in place of the temporary file makes each write of the state fail.
+fill() { eventually mkdir "$1/agent.json.part"; }
+empty() { rmdir "$1/agent.json.part"; }
+restore() {
+    stop 1
+    mv 1/chancery.data "before-$1"
+    chancery backup restore -config 1/chancery.toml -file "$1"
+    start 1
+}
+
+full_disk() {
+    echo 'issuance.agent_ttl = "6s"' >>extra
+    first
+    host 1 web-1 ''
+    fill "$DATA"
+    eventually logged $(($(grep -c 'rotated agent SVID' web-1.log) + 2)) 'rotated agent SVID' web-1
+    prints state_not_saved ask healthcheck
+    stop web-1
+    run_agent web-1
+    eventually works
+
+    # A copy of the disk stops working when the host can save a new key.
+    cp -r "$DATA" snapshot
+    empty "$DATA"
+    eventually lacks "$(grep '"key"' snapshot/agent.json | sed 's/+/./g')" cat "$DATA/agent.json"
+    eventually logged $(($(grep -c 'rotated agent SVID' web-1.log) + 1)) 'rotated agent SVID' web-1
+    stop web-1
+    cp snapshot/agent.json "$DATA"
+    run_agent web-1
+    eventually grep -E 'not its last SVID|removing SVID' web-1.log
+    refuses '' ask healthcheck
+}
+
+interrupted_attestation() {
+    first
+    at 1 invite host web-1 >invitation
+    chancery-agent join -dir web-1 <invitation
+    # As if `join` had crashed after it used the invitation.
+    rm web-1/agent.toml web-1/*.join-token
+    chancery-agent join -dir web-1 <invitation
+    mkdir -p "$DATA"
+    fill "$DATA"
+    refuses agent.json timeout 60 chancery-agent run -config web-1/agent.toml
+    prints '^1 attested' at 1 agent count
+    empty "$DATA"
+    run_agent web-1
+    eventually ask healthcheck
+    [ ! -e "$DATA/agent.token-key" ]
+}
+
+wrong_backup() {
+    first
+    at 1 backup save -file wrong
+    host 1 web-1 ''
+    at 1 backup save -file right
+    restore wrong
+    eventually has_exited web-1
+    restore right
+    run_agent web-1
+    eventually works
+    [ ! -e "$DATA/agent.refused.json" ]
+
+    at 1 agent allow-returns
+    at 1 agent evict -spiffeID "$(grep -o "${S}[^\"]*" "$DATA/agent.json")"
+    eventually has_exited web-1
+    : >web-1.log
+    run_agent web-1
+    eventually grep 'refuses this agent.*it was evicted' web-1.log
+    refuses '' ask healthcheck
+    [ ! -e "$DATA/agent.json" ]
+}
+
+started_while_locked() {
+    echo 'issuance.agent_ttl = "4s"' >>extra
+    first
+    host 1 web-1 ''
+    stop web-1
+    at 1 lock -host web-1 -reason lost
+    has_expired() { [ "$(date +%s)" -gt "$(grep expires_at "$DATA/agent.json" | tr -dc 0-9)" ]; }
+    eventually has_expired
+    run_agent web-1
+    eventually grep 'is locked' web-1.log
+    at 1 unlock -host web-1
+    eventually works
+}
+
+clock_set_back() {
+    first
+    mkdir clock
+    host 1 web-1 ''
+    stop web-1
+    CHANCERY_FAULT_CLOCK_DIR=$PWD/clock run_agent web-1
+    eventually works
+    echo -60000 >clock/all
+    works
+    eventually prints host_clock_wrong ask healthcheck
+}
+
+quiet_renewal() {
+    printf '%s\n' 'issuance.agent_ttl = "6s"' 'node_attestors.x509pop.mode = "spiffe"' >>extra
+    first
+    mkdir web-1
+    at 1 x509 mint -spiffeID "$S/spire-exchange/web-1" -write web-1
+    cat >web-1/agent.toml <<TOML
+trust_domain = "example.org"
+servers = ["127.0.0.1:$((PORT + 3))"]
+trust_bundle_path = "$PWD/web-1/bundle.pem"
+data_dir = "$PWD/$DATA"
+socket_path = "$PWD/web-1/public/api.sock"
+watch_revocations = true
+node_attestor.x509pop = { private_key_path = "$PWD/web-1/key.pem", certificate_path = "$PWD/web-1/svid.pem" }
+TOML
+    run_agent web-1
+    eventually logged 3 'Successfully reattested' web-1
+    lacks 'WARN|ERROR' cat web-1.log
+}
+
+full_disk_of_a_department() {
+    cp extra defaults
+    echo 'issuance.agent_ttl = "6s"' >>extra
+    first
+    cp defaults extra
+    at 1 department create shop
+    at 1 invite department shop | set_up 2 join
+    start 2
+    eventually prints note_downstream_member at 1 audit search -log admin -limit 0 -output json
+    fill 2/chancery.data/upstream
+    eventually logged $(($(grep -c 'Renewing agent SVID' 1.log) + 3)) 'Renewing agent SVID' 1
+    stop 2
+    empty 2/chancery.data/upstream
+    start 2
+    at 1 department update shop -dnsSuffix back.test
+    eventually prints back.test at 2 department show shop
+    prints '^1 attested' at 1 agent count
+}
+
+"$1"
