@@ -1,5 +1,6 @@
 //! Conditions in `cluster status`, `healthcheck` and the metrics.
 
+mod hosts;
 mod log;
 
 use std::os::unix::fs::PermissionsExt as _;

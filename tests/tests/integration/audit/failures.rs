@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, ensure};
 use chancery_tests::agent::Agent;
 use chancery_tests::cluster::{Cluster, Node, entry_ids, eventually, text};
+use chancery_tests::faults::tracer::Tracer;
 use tonic::Code;
 
 use super::{LIMIT, call, directory, run, search, segments, start, verify};
@@ -211,4 +212,25 @@ async fn issuance_past_its_retention_evicts_no_change() -> anyhow::Result<()> {
     let (is_intact, page) = verify(&directory(&node), &[])?;
     ensure!(is_intact, "{page}");
     Ok(())
+}
+
+#[tokio::test]
+async fn status_write_hangs_without_a_caller_reports_audit_failing() -> anyhow::Result<()> {
+    let cluster = start(3, "", "")?;
+    let [asked, _, hanging] = cluster.nodes() else {
+        anyhow::bail!("three nodes")
+    };
+    let segment = eventually("a segment", LIMIT, || async {
+        Ok(segments(hanging, "admin")?
+            .pop()
+            .filter(|path| !path.ends_with("new")))
+    })
+    .await?;
+    let files = [segment.join("tile/entries/000")];
+    let tracer = Tracer::hang_writes(&hanging.pid.to_string(), cluster.dir(), &files).await?;
+    write(&cluster, asked, "/elsewhere").await?;
+    let condition = cluster.condition(asked, "audit_failing").await?;
+    ensure!(condition["node_ids"][0] == *hanging.id, "{condition}");
+    tracer.detach()?;
+    cluster.until_well(asked).await
 }
