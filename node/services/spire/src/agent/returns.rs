@@ -74,7 +74,7 @@ pub(super) async fn sign(
     csr: &[u8],
     proof: ReturnProof,
 ) -> Result<AttestationResult, Status> {
-    check(&service.state, agent, &proof)?;
+    check(service, agent, &proof)?;
     let actor = Actor {
         id: agent.to_string(),
         ..call.actor.clone()
@@ -88,9 +88,9 @@ pub(super) async fn sign(
 }
 
 /// Refuses a return before an SVID is signed. The command checks again.
-fn check(state: &StateHandle, id: &SpiffeId, proof: &ReturnProof) -> Result<(), Status> {
-    let now = state.earlier_clock();
-    let directory = state.local();
+fn check(service: &AgentService, id: &SpiffeId, proof: &ReturnProof) -> Result<(), Status> {
+    let now = service.state.earlier_clock();
+    let directory = service.state.local();
     directory
         .agent(id.path())
         .ok_or(Refusal::ReturnKeyUnknown)
@@ -100,6 +100,11 @@ fn check(state: &StateHandle, id: &SpiffeId, proof: &ReturnProof) -> Result<(), 
                 .as_ref()
                 .and_then(|member| directory.entry(&member.entry_id));
             agent.check_return(proof, directory.cluster(), entry.map(AsRef::as_ref), now)
+        })
+        .inspect_err(|refusal| {
+            service
+                .refused_hosts
+                .note_return(&directory, id.path(), proof, *refusal)
         })
         .map_err(|refusal| status::refused(refusal, "agent"))
 }
