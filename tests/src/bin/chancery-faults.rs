@@ -1,13 +1,14 @@
 //! Injects the faults of `docs/contributing/testing.md` into clusters of real processes.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use chancery_tests::faults::regions::{self, Scenario};
-use chancery_tests::faults::{self, Extent, Plan, catalogue, lab, measures};
+use chancery_tests::faults::{self, Extent, Plan, accidents, catalogue, lab, measures};
 use clap::Parser;
 
 /// Injects faults into clusters of real processes and checks the answers that clients receive.
@@ -21,7 +22,8 @@ struct Args {
     #[arg(long)]
     seed: Option<u64>,
     /// Number of rounds of each fault or measure, instead of a duration:
-    /// `kill-leader=100,bans=5000`; `full` is the set of `make reliability`.
+    /// `kill-leader=100,bans=5000`; `full` is the set of `make reliability`, and `accidents` is
+    /// its part with three rounds of each accident and twenty pairs.
     #[arg(long, value_parser = counts, conflicts_with_all = ["duration", "only"])]
     counts: Option<Counts>,
     /// Write the result of each round to this file, and resume after the rounds in it.
@@ -39,6 +41,9 @@ struct Args {
     /// Nodes of a cluster, 3 or 5, for faults that do not need a certain number.
     #[arg(long, default_value_t = 3)]
     nodes: usize,
+    /// Number of accidents that run at once.
+    #[arg(long, default_value = "6")]
+    jobs: NonZeroUsize,
     /// Keep logs and histories.
     #[arg(long)]
     keep: bool,
@@ -60,11 +65,14 @@ fn duration(text: &str) -> Result<Duration, String> {
 struct Counts(BTreeMap<String, usize>);
 
 fn counts(text: &str) -> Result<Counts, String> {
-    let text = if text == "full" {
-        catalogue::FULL_COUNTS
-    } else {
-        text
-    };
+    if matches!(text, "full" | "accidents") {
+        let accidents = accidents::list().map_err(|error| format!("{error:#}"))?;
+        let mut all: BTreeMap<_, _> = accidents.into_iter().map(|a| (a.name, a.rounds)).collect();
+        if text == "full" {
+            all.extend(counts(catalogue::FULL_COUNTS)?.0);
+        }
+        return Ok(Counts(all));
+    }
     let counts = text.split(',').map(|item| {
         let (name, count) = item
             .split_once('=')
@@ -83,19 +91,8 @@ fn say(text: &str) {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    if args.list {
-        for fault in catalogue::FAULTS {
-            say(&format!("{:16} {}", fault.name, fault.what));
-        }
-        for measure in measures::MEASURES {
-            say(&format!(
-                "{:16} {} (with --counts only)",
-                measure.name, measure.what
-            ));
-        }
-        return ExitCode::SUCCESS;
-    }
     let result = match lab::inside() {
+        _ if args.list => list(),
         Some(dir) if !args.regions.is_empty() => run_regions(&args, &dir),
         Some(dir) => run(&args, &dir),
         None => Err(lab::enter()),
@@ -107,6 +104,22 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn list() -> anyhow::Result<ExitCode> {
+    for fault in catalogue::FAULTS {
+        say(&format!("{:24} {}", fault.name, fault.what));
+    }
+    for accident in accidents::list()? {
+        say(&format!("{:24} {}", accident.name, accident.what));
+    }
+    for measure in measures::MEASURES {
+        say(&format!(
+            "{:24} {} (with --counts only)",
+            measure.name, measure.what
+        ));
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 fn run(args: &Args, dir: &Path) -> anyhow::Result<ExitCode> {
@@ -121,6 +134,7 @@ fn run(args: &Args, dir: &Path) -> anyhow::Result<ExitCode> {
         seed: args.seed.unwrap_or(fresh.as_secs()),
         only: args.only.clone(),
         nodes: args.nodes,
+        jobs: args.jobs,
         keep: args.keep,
         record: args.record.clone(),
     };

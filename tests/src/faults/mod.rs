@@ -6,6 +6,7 @@
 //! if a client received no answer, the outcome is treated as unknown. `docs/contributing/testing.md` describes
 //! the faults and what is checked.
 
+pub mod accidents;
 mod audit;
 pub mod catalogue;
 pub mod clients;
@@ -36,11 +37,13 @@ pub mod tracer;
 pub mod workloads;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 
+use accidents::Accident;
 use catalogue::{FAULTS, Fault, Situation};
 use clients::issuers::Workload;
 use cluster::{Cluster, Shape};
@@ -71,6 +74,8 @@ pub struct Plan {
     pub only: Vec<String>,
     /// Cluster size for faults that do not need a certain one.
     pub nodes: usize,
+    /// Number of accidents that run at once.
+    pub jobs: NonZeroUsize,
     /// Whether logs and histories stay.
     pub keep: bool,
     /// File with the findings, from which an interrupted run resumes.
@@ -99,39 +104,47 @@ pub async fn run(plan: &Plan, dir: &Path, say: &dyn Fn(&str)) -> anyhow::Result<
         "--nodes must be 3 or 5, not {}",
         plan.nodes
     );
-    let faults = chosen(plan)?;
-    let record = match &plan.record {
+    let accidents = accidents::list()?;
+    let faults = chosen(plan, &accidents)?;
+    let mut record = match &plan.record {
         Some(path) => Record::open(path, &Origin::now(plan.seed)?)?,
         None => Record::unkept(),
     };
     if !record.found().is_empty() {
         say(&format!("goes on behind {} findings", record.found().len()));
     }
-    let checker = history::build_checker(dir)?;
-    let observer = workloads::build_observer(dir)?;
-    lab::Network::prepare()?;
-    let mut run = Run {
-        plan,
-        dir,
-        say,
-        checker: &checker,
-        observer: &observer,
-        record,
-        rounds: 0,
-        clusters: 0,
+    let mut rounds = accidents::run(plan, &accidents, dir, &mut record, say).await?;
+    let has_measures = match &plan.extent {
+        Extent::Counts(counts) => MEASURES.iter().any(|m| counts.contains_key(m.name)),
+        Extent::Time(_) => false,
     };
-    match &plan.extent {
-        Extent::Time(duration) => run.timed(&faults, *duration, began).await?,
-        Extent::Counts(counts) => {
-            run.counted(&faults, counts).await?;
-            run.banned(counts).await?;
-            run.signed(counts).await?;
+    if has_measures || !faults.is_empty() {
+        let checker = history::build_checker(dir)?;
+        let observer = workloads::build_observer(dir)?;
+        lab::Network::prepare()?;
+        let mut run = Run {
+            plan,
+            dir,
+            say,
+            checker: &checker,
+            observer: &observer,
+            record: &mut record,
+            rounds: 0,
+            clusters: 0,
+        };
+        match &plan.extent {
+            Extent::Time(duration) => run.timed(&faults, *duration, began).await?,
+            Extent::Counts(counts) => {
+                run.counted(&faults, counts).await?;
+                run.banned(counts).await?;
+                run.signed(counts).await?;
+            }
         }
+        rounds += run.rounds;
     }
-    let table = Table::of(run.record.found());
+    let table = Table::of(record.found());
     say(&format!(
-        "{} rounds in {:.0} s; {}",
-        run.rounds,
+        "{rounds} rounds in {:.0} s; {}",
         began.elapsed().as_secs_f64(),
         table.totals()
     ));
@@ -143,14 +156,15 @@ pub async fn run(plan: &Plan, dir: &Path, say: &dyn Fn(&str)) -> anyhow::Result<
 }
 
 /// The faults of a run.
-fn chosen(plan: &Plan) -> anyhow::Result<Vec<&'static Fault>> {
+fn chosen(plan: &Plan, accidents: &[Accident]) -> anyhow::Result<Vec<&'static Fault>> {
+    let is_fault =
+        |name: &str| catalogue::find(name).is_some() || accidents.iter().any(|a| a.name == name);
     for name in &plan.only {
-        catalogue::find(name)
-            .with_context(|| format!("no fault is called {name:?}: see --list"))?;
+        ensure!(is_fault(name), "no fault is called {name:?}: see --list");
     }
     if let Extent::Counts(counts) = &plan.extent {
         for name in counts.keys() {
-            let known = catalogue::find(name).is_some() || MEASURES.iter().any(|m| m.name == name);
+            let known = is_fault(name) || MEASURES.iter().any(|m| m.name == name);
             ensure!(known, "no fault or measure is called {name:?}: see --list");
         }
     }
@@ -169,7 +183,7 @@ struct Run<'a> {
     say: &'a dyn Fn(&str),
     checker: &'a Path,
     observer: &'a Path,
-    record: Record,
+    record: &'a mut Record,
     rounds: usize,
     clusters: usize,
 }

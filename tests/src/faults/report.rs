@@ -8,7 +8,7 @@ use super::measures::MEASURES;
 use super::record::Finding;
 
 /// Findings for each fault and measure.
-pub struct Table<'a>(BTreeMap<usize, Row<'a>>);
+pub struct Table<'a>(BTreeMap<(usize, &'a str), Row<'a>>);
 
 #[derive(Default)]
 struct Row<'a> {
@@ -28,7 +28,7 @@ fn middle_and_worst(times: impl Iterator<Item = u64>) -> [String; 2] {
     [shown(sorted.get(sorted.len() / 2)), shown(sorted.last())]
 }
 
-/// Position of a name in the tables.
+/// Position of a name in the tables. Accidents share the last one.
 fn place(name: &str) -> usize {
     let faults = FAULTS.iter().map(|f| f.name);
     let names = faults.chain(MEASURES.iter().map(|m| m.name));
@@ -48,9 +48,9 @@ impl Row<'_> {
 impl<'a> Table<'a> {
     /// A summary of all findings.
     pub fn of(found: &'a [Finding]) -> Self {
-        let mut rows: BTreeMap<usize, Row<'a>> = BTreeMap::new();
+        let mut rows: BTreeMap<(usize, &'a str), Row<'a>> = BTreeMap::new();
         for finding in found {
-            let row = rows.entry(place(&finding.of)).or_default();
+            let row = rows.entry((place(&finding.of), &finding.of)).or_default();
             row.name = &finding.of;
             row.findings.push(finding);
         }

@@ -95,6 +95,15 @@ fn faults_lagging_follower_gives_each_workload_its_own_identity() -> anyhow::Res
 }
 
 #[test]
+fn faults_wrong_date_on_all_servers_does_no_lasting_damage() -> anyhow::Result<()> {
+    let output = Command::new(bin_dir()?.join("chancery-faults"))
+        .args(["--counts", "date-ahead=1,date-behind=1", "--seed", "1"])
+        .output()?;
+    ensure!(output.status.success(), "{}", text(&output));
+    Ok(())
+}
+
+#[test]
 fn faults_without_tools_or_privileges_reports_what_to_do() -> anyhow::Result<()> {
     let program = bin_dir()?.join("chancery-faults");
     let without_tools = Command::new(&program).env("PATH", "/nowhere").output()?;
