@@ -121,7 +121,10 @@ fn stored(config: &Config) -> Result<Kept, String> {
     if !dir.exists() {
         return Ok(Kept::Nothing);
     }
-    let stored = Store::open(dir, config.keys).and_then(|store| store.load());
+    let stored = Store::open(dir, config.keys).and_then(|store| match store.load()? {
+        Kept::Nothing => store.load_refused(),
+        kept => Ok(kept),
+    });
     stored.map_err(|error| format!("data_dir: {error}"))
 }
 

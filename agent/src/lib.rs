@@ -12,6 +12,7 @@
 //! | `log_spire` | writes the log in the format of SPIRE's agent |
 //! | `refusals` | distinguishes a server's refusal from an outage |
 //! | `acceptance` | checks each new SVID, and asks another node if it is unusable |
+//! | `clock` | detects steps of the host's clock |
 //! | `entry` | registration entries |
 //! | `manager` | follows the registry, renews SVIDs and publishes snapshots |
 //! | `snapshot` | what the manager publishes, and which SVIDs workloads want |
@@ -43,6 +44,7 @@ mod admin;
 mod attest;
 mod checks;
 pub mod cli;
+mod clock;
 mod conditions;
 mod config;
 mod diagnostics;

@@ -46,6 +46,8 @@ pub(crate) struct Snapshot {
     pub(crate) federated: BTreeMap<String, Arc<Bundle>>,
     /// The last request for SVIDs failed, for example because no server is reachable.
     pub(crate) is_signing_failing: bool,
+    /// The host is locked, so it has no identities.
+    pub(crate) is_host_locked: bool,
 }
 
 impl Snapshot {
@@ -88,11 +90,11 @@ impl Snapshot {
             .count()
     }
 
-    /// Whether the agent is healthy: not if every SVID is missing or expired and no server can
-    /// sign now. An agent whose entries are refused stays healthy, since a restart would not help.
+    /// Whether the agent is ready: not if its host is locked, or if every SVID is missing and no server
+    /// signs one. A host without entries is ready.
     pub(crate) fn is_serving(&self, now: i64) -> bool {
         let missing = self.missing_svids(now);
-        !self.is_signing_failing || missing == 0 || missing < self.of_workloads().count()
+        !self.is_host_locked && (missing == 0 || missing < self.of_workloads().count())
     }
 
     /// Whether a missing SVID cannot be signed soon, so that workloads should not wait for it.
@@ -111,6 +113,7 @@ impl Snapshot {
         };
         let pairs = self.identities.values().zip(other.identities.values());
         self.is_signing_failing == other.is_signing_failing
+            && self.is_host_locked == other.is_host_locked
             && self.feed_index == other.feed_index
             && self.bundle == other.bundle
             && self.federated == other.federated
@@ -214,9 +217,22 @@ impl Drop for DemandGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::workload::testing::Host;
 
     fn ids(ids: &[&str]) -> BTreeSet<String> {
         ids.iter().map(|id| (*id).to_owned()).collect()
+    }
+
+    #[test]
+    fn is_serving_every_svid_refused_is_false() {
+        let mut snapshot =
+            Snapshot::clone(&Host::default().entry("a", &["unix:uid:1"], "").snapshot());
+        for is_refused in [false, true] {
+            let identity = snapshot.identities.get_mut("a").unwrap();
+            identity.svid = None;
+            identity.is_refused = is_refused;
+            assert_eq!(snapshot.is_serving(0), !is_refused);
+        }
     }
 
     #[tokio::test]

@@ -4,9 +4,11 @@
 //! of the other. So the agent first waits a moment for its own update, and then asks another node.
 
 mod rules;
+mod server_clock;
 #[cfg(test)]
 mod tests;
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -18,8 +20,8 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use self::rules::Clock;
-pub(crate) use self::rules::{Flaw, Rules, check_renewal};
+pub(crate) use self::rules::{Clock, Flaw, Rules, check_renewal};
+pub(crate) use self::server_clock::ServerClock;
 use crate::entry::Entry;
 use crate::snapshot::{Snapshot, Snapshots};
 
@@ -56,6 +58,7 @@ pub(crate) type Results<T> = Vec<Result<T, Failure>>;
 pub(crate) struct Requester {
     pub(crate) servers: Arc<Servers>,
     pub(crate) snapshots: Snapshots,
+    pub(crate) server_clock: Arc<ServerClock>,
     /// Returns the agent's own SVID.
     pub(crate) own_svid: Box<dyn Fn() -> Svid + Send + Sync>,
 }
@@ -77,10 +80,22 @@ impl Requester {
     {
         let seen = self.snapshots.borrow().as_ref().map_or(0, |s| s.feed_index);
         let rejected = OnceLock::new();
+        let too_early = AtomicU32::new(0);
         let ask_node = |channel| async {
             let results = self
-                .check_all(entries, ask(channel, seen).await?, &check)
+                .check_all(
+                    entries,
+                    ask(channel, seen).await?,
+                    &check,
+                    too_early.load(Ordering::Relaxed),
+                )
                 .await?;
+            if results
+                .iter()
+                .any(|result| flaw(result) == Some(&Flaw::NotYetValid))
+            {
+                too_early.fetch_add(1, Ordering::Relaxed);
+            }
             let error = match results.iter().find_map(flaw) {
                 Some(flaw) if results.iter().all(Result::is_err) => flaw.to_string(),
                 _ => return Ok(results),
@@ -117,11 +132,13 @@ impl Requester {
     }
 
     /// Checks the items of one response. Repeats that with newer snapshots, while those could help.
+    /// `too_early` counts the earlier responses whose SVIDs were not valid yet.
     async fn check_all<R, T>(
         &self,
         entries: &[Arc<Entry>],
         items: Vec<Result<R, Status>>,
         check: impl Fn(&Rules<'_>, &R) -> Result<T, Flaw>,
+        too_early: u32,
     ) -> Result<Results<T>, Status> {
         if items.len() != entries.len() {
             return Err(Status::internal(format!(
@@ -135,13 +152,18 @@ impl Requester {
             let Some(snapshot) = snapshots.borrow_and_update().clone() else {
                 return Err(Status::unavailable("the agent has not synced yet"));
             };
-            let clock = Clock::new(environment::now(), &(self.own_svid)());
+            let clock = Clock::new(
+                environment::now(),
+                &(self.own_svid)(),
+                &self.server_clock,
+                too_early,
+            );
             let mut results = Vec::with_capacity(items.len());
             for (entry, item) in entries.iter().zip(&items) {
                 let rules = Rules {
                     entry,
                     bundle: &snapshot.bundle,
-                    clock,
+                    clock: clock.clone(),
                 };
                 results.push(match item.as_ref().map(|item| check(&rules, item)) {
                     Ok(Ok(svid)) => Ok(svid),

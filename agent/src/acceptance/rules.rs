@@ -16,11 +16,10 @@ use chancery_identity::key::PublicKey;
 use chancery_identity::pki::{self, Origin};
 use chancery_identity::{jwt_svid, wit_svid, x509_svid};
 
+use super::ServerClock;
+use crate::clock::CLOCK_WITHIN;
 use crate::entry::Entry;
 use crate::workload::unverified_jwt::UnverifiedJwt;
-
-/// How far in the future an SVID may begin.
-const SKEW_SECONDS: i64 = 30;
 
 /// Why workloads must not receive an SVID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -41,16 +40,19 @@ pub(crate) enum Flaw {
 }
 
 /// The times, in Unix seconds, with which lifetimes are compared.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Clock {
+#[derive(Debug, Clone)]
+pub(crate) struct Clock {
     now: i64,
     latest_start: i64,
+    servers: Arc<ServerClock>,
+    /// Earlier responses to the same call that were not valid yet.
+    rejections: u32,
 }
 
 impl Clock {
-    /// If the agent's own SVID arrived before its start, this host's clock is behind by that much. Other
-    /// SVIDs may then start as much later: they are valid for the workloads' peers.
-    pub(super) fn new(now: i64, own: &Svid) -> Self {
+    /// If the agent's own SVID arrived before its start, this host's clock may be behind by that much.
+    /// Other SVIDs may then start as much later, unless a node agrees with the host.
+    pub(crate) fn new(now: i64, own: &Svid, servers: &Arc<ServerClock>, rejections: u32) -> Self {
         let validity = own
             .chain
             .first()
@@ -58,13 +60,21 @@ impl Clock {
         let behind = validity.map_or(0, |(start, _)| start.saturating_sub(own.issued_at.min(now)));
         Self {
             now,
-            latest_start: (now + SKEW_SECONDS).saturating_add(behind.max(0)),
+            latest_start: (now + CLOCK_WITHIN).saturating_add(behind.max(0)),
+            servers: Arc::clone(servers),
+            rejections,
         }
     }
 
-    fn check(self, start: i64, end: i64) -> Result<(), Flaw> {
+    fn check(&self, start: i64, end: i64) -> Result<(), Flaw> {
         require(self.now < end, Flaw::Expired)?;
-        require(start <= self.latest_start, Flaw::NotYetValid)
+        self.check_start(start, self.latest_start)
+    }
+
+    fn check_start(&self, start: i64, latest: i64) -> Result<(), Flaw> {
+        let is_valid = self.servers.is_on_time(start, self.now)
+            || start <= latest && self.servers.is_host_behind(self.rejections);
+        require(is_valid, Flaw::NotYetValid)
     }
 }
 
@@ -139,7 +149,7 @@ pub(crate) fn check_renewal(
     own: &Svid,
     csr: &[u8],
     chain: &[Vec<u8>],
-    now: i64,
+    clock: &Clock,
 ) -> Result<(), Flaw> {
     let leaf = chain.first().ok_or_else(|| invalid("no certificate"))?;
     let facts = x509_svid::read_svid(leaf).map_err(invalid)?;
@@ -150,7 +160,12 @@ pub(crate) fn check_renewal(
     let request = Csr::parse(csr).map_err(invalid)?;
     require(facts.public_key == *request.public_key(), Flaw::OtherKey)?;
     // If both seem expired, this host's clock is ahead, and servers accept the new one for longer.
-    require(now < facts.not_after || own.has_expired(now), Flaw::Expired)
+    require(
+        clock.now < facts.not_after || own.has_expired(clock.now),
+        Flaw::Expired,
+    )?;
+    // Nodes with the right time would refuse an SVID from one that is ahead.
+    clock.check_start(facts.not_before, i64::MAX)
 }
 
 fn key_of<'a>(authorities: &'a [JwtAuthority], key_id: &str) -> Result<&'a PublicKey, Flaw> {

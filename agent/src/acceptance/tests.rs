@@ -120,11 +120,15 @@ fn own_svid(lifetime: (i64, i64)) -> Svid {
     }
 }
 
+fn clock() -> Clock {
+    Clock::new(NOW, &own_svid(VALID), &Arc::new(ServerClock::new(NOW)), 0)
+}
+
 fn rules(snapshot: &Snapshot) -> Rules<'_> {
     Rules {
         entry: &snapshot.identities["a"].entry,
         bundle: &snapshot.bundle,
-        clock: Clock::new(NOW, &own_svid(VALID)),
+        clock: clock(),
     }
 }
 
@@ -138,7 +142,7 @@ fn rules_each_kind_of_svid_with_a_flaw_names_it() {
         (&trusted, OTHER, VALID, Err(Flaw::OtherVersion)),
         (&revoked, OWN, VALID, Err(Flaw::UnknownAuthority)),
         (&trusted, OWN, (NOW - 100, NOW), Err(Flaw::Expired)),
-        (&trusted, OWN, (NOW + 31, NOW + 100), Err(Flaw::NotYetValid)),
+        (&trusted, OWN, (NOW + 40, NOW + 100), Err(Flaw::NotYetValid)),
     ] {
         let origin = rules.x509(&authority.x509(id, &key, lifetime), public.spki_der(), None);
         assert_eq!(origin.map(|origin| origin.not_after), expected);
@@ -211,14 +215,44 @@ fn x509_below_an_intermediate_ends_with_it() {
 }
 
 #[test]
-fn rules_on_a_host_whose_clock_is_behind_accept_svids_that_start_as_late() {
+fn rules_svid_from_the_future_is_accepted_only_while_no_node_agrees_with_the_host() {
     let authority = Authority::new("k");
-    let (snapshot, later) = (authority.snapshot(), (NOW + 600, NOW + 900));
+    let snapshot = authority.snapshot();
+    let later = (NOW + 600, NOW + 900);
+    let servers = Arc::new(ServerClock::new(NOW));
+    for (case, own, lifetime, rejections, expected) in [
+        ("another node may be right", later, later, 0, false),
+        ("the agent's own SVID was on time", VALID, later, 2, false),
+        ("all nodes are ahead", later, later, 2, true),
+        ("that is remembered", later, later, 0, true),
+        ("a node agrees with the host", later, VALID, 0, true),
+        ("so the other one is wrong", later, later, 0, false),
+    ] {
+        let rules = Rules {
+            clock: Clock::new(NOW, &own_svid(own), &servers, rejections),
+            ..rules(&snapshot)
+        };
+        assert_eq!(
+            rules.jwt(&authority.jwt(OWN, lifetime)).is_ok(),
+            expected,
+            "{case}"
+        );
+    }
+}
+
+#[test]
+fn rules_after_the_clock_was_set_back_accept_new_svids() {
+    let authority = Authority::new("k");
+    let snapshot = authority.snapshot();
+    let own = Svid {
+        issued_at: NOW - 600,
+        ..own_svid((NOW - 610, NOW + 900))
+    };
     let rules = Rules {
-        clock: Clock::new(NOW, &own_svid(later)),
+        clock: Clock::new(NOW - 60, &own, &Arc::new(ServerClock::new(NOW)), 0),
         ..rules(&snapshot)
     };
-    assert_eq!(rules.jwt(&authority.jwt(OWN, later)), Ok(later.1));
+    assert_eq!(rules.jwt(&authority.jwt(OWN, VALID)), Ok(VALID.1));
 }
 
 #[test]
@@ -230,12 +264,16 @@ fn check_renewal_unusable_svid_does_not_replace_a_valid_one() {
             &own_svid(VALID),
             &csr,
             &authority.x509(id, key, lifetime),
-            NOW,
+            &clock(),
         )
     };
     assert_eq!(check(OWN, &own, VALID), Ok(()));
     assert_eq!(check(OWN, &own, (0, NOW)), Err(Flaw::Expired));
     assert_eq!(check(OWN, &other, VALID), Err(Flaw::OtherKey));
+    assert_eq!(
+        check(OWN, &own, (NOW + 300, NOW + 900)),
+        Err(Flaw::NotYetValid)
+    );
     assert!(check(OTHER, &own, VALID).is_err());
 }
 
@@ -274,6 +312,7 @@ async fn request_with_update_after(
     let requester = Requester {
         servers: Arc::new(Servers::new(nodes, None, Proxy::default()).unwrap()),
         snapshots: published.subscribe(),
+        server_clock: Arc::new(ServerClock::new(environment::now())),
         own_svid: Box::new(|| own_svid((0, 1))),
     };
     let calls = AtomicUsize::new(0);

@@ -18,14 +18,15 @@ mod used;
 use std::path::Path;
 use std::time::Duration;
 
-use chancery_base::environment;
+use chancery_base::environment::{self, Clock as _, SystemClock};
 use chancery_base::secret_file::{SecretFile, SecretFileError};
 use chancery_client::attest::x509pop::PopError;
-use chancery_client::attest::{self as protocol, Proof, last_svid};
-use chancery_client::credentials::Svid;
+use chancery_client::attest::{self as protocol, Proof};
+use chancery_client::credentials::{KeyAndCsr, Svid};
+use chancery_client::missed_roots;
 use chancery_client::servers::{Backoff, Servers};
-use chancery_client::state::{Kept, State, Store};
-use chancery_client::tls::{Credential as _, Trust};
+use chancery_client::state::{Kept, Keys, State, Store};
+use chancery_client::tls::Trust;
 use tokio::time::Instant;
 use tonic::Code;
 use zeroize::Zeroizing;
@@ -44,7 +45,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Longest pause that a server can request.
 const REQUESTED_PAUSE_MAX: Duration = Duration::from_secs(3_600);
 /// How long an agent tries to attest at its start.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same after a server has asked it to wait. Many machines that start at once may need the
 /// quota of their cloud for a long time.
 const THROTTLED_TIMEOUT: Duration = Duration::from_secs(2 * 3_600);
@@ -119,11 +120,20 @@ pub(crate) struct AttestContext<'a> {
     pub(crate) servers: &'a Servers,
     pub(crate) config: &'a Config,
     pub(crate) token: Option<&'a str>,
-    /// An expired SVID. If it is set, its key is the proof.
+    /// The agent's last SVID, with which it can fetch roots that it has missed.
     pub(crate) last: Option<&'a Svid>,
     pub(crate) store: &'a Store,
     pub(crate) used: &'a Used,
     pub(crate) plugins: &'a AgentPlugins,
+}
+
+/// Whether an agent can use the SVID with which it starts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Standing {
+    Valid,
+    Expired,
+    /// The cluster has refused it in an earlier run.
+    SetAside,
 }
 
 /// Loads the agent of an earlier run, or attests and saves the result. Tries for a minute, unless
@@ -131,18 +141,27 @@ pub(crate) struct AttestContext<'a> {
 ///
 /// # Errors
 /// The agent cannot start.
-pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, AttestError> {
-    let AttestContext { config, used, .. } = context;
-    let (state, stored) = match context.store.load()? {
-        Kept::Agent(state) => {
-            let roots = state.roots.clone();
-            let is_valid = !state.svid.has_expired(environment::now());
-            let is_usable =
-                (is_valid || !state.reattestable) && has_key(context.plugins, &state).await?;
-            (is_usable.then_some(state), roots)
+pub(crate) async fn load_or_attest(
+    context: AttestContext<'_>,
+) -> Result<(State, Standing), AttestError> {
+    let AttestContext {
+        config,
+        used,
+        store,
+        ..
+    } = context;
+    let valid = |state| (state, Standing::Valid);
+    let (kept, standing) = match store.load()? {
+        Kept::Nothing => (store.load_refused()?, Standing::SetAside),
+        Kept::Agent(state) if state.svid.has_expired(environment::now()) => {
+            (Kept::Agent(state), Standing::Expired)
         }
-        Kept::Roots(roots) => (None, roots),
-        Kept::Nothing => return attest_first(context, None).await,
+        kept => (kept, Standing::Valid),
+    };
+    let (stored, state) = match kept {
+        Kept::Agent(state) => (state.roots.clone(), Some(state)),
+        Kept::Roots(roots) => (roots, None),
+        Kept::Nothing => return attest_first(context, None).await.map(valid),
     };
     let new_roots = source::configured_bundle_if_new(config, used, &stored);
     let is_new_bundle = new_roots.is_some();
@@ -151,74 +170,65 @@ pub(crate) async fn load_or_attest(context: AttestContext<'_>) -> Result<State, 
     }
     let roots = new_roots.unwrap_or(stored);
     let Some(state) = state else {
-        return attest_first(context, Some(roots)).await;
+        return attest_first(context, Some(roots)).await.map(valid);
     };
+    let context = AttestContext {
+        last: Some(&state.svid),
+        ..context
+    };
+    let is_valid = standing == Standing::Valid;
+    if state.reattestable && !is_valid || !has_key(context.plugins, &state).await? {
+        return attest_first(context, Some(roots)).await.map(valid);
+    }
+    if is_valid {
+        tracing::info!(spiffe_id = %state.svid.id, "SVID loaded");
+    }
     let file = config.join_token_file.as_deref();
     let token = context.token.filter(|token| used.is_new_token(token, file));
-    if state.svid.has_expired(environment::now()) {
-        return match token {
-            Some(_) => attest_first(context, Some(roots)).await,
-            None => return_or_attest(context, &state.svid, roots).await,
-        };
+    let prefers_attestor = match is_valid {
+        // With a new bundle this may be another cluster, which would reject the SVID.
+        true => is_new_bundle && state.reattestable,
+        // The disk may be an image of another host. This host can then attest as itself.
+        false => context.token.is_none(),
+    };
+    if token.is_some() || prefers_attestor && has_attestor(context) {
+        tracing::info!("attesting again with the configured credential");
+        let context = AttestContext { token, ..context };
+        match attest_within(context, START_TIMEOUT, Refusal::GiveUp, Some(roots.clone())).await {
+            Ok(attested) => return Ok(valid(attested)),
+            Err(error) => {
+                tracing::warn!(%error, "attestation failed; continuing with the stored SVID")
+            }
+        }
     }
-    tracing::info!(spiffe_id = %state.svid.id, "SVID loaded");
-    let state = State { roots, ..state };
-    // With a new bundle this may be another cluster, which would reject the SVID. A node attestor
-    // can attest at any time.
-    let can_attest_again = is_new_bundle && state.reattestable && has_attestor(context);
-    if token.is_none() && !can_attest_again {
-        return Ok(state);
-    }
-    tracing::info!("the join token or the trust bundle is new; attesting again");
-    let roots = Some(state.roots.clone());
-    let attested = attest_within(
-        AttestContext { token, ..context },
-        START_TIMEOUT,
-        Refusal::GiveUp,
-        roots,
-    )
-    .await;
-    Ok(attested.unwrap_or_else(|error| {
-        tracing::warn!(%error, "attestation failed; continuing with the stored SVID");
-        state
-    }))
+    Ok((State { roots, ..state }, standing))
 }
 
 fn has_attestor(context: AttestContext<'_>) -> bool {
     configured::has_attestor(context.config) || context.plugins.node_attestor().is_some()
 }
 
-/// Returns with the key of the `last` SVID. If the cluster refuses that, uses the configured credential.
-async fn return_or_attest(
+/// Attests with the configured credential, after the cluster has refused the stored one.
+///
+/// # Errors
+/// The attestation failed, or no credential is configured.
+pub(crate) async fn attest_instead(
     context: AttestContext<'_>,
-    last: &Svid,
     roots: Vec<Vec<u8>>,
 ) -> Result<State, AttestError> {
-    // The disk may be an image of another host. This host can then attest as itself.
-    if context.token.is_none() && has_attestor(context) {
-        match attest_within(context, START_TIMEOUT, Refusal::GiveUp, Some(roots.clone())).await {
-            Ok(state) => return Ok(state),
-            Err(error) => tracing::info!(%error, "cannot attest as a new host"),
-        }
+    match context.token {
+        // The token is probably used, so one refusal is enough.
+        Some(_) => attest_within(context, START_TIMEOUT, Refusal::GiveUp, Some(roots)).await,
+        None => attest_first(context, Some(roots)).await,
     }
-    tracing::info!(spiffe_id = %last.id, "the stored SVID has expired; returning with its key");
-    let returning = AttestContext {
-        last: Some(last),
-        ..context
-    };
-    match attest_within(
-        returning,
-        START_TIMEOUT,
-        Refusal::Retry,
-        Some(roots.clone()),
-    )
-    .await
-    {
-        Err(AttestError::Failed(error)) if last_svid::is_refusal(&error) => {
-            tracing::warn!(%error, "cannot return with the expired SVID");
-            attest_first(context, Some(roots)).await
-        }
-        returned => returned,
+}
+
+/// Records that the join token is used. Call it when the state of its attestation is on the disk:
+/// until then, the next start must repeat the attestation.
+pub(crate) fn finish(context: AttestContext<'_>) {
+    if let Some(token) = context.token {
+        context.used.note_token(token);
+        context.store.forget_token_key();
     }
 }
 
@@ -286,6 +296,7 @@ async fn attest_within(
         let error = match attest(context, roots.as_deref()).await {
             Ok(state) => {
                 store.save(&state)?;
+                finish(context);
                 tracing::info!(
                     spiffe_id = %state.svid.id,
                     reattestable = state.reattestable,
@@ -295,6 +306,14 @@ async fn attest_within(
             }
             Err(error) => error,
         };
+        if let (Some(known), Some(last)) = (&roots, context.last)
+            && began.elapsed() < timeout
+            && let Some(current) =
+                missed_roots::fetch(context.servers, trust_in(config, known), last).await
+        {
+            roots = Some(current);
+            continue;
+        }
         if matches!(&error, AttestError::Failed(error) if error.is_stranger())
             && let Some(trusted) = &roots
         {
@@ -306,7 +325,7 @@ async fn attest_within(
                 continue;
             }
             // A certificate can attest again, and a join token at this point is a new one.
-            match unknown_servers.next_action(environment::now(), &config.rebootstrap, true) {
+            match unknown_servers.next_action(SystemClock.boottime(), &config.rebootstrap, true) {
                 UnknownServersAction::End => return Err(AttestError::UnknownServers),
                 UnknownServersAction::Wait => timeout = REBOOTSTRAP_TIMEOUT,
                 UnknownServersAction::Rebootstrap => roots = None,
@@ -323,7 +342,6 @@ async fn attest_within(
             }
         }
         let is_refused_finally = match &error {
-            AttestError::Failed(error) if context.last.is_some() => last_svid::is_refusal(error),
             AttestError::Failed(error) => refusal == Refusal::GiveUp && is_refused(error),
             _ => false,
         };
@@ -360,25 +378,13 @@ pub(crate) async fn attest(
         servers,
         config,
         used,
-        plugins,
         ..
     } = context;
     let trust = match roots {
         None => source::first_trust(config).await?,
-        Some(roots) => Some(Trust {
-            trust_domain: config.trust_domain.clone(),
-            roots: roots.to_vec(),
-        }),
+        Some(roots) => Some(trust_in(config, roots)),
     };
-    let servers = servers.as_nobody(trust.clone())?;
-    let attested = match context.last {
-        Some(last) => {
-            let last = plugins.credential(last).certified_key()?;
-            let key = plugins.generate_key().await.map_err(AttestError::Key)?;
-            last_svid::attest(&servers, last, key, &config.trust_domain).await?
-        }
-        None => attest_as_configured(context, &servers).await?,
-    };
+    let attested = attest_as_configured(context, &servers.as_nobody(trust.clone())?).await?;
     match (roots, trust) {
         (Some(trusted), _) => note_configured_bundle(config, used, trusted),
         (None, Some(configured)) => used.note_bundle(&configured.roots),
@@ -390,6 +396,13 @@ pub(crate) async fn attest(
         members: Vec::new(),
         reattestable: attested.reattestable,
     })
+}
+
+fn trust_in(config: &Config, roots: &[Vec<u8>]) -> Trust {
+    Trust {
+        trust_domain: config.trust_domain.clone(),
+        roots: roots.to_vec(),
+    }
 }
 
 async fn attest_as_configured(
@@ -407,19 +420,34 @@ async fn attest_as_configured(
         (None, Some(plugin)) => Proof::Attestor(plugin),
         (None, None) => Proof::Attestor(configured::attestor(config).await?),
     };
-    let failed_key = used.failed_key().take();
-    let key = match failed_key {
-        Some(key) => key,
+    let key = match context.token {
+        Some(token) => key_for_token(context, token).await?,
         None => plugins.generate_key().await.map_err(AttestError::Key)?,
     };
     let attested = protocol::attest(servers, &proof, key.clone(), &config.trust_domain).await;
-    if context.token.is_some() && attested.as_ref().is_err_and(|error| !is_refused(error)) {
-        *used.failed_key() = Some(key);
-    }
-    if let Proof::JoinToken(token) = proof
-        && attested.as_ref().map_or_else(is_refused, |_| true)
-    {
-        used.note_token(token);
+    match (context.token, &attested) {
+        (Some(token), Err(error)) if is_refused(error) => used.note_token(token),
+        (Some(_), Err(_)) if config.keys == Keys::Memory => *used.failed_key() = Some(key),
+        _ => {}
     }
     Ok(attested?)
+}
+
+/// The key of an earlier attempt with this token, or a new one. It is saved before a server sees it,
+/// because a used token works only with the key that used it.
+async fn key_for_token(context: AttestContext<'_>, token: &str) -> Result<KeyAndCsr, AttestError> {
+    let AttestContext { store, plugins, .. } = context;
+    if let Some(key) = context.used.failed_key().take() {
+        return Ok(key);
+    }
+    let saved = store.token_key(token)?;
+    let key = match &saved {
+        Some(key) => plugins.reuse_next_key(key).await,
+        None => plugins.generate_key().await,
+    }
+    .map_err(AttestError::Key)?;
+    if saved.as_ref() != Some(&key.key) {
+        store.save_token_key(token, &key.key)?;
+    }
+    Ok(key)
 }

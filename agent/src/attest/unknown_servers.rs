@@ -9,8 +9,8 @@ use crate::config::{Rebootstrap, RebootstrapMode};
 /// Since when no server is trusted.
 #[derive(Debug, Default)]
 pub(crate) struct UnknownServers {
-    /// Unix second.
-    since: Option<i64>,
+    /// By the boot clock, so that a wrong date does not make the agent drop its roots.
+    since: Option<Duration>,
 }
 
 /// What to do next.
@@ -30,11 +30,11 @@ impl UnknownServers {
         self.since = None;
     }
 
-    /// The next action at `now` (Unix seconds). `can_attest` says whether the host can attest
+    /// The next action at `now` (boot time). `can_attest` says whether the host can attest
     /// again.
     pub(crate) fn next_action(
         &mut self,
-        now: i64,
+        now: Duration,
         config: &Rebootstrap,
         can_attest: bool,
     ) -> Action {
@@ -44,7 +44,7 @@ impl UnknownServers {
             RebootstrapMode::Auto => can_attest,
             RebootstrapMode::Always => true,
         };
-        let elapsed = Duration::from_secs(u64::try_from(now - since).unwrap_or(0));
+        let elapsed = now.saturating_sub(since);
         match is_allowed {
             false => Action::End,
             true if elapsed < config.delay => Action::Wait,
@@ -57,13 +57,13 @@ impl UnknownServers {
 mod tests {
     use super::*;
 
-    fn actions(mode: RebootstrapMode, can_attest: bool, times: &[i64]) -> Vec<Action> {
+    fn actions(mode: RebootstrapMode, can_attest: bool, times: &[u64]) -> Vec<Action> {
         let delay = Duration::from_secs(10);
         let config = Rebootstrap { mode, delay };
         let mut unknown_servers = UnknownServers::default();
         let actions = times
             .iter()
-            .map(|now| unknown_servers.next_action(*now, &config, can_attest));
+            .map(|now| unknown_servers.next_action(Duration::from_secs(*now), &config, can_attest));
         actions.collect()
     }
 
@@ -91,15 +91,13 @@ mod tests {
         };
         let mut unknown_servers = UnknownServers::default();
         assert_eq!(
-            unknown_servers.next_action(100, &config, true),
+            unknown_servers.next_action(Duration::from_secs(100), &config, true),
             Action::Wait
         );
         unknown_servers.reset();
         assert_eq!(
-            unknown_servers.next_action(111, &config, true),
+            unknown_servers.next_action(Duration::from_secs(111), &config, true),
             Action::Wait
         );
-        // A clock that was set back must not shorten the delay.
-        assert_eq!(unknown_servers.next_action(50, &config, true), Action::Wait);
     }
 }

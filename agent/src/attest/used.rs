@@ -31,7 +31,7 @@ pub(crate) struct Used {
     digests: Mutex<Digests>,
     /// Modification time of the state at the start of this process.
     state_changed: Option<SystemTime>,
-    /// The key of the last attestation with a join token, if that failed. Only in memory.
+    /// The key of the last attestation with a join token, if that failed and keys stay in memory.
     failed_key: Mutex<Option<KeyAndCsr>>,
 }
 

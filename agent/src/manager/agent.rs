@@ -1,8 +1,13 @@
 //! The agent's own SVID, the bundle that it trusts, and what to do when the cluster refuses it.
-//! [`unknown_servers`] handles servers without a certificate of a trusted CA.
+//!
+//! [`schedule`] decides when the SVID is replaced, [`renewal`] saves the next one before it is used, and
+//! [`returns`] gets one when the current one does not work. [`unknown_servers`] handles
+//! servers without a certificate of a trusted CA.
 
 mod displaced;
+mod renewal;
 mod returns;
+mod schedule;
 mod state_file;
 mod unknown_servers;
 
@@ -13,28 +18,29 @@ use std::time::Duration;
 use chancery_api::spire::api::server::agent::v1 as api;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
-use chancery_base::environment::{self, Stopwatch};
+use chancery_base::environment;
 use chancery_client::attest as protocol;
+use chancery_client::credentials;
 use chancery_client::locks::is_host_locked;
 use chancery_client::proxy::Proxy;
-use chancery_client::servers::{self, Backoff, Servers};
+use chancery_client::servers::Servers;
 use chancery_client::state::{State, Store};
 use chancery_client::tls::{Credential as _, Trust, is_stranger};
-use chancery_client::{credentials, wire};
-use chancery_conditions::catalogue::agent::{CLUSTER_CALL_FAILING, HOST_CLOCK_WRONG, HOST_LOCKED};
+use chancery_conditions::catalogue::agent::{AGENT_REFUSED, CLUSTER_CALL_FAILING, HOST_LOCKED};
 use rustls::sign::CertifiedKey;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
 use self::displaced::Displacements;
+use self::renewal::Method;
+use self::schedule::Doubts;
 use self::state_file::StateFile;
 use super::AgentError;
 use super::arrival::Arrival;
-use super::renew::RegistryReceiver;
 use super::status::LastSync;
-use crate::acceptance::check_renewal;
-use crate::attest::{self, AttestError, UnknownServers, Used};
+use crate::acceptance::ServerClock;
+use crate::attest::{self, AttestError, Standing, UnknownServers, Used};
 use crate::config::Config;
 use crate::folders;
 use crate::lock::{self, Lock};
@@ -45,19 +51,18 @@ use crate::snapshot::Snapshots;
 use crate::telemetry::{self, ServerCall};
 use crate::workload::check_unused;
 
-/// Range of the pause after a failed renewal.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Longest wait for the disk.
 const SAVE_WAIT: Duration = Duration::from_secs(30);
-/// How often the expiry is checked, since the clock may jump.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The same before a refused agent exits. It serves workloads meanwhile.
+const SET_ASIDE_WAIT: Duration = Duration::from_secs(5);
 
 /// An error between this agent and the cluster. A retry may succeed, unless it is `Fatal`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClusterError {
     #[error("{}: {} ({:?})", .0, .1.message(), .1.code())]
     Call(&'static str, Status),
+    #[error("cannot return with the last SVID: {} ({:?})", .0.message(), .0.code())]
+    ReturnRefused(Status),
     #[error("{0}")]
     Response(String),
     #[error(transparent)]
@@ -76,7 +81,7 @@ pub(super) fn call_failed(what: &'static str) -> impl Fn(Status) -> ClusterError
 pub(super) fn code_of<T>(result: &Result<T, ClusterError>) -> Code {
     match result {
         Ok(_) => Code::Ok,
-        Err(ClusterError::Call(_, status)) => status.code(),
+        Err(ClusterError::Call(_, status) | ClusterError::ReturnRefused(status)) => status.code(),
         Err(_) => Code::Unknown,
     }
 }
@@ -102,7 +107,7 @@ pub(super) struct Agent {
     plugins: AgentPlugins,
     servers: Arc<Servers>,
     state: Mutex<State>,
-    /// Of the SVID in `state`; `None` if an earlier process received it.
+    /// Of the SVID in `state`; `None` if its age is unknown.
     arrival: Mutex<Option<Arrival>>,
     /// The trust bundle and join token that were used last.
     used: Arc<Used>,
@@ -120,6 +125,9 @@ pub(super) struct Agent {
     file: StateFile,
     /// Seconds after the expiry of its SVID in which the agent may return, as a server last said.
     return_window: AtomicU32,
+    doubts: Doubts,
+    is_locked: AtomicBool,
+    pub(super) server_clock: Arc<ServerClock>,
     pub(super) last_sync: LastSync,
     pub(super) locks: Locks,
     _lock: Lock,
@@ -165,11 +173,14 @@ impl Agent {
             used: &used,
             plugins: &plugins,
         });
-        let state = state.await?;
+        let (state, standing) = state.await?;
         servers.set_members(state.members.clone());
         let is_new = (started_at..=environment::now()).contains(&state.svid.issued_at);
         let agent = Self {
-            arrival: Mutex::new(is_new.then(|| Arrival::of(&state.svid))),
+            arrival: Mutex::new(match is_new {
+                true => Some(Arrival::of(&state.svid)),
+                false => Arrival::of_stored(&state.svid, environment::now()),
+            }),
             file: StateFile::new(store.clone()),
             store,
             plugins,
@@ -183,6 +194,9 @@ impl Agent {
             unknown_servers: Mutex::default(),
             cluster_generation: AtomicU64::new(0),
             return_window: AtomicU32::new(0),
+            doubts: Doubts::default(),
+            is_locked: AtomicBool::new(false),
+            server_clock: Arc::new(ServerClock::new(environment::now())),
             last_sync: LastSync::default(),
             locks: Locks::open(&config.data_dir),
             _lock: lock,
@@ -190,6 +204,12 @@ impl Agent {
             config,
         };
         agent.become_known(&agent.state())?;
+        if standing == Standing::SetAside {
+            agent.file.set_aside();
+        }
+        if standing != Standing::Valid {
+            Box::pin(agent.return_at_start()).await?;
+        }
         agent.servers.prefer_near(agent.config.region.clone());
         Ok(agent)
     }
@@ -223,6 +243,23 @@ impl Agent {
     /// Called when a trusted server has answered.
     pub(super) fn note_known_server(&self) {
         self.unknown_servers().reset();
+        self.doubts.note_success();
+    }
+
+    pub(super) fn is_reattestable(&self) -> bool {
+        self.state().reattestable
+    }
+
+    pub(super) fn is_locked(&self) -> bool {
+        self.is_locked.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_locked(&self, is_locked: bool) {
+        if !self.is_locked.swap(is_locked, Ordering::Relaxed) && is_locked {
+            tracing::warn!("this host is locked; waiting for `chancery unlock -host`");
+        }
+        let cause = "this host is locked; the agent serves no SVIDs until it is unlocked";
+        HOST_LOCKED.set("", is_locked.then_some(cause));
     }
 
     fn unknown_servers(&self) -> MutexGuard<'_, UnknownServers> {
@@ -284,19 +321,18 @@ impl Agent {
 
     /// Replaces the agent's identity.
     async fn replace(&self, next: State) -> Result<(), AgentError> {
-        // The first use of the new SVID ends the one on disk. Only a hanging disk makes this time out.
-        let lifetime = next
-            .svid
-            .expires_at
-            .saturating_sub(next.svid.issued_at)
-            .unsigned_abs();
-        let limit =
-            (!next.reattestable).then(|| (Duration::from_secs(lifetime) / 10).min(SAVE_WAIT));
         self.set_state(next);
-        if let Some(limit) = limit {
-            self.file.written(limit).await;
+        if !self.is_reattestable() {
+            self.is_written().await;
         }
         self.become_known(&self.state())
+    }
+
+    /// Waits for the disk, and returns whether it has the last change.
+    async fn is_written(&self) -> bool {
+        let svid = self.svid();
+        let lifetime = Duration::from_secs(svid.expires_at.abs_diff(svid.issued_at));
+        self.file.written((lifetime / 10).min(SAVE_WAIT)).await
     }
 
     fn set_state(&self, next: State) {
@@ -309,7 +345,10 @@ impl Agent {
             ..next
         };
         *self.configured() = None;
-        self.file.save(&state);
+        self.file.save_current(&state);
+        self.doubts.reset();
+        self.set_locked(false);
+        AGENT_REFUSED.clear("");
     }
 
     /// Trusts these roots (DER), which a server sent.
@@ -344,126 +383,10 @@ impl Agent {
         }
     }
 
-    /// Renews the agent's SVID until the agent must end, and returns the reason.
-    pub(super) async fn run(&self, mut registries: RegistryReceiver) -> AgentError {
-        let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
-        let spread = environment::fraction();
-        let mut knows_window = false;
-        loop {
-            let svid = self.svid();
-            let (now, arrival) = (environment::now(), *chancery_base::lock(&self.arrival));
-            HOST_CLOCK_WRONG.set("", arrival.and_then(|arrival| arrival.clock_error(now)));
-            let has_expired = svid.has_expired(now) && arrival.is_none_or(|a| a.has_expired());
-            let mut renew_at = match arrival {
-                Some(arrival) if arrival.is_due() || arrival.has_jumped(now) => now,
-                // By the date, every new SVID would be due at once.
-                Some(_) if svid.has_expired(svid.issued_at) => i64::MAX,
-                // The clock was set back, so the SVID's age is unknown.
-                None if now < svid.issued_at => now,
-                _ => svid.renew_at(spread),
-            };
-            let mut is_tainted = false;
-            if let Some(registry) = &*registries.borrow_and_update() {
-                let authority = svid.authority_id();
-                renew_at = registry.due_at(authority.as_deref(), renew_at, spread);
-                is_tainted = authority.is_some_and(|id| registry.is_tainted(&id));
-            }
-            let remaining = renew_at.saturating_sub(environment::now());
-            if remaining > 0 && !has_expired {
-                knows_window = knows_window || self.read_return_window().await;
-                let remaining = Duration::from_secs(remaining.unsigned_abs()).min(CHECK_INTERVAL);
-                // Wakes early if an authority is tainted.
-                let _ = tokio::time::timeout(remaining, registries.changed()).await;
-                continue;
-            }
-            if is_tainted {
-                tracing::info!("Agent SVID is tainted by a root authority, forcing rotation");
-            }
-            let began = Stopwatch::start();
-            // By the date alone, an agent with a wrong clock would never return, or always.
-            let may_have_expired = match arrival {
-                Some(arrival) => {
-                    arrival.has_expired() || arrival.has_jumped(now) && svid.has_expired(now)
-                }
-                None => !(svid.issued_at..svid.expires_at).contains(&now),
-            };
-            let renewed = self.renew(may_have_expired).await;
-            record_call(ServerCall::Renew, &renewed, began.elapsed());
-            match renewed {
-                Ok(()) => {
-                    knows_window = false;
-                    backoff.reset();
-                    // Avoids a busy loop while the server still signs with a tainted authority.
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
-                Err(error) => {
-                    if let Err(fatal) = self.handle(error).await {
-                        return fatal;
-                    }
-                    if has_expired && !has_valid_svid(&self.snapshots) && !self.may_return(&svid) {
-                        return AgentError::Expired;
-                    }
-                    tokio::time::sleep(backoff.next(environment::fraction())).await;
-                }
-            }
-        }
-    }
-
-    async fn renew(&self, may_have_expired: bool) -> Result<(), ClusterError> {
-        let _guard = self.replacement.lock().await;
-        let state = self.state().clone();
-        let has_expired = state.svid.has_expired(environment::now());
-        let new_token = match has_expired && !state.reattestable {
-            true => self.new_token(),
-            false => None,
-        };
-        let next = if state.reattestable || new_token.is_some() {
-            let token = new_token.as_ref().map(|token| token.as_str());
-            self.attest_again(&state, token).await?
-        } else if may_have_expired && let Some(returned) = self.try_return(&state).await? {
-            returned
-        } else {
-            let requested = self.plugins.generate_key().await;
-            let requested = requested.map_err(ClusterError::Response)?;
-            let params = api::AgentX509svidParams {
-                csr: requested.csr.clone(),
-            };
-            let request = api::RenewAgentRequest {
-                params: Some(params),
-            };
-            let answer = self.call(|channel| async {
-                let request = servers::request(request.clone());
-                let response = AgentClient::new(channel).renew_agent(request).await?;
-                let svid = response.into_inner().svid.unwrap_or_default();
-                check_renewal(
-                    &state.svid,
-                    &requested.csr,
-                    &svid.cert_chain,
-                    environment::now(),
-                )
-                .map_err(|flaw| Status::unavailable(flaw.to_string()))?;
-                Ok(svid)
-            });
-            let svid = answer
-                .await
-                .map_err(call_failed("renewing the agent's SVID"))?;
-            let svid = wire::svid(svid, requested.key, environment::now());
-            tracing::info!(spiffe_id = %svid.id, "Successfully rotated agent SVID");
-            State {
-                svid,
-                // The trusted roots may have changed during the call.
-                roots: self.tls_identity(&self.state()).0.roots,
-                ..state
-            }
-        };
-        self.replace(next).await?;
-        Ok(())
-    }
-
     /// Waits a short time for a replacement of the agent's SVID that is under way.
-    pub(super) async fn until_replaced(&self) {
+    pub(super) async fn until_replaced(&self, limit: Duration) {
         // A renewal that hangs must not stop other calls.
-        let _ = tokio::time::timeout(Duration::from_secs(1), self.replacement.lock()).await;
+        let _ = tokio::time::timeout(limit, self.replacement.lock()).await;
     }
 
     /// The join token in the configured file, if it has not been used yet.
@@ -504,15 +427,24 @@ impl Agent {
                 self.handle_unknown_servers().await
             }
             ClusterError::Call(_, status) if is_host_locked(&status) => {
-                let cause = "this host is locked; the agent serves no SVIDs until it is unlocked";
-                HOST_LOCKED.raise("", cause);
+                self.set_locked(true);
                 Ok(())
             }
             ClusterError::Call(_, ref status) if denial_reason(status).is_some() => {
                 self.handle_refusal(&error).await
             }
+            ClusterError::ReturnRefused(_) => {
+                tracing::warn!(%error, "the cluster refuses this agent; retrying");
+                AGENT_REFUSED.raise("", &error);
+                Ok(())
+            }
             error => {
                 tracing::warn!(%error, "cannot reach the cluster; retrying");
+                self.doubts.note_failure();
+                // The error of a node that is down can hide that the others have an unknown root.
+                if let Ok(_guard) = self.replacement.try_lock() {
+                    self.fetch_missed_roots().await?;
+                }
                 Ok(())
             }
         }
@@ -556,15 +488,21 @@ impl Agent {
             }
         } else if reason == Reason::AgentExpired {
             // The agent serves valid SVIDs, and ends when all have expired.
+            self.doubts.note_unusable();
             return Ok(());
         } else if reason == Reason::AgentBanned {
             tracing::warn!(%error, "Agent is banned: removing SVID and shutting down");
+        } else if reason == Reason::AgentNotActive
+            && self.request_and_use(Method::Return).await.is_ok()
+        {
+            // After a restart with a full disk, the stored SVID is outdated but its key is current.
+            return Ok(());
         } else {
             tracing::error!(%error, "Agent needs to re-attest: removing SVID and shutting down");
         }
-        // The stored SVID is useless now.
-        self.file.delete();
-        self.file.written(CHECK_INTERVAL).await;
+        // The refusal may end, for example if the cluster was restored from the wrong backup.
+        self.file.set_aside();
+        self.file.written(SET_ASIDE_WAIT).await;
         Err(AgentError::Refused(reason))
     }
 

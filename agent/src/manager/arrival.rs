@@ -9,10 +9,10 @@ use chancery_base::environment::{Clock as _, SystemClock};
 use chancery_client::credentials::Svid;
 use chancery_identity::x509_svid;
 
+use crate::clock::CLOCK_WITHIN;
+
 /// Servers set the start of a certificate back by this many seconds.
 const BACKDATE: i64 = 10;
-/// A smaller difference, in seconds, may come from the call and from the clocks of the servers.
-const CLOCK_WITHIN: i64 = 30;
 
 /// When an SVID arrived, and for how long it was valid then.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +44,38 @@ impl Arrival {
         }
     }
 
+    /// For an SVID of an earlier run. `None` unless it is valid at `now`, because its age is then unknown.
+    pub(super) fn of_stored(svid: &Svid, now: i64) -> Option<Self> {
+        (svid.issued_at..svid.expires_at)
+            .contains(&now)
+            .then(|| Self {
+                boottime: SystemClock.boottime(),
+                host_time: now,
+                server_time: now,
+                lifetime: Duration::from_secs(svid.expires_at.abs_diff(now)),
+            })
+    }
+
+    /// Whether it arrived before its start, by the host's clock.
+    fn was_early(&self) -> bool {
+        self.server_time > self.host_time
+    }
+
+    /// Whether this SVID is better than the `next`, which peers may refuse because it is not valid yet.
+    /// That ends when a quarter of its lifetime is left by the clock that signed `next`.
+    pub(super) fn is_better_than(&self, next: &Self) -> bool {
+        let ahead = self.ahead_of(self.server_time, next.server_time);
+        !self.was_early()
+            && next.was_early()
+            && ahead > CLOCK_WITHIN
+            && self.age() + Duration::from_secs(ahead.unsigned_abs()) < self.lifetime / 4 * 3
+    }
+
+    /// Whether three quarters of its lifetime have passed.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.age() >= self.lifetime / 4 * 3
+    }
+
     /// Whether half of its lifetime has passed. With a correct date it was renewed before.
     pub(super) fn is_due(&self) -> bool {
         self.age() >= self.lifetime / 2
@@ -57,6 +89,11 @@ impl Arrival {
     /// was paused and the SVID is older than its age.
     pub(super) fn has_jumped(&self, now: i64) -> bool {
         self.ahead_of(self.host_time, now) > CLOCK_WITHIN
+    }
+
+    /// Whether the host's clock, which shows `now`, was set back.
+    pub(super) fn was_set_back(&self, now: i64) -> bool {
+        self.ahead_of(self.host_time, now) < -CLOCK_WITHIN
     }
 
     /// Describes the error of the host's clock, which shows `now`, if it has one.
@@ -78,5 +115,33 @@ impl Arrival {
 
     fn age(&self) -> Duration {
         SystemClock.boottime().saturating_sub(self.boottime)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn is_better_than_holds_only_against_a_server_that_is_ahead() {
+        let arrival = |(host_time, server_time)| Arrival {
+            boottime: SystemClock.boottime(),
+            host_time,
+            server_time,
+            lifetime: Duration::from_secs(3_600),
+        };
+        for (case, held, next, expected) in [
+            ("all clocks agree", (0, 0), (0, 0), false),
+            ("one server is ahead", (0, 0), (0, 300), true),
+            ("the host's clock was set back", (0, 0), (-300, 0), false),
+            ("the host was always behind", (0, 300), (0, 300), false),
+            ("the held SVID may end soon", (0, 0), (0, 3_000), false),
+        ] {
+            assert_eq!(
+                arrival(held).is_better_than(&arrival(next)),
+                expected,
+                "{case}"
+            );
+        }
     }
 }

@@ -9,7 +9,7 @@ use chancery_base::environment;
 use chancery_client::bundle_change::ReceivedBundles;
 use chancery_client::locks::is_host_locked;
 use chancery_client::servers::{Address, Backoff, is_from_server};
-use chancery_conditions::catalogue::agent::{ENTRY_INVALID, HOST_LOCKED};
+use chancery_conditions::catalogue::agent::ENTRY_INVALID;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,6 +29,10 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 const POLL_PERIOD: Duration = Duration::from_secs(600);
 /// A stream that lasted this long resets the pauses.
 const STABLE_STREAM: Duration = Duration::from_secs(5);
+/// How long a new stream waits for a renewal of the agent's SVID that is under way.
+const OPEN_WAIT: Duration = Duration::from_secs(1);
+/// The same after a node has ended the stream of an agent that renews by attesting again.
+const ATTESTATION_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) struct RegistryFollower {
     agent: Arc<Agent>,
@@ -80,6 +84,10 @@ impl RegistryFollower {
                 ended = self.poll_until(began + POLL_PERIOD).await;
             } else if matches!(&ended, Err(ClusterError::Call(_, status)) if is_host_locked(status))
             {
+                self.agent.set_locked(true);
+                self.withdraw();
+            } else if ended.is_err() && self.agent.is_locked() {
+                // An agent whose SVID has expired learns of the lock when it tries to return.
                 self.withdraw();
             } else if ended.is_err() && self.registry.borrow().is_none() {
                 // Without a quorum nodes do not stream changes, but they return what they have.
@@ -106,7 +114,7 @@ impl RegistryFollower {
     /// over the nodes again.
     async fn watch(&mut self) -> Result<(), ClusterError> {
         // A new attestation ends the stream, and nodes would refuse another one of the old SVID.
-        self.agent.until_replaced().await;
+        self.agent.until_replaced(OPEN_WAIT).await;
         if self.cluster_generation != self.agent.cluster_generation() {
             self.cluster_generation = self.agent.cluster_generation();
             self.resume = SubscribeRequest::default();
@@ -122,7 +130,7 @@ impl RegistryFollower {
         }
         let (stream, address) = opened?;
         self.agent.note_known_server();
-        HOST_LOCKED.clear("");
+        self.agent.set_locked(false);
         tracing::debug!(%address, "watching the registry");
         let Stream {
             requests,
@@ -149,6 +157,12 @@ impl RegistryFollower {
                     Err(status) => {
                         if !is_from_server(&status) {
                             self.agent.servers().avoid(&address);
+                        } else if self.agent.is_reattestable() {
+                            // The agent's own attestation ends the stream, which is no failure.
+                            self.agent.until_replaced(ATTESTATION_WAIT).await;
+                        }
+                        if identities.has_changed().unwrap_or(false) {
+                            return Ok(());
                         }
                         return Err(ClusterError::Call(SYNC_FAILED, status));
                     }

@@ -45,11 +45,12 @@ impl IssuerTracker {
         now: i64,
         is_partial: bool,
     ) -> Option<HeldAuthorities> {
-        self.issuers_by_entry
-            .retain(|id, (_, expires_at)| *expires_at > now && has_entry(id));
+        self.issuers_by_entry.retain(|id, _| has_entry(id));
+        // Expired ones stay recorded, because the date may be wrong.
         let issuers = self
             .issuers_by_entry
             .values()
+            .filter(|(_, expires_at)| *expires_at > now)
             .flat_map(|(issuers, _)| issuers);
         let mut key_ids: BTreeSet<String> = issuers.cloned().chain(agent_issuers).collect();
         if is_partial {

@@ -52,8 +52,10 @@ pub(crate) enum AgentError {
     State(#[from] chancery_client::state::StateError),
     #[error(transparent)]
     Attestation(#[from] AttestError),
-    #[error("the cluster refused this agent: {}; attest it again with a new join token", .0.as_str_name())]
+    #[error("the cluster refused this agent: {}; each start tries its SVID again; if the refusal stays, attest it again with a new join token", .0.as_str_name())]
     Refused(Reason),
+    #[error("cannot replace the stored SVID: {0}")]
+    NotReturned(String),
     #[error(
         "this agent's SVID expired before a server renewed it; attest again with a new join token"
     )]
@@ -137,6 +139,7 @@ impl Manager {
         Arc::new(Requester {
             servers: self.servers(),
             snapshots: self.subscribe(),
+            server_clock: Arc::clone(&agent.server_clock),
             own_svid: Box::new(move || agent.svid()),
         })
     }

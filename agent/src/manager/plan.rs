@@ -10,6 +10,7 @@ use chancery_client::credentials::Svid;
 
 use super::arrival::Arrival;
 use super::registry::Registry;
+use crate::clock::is_before_arrival;
 use crate::entry::Entry;
 
 /// Largest batch that no workload waits for, so that urgent requests are not delayed.
@@ -83,6 +84,7 @@ pub(super) fn plan(
     for (id, entry) in &registry.entries {
         let svid = cached.get(id);
         let due_at = match svid {
+            Some(svid) if is_before_arrival(now, svid.svid.issued_at) => 0,
             // An expired SVID is due, even if the clock was wrong when it arrived.
             Some(svid) if svid.is_current_for(entry) && svid.serves(entry, now) => {
                 svid.due_at(registry)

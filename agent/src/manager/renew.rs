@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use chancery_base::environment::{self, Stopwatch};
 use chancery_client::servers::{Backoff, is_of_department};
-use chancery_conditions::catalogue::agent::SVID_REFUSED;
+use chancery_conditions::catalogue::agent::{SVID_REFUSED, SVID_UNUSABLE};
 use chancery_identity::bundle::X509Authority;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ use super::issuers::{IssuerTracker, Progress};
 use super::plan::{CachedSvid, Plan, plan, remove_untrusted, trim};
 use super::registry::Registry;
 use super::signing::{Batch, Sender};
-use crate::acceptance::{Failure, Requester, Results};
+use crate::acceptance::{Failure, Flaw, Requester, Results};
 use crate::entry::Entry;
 use crate::refusals::{code_for_streams, is_definite};
 use crate::snapshot::{Demand, Identity, Snapshot};
@@ -327,6 +327,13 @@ impl SvidRenewer {
         let has_asked_all_nodes = results.iter().all(Result::is_err);
         for (entry, result) in entries.iter().zip(results) {
             match result {
+                Ok(svid) if self.has_better_than(&svid) => {
+                    SVID_UNUSABLE.note(
+                        &entry.id,
+                        format!("{}: {}", entry.spiffe_id, Flaw::NotYetValid),
+                    );
+                    self.record_refusal(entry, None);
+                }
                 Ok(svid) => self.store(svid),
                 Err(Failure::Refused(status)) => self.report_refusal(entry, &status),
                 Err(Failure::Unusable(_)) if has_asked_all_nodes => {
@@ -336,6 +343,13 @@ impl SvidRenewer {
                 Err(Failure::Unusable(_) | Failure::EntryChanged) => {}
             }
         }
+    }
+
+    /// Whether the cached SVID is valid, and `new` is not valid yet.
+    fn has_better_than(&self, new: &CachedSvid) -> bool {
+        self.cached.get(&new.entry.id).is_some_and(|held| {
+            held.serves(&new.entry, environment::now()) && held.arrival.is_better_than(&new.arrival)
+        })
     }
 
     fn report_refusal(&mut self, entry: &Arc<Entry>, status: &Status) {
@@ -401,6 +415,7 @@ impl SvidRenewer {
             bundle: Arc::clone(&registry.bundle),
             federated: registry.federated.clone(),
             is_signing_failing: self.is_failing,
+            is_host_locked: self.agent.is_locked(),
         };
         self.published.send_if_modified(|now| {
             let is_same = now.as_ref().is_some_and(|now| now.is_equivalent(&next));

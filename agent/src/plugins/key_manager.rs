@@ -61,16 +61,36 @@ impl KeyManager {
         let key = self.key(slot, response.into_inner().public_key);
         let key = key.ok_or_else(invalid)?;
         self.slots().keys[slot] = Some(key.clone());
-        let csr = tokio::task::spawn_blocking(move || credentials::csr(&key)).await;
-        let csr = csr.ok().and_then(Result::ok);
-        Ok(KeyAndCsr {
-            key: Vec::new().into(),
-            csr: csr.ok_or("the key manager did not sign the request")?,
-        })
+        key.csr().await
+    }
+
+    /// A CSR for the key of the agent's current SVID.
+    pub(super) async fn reuse_current(&self, chain: &[Vec<u8>]) -> Result<KeyAndCsr, String> {
+        let key = self.key_of(chain).and_then(|_| {
+            let slots = self.slots();
+            slots.keys[1 - slots.free].clone()
+        });
+        key.ok_or("the key manager lacks the key")?.csr().await
+    }
+
+    /// A CSR for the key that was generated last, and has no SVID yet.
+    pub(super) async fn reuse_next(&self) -> Result<KeyAndCsr, String> {
+        self.read_keys().await?;
+        let slot = self.slots().free;
+        let key = self.slots().keys[slot].clone();
+        match key {
+            Some(key) => key.csr().await,
+            None => self.generate().await,
+        }
     }
 
     /// Reads both public keys. Returns whether one belongs to a chain.
     pub(super) async fn resume(&self, chain: &[Vec<u8>]) -> Result<bool, String> {
+        self.read_keys().await?;
+        Ok(self.key_of(chain).is_some())
+    }
+
+    async fn read_keys(&self) -> Result<(), String> {
         for (slot, id) in KEY_IDS.into_iter().enumerate() {
             let request = api::GetPublicKeyRequest { key_id: id.into() };
             let call = async |channel| KeyManagerClient::new(channel).get_public_key(request).await;
@@ -81,7 +101,7 @@ impl KeyManager {
             };
             self.slots().keys[slot] = self.key(slot, public);
         }
-        Ok(self.key_of(chain).is_some())
+        Ok(())
     }
 
     /// The key of the agent's current SVID. The next new key takes the other slot.
@@ -120,6 +140,17 @@ struct Key {
 }
 
 impl Key {
+    async fn csr(self) -> Result<KeyAndCsr, String> {
+        let csr = tokio::task::spawn_blocking(move || credentials::csr(&self)).await;
+        Ok(KeyAndCsr {
+            key: Vec::new().into(),
+            csr: csr
+                .ok()
+                .and_then(Result::ok)
+                .ok_or("the key manager did not sign the request")?,
+        })
+    }
+
     /// Blocks this thread, because rustls and rcgen cannot wait. Other tasks move to other threads.
     fn sign_blocking(&self, data: &[u8]) -> Result<Vec<u8>, Status> {
         let signed = tokio::task::block_in_place(|| self.runtime.block_on(self.request(data)));

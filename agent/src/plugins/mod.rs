@@ -62,6 +62,24 @@ impl AgentPlugins {
         generated.map_err(|why| format!("cannot generate a key: {why}"))
     }
 
+    /// A CSR for the key of the agent's current SVID.
+    pub(crate) async fn reuse_current_key(&self, svid: &Svid) -> Result<KeyAndCsr, String> {
+        match &self.key_manager {
+            Some(manager) if svid.key.is_empty() => manager.reuse_current(&svid.chain).await,
+            _ => credentials::reuse(&svid.key)
+                .map_err(|why| format!("cannot use the agent's key: {why}")),
+        }
+    }
+
+    /// A CSR for the `key` of an interrupted attestation. If that is unusable, for a new key.
+    pub(crate) async fn reuse_next_key(&self, key: &[u8]) -> Result<KeyAndCsr, String> {
+        match (&self.key_manager, credentials::reuse(key)) {
+            (_, Ok(reused)) => Ok(reused),
+            (Some(manager), Err(_)) => manager.reuse_next().await,
+            (None, Err(_)) => self.generate_key().await,
+        }
+    }
+
     /// Whether the key of an SVID from an earlier run still exists.
     ///
     /// # Errors

@@ -43,14 +43,16 @@ pub(super) async fn run(revocations: &Revocations, servers: &Servers) {
             }
         }
         let code = ended.as_ref().err().map(Status::code);
+        // A renewal of the agent's own SVID can also end the stream for a moment.
+        let is_outage = outage.elapsed() >= OUTAGE_MIN || code == Some(Code::Unimplemented);
         if let Err(status) = &ended
-            && (outage.elapsed() >= OUTAGE_MIN || code == Some(Code::Unimplemented))
+            && is_outage
         {
             let cause = format!("the stream of revocations fails: {}", status.message());
             REVOCATIONS_NOT_RECEIVED.raise("", cause);
         }
         match ended {
-            Err(_) if logged == code => {}
+            Err(_) if logged == code || !is_outage => {}
             Err(_) if code == Some(Code::Unimplemented) => {
                 tracing::warn!(
                     "the server does not send revocations; upgrade it, or unset watch_revocations"
@@ -62,7 +64,7 @@ pub(super) async fn run(revocations: &Revocations, servers: &Servers) {
             }
             Ok(()) => {}
         }
-        logged = code;
+        logged = code.filter(|_| is_outage);
         if code == Some(Code::Unimplemented) {
             tokio::time::sleep(UNIMPLEMENTED_PAUSE).await;
         } else if std::mem::replace(&mut has_retried, true) {

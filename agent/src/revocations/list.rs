@@ -11,6 +11,8 @@ use chancery_identity::swarm::revoked_with;
 
 /// Twice as many as a cluster keeps.
 const REVOCATIONS_MAX: usize = 200_000;
+/// Running time for which a record must have ended before it is forgotten.
+const FORGET_AFTER: Duration = Duration::from_secs(3_600);
 
 /// The last that the agent has heard about a SPIFFE ID.
 pub(super) enum Record {
@@ -45,6 +47,10 @@ pub(super) struct RevocationList {
     withdrawals: BTreeSet<u64>,
     last_position: u64,
     max: usize,
+    /// Boot time at which ended records were last forgotten.
+    forgotten_at: Option<Duration>,
+    /// The earliest date since then, in Unix seconds.
+    earliest_date: i64,
 }
 
 impl Default for RevocationList {
@@ -56,12 +62,14 @@ impl Default for RevocationList {
             withdrawals: BTreeSet::new(),
             last_position: 0,
             max: REVOCATIONS_MAX,
+            forgotten_at: None,
+            earliest_date: i64::MAX,
         }
     }
 }
 
 impl RevocationList {
-    /// Adds records, and forgets those that have ended. If the list is full, it drops the oldest
+    /// Adds records. If the list is full, it drops those that have ended, then the oldest
     /// withdrawals, whose loss lets no token pass, and then the revocations that end first.
     pub(super) fn extend(&mut self, records: impl IntoIterator<Item = Record>, now: i64) {
         let mut ignored = 0_usize;
@@ -76,7 +84,8 @@ impl RevocationList {
             let cause = "the server sent revocations with an invalid SPIFFE ID";
             REVOCATIONS_DROPPED.note("invalid", cause);
         }
-        while let Some(&(until, position)) = self.ends.first()
+        while self.ends.len() > self.max
+            && let Some(&(until, position)) = self.ends.first()
             && !applies(until, now)
         {
             self.remove(position);
@@ -105,6 +114,22 @@ impl RevocationList {
             let cause = format!("the agent has more than {max} revocations, and dropped some");
             REVOCATIONS_DROPPED.note_for(missing_for, "too many", cause);
         }
+    }
+
+    /// Forgets the records that have ended by every date of the last [`FORGET_AFTER`]. A stream sends
+    /// each record only once, so a wrong date must not delete it.
+    pub(super) fn forget_ended(&mut self, now: i64, boottime: Duration) {
+        self.earliest_date = self.earliest_date.min(now);
+        if boottime.saturating_sub(*self.forgotten_at.get_or_insert(boottime)) < FORGET_AFTER {
+            return;
+        }
+        while let Some(&(until, position)) = self.ends.first()
+            && !applies(until, self.earliest_date)
+        {
+            self.remove(position);
+        }
+        self.forgotten_at = Some(boottime);
+        self.earliest_date = now;
     }
 
     /// Whether tokens of this SPIFFE ID must be refused.
@@ -231,7 +256,14 @@ mod tests {
         assert!(list.count(10) == 0 && ends_after(&list, 0, 10).is_empty());
         assert!(list.is_revoked(&id("a"), 10 + LEEWAY_SECONDS));
         assert!(!list.is_revoked(&id("a"), 11 + LEEWAY_SECONDS));
-        list.extend(Vec::new(), 11 + LEEWAY_SECONDS);
+        list.forget_ended(0, Duration::ZERO);
+        list.extend(Vec::new(), i64::MAX);
+        list.forget_ended(i64::MAX, FORGET_AFTER);
+        assert!(
+            list.is_revoked(&id("a"), 0),
+            "the date was wrong for a moment"
+        );
+        list.forget_ended(11 + LEEWAY_SECONDS, 2 * FORGET_AFTER);
         assert!(list.by_position.is_empty() && list.positions.is_empty() && list.ends.is_empty());
     }
 

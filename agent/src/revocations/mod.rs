@@ -11,7 +11,7 @@ mod list;
 use std::sync::Arc;
 
 use chancery_api::chancery::swarm::v1::WatchRevocationsResponse;
-use chancery_base::environment;
+use chancery_base::environment::{self, Clock as _, SystemClock};
 use chancery_client::servers::Servers;
 use chancery_conditions::catalogue::revocations::REVOCATIONS_NOT_RECEIVED;
 use tokio::sync::watch;
@@ -86,6 +86,9 @@ impl Revocations {
             state
                 .list
                 .extend(withdrawn.chain(revoked), environment::now());
+            state
+                .list
+                .forget_ended(environment::now(), SystemClock.boottime());
             state.issuer_prefix = message.issuer_prefix;
             state.confirmations += u64::from(message.current);
             state.is_watching |= message.current;

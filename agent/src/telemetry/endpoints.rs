@@ -162,6 +162,7 @@ impl Pages {
         match self.running.get().and_then(Running::snapshot) {
             None => Some("the agent has not attested and received its entries yet"),
             Some(snapshot) if snapshot.is_serving(environment::now()) => None,
+            Some(snapshot) if snapshot.is_host_locked => Some("this host is locked"),
             Some(_) => Some("no identity has a valid SVID, and no server signs one"),
         }
     }

@@ -24,6 +24,7 @@ use tonic::{Code, Status};
 
 use super::unverified_jwt::UnverifiedJwt;
 use crate::acceptance::Requester;
+use crate::clock::is_before_arrival;
 use crate::entry::Entry;
 use crate::refusals::is_definite;
 
@@ -125,12 +126,19 @@ struct Cached {
     token: JwtSvid,
     /// By the boot clock.
     received: Duration,
+    /// The same in Unix seconds, by the host's clock.
+    received_at: i64,
     /// Value of [`Cache::calls`] at the last use.
     last_used: u64,
     renewal: Renewal,
 }
 
 impl Cached {
+    fn is_renewal_due(&self) -> bool {
+        self.token.is_renewal_due(self.now())
+            || is_before_arrival(environment::now(), self.received_at)
+    }
+
     /// Unix seconds by the host's clock, or by the token's age if that clock is behind.
     fn now(&self) -> i64 {
         let age = SystemClock.boottime().saturating_sub(self.received);
@@ -178,6 +186,7 @@ impl Cache {
             let cached = Cached {
                 token,
                 received: SystemClock.boottime(),
+                received_at: environment::now(),
                 last_used: self.calls,
                 renewal: Renewal::None,
             };
@@ -354,10 +363,7 @@ impl JwtSvids {
         let (cached, signing) = {
             let mut cache = lock(&self.cache);
             let cached = match cache.valid(&key, bundle) {
-                Some(cached)
-                    if cached.renewal == Renewal::Running
-                        || !cached.token.is_renewal_due(cached.now()) =>
-                {
+                Some(cached) if cached.renewal == Renewal::Running || !cached.is_renewal_due() => {
                     return Ok(cached.token.clone());
                 }
                 Some(cached) => {

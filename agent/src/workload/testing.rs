@@ -180,6 +180,7 @@ impl Default for Host {
                 bundle: Arc::new(bundle),
                 federated: BTreeMap::new(),
                 is_signing_failing: false,
+                is_host_locked: false,
             },
             created_at: 1,
             svids: 0,

@@ -24,6 +24,17 @@ pub fn generate() -> Result<KeyAndCsr, rcgen::Error> {
     })
 }
 
+/// A new CSR for an existing key (PKCS#8 DER).
+///
+/// # Errors
+/// The key is invalid.
+pub fn reuse(key: &[u8]) -> Result<KeyAndCsr, rcgen::Error> {
+    Ok(KeyAndCsr {
+        csr: csr(&rcgen::KeyPair::try_from(key)?)?,
+        key: Zeroizing::new(key.to_vec()),
+    })
+}
+
 /// A CSR without names, as PKCS#10 DER.
 ///
 /// # Errors

@@ -3,12 +3,16 @@
 //! An agent with its key in memory stores only the bundle, which it needs to attest again. The
 //! state is one file of mode 0600 in a folder of mode 0700. It is synced and replaced atomically,
 //! so that a crash leaves either the old or the new state.
+//!
+//! Two more files can exist: a state that the cluster has refused, and the key of an attestation
+//! with a join token that has not finished.
 
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_base::NewFile;
@@ -21,6 +25,10 @@ use crate::credentials::Svid;
 
 /// Name of the file in its folder.
 pub const NAME: &str = "agent.json";
+/// Name of the state after [`Store::set_aside`].
+const REFUSED_NAME: &str = "agent.refused.json";
+/// Contains the SHA-256 of a join token, followed by a key as PKCS#8 DER.
+const TOKEN_KEY_NAME: &str = "agent.token-key";
 /// Prefix of all files of an agent.
 const PREFIX: &str = "agent.";
 /// A state with many roots is far smaller.
@@ -152,7 +160,7 @@ impl Store {
         })
     }
 
-    /// Replaces the stored state.
+    /// Replaces the stored state, and one that was set aside.
     pub fn save(&self, state: &State) -> Result<(), StateError> {
         let text = |der: &Vec<u8>| STANDARD.encode(der);
         let (chain, key) = match self.keys {
@@ -171,11 +179,65 @@ impl Store {
             key_manager: key.is_empty() && !chain.is_empty(),
         };
         let json = Zeroizing::new(serde_json::to_vec_pretty(&file).map_err(|e| self.failed(e))?);
-        self.replace(&json).map_err(|e| self.failed(e))
+        self.replace(&json).map_err(|e| self.failed(e))?;
+        self.beside(REFUSED_NAME).forget()
     }
 
     fn replace(&self, bytes: &[u8]) -> io::Result<()> {
         NewFile::create(self.path.with_extension("json.part"), 0o600)?.finish(bytes, &self.path)
+    }
+
+    /// Renames a state that the cluster has refused. The refusal may end, for example when the right
+    /// backup is restored after a wrong one.
+    pub fn set_aside(&self) -> Result<(), StateError> {
+        let renamed = std::fs::rename(&self.path, self.beside(REFUSED_NAME).path)
+            .and_then(|()| std::fs::File::open(self.path.with_file_name("."))?.sync_all());
+        match renamed {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.failed(error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Loads the state that was set aside.
+    pub fn load_refused(&self) -> Result<Kept, StateError> {
+        self.beside(REFUSED_NAME).load()
+    }
+
+    /// Saves the key with which a join token is about to be used: after a crash, servers accept the
+    /// token only with the same key. `key` is PKCS#8 DER, or empty if a key manager has it.
+    pub fn save_token_key(&self, token: &str, key: &[u8]) -> Result<(), StateError> {
+        if self.keys == Keys::Memory {
+            return Ok(());
+        }
+        let file = self.beside(TOKEN_KEY_NAME);
+        let bytes = Zeroizing::new([digest(&SHA256, token.as_bytes()).as_ref(), key].concat());
+        chancery_base::replace_file(&file.path, &bytes).map_err(|e| file.failed(e))
+    }
+
+    /// The key that was saved for this token. Other tokens do not get it, so that hosts from one disk
+    /// image share no key.
+    pub fn token_key(&self, token: &str) -> Result<Option<Zeroizing<Vec<u8>>>, StateError> {
+        let file = self.beside(TOKEN_KEY_NAME);
+        let bytes = match SecretFile::document(&file.path, BYTES_MAX).read() {
+            Err(error) if error.problem == SecretFileProblem::Missing => return Ok(None),
+            read => read?,
+        };
+        let key = bytes.strip_prefix(digest(&SHA256, token.as_bytes()).as_ref());
+        Ok(key.map(|key| Zeroizing::new(key.to_vec())))
+    }
+
+    /// Deletes the key of a join token. Call it when the state with its SVID is saved.
+    pub fn forget_token_key(&self) {
+        if let Err(error) = self.beside(TOKEN_KEY_NAME).forget() {
+            tracing::warn!(%error, "cannot delete the copy of the first key; delete the file by hand");
+        }
+    }
+
+    fn beside(&self, name: &str) -> Self {
+        Self {
+            path: self.path.with_file_name(name),
+            keys: self.keys,
+        }
     }
 
     /// Deletes the stored state.
@@ -260,6 +322,36 @@ mod tests {
         }
         store.forget().expect("forgets");
         assert!(matches!(store.load(), Ok(Kept::Nothing)));
+    }
+
+    #[test]
+    fn set_aside_keeps_the_state_until_another_is_saved() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = Store::open(dir.path(), Keys::Disk).expect("opens");
+        store.save(&state()).expect("saves");
+        store.set_aside().expect("renames");
+        store.set_aside().expect("does nothing");
+        assert!(matches!(store.load(), Ok(Kept::Nothing)));
+        assert!(matches!(store.load_refused(), Ok(Kept::Agent(_))));
+        store.save(&state()).expect("saves");
+        assert!(matches!(store.load_refused(), Ok(Kept::Nothing)));
+    }
+
+    #[test]
+    fn token_key_of_another_token_or_in_memory_is_missing() {
+        for (keys, token, expected) in [
+            (Keys::Disk, "a", Some(vec![1, b'\n'])),
+            (Keys::Disk, "b", None),
+            (Keys::Memory, "a", None),
+        ] {
+            let dir = tempfile::tempdir().expect("a directory");
+            let store = Store::open(dir.path(), keys).expect("opens");
+            store.save_token_key("a", &[1, b'\n']).expect("saves");
+            assert_eq!(
+                store.token_key(token).expect("reads").as_deref(),
+                expected.as_ref()
+            );
+        }
     }
 
     #[test]

@@ -9,7 +9,9 @@ DATA=web-1/chancery-agent.data
 ask() { chancery-agent "$@" -socketPath web-1/public/api.sock; }
 # A new audience needs a signature of the server.
 works() { ask api fetch jwt -audience "a$RANDOM"; }
-logged() { [ "$(grep -c -- "$2" "$3.log")" -ge "$1" ]; } # how often, the text, the machine
+count() { grep -c -- "$1" "$2.log" || true; }
+has_logged() { [ "$(count "${@:2}")" -ge "$1" ]; }
+logs_more() { eventually has_logged $(($(count "${@:2}") + $1)) "${@:2}"; } # how often, the text, the machine
 has_exited() { ! kill -0 "${PID[$1]}"; }
 # A folder in place of the temporary file makes each write of the state fail.
 fill() { eventually mkdir "$1/agent.json.part"; }
@@ -26,7 +28,7 @@ full_disk() {
     first
     host 1 web-1 ''
     fill "$DATA"
-    eventually logged $(($(grep -c 'rotated agent SVID' web-1.log) + 2)) 'rotated agent SVID' web-1
+    logs_more 2 'rotated agent SVID' web-1
     prints state_not_saved ask healthcheck
     stop web-1
     run_agent web-1
@@ -36,7 +38,7 @@ full_disk() {
     cp -r "$DATA" snapshot
     empty "$DATA"
     eventually lacks "$(grep '"key"' snapshot/agent.json | sed 's/+/./g')" cat "$DATA/agent.json"
-    eventually logged $(($(grep -c 'rotated agent SVID' web-1.log) + 1)) 'rotated agent SVID' web-1
+    logs_more 1 'rotated agent SVID' web-1
     stop web-1
     cp snapshot/agent.json "$DATA"
     run_agent web-1
@@ -84,7 +86,7 @@ wrong_backup() {
 }
 
 started_while_locked() {
-    echo 'issuance.agent_ttl = "4s"' >>extra
+    echo 'issuance.agent_ttl = "6s"' >>extra
     first
     host 1 web-1 ''
     stop web-1
@@ -98,13 +100,16 @@ started_while_locked() {
 }
 
 clock_set_back() {
-    first
     mkdir clock
+    export CHANCERY_FAULT_CLOCK_DIR=$PWD/clock
+    first
     host 1 web-1 ''
+    # 100 s pass, so that the agent's own SVID is older than the step.
     stop web-1
-    CHANCERY_FAULT_CLOCK_DIR=$PWD/clock run_agent web-1
+    echo 100000 >clock/all
+    run_agent web-1
     eventually works
-    echo -60000 >clock/all
+    echo 40000 >"clock/${PID[web-1]}"
     works
     eventually prints host_clock_wrong ask healthcheck
 }
@@ -124,7 +129,7 @@ watch_revocations = true
 node_attestor.x509pop = { private_key_path = "$PWD/web-1/key.pem", certificate_path = "$PWD/web-1/svid.pem" }
 TOML
     run_agent web-1
-    eventually logged 3 'Successfully reattested' web-1
+    logs_more 3 'Successfully reattested' web-1
     lacks 'WARN|ERROR' cat web-1.log
 }
 
@@ -138,7 +143,7 @@ full_disk_of_a_department() {
     start 2
     eventually prints note_downstream_member at 1 audit search -log admin -limit 0 -output json
     fill 2/chancery.data/upstream
-    eventually logged $(($(grep -c 'Renewing agent SVID' 1.log) + 3)) 'Renewing agent SVID' 1
+    logs_more 3 'Renewing agent SVID' 1
     stop 2
     empty 2/chancery.data/upstream
     start 2

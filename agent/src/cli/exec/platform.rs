@@ -21,6 +21,7 @@ use url::{Url, form_urlencoded};
 use super::formats::Formats;
 use super::platform_token::TokenSource;
 use super::sources::{Choice, Failure, Part, Source};
+use crate::clock::sleep_unless_clock_steps;
 
 /// A server may wait 5 s for the platform's keys, and 10 s in its queue.
 const REQUEST_LIMIT: Duration = Duration::from_secs(20);
@@ -106,7 +107,7 @@ impl PlatformFlags {
         });
         let state = (platform, Duration::ZERO, 0_u32, false);
         let parts = stream::unfold(state, async |(platform, pause, failures, has_files)| {
-            tokio::time::sleep(pause).await;
+            sleep_unless_clock_steps(pause).await;
             Some(match platform.fetch().await {
                 Ok(part) => {
                     let left = part.expires_at.saturating_sub(environment::now()).max(0);

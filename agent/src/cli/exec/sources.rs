@@ -13,6 +13,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::formats::{Formats, JwtFile, X509Content};
 use super::log;
+use crate::clock::sleep_unless_clock_steps;
 use crate::files::File;
 use crate::workload::unverified_jwt::UnverifiedJwt;
 
@@ -274,7 +275,7 @@ fn jwt(context: Arc<Context>, file: JwtFile) -> Source {
     );
     let parts = stream::unfold(state, async |(mut bundles, pause, context, file)| {
         let is_due = tokio::select! {
-            Some(()) = OptionFuture::from(pause.map(tokio::time::sleep)) => Ok(()),
+            Some(()) = OptionFuture::from(pause.map(sleep_unless_clock_steps)) => Ok(()),
             bundles = bundles.next() => bundles.map(drop),
         };
         let part = match is_due {

@@ -1,4 +1,4 @@
-//! The return of a running agent whose SVID has expired.
+//! The return of an agent whose SVID has expired or is refused.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -7,20 +7,63 @@ use chancery_api::chancery::returns::v1::GetWindowRequest;
 use chancery_api::chancery::returns::v1::returns_client::ReturnsClient;
 use chancery_base::environment;
 use chancery_client::attest::{self as protocol, last_svid};
-use chancery_client::credentials::Svid;
+use chancery_client::credentials::{KeyAndCsr, Svid};
 use chancery_client::locks::is_host_locked;
-use chancery_client::servers::is_temporary;
-use chancery_client::state::State;
-use chancery_conditions::catalogue::agent::CLUSTER_CALL_FAILING;
+use chancery_client::servers::{Backoff, is_temporary};
+use chancery_client::tls::is_stranger;
+use tokio::time::Instant;
+use tonic::Code;
 
+use super::renewal::Need;
+use super::schedule::RETRY_PAUSE;
 use super::{Agent, ClusterError};
-use crate::attest::{self, AttestContext, AttestError};
-use crate::telemetry::ServerCall;
+use crate::attest::{self, START_TIMEOUT};
+use crate::manager::AgentError;
 
+/// Longest pause between the attempts of a starting agent.
+const START_PAUSE_MAX: Duration = Duration::from_secs(15);
 /// Time limit for reading the window, which delays the agent's renewal.
 const WINDOW_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Agent {
+    /// Replaces a stored SVID that has expired or was set aside. That needs a quorum, so a node that has
+    /// missed a ban cannot make the agent serve again. Tries for a minute, or while the host is locked.
+    pub(super) async fn return_at_start(&self) -> Result<(), AgentError> {
+        tracing::info!(spiffe_id = %self.svid().id, "the stored SVID has expired or was refused; returning with its key");
+        let mut backoff = Backoff::new(RETRY_PAUSE, START_PAUSE_MAX);
+        let mut deadline = Instant::now() + START_TIMEOUT;
+        let mut may_attest = true;
+        self.doubts.note_unusable();
+        while self.doubts.is_unusable()
+            && let Err(error) = self.renew(Need::Return).await
+        {
+            match &error {
+                ClusterError::Call(_, status) if is_host_locked(status) => {
+                    deadline = Instant::now() + START_TIMEOUT
+                }
+                // With `rebootstrap`, its delay decides how long the agent waits.
+                ClusterError::Call(_, status) if is_stranger(status) => {}
+                ClusterError::ReturnRefused(_) if std::mem::take(&mut may_attest) => {
+                    let context =
+                        self.attest_context(self.token.as_ref().map(|token| token.as_str()));
+                    let (trust, _) = self.tls_identity(&self.state());
+                    self.is_written().await;
+                    match attest::attest_instead(context, trust.roots).await {
+                        Ok(next) => return self.replace(next).await,
+                        Err(error) => tracing::info!(%error, "cannot attest as a new host"),
+                    }
+                }
+                _ if Instant::now() >= deadline => {
+                    return Err(AgentError::NotReturned(error.to_string()));
+                }
+                _ => {}
+            }
+            self.handle(error).await?;
+            self.pause(&mut backoff).await;
+        }
+        Ok(())
+    }
+
     /// Returns whether the window is known now.
     pub(super) async fn read_return_window(&self) -> bool {
         if self.state().reattestable {
@@ -43,34 +86,33 @@ impl Agent {
     /// Whether it is worth waiting for the cluster although `svid` has expired.
     pub(super) fn may_return(&self, svid: &Svid) -> bool {
         let window = self.return_window.load(Ordering::Relaxed);
-        !svid.has_expired(environment::now().saturating_sub(window.into()))
+        self.is_locked() || !svid.has_expired(environment::now().saturating_sub(window.into()))
     }
 
-    /// `None` if the cluster refuses. The SVID may then still be valid, if the host's clock is wrong.
-    pub(super) async fn try_return(&self, state: &State) -> Result<Option<State>, ClusterError> {
-        let context = AttestContext {
-            last: Some(&state.svid),
-            ..self.attest_context(None)
-        };
-        match attest::attest(context, Some(&self.tls_identity(state).0.roots)).await {
-            Ok(next) => {
-                tracing::info!(spiffe_id = %next.svid.id, "returned with the key of the last SVID");
-                Ok(Some(next))
+    /// Requests an SVID for `key`, with the key of the current SVID as the proof.
+    pub(super) async fn request_return(&self, key: KeyAndCsr) -> Result<Svid, ClusterError> {
+        let (trust, _) = self.tls_identity(&self.state());
+        let servers = self
+            .servers
+            .as_nobody(Some(trust))
+            .map_err(AgentError::from)?;
+        let last = self.certified_key().map_err(AgentError::from)?;
+        let returned = last_svid::attest(&servers, last, key, &self.config.trust_domain).await;
+        let is_refused = returned.as_ref().is_err_and(last_svid::is_refusal);
+        match returned {
+            Ok(returned) => {
+                tracing::info!(spiffe_id = %returned.svid.id, "returned with the key of the last SVID");
+                self.trust(returned.bundle.roots())?;
+                Ok(returned.svid)
             }
-            Err(AttestError::Failed(protocol::AttestError::Call(status)))
-                if is_host_locked(&status) =>
-            {
-                Err(ClusterError::Call("returning with the last SVID", status))
-            }
-            Err(AttestError::Failed(error)) if last_svid::is_refusal(&error) => {
-                tracing::warn!(%error, "cannot return with the last SVID");
-                CLUSTER_CALL_FAILING.note(ServerCall::Renew.name(), &error);
-                if error.is_final() {
+            Err(protocol::AttestError::Call(status)) if is_refused && !is_host_locked(&status) => {
+                if status.code() == Code::PermissionDenied {
                     self.return_window.store(0, Ordering::Relaxed);
                 }
-                Ok(None)
+                self.set_locked(false);
+                Err(ClusterError::ReturnRefused(status))
             }
-            Err(AttestError::Failed(protocol::AttestError::Call(status))) => {
+            Err(protocol::AttestError::Call(status)) => {
                 Err(ClusterError::Call("returning with the last SVID", status))
             }
             Err(error) => Err(ClusterError::Response(error.to_string())),

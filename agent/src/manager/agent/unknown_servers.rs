@@ -6,7 +6,8 @@
 
 use std::sync::atomic::Ordering;
 
-use chancery_base::environment;
+use chancery_base::environment::{self, Clock as _, SystemClock};
+use chancery_client::missed_roots;
 
 use super::{Agent, has_valid_svid};
 use crate::attest::{self, AttestError, UnknownServersAction};
@@ -20,12 +21,17 @@ impl Agent {
     pub(super) async fn handle_unknown_servers(&self) -> Result<(), AgentError> {
         let generation = self.cluster_generation();
         let _guard = self.replacement.lock().await;
-        if generation != self.cluster_generation() || self.use_new_bundle().await? {
+        if generation != self.cluster_generation()
+            || self.use_new_bundle().await?
+            || self.fetch_missed_roots().await?
+        {
             return Ok(());
         }
-        let now = environment::now();
+        let now = SystemClock.boottime();
         let rebootstrap = &self.config.rebootstrap;
-        let can_attest = self.state().reattestable;
+        // A starting agent without a usable SVID may still have a join token or an attestor.
+        let can_attest = self.is_reattestable()
+            || self.snapshots.borrow().is_none() && self.doubts.is_unusable();
         let action = self
             .unknown_servers()
             .next_action(now, rebootstrap, can_attest);
@@ -46,6 +52,20 @@ impl Agent {
             }
             result => result,
         }
+    }
+
+    /// Trusts the current roots, if servers have replaced the known ones and can prove that. Returns
+    /// whether the trusted roots changed.
+    pub(super) async fn fetch_missed_roots(&self) -> Result<bool, AgentError> {
+        let (known, _) = self.tls_identity(&self.state());
+        let Some(roots) = missed_roots::fetch(&self.servers, known, &self.svid()).await else {
+            return Ok(false);
+        };
+        self.check_svid(&roots);
+        self.trust(roots)?;
+        self.unknown_servers().reset();
+        self.cluster_generation.fetch_add(1, Ordering::AcqRel);
+        Ok(true)
     }
 
     /// Whether the agent serves workloads, and its own SVID or one of theirs is valid.

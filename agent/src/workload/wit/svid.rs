@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
 use crate::acceptance::Requester;
+use crate::clock::is_before_arrival;
 use crate::entry::Entry;
 use crate::refusals;
 use crate::telemetry::{self, ServerCall};
@@ -33,6 +34,8 @@ pub(in crate::workload) struct WitSvid {
     renew_at: i64,
     /// When it arrived: in Unix seconds, and by the boot clock.
     received: (i64, Duration),
+    /// What the host's clock showed then. `received` is later if that clock was behind.
+    host_time: i64,
 }
 
 /// The result for one entry of a request.
@@ -55,6 +58,7 @@ impl WitSvid {
         Ok(Self {
             authority_id: parsed.kid().to_owned(),
             received: (now, SystemClock.boottime()),
+            host_time: environment::now(),
             renew_at: now.saturating_add(renew_after),
             expires_at,
             jwk: key.to_jwk().map_err(key_failed)?,
@@ -75,6 +79,7 @@ impl WitSvid {
     /// Whether it must be replaced. Every change of an entry, such as its TTL, is a new revision.
     pub(super) fn is_due(&self, entry: &Entry, bundle: &Bundle, now: i64) -> bool {
         self.by_age(now) >= self.renew_at
+            || is_before_arrival(environment::now(), self.host_time)
             || self.entry.revision != entry.revision
             || !self.is_valid(entry, bundle, now)
             || self.authority(bundle).is_some_and(JwtAuthority::is_tainted)

@@ -45,9 +45,14 @@ kinds! {
         remedy: "Check the disk of `data_dir`, its free space and its permissions.",
         runbook: "reference/locks.md#verifiers";
     STATE_NOT_SAVED: "state_not_saved", Warning,
-        meaning: "The agent cannot write its state. After a restart it may need a new join token.",
+        meaning: "The agent cannot write its state, so it keeps its last saved key. After a restart it may need a new join token, unless returns are allowed.",
         remedy: "Check the disk of `data_dir`, its free space and its permissions.",
-        runbook: "reference/agent.md#what-it-does";
+        runbook: "reference/agent.md#stored-state";
+
+    AGENT_REFUSED: "agent_refused", Critical,
+        meaning: "The agent cannot use its own SVID, and the cluster does not let it return. The agent keeps its key and retries.",
+        remedy: "Do what the cause says, or invite the host again.",
+        runbook: "reference/agent.md#if-the-cluster-refuses-the-agent";
 
     WORKLOAD_ATTESTOR_FAILING: "workload_attestor_failing", Warning,
         meaning: "A workload attestor fails, so workloads may lack identities.",

@@ -4,6 +4,7 @@
 //! and gets an X.509-SVID of the entry. The agent's SVID is stored for a restart, because a join
 //! token works only once. The entry's SVID is requested again.
 
+mod keys;
 mod returns;
 
 use std::collections::BTreeSet;
@@ -59,15 +60,14 @@ pub(super) struct Direct {
     /// The upstream servers, called as an agent.
     servers: Arc<Servers>,
     agent: Option<State>,
-    /// The agent's last SVID, after it has expired.
-    expired: Option<Svid>,
+    /// The agent's last state, while its SVID has expired by this node's clock.
+    expired: Option<State>,
     /// The parent has received this node's id since the agent's last SVID.
     is_reported: bool,
     /// The stored state is older than `agent`.
     is_unsaved: bool,
-    /// The key of the last attestation, if that failed. The parent may have used the join token for
-    /// this key, and accepts only the same key again.
-    failed_key: Option<credentials::KeyAndCsr>,
+    /// A new key could not be stored, so the next SVID is requested for the stored one.
+    keeps_key: bool,
     /// Which join token of an enrolment is tried next.
     token_number: u32,
     /// Roots in the servers' last trust bundle (DER); without them the configured bundle is
@@ -114,7 +114,7 @@ impl Direct {
             expired: None,
             is_reported: false,
             is_unsaved: false,
-            failed_key: None,
+            keeps_key: false,
             token_number: 0,
             roots: None,
             tainted: BTreeSet::new(),
@@ -219,9 +219,15 @@ impl Direct {
         }
         let now = environment::now();
         if let Some(agent) = self.agent.take_if(|agent| agent.svid.has_expired(now)) {
-            self.expired = (!agent.reattestable).then_some(agent.svid);
+            self.expired = Some(agent);
+        } else if let Some(agent) = self.expired.take_if(|agent| !agent.svid.has_expired(now)) {
+            // The clock was wrong.
+            self.become_agent(agent)?;
         }
         let is_disconnected = self.keeper.is_disconnected.swap(false, Ordering::Relaxed);
+        if is_disconnected {
+            self.fetch_missed_roots().await?;
+        }
         if is_disconnected && self.agent.is_some() {
             self.reconnect().await?;
         }
@@ -260,21 +266,28 @@ impl Direct {
         let Some(agent) = &self.agent else {
             return Ok(());
         };
-        let is_revoked = |svid: &Svid| {
+        let flaw = |svid: &Svid| {
             let chain: Vec<_> = svid
                 .chain
                 .iter()
                 .map(|der| CertificateDer::from(&der[..]))
                 .collect();
             let (domain, now) = (&self.keeper.trust_domain, environment::now());
-            let verified = verify_chain(&chain, domain, &agent.roots, Purpose::Either, now);
-            matches!(verified, Err(VerifyError::UnknownIssuer(_)))
+            verify_chain(&chain, domain, &agent.roots, Purpose::Either, now).err()
         };
-        self.svid.take_if(|svid| is_revoked(svid));
+        self.svid
+            .take_if(|svid| matches!(flaw(svid), Some(VerifyError::UnknownIssuer(_))));
         // The agent's SVID stays until there is another: the server may only have been behind.
-        match is_revoked(&agent.svid) {
-            true => self.attest().await,
-            false => Ok(()),
+        match flaw(&agent.svid) {
+            Some(VerifyError::UnknownIssuer(_)) => self.return_or_attest().await,
+            Some(VerifyError::NotYetValid) if !agent.reattestable => {
+                // The parent's date was wrong, or this node's is. Then the SVID works, so no token is used.
+                if let Err(error) = self.try_return().await? {
+                    tracing::warn!(%error, "cannot replace this node's SVID, which is not valid yet");
+                }
+                Ok(())
+            }
+            _ => Ok(()),
         }
     }
 
@@ -316,7 +329,7 @@ impl Direct {
         }
         if !agent.reattestable {
             match self.renew(agent).await {
-                Ok(renewed) => return self.become_agent_and_save(renewed),
+                Ok(renewed) => return self.save_and_use(renewed),
                 Err(status) if is_refusal(&status) => {
                     tracing::warn!(
                         error = status.message(),
@@ -326,7 +339,7 @@ impl Direct {
                 Err(status) => return Err(trouble(&status)),
             }
         }
-        let attested = self.attest().await;
+        let attested = self.return_or_attest().await;
         // The next check tries again, so that a new join token works at once.
         self.is_doubted = attested.is_err();
         attested
@@ -334,7 +347,9 @@ impl Direct {
 
     async fn renew(&self, agent: &State) -> Result<State, Status> {
         self.pause_reports();
-        let requested = credentials::generate().map_err(|e| Status::internal(e.to_string()))?;
+        let requested = self
+            .next_key(&agent.svid)
+            .map_err(|e| Status::internal(e.to_string()))?;
         let request = api::RenewAgentRequest {
             params: Some(api::AgentX509svidParams {
                 csr: requested.csr.clone(),
@@ -373,14 +388,18 @@ impl Direct {
     async fn attest_once(&mut self) -> Result<(), UpstreamError> {
         let servers = self.begin_attestation()?;
         let token;
+        let mut secret = None;
         let proof = match &self.proof {
             Proof::JoinToken(path) => {
                 token = join_token(path)?;
+                secret = Some(token.clone());
                 attest::Proof::JoinToken(&token)
             }
             Proof::Enrolment(path) => {
                 let enrolment = Enrolment::read(path).map_err(unusable)?;
                 token = enrolment.join_token(self.token_number % enrolment.nodes);
+                // All its tokens get the same key, because a restart begins with the first one.
+                secret = Some(Zeroizing::new(enrolment.token));
                 attest::Proof::JoinToken(&token)
             }
             Proof::X509Pop {
@@ -396,15 +415,18 @@ impl Direct {
                 attest::Proof::Attestor(Box::new(Holder::load(&files).map_err(unusable)?))
             }
         };
-        let key = self
-            .failed_key
-            .take()
-            .map_or_else(credentials::generate, Ok);
-        let key = key.map_err(unusable)?;
-        let trust_domain = &self.keeper.trust_domain;
-        let attested = attest::attest(&servers, &proof, key.clone(), trust_domain).await;
-        self.failed_key = attested.is_err().then_some(key);
-        self.end_attestation(attested)
+        let key = match &secret {
+            Some(secret) => self.key_for_token(secret)?,
+            None => credentials::generate().map_err(unusable)?,
+        };
+        let attested = attest::attest(&servers, &proof, key, &self.keeper.trust_domain).await;
+        let state = self.end_attestation(attested)?;
+        self.become_agent(state)?;
+        self.save();
+        if !self.is_unsaved {
+            self.store.forget_token_key();
+        }
+        Ok(())
     }
 
     /// The servers, called without a client certificate.
@@ -422,15 +444,19 @@ impl Direct {
     fn end_attestation(
         &mut self,
         attested: Result<attest::Attested, AttestError>,
-    ) -> Result<(), UpstreamError> {
+    ) -> Result<State, UpstreamError> {
         let attested = attested.map_err(|error| {
             if error.is_stranger() {
-                // The roots were replaced while this node was offline: use the configured bundle.
-                self.roots = None;
+                // The roots may have been replaced while this node was offline. Attempts alternate between
+                // the configured bundle and the stored one.
+                self.roots = match self.roots {
+                    Some(_) => None,
+                    None => self.last_state().map(|state| state.roots.clone()),
+                };
             }
             not_attested(&error, &self.proof)
         })?;
-        self.become_agent_and_save(State {
+        Ok(State {
             svid: attested.svid,
             roots: attested.bundle.roots(),
             reattestable: attested.reattestable,
@@ -455,12 +481,6 @@ impl Direct {
         Ok(roots.iter().map(|root| root.der().to_vec()).collect())
     }
 
-    fn become_agent_and_save(&mut self, state: State) -> Result<(), UpstreamError> {
-        self.become_agent(state)?;
-        self.save();
-        Ok(())
-    }
-
     fn become_agent(&mut self, state: State) -> Result<(), UpstreamError> {
         let trust = self.keeper.trust(state.roots.clone());
         let identity = identity(&state.svid);
@@ -481,7 +501,7 @@ impl Direct {
         let Some(agent) = &self.agent else { return };
         let saved = self.store.save(agent);
         if let Err(error) = &saved {
-            tracing::error!(%error, "cannot store this node's identity at the parent; after a restart it must attest again");
+            tracing::error!(%error, "cannot store this node's identity at the parent; keeping the stored key");
         }
         self.is_unsaved = saved.is_err();
         let cause = saved
@@ -502,7 +522,10 @@ impl Direct {
             bundle.map_err(|why| UpstreamError::Refused(format!("the parent's bundle: {why}")))?;
         let tainted = bundle.x509_authorities.iter().filter(|a| a.is_tainted());
         self.tainted = tainted.map(X509Authority::authority_id).collect();
-        let roots = bundle.roots();
+        self.adopt_roots(bundle.roots())
+    }
+
+    fn adopt_roots(&mut self, roots: Vec<Vec<u8>>) -> Result<(), UpstreamError> {
         let Some(agent) = &mut self.agent else {
             return Ok(());
         };

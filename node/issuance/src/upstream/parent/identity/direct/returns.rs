@@ -1,36 +1,72 @@
-//! Attaches again with the key of an expired SVID.
+//! Attaches again with the key of an SVID that has expired or is refused.
 
 use chancery_api::chancery::returns::v1::ReportMemberRequest;
 use chancery_api::chancery::returns::v1::returns_client::ReturnsClient;
-use chancery_client::attest::last_svid;
+use chancery_client::attest::{AttestError, last_svid};
+use chancery_client::state::State;
 use chancery_client::tls::Credential as _;
-use chancery_client::{credentials, servers};
+use chancery_client::{missed_roots, servers};
 
 use super::{Direct, identity, tls, unusable};
 use crate::upstream::UpstreamError;
 
 impl Direct {
-    /// Tries the expired SVID first, so that the node does not use up another node's token.
+    /// The agent's state, also if its SVID has expired.
+    pub(super) fn last_state(&self) -> Option<&State> {
+        self.agent.as_ref().or(self.expired.as_ref())
+    }
+
+    /// Tries the last SVID first, so that the node does not use up another node's token.
     pub(super) async fn return_or_attest(&mut self) -> Result<(), UpstreamError> {
-        let Some(last) = &self.expired else {
+        if self.last_state().is_none_or(|last| last.reattestable) {
             return self.attest().await;
-        };
-        let last = identity(last).certified_key().map_err(tls)?;
-        let (servers, key) = (
-            self.begin_attestation()?,
-            credentials::generate().map_err(unusable)?,
-        );
-        match last_svid::attest(&servers, last, key, &self.keeper.trust_domain).await {
-            Err(refusal) if last_svid::is_refusal(&refusal) => {
-                self.attest().await.map_err(|error| match error {
-                    UpstreamError::Refused(why) | UpstreamError::Unusable(why) => {
-                        UpstreamError::Refused(format!("{refusal}; {why}"))
-                    }
-                    error => error,
-                })
-            }
-            returned => self.end_attestation(returned),
         }
+        let Err(refusal) = self.try_return().await? else {
+            return Ok(());
+        };
+        self.attest().await.map_err(|error| match error {
+            UpstreamError::Refused(why) | UpstreamError::Unusable(why) => {
+                UpstreamError::Refused(format!("{refusal}; {why}"))
+            }
+            error => error,
+        })
+    }
+
+    /// The inner error is a refusal by the parent.
+    pub(super) async fn try_return(&mut self) -> Result<Result<(), AttestError>, UpstreamError> {
+        let last = self
+            .last_state()
+            .ok_or_else(|| unusable("this node has not attested"))?;
+        let members = last.members.clone();
+        let proof = identity(&last.svid).certified_key().map_err(tls)?;
+        let key = self.next_key(&last.svid).map_err(unusable)?;
+        let servers = self.begin_attestation()?;
+        match last_svid::attest(&servers, proof, key, &self.keeper.trust_domain).await {
+            Err(refusal) if last_svid::is_refusal(&refusal) => Ok(Err(refusal)),
+            returned => {
+                let next = State {
+                    members,
+                    ..self.end_attestation(returned)?
+                };
+                self.save_and_use(next).map(Ok)
+            }
+        }
+    }
+
+    /// Trusts the parent's current roots, if it has replaced the known ones and can prove that.
+    pub(super) async fn fetch_missed_roots(&mut self) -> Result<(), UpstreamError> {
+        let Some(last) = self.last_state() else {
+            return Ok(());
+        };
+        let known = self.keeper.trust(last.roots.clone());
+        let Some(roots) = missed_roots::fetch(&self.servers, known, &last.svid).await else {
+            return Ok(());
+        };
+        if let Some(expired) = &mut self.expired {
+            expired.roots.clone_from(&roots);
+            self.roots = Some(roots.clone());
+        }
+        self.adopt_roots(roots)
     }
 
     /// Sends this node's id, by which the parent learns of its removal later.
