@@ -1,8 +1,13 @@
 //! Hosts that are refused or shut down.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use chancery_api::chancery::inspect::v1::SearchRequest;
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
+use chancery_client::attest::last_svid;
+use chancery_client::credentials;
+use chancery_client::proxy::Proxy;
+use chancery_client::servers::Servers;
+use chancery_client::tls::{ClientIdentity, Credential as _};
 use chancery_tests::agent::Agent;
 use chancery_tests::cluster::{Cluster, eventually};
 use chancery_tests::conditions::find;
@@ -19,12 +24,45 @@ async fn join(cluster: &Cluster, name: &str) -> anyhow::Result<Agent> {
     Agent::attest(&node.api, &cluster.trust()?, &token, None).await
 }
 
+/// Tries to return with the agent's SVID, in which `id` replaces its ID. Returns are off.
+async fn fail_to_return(cluster: &Cluster, agent: &Agent, id: &str) -> anyhow::Result<()> {
+    let mut chain = agent.svid.chain.clone();
+    let at = chain[0]
+        .windows(id.len())
+        .position(|part| part == agent.svid.id.as_bytes())
+        .context("its ID")?;
+    chain[0][at..at + id.len()].copy_from_slice(id.as_bytes());
+    let last = ClientIdentity {
+        chain,
+        key: agent.svid.key.clone(),
+    }
+    .certified_key()?;
+    let servers = Servers::new(
+        vec![cluster.nodes()[0].api.clone()],
+        Some(agent.trust.clone()),
+        Proxy::default(),
+    )?;
+    let returned = last_svid::attest(
+        &servers,
+        last,
+        credentials::generate()?,
+        &agent.trust.trust_domain,
+    )
+    .await;
+    ensure!(returned.is_err_and(|error| last_svid::is_refusal(&error)));
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_hosts_with_replaced_svids_are_named_until_back_or_removed() -> anyhow::Result<()> {
+async fn status_refused_hosts_are_named_until_back_or_removed() -> anyhow::Result<()> {
     let cluster = start(3)?;
     let [first, second, _] = cluster.nodes() else {
         anyhow::bail!("three nodes")
     };
+    let late = join(&cluster, "/late").await?;
+    let impersonated = join(&cluster, "/impersonated").await?;
+    fail_to_return(&cluster, &late, &impersonated.svid.id).await?;
+    fail_to_return(&cluster, &late, &late.svid.id).await?;
     let names = ["/returns", "/joins-again", "/banned", "/evicted"];
     let mut current = Vec::new();
     for name in names {
@@ -39,16 +77,18 @@ async fn status_hosts_with_replaced_svids_are_named_until_back_or_removed() -> a
         .await?;
         current.push(new);
     }
-    eventually("all names", LIMIT, || async {
-        let condition = find(&cluster.status(second)?, "hosts_refused");
-        Ok(condition.filter(|found| {
-            names
-                .iter()
-                .all(|name| found["cause"].to_string().contains(name))
-        }))
+    let said = eventually("all names", LIMIT, || async {
+        let said = cluster.status(second)?["conditions"].to_string();
+        ensure!(names.iter().all(|name| said.contains(name)), "{said}");
+        Ok(Some(said))
     })
     .await?;
+    ensure!(
+        said.contains("/late") && !said.contains("/impersonated"),
+        "{said}"
+    );
 
+    run(&cluster, first, "agent evict -spiffeID late")?;
     join(&cluster, "/joins-again").await?;
     run(&cluster, first, "agent ban -spiffeID banned")?;
     run(&cluster, first, "agent evict -spiffeID evicted")?;
