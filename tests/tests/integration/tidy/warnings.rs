@@ -54,6 +54,7 @@ const COVERED: &[(&str, &str)] = &[
     ("not_issuing", "node/cluster/src/status.rs node/src/health/service.rs"),
     ("open_files_low", "raft-store/src/log/durable.rs"),
     ("plugin_fails", "lib/plugin/src/instance.rs lib/plugin/src/output.rs"),
+    ("quorum_lost", "node/cluster/src/timers.rs"),
     ("rotation_failing", "hsm/src/pkcs11/objects.rs"),
     ("voter_missing", "node/cluster/src/formation.rs"),
     (
