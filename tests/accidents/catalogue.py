@@ -144,7 +144,7 @@ def audit_disk_hangs(site, checks, random):
     victim, other = random.sample(site.servers, 2)
     victim.hardware.hanging_calls = 0
     victim.hardware.audit_hangs = True
-    other.call("token", "generate")
+    other.write("token", "generate")
     _takes_effect("a hanging write", lambda: victim.hardware.hanging_calls > 0)
     eventually("audit_failing", lambda: other.reports("audit_failing"), 45)
     yield
@@ -175,7 +175,7 @@ def wrong_backup(site, checks, random):
     for server in site.servers[1:]:
         server.run("cluster", "rejoin", "-config", server.config, "-yes")
     site.join_servers()
-    first.call("agent", "allow-returns")  # The last step of every restore.
+    first.write("agent", "allow-returns")  # The last step of every restore.
 
 
 @accident(keys=OWN_ROOTS)
@@ -307,7 +307,7 @@ def host_starts_locked(site, checks, random):
     """a host starts after it has been locked for two hours, and is then unlocked"""
     host = site.add_host()
     host.off()
-    site.first.call("lock", "-host", host.id, "-reason", "test")
+    site.first.write("lock", "-host", host.id, "-reason", "test")
     site.skip(2 * 3600)  # Its own SVID expires.
 
     def refusals():
@@ -318,7 +318,7 @@ def host_starts_locked(site, checks, random):
     _takes_effect("the refusal of the host", lambda: refusals() > before)
     require(host.id not in host.call("api", "fetch", "x509", check=False), "the locked host serves SVIDs")
     yield
-    eventually("unlock", lambda: site.first.call("unlock", "-host", host.id))
+    site.first.write("unlock", "-host", host.id)
     exits = host.exits
     site.wait_serving(host)
     require(host.exits == exits, "the agent noticed `unlock` only after it had exited and started again")

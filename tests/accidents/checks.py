@@ -20,10 +20,10 @@ class Checks:
         self.violations = []
         self.roots = site.dir / "earlier-roots.pem"
         # The tokens outlive every round, so the rekey has to as well.
-        mint = partial(site.first.call, "jwt", "mint", "-audience", "test", "-ttl", "480h", "-spiffeID")
+        mint = partial(site.first.write, "jwt", "mint", "-audience", "test", "-ttl", "480h", "-spiffeID")
         self.tokens = {identity: mint(identity).strip() for identity in (LOCKED, REKEYED, INNOCENT)}
-        site.first.call("lock", "-spiffeID", LOCKED, "-reason", "test", "-for", f"{lock_hours}h")
-        site.first.call("rekey", "-spiffeID", REKEYED)
+        site.first.write("lock", "-spiffeID", LOCKED, "-reason", "test", "-for", f"{lock_hours}h")
+        site.first.write("rekey", "-spiffeID", REKEYED)
         self.keys = {}
         self.record_authorities()
 

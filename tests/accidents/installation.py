@@ -45,20 +45,20 @@ class Installation:
 
     def join_servers(self):
         for server in self.servers[1:]:
-            self._join(server, self.first.call("invite", "server"), self.key_flags)
+            self._join(server, self.first.write("invite", "server"), self.key_flags)
         eventually("three voters", lambda: sum(m["role"] in ("leader", "voter") for m in self.first.status()["members"]) == 3)
 
     def add_department(self):
         server = Server(self, "department")
         server.prefix += "/payments"
-        self._join(server, self.first.call("invite", "department", "payments"), [])
+        self._join(server, self.first.write("invite", "department", "payments"), [])
         return server
 
     def invite_host(self, server=None, disk=None):
         host = Host(self, f"host-{len(self.hosts) + 1}", server or self.first)
         if disk:
             mount_disk(host.data, disk)
-        host.run("join", "-dir", host.dir, stdin=host.server.call("invite", "host", host.id))
+        host.run("join", "-dir", host.dir, stdin=host.server.write("invite", "host", host.id))
         host.register()
         self.hosts.append(host)
         return host
@@ -104,12 +104,12 @@ class Installation:
         (self.dir / "tokens").mkdir()
         (self.dir / "softhsm.conf").write_text(f"directories.tokendir = {self.dir}/tokens\n")
         (self.dir / "pin").write_text("123456")
-        run(*"softhsm2-util --init-token --free --label ca --pin 123456 --so-pin 654321".split(), env=self.env)
+        run("softhsm2-util", "--init-token", "--free", "--label", "ca", "--pin", "123456", "--so-pin", "654321", env=self.env)
         self.key_flags = ["-hsm", f"pkcs11:token=ca?module-path={self.library}", "-pinFile", self.dir / "pin"]
 
     def _create_offline_ca(self):
         run(
-            *"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=root -days 3650".split(),
+            *["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=root", "-days", "3650"],
             *("-addext", "keyUsage=critical,keyCertSign,cRLSign", "-keyout", self.dir / "root.key", "-out", self.dir / "root.pem"),
         )
         config = self.dir / "upstream.toml"

@@ -41,7 +41,7 @@ def run(*command, stdin="", env=None, check=True):
     words = [str(word) for word in command]
     shown = " ".join([Path(words[0]).name, *words[1:3]])
     try:
-        done = subprocess.run(words, input=stdin, env=env, capture_output=True, text=True, timeout=150)
+        done = subprocess.run(words, input=stdin, env=env, capture_output=True, text=True, timeout=150, check=False)
     except subprocess.TimeoutExpired:
         raise Failure(f"`{shown}` hangs") from None
     require(done.returncode == 0 or not check, f"`{shown}`: {' '.join((done.stdout + done.stderr).split())[-500:]}")
@@ -122,6 +122,10 @@ class Machine:
 class Server(Machine):
     PROGRAM, CONFIG, SOCKET = "chancery", "chancery.toml", "admin.sock"
     prefix = "spiffe://example.org"
+
+    def write(self, *words):
+        """For commands that are safe to repeat. On a busy machine, a write can meet an election."""
+        return eventually(f"a write at {self.name}", lambda: self.call(*words))
 
     def status(self):
         return self.json("cluster", "status")
