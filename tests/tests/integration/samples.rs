@@ -241,6 +241,17 @@ const LEVEL_22: Sample = Sample {
     ..LEVEL_10
 };
 
+/// Like [`LEVEL_6`], with feature level 23: a lock of `db` for two days, an undone jump of the date, and a
+/// retained server SVID.
+const LEVEL_23: Sample = Sample {
+    archive: "level-23.tar.gz",
+    peer: "127.0.0.1:19783",
+    cluster: "9ce3dfec-89ad-4d21-a2e5-6b28c6ea97b6",
+    applied: 23,
+    written: 1_798_877_098,
+    ..LEVEL_6
+};
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -822,4 +833,11 @@ async fn server_run_level_22_data_backup_and_agent_keep_everything() -> anyhow::
     serves_all(&LEVEL_22).await?;
     restores_all(&LEVEL_22).await?;
     agent_keeps_its_identity(&LEVEL_22).await
+}
+
+#[tokio::test]
+async fn server_run_level_23_data_backup_and_agent_keep_everything() -> anyhow::Result<()> {
+    serves_all(&LEVEL_23).await?;
+    restores_all(&LEVEL_23).await?;
+    agent_keeps_its_identity(&LEVEL_23).await
 }
