@@ -152,13 +152,21 @@ groups:
           summary: "Half of the voters that answer have another time than the others, and either half could be right. Nothing is rotated or pruned."
           description: "Correct the wrong clocks, or start another voter."
           runbook_url: docs/runbooks/clocks.md#a-tie-that-cannot-be-decided
+      - alert: ChanceryClocksJumped
+        expr: max by (job) (chancery_condition{name="clocks_jumped"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Within the last hour, the clocks of the running servers jumped forward together by more than five minutes."
+          description: "Check the date on the servers. If it is wrong, correct their time source within a day; the cluster then recovers by itself."
+          runbook_url: docs/runbooks/clocks.md#all-clocks-are-ahead
       - alert: ChanceryClusterClockAhead
         expr: max by (job) (chancery_condition{name="cluster_clock_ahead"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The cluster's time is ahead of its members' clocks."
-          description: "Run `chancery cluster clock set`."
+          summary: "The cluster's time is ahead of its members' clocks. Either they are behind now, or they were ahead for more than a day."
+          description: "Check the date on the servers, and correct it. Only if it is right, run `chancery cluster clock set`."
           runbook_url: docs/runbooks/clocks.md#set-the-clusters-time
       - alert: ChanceryLogDiverged
         expr: max by (job) (chancery_condition{name="log_diverged"}) == 1
@@ -256,6 +264,14 @@ groups:
           summary: "A node cannot renew its server SVID. Its agent port closes when the current one expires."
           description: "Check the node's access to its keys, and its CredentialComposer plugins."
           runbook_url: docs/runbooks/hsm.md#if-signing-stops
+      - alert: ChanceryServerSvidNotStored
+        expr: max by (job) (chancery_condition{name="server_svid_not_stored"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node cannot write or read the server SVIDs that it retains. Hosts that miss a new root may be unable to return through this node."
+          description: "Check the free space and the permissions of the node's data directory. If the named file is damaged, delete it."
+          runbook_url: docs/guides/agent/return.md#if-a-host-misses-a-root
       - alert: ChanceryIntermediateRenewalFailing
         expr: max by (job) (chancery_condition{name="intermediate_renewal_failing"}) == 1
         for: 5m
@@ -328,6 +344,14 @@ groups:
           summary: "The next authority is due, but it does not exist or a member cannot use it. Signing stops when the active authority expires."
           description: "Check the named node's access to the HSM. With `chancery cluster transfer-leader`, another node creates a shared key."
           runbook_url: docs/runbooks/hsm.md#if-a-rotation-fails-or-stalls
+      - alert: ChanceryAuthorityCompromised
+        expr: max by (job) (chancery_condition{name="authority_compromised"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "`chancery rotate -compromised` has begun but not finished, so keys that may be stolen are still trusted."
+          description: "Unless the rotation is still running, continue it with the command in the cause."
+          runbook_url: docs/runbooks/a-stolen-ca-key.md#if-it-does-not-finish
       - alert: ChanceryAuthoritiesExpired
         expr: max by (job) (chancery_condition{name="authorities_expired"}) == 1
         for: 5m
@@ -696,6 +720,22 @@ groups:
           summary: "Two hosts have attested as the same agent within the last 15 minutes. Each attestation locks the other host out."
           description: "Give each host its own key and certificate. If you do not know one of the addresses, ban the agent."
           runbook_url: docs/reference/node-attestation.md#cloned-hosts
+      - alert: ChanceryHostsRefused
+        expr: max by (job) (chancery_condition{name="hosts_refused"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Attested hosts are refused, although they are neither banned nor locked. Their workloads get no new SVIDs."
+          description: "Correct the cause, or let each host join again. Remove a host that you no longer need with `chancery agent evict`."
+          runbook_url: docs/guides/hosts.md#refused-hosts
+      - alert: ChanceryHostsVanished
+        expr: max by (job) (chancery_condition{name="hosts_vanished"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Most hosts that were online have lost contact within two minutes, without shutting down."
+          description: "Check the network to the agent port, and the agent's log on one of the hosts. `chancery host list -offline` lists them."
+          runbook_url: docs/guides/hosts.md#vanished-hosts
       - alert: ChanceryDiskSlow
         expr: max by (job) (chancery_condition{name="disk_slow"}) == 1
         for: 5m
@@ -990,9 +1030,17 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The agent cannot write its state. After a restart it may need a new join token."
+          summary: "The agent cannot write its state, so it keeps its last saved key. After a restart it may need a new join token, unless returns are allowed."
           description: "Check the disk of `data_dir`, its free space and its permissions."
-          runbook_url: docs/reference/agent.md#what-it-does
+          runbook_url: docs/reference/agent.md#stored-state
+      - alert: ChanceryAgentAgentRefused
+        expr: chancery_agent_condition{name="agent_refused"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The agent cannot use its own SVID, and the cluster does not let it return. The agent keeps its key and retries."
+          description: "Do what the cause says, or invite the host again."
+          runbook_url: docs/reference/agent.md#if-the-cluster-refuses-the-agent
       - alert: ChanceryAgentWorkloadAttestorFailing
         expr: chancery_agent_condition{name="workload_attestor_failing"} == 1
         for: 5m
