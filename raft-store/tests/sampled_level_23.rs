@@ -1,7 +1,7 @@
 //! The commands and fields of feature level 23, as their stored samples have them.
 
 use chancery_raft_store::command::{
-    AuthorityName, MarkCompromised, RecordTime, SetClock, SetLocks,
+    AuthorityName, ClaimLogin, MarkCompromised, RecordTime, SetClock, SetLocks,
 };
 use chancery_raft_store::model::{Authority, Cluster, Jump, Lock, Timeline};
 use chancery_raft_store::{Command, Proposal};
@@ -52,6 +52,13 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         ..Proposal::new(None, lock)
     };
     vec![
+        (
+            "record-repeated-login".to_owned(),
+            message(ClaimLogin {
+                repeats: true,
+                ..ClaimLogin::default()
+            }),
+        ),
         ("record-activated-authority".to_owned(), message(activated)),
         ("record-cluster-with-timeline".to_owned(), message(cluster)),
         (

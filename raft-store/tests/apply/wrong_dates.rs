@@ -16,7 +16,7 @@ const DAY: i64 = 24 * HOUR;
 const YEAR: i64 = 365 * DAY;
 
 fn world() -> World {
-    let mut world = World::new();
+    let mut world = super::membership::world(1);
     world.change_cluster(|cluster| cluster.feature_level = SHORT_FAULTS_LEVEL);
     world.pass(1);
     world
