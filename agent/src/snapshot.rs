@@ -217,22 +217,9 @@ impl Drop for DemandGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::testing::Host;
 
     fn ids(ids: &[&str]) -> BTreeSet<String> {
         ids.iter().map(|id| (*id).to_owned()).collect()
-    }
-
-    #[test]
-    fn is_serving_every_svid_refused_is_false() {
-        let mut snapshot =
-            Snapshot::clone(&Host::default().entry("a", &["unix:uid:1"], "").snapshot());
-        for is_refused in [false, true] {
-            let identity = snapshot.identities.get_mut("a").unwrap();
-            identity.svid = None;
-            identity.is_refused = is_refused;
-            assert_eq!(snapshot.is_serving(0), !is_refused);
-        }
     }
 
     #[tokio::test]

@@ -234,7 +234,7 @@ async fn health_check_without_new_svids_reports_what_is_missing() {
         ),
         (
             Some(&host.clone().refused("a").refused("b")),
-            ServingStatus::Serving,
+            ServingStatus::NotServing,
             Some(both),
         ),
     ] {

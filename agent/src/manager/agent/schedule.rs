@@ -137,13 +137,17 @@ impl Agent {
             if let Err(fatal) = self.handle(error).await {
                 return fatal;
             }
-            let has_expired =
-                self.svid().has_expired(now) && arrival.is_none_or(|a| a.has_expired());
-            if has_expired && !has_valid_svid(&self.snapshots) && !self.may_return(&svid) {
+            if self.has_expired() && !has_valid_svid(&self.snapshots) && !self.may_return(&svid) {
                 return AgentError::Expired;
             }
             self.pause(&mut backoff).await;
         }
+    }
+
+    /// Whether the agent's SVID has expired both by the date, which may be wrong, and by its age.
+    pub(super) fn has_expired(&self) -> bool {
+        let arrival = *lock(&self.arrival);
+        self.svid().has_expired(environment::now()) && arrival.is_none_or(|a| a.has_expired())
     }
 
     /// Waits after a failed renewal.

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering;
 
-use chancery_base::environment::{self, Clock as _, SystemClock};
+use chancery_base::environment::{Clock as _, SystemClock};
 use chancery_client::missed_roots;
 
 use super::{Agent, has_valid_svid};
@@ -71,8 +71,7 @@ impl Agent {
     /// Whether the agent serves workloads, and its own SVID or one of theirs is valid.
     fn can_serve(&self) -> bool {
         let is_serving = self.snapshots.borrow().is_some();
-        let is_agent = !self.state().svid.has_expired(environment::now());
-        is_serving && (is_agent || has_valid_svid(&self.snapshots))
+        is_serving && (!self.has_expired() || has_valid_svid(&self.snapshots))
     }
 
     /// Trusts the configured bundle if it is new, and stops doing so if it was changed back.
