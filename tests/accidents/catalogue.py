@@ -216,7 +216,7 @@ def host_misses_parent_root(site, checks, random):
     department = site.add_department()
     host = site.add_host(server=department)
     host.off()
-    site.first.call("rotate")
+    site.first.write("rotate")
     checks.record_authorities()
     # The department's authorities last a week.
     old = department.authorities("active")

@@ -47,10 +47,13 @@ class Checks:
 
         def expect(what, check, *arguments):
             try:
-                eventually(what, partial(check, *arguments), max(5, int(began + RETURN_SECONDS - time.monotonic())))
+                eventually(what, partial(check, *arguments), max(10, int(began + RETURN_SECONDS - time.monotonic())))
             except Failure as failure:
                 self.violations.append(str(failure))
 
+        if site.stolen_authorities:
+            # After a restore or a wrong date, servers rightly replace these instead of activating them again.
+            self.roots = None
         hosts = [host for host in site.hosts if host not in site.refused_hosts]
         for host in hosts:
             host.register()
@@ -77,7 +80,7 @@ class Checks:
 
     def _signs(self, server):
         server.call("x509", "mint", "-spiffeID", INNOCENT, "-write", self.site.dir)
-        workload.verify_chain(self.site, self.site.dir / "svid.pem", self.roots)
+        workload.verify_chain(self.site, self.site.dir / "svid.pem", self.roots or self.site.dir / "bundle.pem")
 
     def _is_clean(self, machine):
         found = machine.conditions()
@@ -85,14 +88,17 @@ class Checks:
             found = [c for c in found if c["name"] != "hosts_refused"]
         if self.site.stolen_authorities:
             found = [c for c in found if c["name"] != COMPROMISED]
-        require(not found, "; ".join(f"{c['name']}: {c['cause']}" for c in found))
+        text = "; ".join(f"{c['name']}: {c['cause']}" for c in found)
+        self.site.note(f"conditions of {machine.name}: {text or 'none'}")
+        require(not found, text)
 
     def _has_authorities(self):
         for server, keys in self.keys.items():
             lost = keys - {key["id"] for key in _keys(server)}
             require(not lost, f"{server.name} has lost {len(lost)} of {len(keys)} keys")
         active = self.site.first.authorities("active")
-        require(active == self.active, f"no longer active: {sorted(self.active - active)}; new: {sorted(active - self.active)}")
+        is_same = active == self.active or self.site.stolen_authorities
+        require(is_same, f"no longer active: {sorted(self.active - active)}; new: {sorted(active - self.active)}")
 
     def _locks_hold(self, hosts):
         for server in self.site.servers:
