@@ -83,33 +83,7 @@ impl Pass<'_> {
             self.check_members().await;
         }
         if self.stage == Stage::Done && self.kind == AuthorityKind::X509 {
-            self.name_absent_hosts();
-        }
-    }
-
-    /// Hosts without an SVID of a new authority. Those whose SVIDs have expired were no holders, so the
-    /// rotation has not waited for them.
-    fn name_absent_hosts(&mut self) {
-        let now = self.service.state.earlier_clock();
-        let directory = self.service.state.local();
-        let renewed: BTreeSet<_> = directory
-            .authorities_of(self.kind)
-            .filter(|a| !self.ids.contains(&a.id))
-            .flat_map(|a| directory.holders_after(self.kind, &a.id, "", now))
-            .map(|(path, _)| path)
-            .collect();
-        let absent: Vec<_> = directory
-            .agents_after(0)
-            .filter(|agent| !agent.is_banned_for_good() && !renewed.contains(&*agent.path))
-            // Fleets that scale down leave such records behind.
-            .filter(|agent| !agent.can_reattest || now < agent.expires_at)
-            .collect();
-        if !absent.is_empty() {
-            let names = HolderNames::new(&directory);
-            self.progress.missing.push(format!(
-                "these hosts may trust the stolen root until they connect: {}",
-                list(absent.iter().map(|agent| names.of(&agent.path)))
-            ));
+            self.name_absent_hosts().await;
         }
     }
 

@@ -5,11 +5,13 @@
 //! | `selection` | selects the authorities to replace |
 //! | `successors` | prepares, publishes and activates their successors |
 //! | `distrust` | marks them as compromised, taints and revokes them |
+//! | `absent_hosts` | names the hosts that have missed the revocation |
 //! | `owner` | takes a step on the node that has the key |
 //!
 //! All state of a rotation is in the records of the authorities. Each call reads them after a barrier, so it can be
 //! repeated on any node.
 
+mod absent_hosts;
 mod distrust;
 mod owner;
 mod selection;
@@ -24,6 +26,7 @@ use chancery_api::chancery::rotation::v1::rotation_server::Rotation;
 use chancery_cluster::peer_channels::PeerChannels;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_grpc_service::grpc_service;
+use chancery_inspect::Reports;
 use chancery_issuance::authority::{Issuer, ManualRotation};
 use chancery_issuance::ledger::Ledger;
 use chancery_raft_store::Actor;
@@ -48,6 +51,8 @@ pub struct RotationService {
     pub manual: ManualRotation,
     /// Knows the holders.
     pub ledger: Ledger,
+    /// Knows which agents are connected.
+    pub reports: Reports,
     /// Seconds within which partners fetch the bundle.
     pub refresh_hint: u32,
 }

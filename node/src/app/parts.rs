@@ -113,6 +113,7 @@ impl Parts {
                     matches!(config.upstream, Some(Upstream::Manual(_))),
                 ),
                 ledger: issuance.ledger.clone(),
+                reports: reports.clone(),
                 refresh_hint: config.web.refresh_hint(),
             },
             settings: SettingsService {

@@ -10,6 +10,7 @@ fn rotate_compromised_interrupted_is_reported_and_absent_hosts_return() -> anyho
 }
 
 #[test]
+#[cfg(target_arch = "x86_64")]
 fn return_nine_days_after_the_parent_rotated_works_for_department_and_host() -> anyhow::Result<()> {
     run("department")
 }

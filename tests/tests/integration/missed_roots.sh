@@ -9,10 +9,16 @@ set -u
 serves() {
     chancery-agent api fetch x509 -socketPath "$1/public/api.sock" -write "$1" &&
         cmp <(at 1 bundle show) "$1/bundle.0.pem" &&
-        openssl verify -no_check_time -CAfile <(at 1 bundle show | tac | sed /BEGIN/q | tac) -untrusted "$1/svid.0.pem" "$1/svid.0.pem"
+        openssl verify -attime "$(date +%s)" -CAfile <(at 1 bundle show | tac | sed /BEGIN/q | tac) -untrusted "$1/svid.0.pem" "$1/svid.0.pem"
 }
 retains() { [ "$(find "$1" -path '*/server-svids/*.pem' | wc -l)" = "$2" ]; }
 authority() { at 1 localauthority x509 "$1" | awk '/Authority ID/ && !seen++ { print $3 }'; }
+# For programs that start from now on. Unlike CHANCERY_FAULT_CLOCK_DIR, it also moves the clock of TLS clients.
+skip_days() {
+    cc -shared -fPIC -o hardware.so "$(dirname "$0")/../../accidents/hardware.c" -ldl
+    python3 -c "import struct, sys; sys.stdout.buffer.write(struct.pack('l248x', $1 * 86400))" >hardware
+    export LD_PRELOAD="$PWD/hardware.so" MACHINE_HARDWARE="$PWD/hardware"
+}
 
 compromised() {
     first
@@ -39,8 +45,6 @@ compromised() {
 }
 
 department() {
-    mkdir clock
-    export CHANCERY_FAULT_CLOCK_DIR="$PWD/clock"
     first
     at 1 invite department shop | set_up 2 join
     start 2
@@ -59,7 +63,7 @@ department() {
 
     # The department's CA below the old root expires after seven days.
     stop 1
-    echo $((9 * 86400 * 1000)) >clock/all
+    skip_days 9
     start 1; start 2
     run_agent till
     eventually serves till

@@ -51,7 +51,8 @@ fn warning(children: &[Child]) -> String {
     });
     format!(
         "warning: these downstream clusters have not confirmed the new root:\n{}\
-         Put the output of `chancery bundle show` into their upstream.parent.trust_bundle_path. After \
+         Nodes that may still return fetch it by themselves. For the others, put the output of \
+         `chancery bundle show` into their upstream.parent.trust_bundle_path. After \
          `revoke`, nodes with a join token also need a new token.\n",
         lines.collect::<String>()
     )

@@ -35,9 +35,17 @@ impl Earlier {
         me: u64,
         now: i64,
     ) -> Option<Arc<Authority>> {
+        let served = self.oldest.unwrap_or_else(|| last_served(directory, me));
+        // An authority that was created at a wrong date says nothing about the roots that clients have.
+        let is_of_wrong_date = directory
+            .authorities_of(AuthorityKind::X509)
+            .find(|a| a.sequence == served)
+            .is_some_and(|a| {
+                a.is_from_future(now) || (a.expires_at <= now && served > signing.sequence)
+            });
         let oldest = *self
             .oldest
-            .get_or_insert_with(|| last_served(directory, me));
+            .insert(if is_of_wrong_date { 0 } else { served });
         self.skipped.retain(|_, until| Instant::now() < *until);
         // After a restore or a recovery, the node may still have a former member's key.
         let is_inherited = |a: &Authority| {
@@ -169,6 +177,21 @@ pub(super) mod tests {
         let directory = directory(root(1), "2");
         for me in [1, 4] {
             assert_eq!(selected(&mut Earlier::default(), &directory, me), Some(2));
+        }
+    }
+
+    #[test]
+    fn select_last_served_root_is_of_a_wrong_date_goes_back() {
+        for issued_at in [NOW + 1_000, NOW - 1_000] {
+            let wrong = Authority {
+                issued_at,
+                expires_at: issued_at + 100,
+                ..root(4)
+            };
+            assert_eq!(
+                selected(&mut Earlier::default(), &directory(wrong, "4"), 1),
+                Some(2)
+            );
         }
     }
 

@@ -8,14 +8,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use chancery_base::environment;
 use chancery_client::missed_roots;
 use chancery_conditions::catalogue::authorities::SERVER_SVID_NOT_STORED;
 use chancery_raft_store::Directory;
 use chancery_transport::{RetainedIdentity, TlsState};
-use tokio::time::Instant;
 
 use super::stored::{StoredSvid, SvidFolder};
 use super::{INTERVAL, find};
@@ -23,8 +21,8 @@ use crate::authority::Issuer;
 
 /// Enough for 30 days with a new root every six hours.
 const RETAINED_MAX: usize = 128;
-/// Running time for which an SVID must be of no use before it is deleted, because the date may be wrong.
-const DELETED_AFTER: Duration = Duration::from_secs(86_400);
+/// Seconds for which an SVID stays after the last window that needs it.
+const DELETED_AFTER: i64 = 86_400;
 
 /// Keeps the retained SVIDs in `tls` and on disk. `return_within` is the configured window in seconds.
 /// It is a task of its own, so that a hanging disk does not delay the renewal of the server SVID.
@@ -37,19 +35,20 @@ pub async fn retain_server_svids(
     let clock = issuer.state().consensus().clock();
     let mut retained = RetainedSvids::new(&data_dir);
     loop {
-        tokio::time::sleep(environment::until_next(&**clock, INTERVAL)).await;
         retained.add_current(&issuer);
         let window = longest_window(&issuer.state().local(), return_within);
         // An agent's window begins when its own SVID expires.
-        let needed_for = (window > 0).then(|| i64::from(window) + issuer.agent_ttl());
-        tls.set_retained(retained.select(issuer.now(), needed_for));
-        if retained.needs_sync() {
+        retained.needed_for = (window > 0).then(|| i64::from(window) + issuer.agent_ttl());
+        let settled = issuer.state().settled_clock();
+        if retained.needs_sync(settled) {
             let sync = tokio::task::spawn_blocking(move || {
-                SERVER_SVID_NOT_STORED.set("", retained.sync().err());
+                SERVER_SVID_NOT_STORED.set("", retained.sync(settled).err());
                 retained
             });
             retained = sync.await.unwrap_or_else(|_| RetainedSvids::new(&data_dir));
         }
+        tls.set_retained(retained.select(issuer.now()));
+        tokio::time::sleep(environment::until_next(&**clock, INTERVAL)).await;
     }
 }
 
@@ -70,6 +69,8 @@ fn longest_window(directory: &Directory, configured: u32) -> u32 {
 struct RetainedSvids {
     folder: SvidFolder,
     by_root: BTreeMap<String, RetainedSvid>,
+    /// Seconds after an SVID's expiry in which agents may need it; `None` if no agent may return.
+    needed_for: Option<i64>,
     /// Every file of the folder has been read.
     is_loaded: bool,
     /// The last [`Self::sync`] has succeeded.
@@ -79,8 +80,6 @@ struct RetainedSvids {
 struct RetainedSvid {
     svid: StoredSvid,
     is_saved: bool,
-    /// Since when no agent may return with its help.
-    unused_since: Option<Instant>,
 }
 
 impl RetainedSvids {
@@ -88,6 +87,7 @@ impl RetainedSvids {
         Self {
             folder: SvidFolder::of(data_dir),
             by_root: BTreeMap::new(),
+            needed_for: None,
             is_loaded: false,
             is_synced: false,
         }
@@ -117,44 +117,39 @@ impl RetainedSvids {
             let added = RetainedSvid {
                 svid,
                 is_saved: false,
-                unused_since: None,
             };
             self.by_root.insert(root_id.to_owned(), added);
         }
     }
 
-    /// The SVIDs to serve at the Unix second `now`, newest first. Marks the others as unused. `needed_for`
-    /// is in seconds after an SVID's expiry; `None` if no agent may return.
-    fn select(&mut self, now: i64, needed_for: Option<i64>) -> Vec<RetainedIdentity> {
-        let mut all = Vec::from_iter(&mut self.by_root);
+    /// The SVIDs to serve at the Unix second `now`, newest first.
+    fn select(&self, now: i64) -> Vec<RetainedIdentity> {
+        let Some(needed_for) = self.needed_for else {
+            return Vec::new();
+        };
+        let mut all = Vec::from_iter(&self.by_root);
         all.sort_by_key(|(_, one)| Reverse(one.svid.not_after));
-        let mut selected = Vec::new();
-        for (root_id, one) in all {
-            if needed_for.is_none_or(|seconds| now > one.svid.not_after + seconds) {
-                one.unused_since.get_or_insert_with(Instant::now);
-                continue;
-            }
-            one.unused_since = None;
-            // Agents would refuse one that was issued while the clock was ahead.
-            if one.svid.not_before <= now {
-                selected.push(RetainedIdentity {
-                    protocol: missed_roots::protocol(root_id),
-                    identity: one.svid.identity.clone(),
-                });
-            }
-        }
-        selected
+        all.into_iter()
+            .filter(|(_, one)| {
+                (one.svid.not_before..=one.svid.not_after + needed_for).contains(&now)
+            })
+            .map(|(root_id, one)| RetainedIdentity {
+                protocol: missed_roots::protocol(root_id),
+                identity: one.svid.identity.clone(),
+            })
+            .collect()
     }
 
-    fn needs_sync(&self) -> bool {
+    fn needs_sync(&self, settled: i64) -> bool {
         !self.is_synced
-            || self.by_root.values().any(RetainedSvid::needs_saving)
-            || self.next_to_delete().is_some()
+            || (self.needed_for.is_some() && self.by_root.values().any(|one| !one.is_saved))
+            || self.next_to_delete(settled).is_some()
     }
 
-    /// Reads, deletes and writes files. A failure of one step does not prevent the others.
-    fn sync(&mut self) -> Result<(), String> {
-        let result = self.load().and(self.prune()).and(self.save());
+    /// Reads, deletes and writes files. A failure of one step does not prevent the others. `settled` is the
+    /// settled time in Unix seconds, so a wrong date deletes nothing.
+    fn sync(&mut self, settled: i64) -> Result<(), String> {
+        let result = self.load().and(self.prune(settled)).and(self.save());
         self.is_synced = result.is_ok();
         result
     }
@@ -170,7 +165,6 @@ impl RetainedSvids {
                     let loaded = RetainedSvid {
                         svid,
                         is_saved: true,
-                        unused_since: None,
                     };
                     self.by_root.entry(root_id).or_insert(loaded);
                 }
@@ -181,8 +175,8 @@ impl RetainedSvids {
         result
     }
 
-    fn prune(&mut self) -> Result<(), String> {
-        while let Some(root_id) = self.next_to_delete().cloned() {
+    fn prune(&mut self, settled: i64) -> Result<(), String> {
+        while let Some(root_id) = self.next_to_delete(settled).cloned() {
             self.folder.delete(&root_id)?;
             if self
                 .by_root
@@ -197,7 +191,7 @@ impl RetainedSvids {
 
     fn save(&mut self) -> Result<(), String> {
         for (root_id, one) in &mut self.by_root {
-            if one.needs_saving() {
+            if self.needed_for.is_some() && !one.is_saved {
                 self.folder.save(root_id, &one.svid)?;
                 one.is_saved = true;
             }
@@ -205,23 +199,15 @@ impl RetainedSvids {
         Ok(())
     }
 
-    fn next_to_delete(&self) -> Option<&String> {
+    fn next_to_delete(&self, settled: i64) -> Option<&String> {
+        let kept_for = self.needed_for.unwrap_or(0) + DELETED_AFTER;
         self.by_root
             .iter()
-            .filter(|(_, one)| self.by_root.len() > RETAINED_MAX || one.is_obsolete())
+            .filter(|(_, one)| {
+                self.by_root.len() > RETAINED_MAX || one.svid.not_after + kept_for < settled
+            })
             .min_by_key(|(_, one)| one.svid.not_after)
             .map(|(root_id, _)| root_id)
-    }
-}
-
-impl RetainedSvid {
-    fn needs_saving(&self) -> bool {
-        !self.is_saved && self.unused_since.is_none()
-    }
-
-    fn is_obsolete(&self) -> bool {
-        self.unused_since
-            .is_some_and(|since| since.elapsed() >= DELETED_AFTER)
     }
 }
 
@@ -231,7 +217,14 @@ mod tests {
     use super::*;
 
     const NOW: i64 = 2_000_000_000;
-    const WINDOW: Option<i64> = Some(1_000);
+    const WINDOW: i64 = 1_000;
+
+    fn with_returns(data_dir: &Path) -> RetainedSvids {
+        RetainedSvids {
+            needed_for: Some(WINDOW),
+            ..RetainedSvids::new(data_dir)
+        }
+    }
 
     fn add(retained: &mut RetainedSvids, root_id: &str, not_after: i64) {
         let key = rcgen::KeyPair::generate().unwrap();
@@ -242,26 +235,25 @@ mod tests {
     }
 
     fn served_after_restart(data_dir: &Path) -> Vec<Vec<u8>> {
-        let mut retained = RetainedSvids::new(data_dir);
-        retained.sync().unwrap();
+        let mut retained = with_returns(data_dir);
+        retained.sync(NOW).unwrap();
         retained
-            .select(NOW, WINDOW)
+            .select(NOW)
             .into_iter()
             .map(|one| one.protocol)
             .collect()
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn sync_after_the_window_deletes_only_after_a_day_of_running_time() {
+    #[test]
+    fn sync_deletes_only_a_day_after_the_window_by_the_settled_time() {
         let dir = tempfile::tempdir().unwrap();
-        let mut retained = RetainedSvids::new(dir.path());
+        let mut retained = with_returns(dir.path());
         add(&mut retained, "a", NOW);
-        // The date is wrong twice, and right in between.
-        let late = NOW + 1_001;
-        for (now, stored) in [(NOW, 1), (late, 1), (NOW, 1), (late, 1), (late, 0)] {
-            assert_eq!(retained.select(now, WINDOW).is_empty(), now == late);
-            tokio::time::advance(DELETED_AFTER / 2).await;
-            retained.sync().unwrap();
+        assert_eq!(retained.select(NOW + WINDOW).len(), 1);
+        assert!(retained.select(NOW + WINDOW + 1).is_empty());
+        let last = NOW + WINDOW + DELETED_AFTER;
+        for (settled, stored) in [(NOW, 1), (last, 1), (last + 1, 0)] {
+            retained.sync(settled).unwrap();
             assert_eq!(served_after_restart(dir.path()).len(), stored);
         }
     }
@@ -269,10 +261,11 @@ mod tests {
     #[test]
     fn sync_without_returns_writes_no_key() {
         let dir = tempfile::tempdir().unwrap();
-        let mut retained = RetainedSvids::new(dir.path());
+        let mut retained = with_returns(dir.path());
         add(&mut retained, "a", NOW);
-        assert!(retained.select(NOW, None).is_empty());
-        retained.sync().unwrap();
+        retained.needed_for = None;
+        assert!(retained.select(NOW).is_empty());
+        retained.sync(NOW).unwrap();
         assert!(!dir.path().join(SERVER_SVIDS_FOLDER).exists());
     }
 
@@ -282,11 +275,11 @@ mod tests {
         let damaged = dir.path().join(SERVER_SVIDS_FOLDER).join("c.pem");
         std::fs::create_dir(damaged.parent().unwrap()).unwrap();
         chancery_base::replace_file(&damaged, b"damaged").unwrap();
-        let mut retained = RetainedSvids::new(dir.path());
+        let mut retained = with_returns(dir.path());
         add(&mut retained, "a", NOW - 1);
         add(&mut retained, "b", NOW);
-        assert!(retained.sync().unwrap_err().contains("c.pem"));
-        assert!(retained.needs_sync());
+        assert!(retained.sync(NOW).unwrap_err().contains("c.pem"));
+        assert!(retained.needs_sync(NOW));
         std::fs::remove_file(damaged).unwrap();
         assert_eq!(
             served_after_restart(dir.path()),
@@ -297,12 +290,12 @@ mod tests {
     #[test]
     fn prune_above_the_limit_deletes_the_oldest() {
         let dir = tempfile::tempdir().unwrap();
-        let mut retained = RetainedSvids::new(dir.path());
+        let mut retained = with_returns(dir.path());
         add(&mut retained, "oldest", NOW - 1);
         for root in 0..RETAINED_MAX {
             add(&mut retained, &root.to_string(), NOW);
         }
-        retained.prune().unwrap();
+        retained.prune(NOW).unwrap();
         assert_eq!(retained.by_root.len(), RETAINED_MAX);
         assert!(!retained.by_root.contains_key("oldest"));
     }
