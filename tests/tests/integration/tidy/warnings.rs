@@ -34,7 +34,7 @@ const COVERED: &[(&str, &str)] = &[
     (
         "cluster_call_failing",
         "agent/src/attest/mod.rs agent/src/attest/source.rs agent/src/manager/agent/unknown_servers.rs
-         lib/client/src/attest/http_challenge.rs",
+         lib/client/src/attest/http_challenge.rs lib/client/src/missed_roots.rs",
     ),
     (
         "data_dir_outdated",
