@@ -306,10 +306,8 @@ async fn attest_within(
             }
             Err(error) => error,
         };
-        if let (Some(known), Some(last)) = (&roots, context.last)
-            && began.elapsed() < timeout
-            && let Some(current) =
-                missed_roots::fetch(context.servers, trust_in(config, known), last).await
+        if began.elapsed() < timeout
+            && let Some(current) = fetch_missed_roots(context, roots.as_deref()).await
         {
             roots = Some(current);
             continue;
@@ -351,6 +349,25 @@ async fn attest_within(
         tracing::warn!(%error, retry_after = ?pause, "attestation failed");
         tokio::time::sleep(pause).await;
     }
+}
+
+/// The current roots, if servers have replaced the `known` ones, or else the configured ones.
+async fn fetch_missed_roots(
+    context: AttestContext<'_>,
+    known: Option<&[Vec<u8>]>,
+) -> Option<Vec<Vec<u8>>> {
+    let AttestContext {
+        servers, config, ..
+    } = context;
+    if let Some(known) = known {
+        return missed_roots::fetch(servers, trust_in(config, known), context.last?).await;
+    }
+    let since = context.token.and(context.store.token_key_saved_at())?;
+    let configured = source::first_trust(config).await.ok()??;
+    let current = missed_roots::fetch_since(servers, configured.clone(), since).await?;
+    // Otherwise the outdated file could later count as a new bundle.
+    context.used.note_bundle(&configured.roots);
+    Some(current)
 }
 
 /// Whether a server refused the join token or certificate. Used and unknown join tokens are an

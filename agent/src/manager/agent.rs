@@ -349,6 +349,7 @@ impl Agent {
         self.doubts.reset();
         self.set_locked(false);
         AGENT_REFUSED.clear("");
+        CLUSTER_CALL_FAILING.clear(ServerCall::Renew.name());
     }
 
     /// Trusts these roots (DER), which a server sent.

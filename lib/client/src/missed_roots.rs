@@ -33,10 +33,18 @@ const EXPIRED_FOR_MAX: i64 = 365 * 86_400;
 /// Call it after any failed call. It does nothing unless a node has presented an unknown root since the
 /// previous time. The call's error does not always show that, because another node may be down.
 pub async fn fetch(servers: &Servers, known: Trust, last: &Svid) -> Option<Vec<Vec<u8>>> {
+    // A server wrote this time, so a wrong clock of the host has not changed it.
+    let (last_renewal, _) = read_validity(last.chain.first()?).ok()?;
+    fetch_since(servers, known, last_renewal).await
+}
+
+/// As [`fetch`], for a host that has no SVID because its first attestation was interrupted. `since` is the
+/// Unix second at which that began.
+pub async fn fetch_since(servers: &Servers, known: Trust, since: i64) -> Option<Vec<Vec<u8>>> {
     if !servers.take_unknown_root_seen() {
         return None;
     }
-    let roots = request(servers, &known, last)
+    let roots = request(servers, &known, since)
         .await
         .inspect_err(|error| tracing::warn!(%error, "cannot fetch the current roots"))
         .ok()
@@ -53,10 +61,8 @@ pub fn protocol(root_id: &str) -> Vec<u8> {
 async fn request(
     servers: &Servers,
     known: &Trust,
-    last: &Svid,
+    last_renewal: i64,
 ) -> Result<Vec<Vec<u8>>, Box<dyn std::error::Error + Send + Sync>> {
-    // A server wrote this time, so a wrong clock of the host has not changed it.
-    let (last_renewal, _) = read_validity(last.chain.first().ok_or("the last SVID is empty")?)?;
     let mut config = client_config(Some(known.clone()), None)?;
     let verifier = ValidSince {
         trust: known.clone(),

@@ -9,7 +9,7 @@
 
 use std::fs::DirBuilder;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -224,6 +224,11 @@ impl Store {
         };
         let key = bytes.strip_prefix(digest(&SHA256, token.as_bytes()).as_ref());
         Ok(key.map(|key| Zeroizing::new(key.to_vec())))
+    }
+
+    /// Unix second at which the key of a join token was saved.
+    pub fn token_key_saved_at(&self) -> Option<i64> {
+        Some(self.beside(TOKEN_KEY_NAME).path.metadata().ok()?.mtime())
     }
 
     /// Deletes the key of a join token. Call it when the state with its SVID is saved.
