@@ -77,6 +77,14 @@ pub struct EpochParameters {
     pub lifetimes: Lifetimes,
 }
 
+impl EpochParameters {
+    /// Whether the state was saved while the clocks were ahead.
+    fn undoes_jump_of(&self, cluster: &Cluster) -> bool {
+        let clock = crate::model::NodeTime(self.now_ms);
+        cluster.time().before_jump(clock).is_some()
+    }
+}
+
 /// An epoch that was begun in a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Begun {
@@ -279,7 +287,9 @@ impl<'a> Conversion<'a> {
             Table::Authorities => {
                 let authority = decode(table, &value)?;
                 self.unrecorded()?.authority(&authority);
-                retired(authority, self.cluster.as_ref().map_or(0, |cluster| cluster.feature_level))
+                let cluster = self.cluster.as_ref();
+                let is_after_jump = cluster.is_some_and(|c| self.beginning.undoes_jump_of(c));
+                retired(authority, cluster.map_or(0, |c| c.feature_level), is_after_jump)
             }
             // The nodes with open logins are gone. Refusals stay: the token may still refuse the
             // PIN.
@@ -435,13 +445,15 @@ fn closed(intent: KeyIntent) -> Option<Vec<u8>> {
 }
 
 /// Retires the authority of a former member. An active authority becomes old and stays trusted; one
-/// that never signed leaves the bundle.
-fn retired(mut authority: Authority, feature_level: u32) -> Option<Vec<u8>> {
+/// that never signed leaves the bundle. In a state from a wrong date, an old one may be the right one
+/// to continue with.
+fn retired(mut authority: Authority, feature_level: u32, is_after_jump: bool) -> Option<Vec<u8>> {
     if authority.node_id == 0 {
         return None;
     }
     let status = match authority.status() {
         AuthorityStatus::Active => AuthorityStatus::Old,
+        AuthorityStatus::Old if is_after_jump => AuthorityStatus::Old,
         AuthorityStatus::Prepared => AuthorityStatus::Revoked,
         _ => return None,
     };

@@ -21,6 +21,7 @@ fn lock(kind: i32) -> Lock {
         enforce_at: 11,
         repeat_at: 12,
         origin_ms: None,
+        postponed_cutoff: None,
     }
 }
 

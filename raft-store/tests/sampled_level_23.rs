@@ -59,6 +59,13 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
                 ..ClaimLogin::default()
             }),
         ),
+        (
+            "record-postponed-rekey".to_owned(),
+            message(Lock {
+                postponed_cutoff: Some(1),
+                ..Lock::default()
+            }),
+        ),
         ("record-activated-authority".to_owned(), message(activated)),
         ("record-cluster-with-timeline".to_owned(), message(cluster)),
         (

@@ -118,7 +118,8 @@ impl ServerCertVerifier for ValidSince {
             .filter_map(|der| read_validity(der).ok())
             .map(|(not_before, _)| not_before)
             .fold(earliest, i64::max);
-        verify_server(&self.trust, leaf, intermediates, first_valid.min(now))
+        // That is in the future if the root was replaced while the servers' date was ahead.
+        verify_server(&self.trust, leaf, intermediates, first_valid)
     }
 
     chancery_base::verify_handshake_signatures!();
@@ -155,7 +156,7 @@ mod tests {
             ("valid at the renewal", &known, SERVER, 5..7, 6, 40, true),
             ("issued after it", &known, SERVER, 5..7, 2, 40, true),
             ("expired before it", &known, SERVER, 5..7, 8, 9, false),
-            ("not valid yet", &known, SERVER, 5..7, 2, 4, false),
+            ("not valid yet", &known, SERVER, 5..7, 2, 4, true),
             ("expired for a year", &known, SERVER, 5..7, 6, 380, false),
             ("root expired first", &known, SERVER, 5..30, 21, 22, false),
             ("unknown root", &unknown, SERVER, 5..7, 6, 40, false),

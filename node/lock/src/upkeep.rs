@@ -15,6 +15,9 @@ use crate::{rekey, target};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Seconds for the holders to renew when a rekey is repeated.
 const REPEAT_WAIT: i64 = 10;
+/// Seconds for which an earlier date must have lasted before a cutoff follows it. So clocks that are behind for
+/// a moment weaken no rekey.
+const STEP_BACK_LASTS: i64 = 120;
 
 /// Runs while this node leads. Never returns.
 pub async fn run(state: StateHandle) {
@@ -24,11 +27,14 @@ pub async fn run(state: StateHandle) {
         let mut changes = Vec::new();
         if state.consensus().is_leader() && state.ensure_still_fresh().is_ok() {
             let clock = NodeTime(state.consensus().clock().now_unix_ms());
-            let now = state.cluster_time().not_after(clock);
+            let now = state.cluster_time();
             let cutoff = rekey::cutoff(&state);
             let directory = state.local();
             let all = directory.locks().after(&[]);
-            let due = all.filter_map(|lock| due_change(&directory, lock, now, cutoff));
+            let due = all.filter_map(|lock| {
+                follow_date(lock, now, cutoff)
+                    .or_else(|| due_change(&directory, lock, now.not_after(clock), cutoff))
+            });
             changes.extend(due.take(ChangeLocks::CHANGES_MAX));
         }
         let proposed = match changes.is_empty() {
@@ -44,6 +50,33 @@ pub async fn run(state: StateHandle) {
         });
         PRUNING_FAILING.set("locks", failure);
     }
+}
+
+/// Nodes do not sign an ID before its cutoff, so a rekey from a date far ahead would stop the ID until then.
+/// Its cutoff moves to the present, and applies again when the date reaches it.
+fn follow_date(lock: &Lock, time: ClusterTime, cutoff: i64) -> Option<LockChange> {
+    let now = time.unix_seconds();
+    let is_ahead = lock.renew_before > cutoff.max(now) + REPEAT_WAIT;
+    let after = match lock.postponed_cutoff {
+        _ if lock.owner() == LockOwner::Parent => return None,
+        Some(postponed) if postponed <= now => Lock {
+            renew_before: lock.renew_before.max(postponed),
+            refuse_before: lock.refuse_before.max(postponed),
+            postponed_cutoff: None,
+            ..lock.clone()
+        },
+        postponed if is_ahead && time.is_steady_for(STEP_BACK_LASTS) => Lock {
+            renew_before: now,
+            refuse_before: now,
+            postponed_cutoff: postponed.max(Some(lock.renew_before)),
+            ..lock.clone()
+        },
+        _ => return None,
+    };
+    Some(LockChange {
+        before: Some(lock.clone()),
+        after: Some(after),
+    })
 }
 
 fn due_change(
@@ -83,9 +116,40 @@ fn due_change(
 
 #[cfg(test)]
 mod tests {
-    use chancery_raft_store::model::LockKind;
+    use chancery_raft_store::model::{Cluster, LockKind, Timeline};
 
     use super::*;
+
+    #[test]
+    fn follow_date_after_lasting_step_back_postpones_the_cutoff() {
+        // The date went back to the second 1,000.
+        let timeline = Timeline {
+            running_ms: 1,
+            jumps: Vec::new(),
+            steady_since_ms: 1_000_000,
+        };
+        let mut cluster = Cluster {
+            timeline: Some(timeline),
+            ..Cluster::default()
+        };
+        let mut rekey = Lock {
+            kind: LockKind::Rekey.into(),
+            renew_before: 5_000,
+            refuse_before: 5_000,
+            ..Lock::default()
+        };
+        let mut steps = Vec::new();
+        for now in 1_000..6_000 {
+            cluster.clock_ms = now * 1_000;
+            if let Some(after) =
+                follow_date(&rekey, cluster.time(), now + 2).and_then(|change| change.after)
+            {
+                rekey = after;
+                steps.push((now, rekey.refuse_before));
+            }
+        }
+        assert_eq!(steps, [(1_120, 1_120), (5_000, 5_000)]);
+    }
 
     #[test]
     fn due_change_lost_call_enforces_then_repeats_then_removes() {

@@ -12,6 +12,8 @@ use crate::model::{Agent, Entry, JoinToken, PendingSvid, TokenUse};
 use crate::store::StoreError;
 use crate::view::Txn;
 
+const DAY: i64 = 86_400;
+
 /// Entries below an agent that are searched for its alias. There is at most one; the bound only
 /// limits the cost of a command.
 const ALIAS_SCAN: usize = 10_000;
@@ -214,9 +216,17 @@ pub(super) fn renew(txn: &mut Txn<'_>, command: &RenewAgent) -> Ruling {
     if !command.caller_serial.is_empty() && !agent.may_use(&command.caller_serial) && !is_restored {
         return Ok(Err(Refusal::NotFound));
     }
+    // The date has gone back. For a day it is open which of the two dates is right.
+    let is_in_doubt = txn.time().origin_ms().is_some()
+        && !txn.time().is_steady_for(DAY)
+        && agent.expires_at > command.expires_at.saturating_add(DAY);
+    let expires_at = match is_in_doubt {
+        true => agent.expires_at,
+        false => recorded_expiry(txn, command.expires_at, &command.return_key),
+    };
     agent.add_pending(PendingSvid {
         serial: command.serial.clone(),
-        expires_at: recorded_expiry(txn, command.expires_at, &command.return_key),
+        expires_at,
         return_key: command.return_key.clone(),
     });
     txn.put_agent(&agent);

@@ -1,6 +1,6 @@
 //! The cluster clock: the latest time that any command carried.
 
-use super::{Ruling, lock};
+use super::Ruling;
 use crate::command::{Outcome, Proposal, Refusal, SetClock, VoterClock};
 use crate::model::{Cluster, NodeTime};
 use crate::store::StoreError;
@@ -93,6 +93,5 @@ fn correct_records(txn: &mut Txn<'_>, now: i64) -> Result<(), StoreError> {
         if let Some(upstream) = &mut cluster.upstream {
             upstream.seen_at = upstream.seen_at.min(now);
         }
-    })?;
-    lock::correct_cutoffs(txn, now)
+    })
 }

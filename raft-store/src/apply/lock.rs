@@ -35,10 +35,8 @@ pub(super) fn set(txn: &mut Txn<'_>, limits: &Confinement, command: &SetLocks) -
                 lock.until = lock.until.max(earlier.until);
                 lock.renew_before = lock.renew_before.max(earlier.renew_before);
                 lock.refuse_before = lock.refuse_before.max(earlier.refuse_before);
-                // The repeat of a rekey from a wrong date may be years away.
-                if earlier.origin_ms.is_none() || earlier.created_at <= lock.created_at {
-                    lock.repeat_at = lock.repeat_at.max(earlier.repeat_at);
-                }
+                lock.repeat_at = lock.repeat_at.max(earlier.repeat_at);
+                lock.postponed_cutoff = earlier.postponed_cutoff;
             }
             Some(_) => {}
             None => added.push(lock.clone()),
@@ -81,23 +79,6 @@ pub(super) fn change(txn: &mut Txn<'_>, command: &ChangeLocks) -> Ruling {
         }
     }
     Ok(Ok(Outcome::default()))
-}
-
-/// The date has gone back to `now` (Unix seconds). Nodes do not sign a rekeyed ID before its cutoff, so the
-/// cutoff goes back too. The rekey is repeated at the former cutoff, in case that date was right after all.
-pub(super) fn correct_cutoffs(txn: &mut Txn<'_>, now: i64) -> Result<(), StoreError> {
-    for lock in txn.locks()? {
-        if lock.renew_before > now && lock.owner() != LockOwner::Parent {
-            txn.put_lock(&Lock {
-                renew_before: now,
-                refuse_before: now,
-                repeat_at: lock.repeat_at.max(lock.renew_before),
-                ..lock.clone()
-            });
-            revise_entries(txn, &lock)?;
-        }
-    }
-    Ok(())
 }
 
 /// Whether the host with this agent path has a lock, also after its agent was evicted.
@@ -186,10 +167,12 @@ fn put(txn: &mut Txn<'_>, lock: &Lock) -> Result<u64, StoreError> {
     if refuses_more && txn.has_stricter_rules()? {
         invitation::revoke_all_of(txn, &lock.target)?;
     }
+    let has_new_cutoff =
+        lock.renew_before > before.renew_before || lock.postponed_cutoff > before.postponed_cutoff;
     match lock.kind() {
         LockKind::Host => mark_agent(txn, lock, true)?,
         LockKind::Person => return end_sign_ins(txn, &lock.target),
-        LockKind::Rekey if lock.renew_before > before.renew_before => revise_entries(txn, lock)?,
+        LockKind::Rekey if has_new_cutoff => revise_entries(txn, lock)?,
         LockKind::Id | LockKind::Rekey => {}
     }
     Ok(0)

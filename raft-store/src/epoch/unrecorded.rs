@@ -17,6 +17,8 @@ use crate::view::{Table, holder_key};
 /// Seconds by which the clocks of two nodes may differ: a node signs only while its clock is within
 /// 10 s of the median of all, and rounding adds one more.
 const CLOCKS_APART: i64 = 21;
+/// Seconds for which the old cluster may have run after the backup, if the clock cannot tell.
+const ASSUMED_AGE: i64 = 30 * 86_400;
 /// Stands for the key of an unrecorded SVID. It equals no digest.
 const UNKNOWN_KEY: &[u8] = &[0];
 
@@ -25,6 +27,8 @@ const UNKNOWN_KEY: &[u8] = &[0];
 pub(super) struct Unrecorded {
     /// Unix seconds between which they were signed.
     signed: RangeInclusive<i64>,
+    /// This machine's date is before that of the state, so it does not say when the old cluster ended.
+    is_clock_behind: bool,
     keeps_ledger: bool,
     lifetimes: Lifetimes,
     has_downstream_entry: bool,
@@ -37,10 +41,15 @@ pub(super) struct Unrecorded {
 impl Unrecorded {
     /// Starts with the state of `cluster`.
     pub(super) fn since(cluster: &Cluster, beginning: &EpochParameters) -> Self {
-        let newest = cluster.clock_ms.div_euclid(1000);
+        let newest = match beginning.undoes_jump_of(cluster) {
+            true => cluster.time().settled().unix_seconds(),
+            false => cluster.time().unix_seconds(),
+        };
         let now = beginning.now_ms.div_euclid(1000);
         Self {
-            signed: newest.saturating_sub(CLOCKS_APART)..=now.saturating_add(CLOCKS_APART),
+            signed: newest.saturating_sub(CLOCKS_APART)
+                ..=now.max(newest).saturating_add(CLOCKS_APART),
+            is_clock_behind: now.saturating_add(CLOCKS_APART) < newest,
             keeps_ledger: cluster.feature_level >= NoteHolders::FEATURE_LEVEL,
             lifetimes: beginning.lifetimes,
             has_downstream_entry: false,
@@ -98,7 +107,11 @@ impl Unrecorded {
             }
             agent.expires_at = *self.signed.end();
         }
-        agent.add_pending(PendingSvid::of_unrecorded(self.signed.clone()));
+        let last = match self.is_clock_behind {
+            true => self.signed.end().saturating_add(ASSUMED_AGE),
+            false => *self.signed.end(),
+        };
+        agent.add_pending(PendingSvid::of_unrecorded(newest..=last));
         Some(agent)
     }
 

@@ -187,8 +187,7 @@ impl Authority {
         let kept_until = self
             .expires_at
             .saturating_add(BundleAuthority::KEPT_AFTER_END);
-        let is_left_over = time.origin_ms().is_some()
-            && time.is_steady()
+        let is_left_over = time.is_steady_for(BundleAuthority::KEPT_AFTER_END)
             && self.is_from_future(time.unix_seconds())
             && self.status() != AuthorityStatus::Active
             && self.certified_at == 0;

@@ -48,6 +48,10 @@ pub struct Lock {
     /// [`ClusterTime::origin_ms`] at its creation. Since feature level 23.
     #[prost(int64, optional, tag = "13")]
     pub origin_ms: Option<i64>,
+    /// Of a rekey: its cutoff from before the date went back. It applies again when the date reaches it. Since
+    /// feature level 23.
+    #[prost(int64, optional, tag = "14")]
+    pub postponed_cutoff: Option<i64>,
 }
 
 /// What a [`Lock`] is about.
@@ -95,7 +99,7 @@ impl Lock {
 
     /// Whether the leader may remove it.
     pub fn has_ended(&self, time: ClusterTime) -> bool {
-        self.has_reached(self.until, time)
+        self.postponed_cutoff.is_none() && self.has_reached(self.until, time)
     }
 
     /// Whether the leader has to repeat this rekey.

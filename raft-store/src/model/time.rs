@@ -112,9 +112,9 @@ impl ClusterTime {
             || has_lived_steadily && expires_at < self.unix_seconds()
     }
 
-    /// Whether the date has neither jumped nor gone back for a day.
-    pub fn is_steady(self) -> bool {
-        self.unix_ms.saturating_sub(self.steady_since_ms) >= SETTLES_AFTER_MS
+    /// Whether running time shows that the date has neither jumped nor gone back for so many seconds.
+    pub fn is_steady_for(self, seconds: i64) -> bool {
+        self.running.0 > 0 && self.unix_ms.saturating_sub(self.steady_since_ms) / 1_000 >= seconds
     }
 
     /// The date minus the running time, in Unix milliseconds; `None` if running time is not counted.

@@ -159,25 +159,23 @@ fn change_locks_whatever_the_date_ends_a_lock_after_its_duration() {
 }
 
 #[test]
-fn undo_clock_jump_rekey_from_the_wrong_date_lets_the_id_be_signed() {
+fn set_locks_second_rekey_keeps_the_postponed_cutoff() {
     let mut world = world();
-    world.jump(YEAR);
-    let cutoff = world.date();
-    let rekeys = vec![Lock {
-        renew_before: cutoff,
-        until: cutoff + HOUR,
-        ..lock(LockKind::Rekey, "/web")
-    }];
-    world.ok(Command::SetLocks(SetLocks {
-        rekeys,
-        ..SetLocks::default()
-    }));
-    world.jump(-YEAR);
-    let rekey = world.only_lock().unwrap();
-    assert_eq!([rekey.renew_before, rekey.refuse_before], [world.date(); 2]);
-    assert_eq!(rekey.repeat_at, cutoff);
+    let cutoff = world.date() + YEAR;
+    for postponed_cutoff in [Some(cutoff), None] {
+        let rekeys = vec![Lock {
+            postponed_cutoff,
+            until: world.date() + HOUR,
+            ..lock(LockKind::Rekey, "/web")
+        }];
+        world.ok(Command::SetLocks(SetLocks {
+            rekeys,
+            ..SetLocks::default()
+        }));
+    }
     world.pass(DAY);
     assert!(!world.ends_lock());
+    assert_eq!(world.only_lock().unwrap().postponed_cutoff, Some(cutoff));
 }
 
 #[test]
@@ -209,6 +207,27 @@ fn attest_while_clocks_are_behind_keeps_the_return_window_open() {
         ..AttestAgent::default()
     }));
     world.jump(100 * DAY);
+    assert!(world.agent(AGENT).unwrap().may_return(3_600, world.date()));
+}
+
+#[test]
+fn renew_at_old_date_soon_after_long_outage_keeps_the_return_window_open() {
+    let mut world = world();
+    world.jump(60 * DAY);
+    let expires_at = world.date() + HOUR;
+    world.ok(Command::AttestAgent(AttestAgent {
+        expires_at,
+        ..attestation(AGENT, "1")
+    }));
+    world.jump(-50 * DAY);
+    world.ok(Command::RenewAgent(RenewAgent {
+        path: AGENT.into(),
+        serial: "2".into(),
+        expires_at: world.date() + HOUR,
+        return_key: vec![1; 32],
+        ..RenewAgent::default()
+    }));
+    world.jump(50 * DAY);
     assert!(world.agent(AGENT).unwrap().may_return(3_600, world.date()));
 }
 

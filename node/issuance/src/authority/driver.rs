@@ -143,7 +143,7 @@ impl Driver {
             let (input, clock_error) = self.input(started, scope.1).await;
             log_tainted_root(&input, &mut replaced);
             if let Some(tasks) = &self.upstream_tasks {
-                tasks.forget_completed(&input.authorities);
+                tasks.forget_completed(&input.authorities, input.now);
             }
             report.progress(
                 &input,
@@ -169,7 +169,7 @@ impl Driver {
                 if let Some(upstream_tasks) = self.upstream_tasks()
                     && let Some(slot) = UpstreamTasks::slot_of(&step)
                 {
-                    self.start_task(upstream_tasks, slot, &step);
+                    self.start_task(upstream_tasks, slot, &step, input.now);
                     let why = upstream_tasks.last_error(slot);
                     problems.extend(why.map(|why| Problem::of_upstream(step.clone(), why)));
                     continue;
@@ -213,8 +213,8 @@ impl Driver {
 
     /// Runs a step that calls the upstream CA in the background, unless it is running or failed a
     /// moment ago. Other steps of the plan may be urgent.
-    fn start_task(&self, upstream_tasks: &UpstreamTasks, slot: &str, step: &Step) {
-        if !upstream_tasks.try_begin(slot) {
+    fn start_task(&self, upstream_tasks: &UpstreamTasks, slot: &str, step: &Step, now: i64) {
+        if !upstream_tasks.try_begin(slot, now) {
             return;
         }
         let (driver, upstream_tasks, step) = (self.clone(), upstream_tasks.clone(), step.clone());

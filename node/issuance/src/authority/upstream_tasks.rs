@@ -56,6 +56,8 @@ pub struct UpstreamTasks {
 #[derive(Default)]
 struct Task {
     running: bool,
+    /// The date of the plan that last started it, in Unix seconds.
+    planned_at: i64,
     failed: Option<Failed>,
 }
 
@@ -244,7 +246,7 @@ impl UpstreamTasks {
     }
 
     /// Whether the task of a slot may start now. If so, it counts as running.
-    pub(super) fn try_begin(&self, slot: &str) -> bool {
+    pub(super) fn try_begin(&self, slot: &str, now: i64) -> bool {
         let mut tasks = self.tasks();
         let task = tasks.entry(slot.to_owned()).or_default();
         let waits = |failed: &Failed| Instant::now() < failed.again_at;
@@ -252,6 +254,7 @@ impl UpstreamTasks {
             return false;
         }
         task.running = true;
+        task.planned_at = now;
         true
     }
 
@@ -283,13 +286,15 @@ impl UpstreamTasks {
         self.done.notify_one();
     }
 
-    /// Forgets the failures of steps whose authority exists by now. No later step would clear them.
-    pub(super) fn forget_completed(&self, authorities: &[Authority]) {
+    /// Forgets the failures of steps whose authority exists by now, or that were due only by a date far ahead
+    /// of `now`. No later step would clear them.
+    pub(super) fn forget_completed(&self, authorities: &[Authority], now: i64) {
         for (slot, task) in self.tasks().iter_mut() {
             task.failed.take_if(|failed| {
-                authorities
-                    .iter()
-                    .any(|a| a.slot == *slot && a.epoch >= failed.epoch)
+                task.planned_at > now + crate::issue::BACKDATE_SECONDS
+                    || authorities
+                        .iter()
+                        .any(|a| a.slot == *slot && a.epoch >= failed.epoch)
             });
         }
     }

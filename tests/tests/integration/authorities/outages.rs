@@ -239,3 +239,38 @@ async fn start_with_date_far_ahead_then_corrected_signs_with_the_same_root() -> 
     scene.set_elapsed(DAY + HOUR)?;
     scene.until_key("/jwt/node-1/2", false).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_backup_from_date_far_ahead_keeps_the_root() -> anyhow::Result<()> {
+    let mut scene = Scene::start("disk", 0)?;
+    let [root, ..] = show(scene.node()).await?;
+    scene.kill()?;
+    scene.set_clock(700 * DAY)?;
+    scene.restart()?;
+    let file = scene.clock.path().join("backup").display().to_string();
+    scene
+        .cluster
+        .json(scene.node(), &["backup", "save", "-file", &file])?;
+    scene.kill()?;
+    scene.set_clock(0)?;
+    for words in [
+        &["cluster", "rejoin", "-yes"][..],
+        &["backup", "restore", "-file", &file],
+    ] {
+        eventually("the data directory is unlocked", LIMIT, || async {
+            let mut command =
+                std::process::Command::new(chancery_tests::cluster::bin_dir()?.join("chancery"));
+            let output = command
+                .args(words)
+                .arg("-config")
+                .arg(&scene.node().config)
+                .output()?;
+            ensure!(output.status.success(), "{}", text(&output));
+            Ok(Some(()))
+        })
+        .await?;
+    }
+    scene.restart()?;
+    ensure!(show(scene.node()).await?[0] == root);
+    Ok(())
+}

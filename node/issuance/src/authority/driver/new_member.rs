@@ -21,11 +21,14 @@ impl Driver {
             return Ok(false);
         }
         let now = self.state.own_clock();
-        for vacant in all
+        let mut candidates: Vec<_> = all
             .iter()
             .rev()
             .filter(|a| a.can_be_inherited() && a.backend == backend.as_str() && now < a.expires_at)
-        {
+            .collect();
+        // A backup from a wrong date also has the authorities that signed before.
+        candidates.sort_by_key(|a| a.activated_at.is_some_and(|at| at > now));
+        for vacant in candidates {
             let Ok((key, public)) = self.ca_keys.find_key(vacant).await else {
                 continue;
             };

@@ -130,9 +130,7 @@ impl RetainedSvids {
         let mut all = Vec::from_iter(&self.by_root);
         all.sort_by_key(|(_, one)| Reverse(one.svid.not_after));
         all.into_iter()
-            .filter(|(_, one)| {
-                (one.svid.not_before..=one.svid.not_after + needed_for).contains(&now)
-            })
+            .filter(|(_, one)| now <= one.svid.not_after + needed_for)
             .map(|(root_id, one)| RetainedIdentity {
                 protocol: missed_roots::protocol(root_id),
                 identity: one.svid.identity.clone(),

@@ -26,7 +26,6 @@ pub(super) struct StoredSvid {
     pub(super) chain: Vec<Vec<u8>>,
     pub(super) identity: ServerIdentity,
     /// Unix seconds.
-    pub(super) not_before: i64,
     pub(super) not_after: i64,
     key: Zeroizing<Vec<u8>>,
 }
@@ -34,11 +33,10 @@ pub(super) struct StoredSvid {
 impl StoredSvid {
     pub(super) fn new(chain: Vec<Vec<u8>>, key: &[u8]) -> Result<Self, String> {
         let leaf = chain.first().ok_or("it has no certificate")?;
-        let (not_before, not_after) = read_validity(leaf).map_err(|e| e.to_string())?;
+        let (_, not_after) = read_validity(leaf).map_err(|e| e.to_string())?;
         Ok(Self {
             identity: tls_identity(&chain, key)?,
             chain,
-            not_before,
             not_after,
             key: Zeroizing::new(key.to_vec()),
         })
