@@ -17,6 +17,8 @@ const RECORD_EVERY_MS: i64 = 600_000;
 const RECORD_EVERY_WITH_LOCKS_MS: i64 = 60_000;
 /// A larger jump is a condition.
 const JUMP_REPORTED_FROM: Duration = Duration::from_secs(300);
+/// The same for a jump across a restart. A smaller one is most likely an ordinary outage.
+const OUTAGE_REPORTED_FROM_DAYS: i64 = 30;
 /// The new date may be right, for example after virtual machines were paused.
 const JUMP_REPORTED_FOR: Duration = Duration::from_secs(3_600);
 
@@ -58,7 +60,7 @@ fn due(directory: &Directory, time: ClusterTime, clock: NodeTime) -> Option<Comm
     (time.origin_ms().is_some() && is_due).then_some(Command::RecordTime(RecordTime {}))
 }
 
-/// Reports the jumps that this process sees. A jump across a restart looks like an ordinary outage.
+/// Raises and clears `clocks_jumped`.
 #[derive(Default)]
 struct JumpReport {
     /// The last date, and the boot time at which it was read.
@@ -68,7 +70,7 @@ struct JumpReport {
 impl JumpReport {
     fn update(&mut self, time: ClusterTime, clock: NodeTime, boottime: Duration) {
         let Some((before, read_at)) = self.last.replace((clock, boottime)) else {
-            return;
+            return report_outage(time, clock);
         };
         let moved = Duration::from_millis(clock.0.abs_diff(before.0));
         let jump = moved.saturating_sub(boottime.saturating_sub(read_at));
@@ -84,6 +86,16 @@ impl JumpReport {
         let jump = format_duration(Duration::from_secs(jump.as_secs()));
         let cause = format!("the servers' clocks jumped forward by {jump}");
         tracing::warn!("{cause}; if the date is wrong, correct it within a day");
+        CLOCKS_JUMPED.note_for(JUMP_REPORTED_FOR, "", cause);
+    }
+}
+
+fn report_outage(time: ClusterTime, clock: NodeTime) {
+    let days = (clock.0 / 1_000 - time.settled().unix_seconds()) / 86_400;
+    if days >= OUTAGE_REPORTED_FROM_DAYS && !time.is_steady_for(crate::seconds(JUMP_REPORTED_FOR)) {
+        let cause = format!(
+            "the servers were off for {days} days, or their clocks jumped forward by that much"
+        );
         CLOCKS_JUMPED.note_for(JUMP_REPORTED_FOR, "", cause);
     }
 }

@@ -290,9 +290,22 @@ fn message(directory: &Directory, sight: &Sight, lock: &Lock) -> api::Lock {
         reason: lock.reason.clone(),
         created_by: lock.created_by.clone(),
         created_at: lock.created_at,
-        until: lock.until,
+        until: end_date(directory, lock),
         issued_before: lock.refuse_before,
         repeat_at: lock.repeat_at,
+    }
+}
+
+/// A lock counts running time, so its end moves with outages and with jumps of the date.
+fn end_date(directory: &Directory, lock: &Lock) -> i64 {
+    let origins = directory.cluster().time().origin_ms().zip(lock.origin_ms);
+    let moved = origins.map_or(0, |(now_ms, then_ms)| {
+        now_ms.saturating_sub(then_ms) / 1_000
+    });
+    match lock.kind() {
+        _ if lock.until == 0 => 0,
+        LockKind::Rekey => lock.until.saturating_add(moved.max(0)),
+        _ => lock.until.saturating_add(moved),
     }
 }
 

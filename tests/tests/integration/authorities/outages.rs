@@ -224,6 +224,7 @@ async fn start_with_date_far_ahead_then_corrected_signs_with_the_same_root() -> 
     scene.restart()?;
     let node = scene.node();
     ensure!(show(node).await?[0] != root, "an expired root signs");
+    scene.cluster.condition(node, "clocks_jumped").await?;
 
     scene.set_clock(0)?;
     eventually("an attestation below the same root", LIMIT, || async {

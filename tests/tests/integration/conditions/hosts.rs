@@ -75,6 +75,8 @@ async fn status_refused_hosts_are_named_until_back_or_removed() -> anyhow::Resul
             Ok(status.filter(|status| status.code() == tonic::Code::PermissionDenied))
         })
         .await?;
+        // That stream may have been admitted before the SVID was replaced. A real host calls again.
+        ensure!(old.sync(channel).await.is_err());
         current.push(new);
     }
     let said = eventually("all names", LIMIT, || async {
