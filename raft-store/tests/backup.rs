@@ -247,10 +247,15 @@ fn beginning(end: EpochEnd) -> EpochParameters {
 }
 
 fn restored(backup: &[u8]) -> (Node, Begun) {
+    restored_at(backup, beginning(EpochEnd::Restored).now_ms)
+}
+
+fn restored_at(backup: &[u8], now_ms: i64) -> (Node, Begun) {
     let store: Arc<dyn Store> = Arc::new(ModelStore::default());
     let dir = tempfile::tempdir().unwrap();
     let snapshots = Snapshots::open(&dir.path().join(SNAPSHOTS)).unwrap();
-    let beginning = beginning(EpochEnd::Restored);
+    let mut beginning = beginning(EpochEnd::Restored);
+    beginning.now_ms = now_ms;
     let begun = begin_from_backup(&*store, &snapshots, backup, &beginning).unwrap();
     let (machine, registry) = machine(&store, dir.path());
     let node = Node {

@@ -377,3 +377,14 @@ fn begin_from_backup_without_cluster_is_refused() {
     assert!(ended.contains("about to overflow"), "{ended}");
     assert!(survivor(&store, &snapshots).is_err());
 }
+
+#[tokio::test]
+async fn begin_from_backup_with_clock_behind_accepts_svids_of_the_next_30_days() {
+    const DAY: i64 = 86_400;
+    // The last command in the state was at second 5.
+    let (node, _) = restored_at(&filled().await.backup(), -DAY * 1_000);
+    let directory = node.registry.read();
+    let agent = directory.agent("/spire/agent/join_token/t").unwrap();
+    let accepted = [-60, 5, 30 * DAY, 31 * DAY].map(|at| agent.may_hold_unrecorded(at));
+    assert_eq!(accepted, [false, true, true, false]);
+}

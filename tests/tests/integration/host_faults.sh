@@ -91,6 +91,7 @@ started_while_locked() {
     host 1 web-1 ''
     stop web-1
     at 1 lock -host web-1 -reason lost
+    # shellcheck disable=SC2317 # eventually calls it.
     has_expired() { [ "$(date +%s)" -gt "$(grep expires_at "$DATA/agent.json" | tr -dc 0-9)" ]; }
     eventually has_expired
     run_agent web-1
