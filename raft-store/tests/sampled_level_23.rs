@@ -34,6 +34,7 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
         running_ms: 1,
         jumps: vec![Jump { ms: 2, age_ms: 3 }],
         steady_since_ms: 4,
+        latest_ms: None,
     };
     let cluster = Cluster {
         timeline: Some(timeline),
@@ -64,6 +65,13 @@ pub(crate) fn records() -> Vec<(String, Sample)> {
             message(Lock {
                 postponed_cutoff: Some(1),
                 ..Lock::default()
+            }),
+        ),
+        (
+            "record-timeline-after-step-back".to_owned(),
+            message(Timeline {
+                latest_ms: Some(1),
+                ..Timeline::default()
             }),
         ),
         ("record-activated-authority".to_owned(), message(activated)),

@@ -27,6 +27,10 @@ const LISTED_MAX: usize = 128;
 const PROTOCOL_BYTES_MAX: usize = 255;
 /// Seconds since the expiry of an accepted SVID at most: the longest return window that servers allow.
 const EXPIRED_FOR_MAX: i64 = 365 * 86_400;
+/// An SVID that begins more seconds in the future was signed at a wrong date.
+const AHEAD_MAX: i64 = 3_600;
+/// Seconds for which an agent with such an SVID may have been offline: the return window of `chancery init`.
+const ASSUMED_OFFLINE: i64 = 30 * 86_400;
 
 /// Returns the servers' roots (DER) if they differ from the `known` ones. `last` is the agent's last SVID.
 ///
@@ -112,7 +116,10 @@ impl ServerCertVerifier for ValidSince {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let earliest = self.last_renewal.max(now - EXPIRED_FOR_MAX);
+        let earliest = match self.last_renewal > now.saturating_add(AHEAD_MAX) {
+            true => now - ASSUMED_OFFLINE,
+            false => self.last_renewal.max(now - EXPIRED_FOR_MAX),
+        };
         let first_valid = std::iter::once(leaf)
             .chain(intermediates)
             .filter_map(|der| read_validity(der).ok())
@@ -157,6 +164,7 @@ mod tests {
             ("issued after it", &known, SERVER, 5..7, 2, 40, true),
             ("expired before it", &known, SERVER, 5..7, 8, 9, false),
             ("not valid yet", &known, SERVER, 5..7, 2, 4, true),
+            ("renewed at a wrong date", &known, SERVER, 5..7, 15, 9, true),
             ("expired for a year", &known, SERVER, 5..7, 6, 380, false),
             ("root expired first", &known, SERVER, 5..30, 21, 22, false),
             ("unknown root", &unknown, SERVER, 5..7, 6, 40, false),

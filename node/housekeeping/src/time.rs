@@ -77,13 +77,15 @@ impl JumpReport {
         if jump < JUMP_REPORTED_FROM {
             return;
         }
-        let was_behind = time
-            .settled()
-            .has_passed(before.0 / 1_000 + crate::seconds(JUMP_REPORTED_FROM));
+        let was_behind = time.origin_ms().is_some()
+            && time
+                .settled()
+                .has_passed(before.0 / 1_000 + crate::seconds(JUMP_REPORTED_FROM));
         if clock < before || was_behind {
             return CLOCKS_JUMPED.clear("");
         }
-        let jump = format_duration(Duration::from_secs(jump.as_secs()));
+        // Rounded to minutes, so that all nodes report the same cause.
+        let jump = format_duration(Duration::from_secs((jump.as_secs() + 30) / 60 * 60));
         let cause = format!("the servers' clocks jumped forward by {jump}");
         tracing::warn!("{cause}; if the date is wrong, correct it within a day");
         CLOCKS_JUMPED.note_for(JUMP_REPORTED_FOR, "", cause);

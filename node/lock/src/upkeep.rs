@@ -127,6 +127,7 @@ mod tests {
             running_ms: 1,
             jumps: Vec::new(),
             steady_since_ms: 1_000_000,
+            latest_ms: None,
         };
         let mut cluster = Cluster {
             timeline: Some(timeline),

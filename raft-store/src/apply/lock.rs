@@ -36,7 +36,7 @@ pub(super) fn set(txn: &mut Txn<'_>, limits: &Confinement, command: &SetLocks) -
                 lock.renew_before = lock.renew_before.max(earlier.renew_before);
                 lock.refuse_before = lock.refuse_before.max(earlier.refuse_before);
                 lock.repeat_at = lock.repeat_at.max(earlier.repeat_at);
-                lock.postponed_cutoff = earlier.postponed_cutoff;
+                lock.postponed_cutoff = lock.postponed_cutoff.max(earlier.postponed_cutoff);
             }
             Some(_) => {}
             None => added.push(lock.clone()),
@@ -107,6 +107,7 @@ fn owned(txn: &Txn<'_>, limits: &Confinement, command: &SetLocks) -> Verdict<Vec
             .filter(|_| origin_ms.is_some() && lock.kind() != LockKind::Rekey);
         Ok(Lock {
             origin_ms,
+            postponed_cutoff: lock.postponed_cutoff.max(later_cutoff(txn, lock)?),
             until: seconds.map_or(lock.until, |seconds| {
                 txn.now().saturating_add(seconds.into())
             }),
@@ -122,6 +123,17 @@ fn owned(txn: &Txn<'_>, limits: &Confinement, command: &SetLocks) -> Verdict<Vec
         .chain(&command.rekeys)
         .map(owned)
         .collect()
+}
+
+/// Credentials that were issued while the date was ahead look newer than a rekey, so it needs a second cutoff.
+/// None of them was issued after the rekey's end, which follows from their expiry.
+fn later_cutoff(txn: &Txn<'_>, rekey: &Lock) -> Result<Option<i64>, StoreError> {
+    let latest_ms = txn
+        .cluster()?
+        .and_then(|cluster| cluster.timeline.as_ref()?.latest_ms);
+    Ok(latest_ms.map(|ms| ms.div_euclid(1_000)).filter(|at| {
+        rekey.kind() == LockKind::Rekey && (rekey.renew_before..rekey.until).contains(at)
+    }))
 }
 
 /// The department of a lock's target; empty if it has none.

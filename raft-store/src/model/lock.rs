@@ -48,7 +48,7 @@ pub struct Lock {
     /// [`ClusterTime::origin_ms`] at its creation. Since feature level 23.
     #[prost(int64, optional, tag = "13")]
     pub origin_ms: Option<i64>,
-    /// Of a rekey: its cutoff from before the date went back. It applies again when the date reaches it. Since
+    /// Of a rekey: a cutoff from before the date went back. It applies when the date reaches it. Since
     /// feature level 23.
     #[prost(int64, optional, tag = "14")]
     pub postponed_cutoff: Option<i64>,

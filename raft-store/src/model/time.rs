@@ -144,6 +144,9 @@ pub struct Timeline {
     /// The date after the last jump or step back, in Unix milliseconds.
     #[prost(int64, tag = "3")]
     pub steady_since_ms: i64,
+    /// The latest date that the clocks may have reached before they went back, in Unix milliseconds.
+    #[prost(int64, optional, tag = "4")]
+    pub latest_ms: Option<i64>,
 }
 
 /// An advance of the date during which the cluster did not run.
@@ -163,6 +166,12 @@ impl Timeline {
         let elapsed_ms = running.0.saturating_sub(self.running_ms).max(0);
         let advance_ms = to_ms.saturating_sub(from_ms);
         self.running_ms = self.running_ms.max(running.0);
+        if elapsed_ms.saturating_sub(advance_ms) > TOLERANCE_MS {
+            let reached_ms = from_ms
+                .saturating_add(elapsed_ms)
+                .saturating_add(TOLERANCE_MS);
+            self.latest_ms = self.latest_ms.max(Some(reached_ms));
+        }
         if advance_ms < 0 {
             self.steady_since_ms = to_ms;
             return self.undo(advance_ms.saturating_neg());
@@ -213,6 +222,7 @@ impl Cluster {
             running_ms: running.0,
             jumps: Vec::new(),
             steady_since_ms: self.clock_ms,
+            latest_ms: None,
         });
         let mut timeline = self.timeline.clone().or(first)?;
         timeline.follow(self.clock_ms, unix_ms, running);

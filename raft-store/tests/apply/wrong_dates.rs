@@ -231,6 +231,27 @@ fn renew_at_old_date_soon_after_long_outage_keeps_the_return_window_open() {
     assert!(world.agent(AGENT).unwrap().may_return(3_600, world.date()));
 }
 
+#[test]
+fn set_locks_rekey_after_undone_jump_also_covers_the_wrong_date() {
+    let mut world = world();
+    world.jump(HOUR);
+    let issued_at = world.date();
+    world.jump(-HOUR);
+    let rekeys = vec![Lock {
+        renew_before: world.date(),
+        until: issued_at + HOUR,
+        ..lock(LockKind::Rekey, "/web")
+    }];
+    world.ok(Command::SetLocks(SetLocks {
+        rekeys,
+        ..SetLocks::default()
+    }));
+    assert_eq!(
+        world.only_lock().unwrap().postponed_cutoff,
+        Some(issued_at + 5)
+    );
+}
+
 proptest! {
     #[test]
     fn settled_with_any_wrong_dates_within_a_day_is_never_ahead(

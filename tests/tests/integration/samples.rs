@@ -763,6 +763,7 @@ fn samples_each_archive_is_tested_and_documented() -> anyhow::Result<()> {
                 LEVEL_20.archive,
                 LEVEL_21.archive,
                 LEVEL_22.archive,
+                LEVEL_23.archive,
                 LEVEL_6.archive,
                 LEVEL_7.archive,
                 LEVEL_8.archive,
