@@ -58,9 +58,18 @@ const TEXT_OUTPUT: &str = "text_output";
 
 /// The whole tree of commands.
 pub(crate) fn command() -> Command {
-    CommandLine::command()
-        .override_help(help::overview())
-        .mut_subcommands(|command| complete(command, ""))
+    command_for("")
+}
+
+/// The tree for a command line that begins with `word`. If that is a noun, the other nouns have only
+/// their names, because building them would take longer than most commands do.
+pub(crate) fn command_for(word: &str) -> Command {
+    let root = CommandLine::command().override_help(help::overview());
+    let is_noun = root.get_subcommands().any(|noun| noun.get_name() == word);
+    root.mut_subcommands(|noun| match noun.get_name() {
+        other if is_noun && other != word => Command::new(&*other.to_owned().leak()),
+        _ => complete(noun, ""),
+    })
 }
 
 /// Runs `verb`, the command that `matches` names, with what [`command`] has added to it.

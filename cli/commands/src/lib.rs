@@ -352,7 +352,9 @@ fn run(
     host: &mut Host<'_>,
     run_local: RunLocal<'_>,
 ) -> Exit {
-    let mut command = chancery_cli::with_commit(grammar::command(), host.commit);
+    let args = Vec::from_iter(args);
+    let word = args.get(1).and_then(|word| word.to_str()).unwrap_or("");
+    let mut command = chancery_cli::with_commit(grammar::command_for(word), host.commit);
     command.build();
     let args = flags::rewrite(&command, args);
     host.is_spire_server = args.first().is_some_and(|name| is_spire_server(name));
