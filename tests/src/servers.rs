@@ -69,7 +69,8 @@ impl Servers {
         let programs = servers.dir.path().join("bin");
         fs::create_dir(&programs)?;
         // Other users may have no access to the build folder.
-        fs::copy(bin_dir()?.join("chancery"), programs.join("chancery"))?;
+        let (built, installed) = (bin_dir()?.join("chancery"), programs.join("chancery"));
+        fs::hard_link(&built, &installed).or_else(|_| fs::copy(&built, &installed).map(drop))?;
         for name in ["systemctl", "runuser"] {
             fs::copy(
                 root().join("tests/src/servers").join(name),

@@ -331,12 +331,15 @@ async fn program_with_an_svid_has_its_roles_and_an_admin_gains_nothing() -> anyh
         ),
         "not below /a",
     )?;
-    for line in [
-        "logger get",
-        "cluster token",
-        "role bind administrator -spiffeID @/boss -all",
+    for (line, error) in [
+        ("logger get", "unknown service"),
+        ("cluster token", "PermissionDenied"),
+        (
+            "role bind administrator -spiffeID @/boss -all",
+            "PermissionDenied",
+        ),
     ] {
-        program.refused(&format!("{line} {}", by("boss")), "")?;
+        program.refused(&format!("{line} {}", by("boss")), error)?;
     }
 
     // Page tokens show no position among the entries of others.
