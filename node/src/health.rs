@@ -318,6 +318,11 @@ impl StatusSource for Health {
 
     fn ready(&self, for_write: bool) -> Findings {
         let mut found = self.findings();
+        if self.state.is_behind() {
+            let why = "it has not caught up with the leader; check its disk";
+            let datastore = found.entry(subsystem::DATASTORE).or_default();
+            datastore.insert("freshness_err", why.to_owned());
+        }
         if for_write && self.state.age().is_none_or(|age| age > QUORUM_WITHIN) {
             let datastore = found.entry(subsystem::DATASTORE).or_default();
             datastore.insert("write_err", "no quorum answers: writes wait".to_owned());

@@ -3,7 +3,8 @@
 //! A barrier is a ReadIndex: the leader answers after a quorum has acknowledged a heartbeat that
 //! was sent after the request arrived (never by a lease), and this node has applied the log up to
 //! that index. Requests that arrive during one barrier share the next. A barrier costs more than a
-//! signature, so a busy node pauses between barriers, and more requests share each.
+//! signature, so a busy node pauses between barriers, and more requests share each. Polls can wait longer:
+//! they join the next barrier, and cause at most ten a second.
 //!
 //! The age counts from the `CLOCK_BOOTTIME` instant at which the last successful barrier was
 //! *sent*: the state cannot be older. Heartbeats do not refresh it, because a deposed leader
@@ -20,9 +21,9 @@ use chancery_base::environment::{Stopwatch, until_next};
 use chancery_raft_store::runtime;
 use openraft::raft::linearizable_read::LinearizerOption;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::Consensus;
-use super::quorum_loss::QuorumLoss;
 
 /// Longest interval between two barriers that no caller requested.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -44,6 +45,8 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const BUSY_CALLERS: usize = 4;
 /// Shortest time from the start of one barrier to the next on a busy node.
 const BUSY_INTERVAL: Duration = Duration::from_millis(4);
+/// Patient callers cause a barrier only if none was sent for callers within this time.
+const PATIENT_INTERVAL: Duration = Duration::from_millis(100);
 /// No leader has sent its clock yet.
 const NEVER_TOLD: i64 = i64::MIN;
 /// Callers that may wait for a barrier at the same time.
@@ -71,11 +74,14 @@ struct ReadIndexResult {
     index: Result<(u64, i64), BarrierError>,
 }
 
+type Caller = oneshot::Sender<Result<(), BarrierError>>;
+
 /// Read barriers of this node. Cheap to clone.
 #[derive(Clone)]
 pub struct Barriers {
     consensus: Consensus,
-    waiting: mpsc::Sender<oneshot::Sender<Result<(), BarrierError>>>,
+    waiting: mpsc::Sender<Caller>,
+    patient: mpsc::Sender<Caller>,
     /// Interval between two barriers that no caller requested.
     interval: Duration,
     /// Boot time in milliseconds; 0 means never.
@@ -83,7 +89,8 @@ pub struct Barriers {
     /// Leader's clock minus this node's boot time, in milliseconds.
     leader_offset: Arc<AtomicI64>,
     last_error: Arc<Mutex<String>>,
-    quorum_loss: QuorumLoss,
+    /// The highest read index that this node has not applied in time.
+    overdue: Arc<AtomicU64>,
 }
 
 impl Barriers {
@@ -91,23 +98,38 @@ impl Barriers {
     /// the age at which the state is too old to issue.
     pub fn start(consensus: Consensus, stale_limit: Duration) -> Self {
         let (waiting, queue) = mpsc::channel(WAITING_MAX);
+        let (patient, patient_queue) = mpsc::channel(WAITING_MAX);
         let barriers = Self {
             consensus,
             waiting,
+            patient,
             interval: (stale_limit / 2).clamp(INTERVAL_WITHOUT_QUORUM, INTERVAL_MAX),
             fresh_as_of: Arc::new(AtomicU64::new(0)),
             leader_offset: Arc::new(AtomicI64::new(NEVER_TOLD)),
             last_error: Arc::new(Mutex::new("this node has not asked the leader yet".into())),
-            quorum_loss: QuorumLoss::default(),
+            overdue: Arc::default(),
         };
-        runtime::spawn(barriers.clone().run(queue));
+        runtime::spawn(barriers.clone().run(queue, patient_queue));
         barriers
     }
 
     /// Returns when this node has applied everything that any node acknowledged before the call.
     pub async fn pass(&self, limit: Duration) -> Result<(), BarrierError> {
+        self.wait_in(&self.waiting, limit).await
+    }
+
+    /// [`Barriers::pass`] for a caller that can wait 100 ms for others to share its barrier.
+    pub async fn pass_patiently(&self, limit: Duration) -> Result<(), BarrierError> {
+        self.wait_in(&self.patient, limit).await
+    }
+
+    async fn wait_in(
+        &self,
+        queue: &mpsc::Sender<Caller>,
+        limit: Duration,
+    ) -> Result<(), BarrierError> {
         let (done, wait) = oneshot::channel();
-        self.waiting
+        queue
             .try_send(done)
             .map_err(|_| BarrierError("too many calls are waiting for a quorum".into()))?;
         match tokio::time::timeout(limit, wait).await {
@@ -124,7 +146,13 @@ impl Barriers {
 
     /// Returns when this node knows that it has no quorum; at once if it already does.
     pub(super) async fn quorum_lost(&self) {
-        self.quorum_loss.known().await;
+        self.consensus.inner.quorum_loss.known().await;
+    }
+
+    /// Whether this node still lacks a committed log entry for which a barrier has waited in vain.
+    pub(super) fn is_overdue(&self) -> bool {
+        let overdue = self.overdue.load(Ordering::Acquire);
+        overdue > 0 && overdue > self.consensus.registry().applied_index()
     }
 
     /// Upper bound of the age of the local state; `None` before the first barrier.
@@ -154,13 +182,15 @@ impl Barriers {
         i64::try_from(boot.as_millis()).unwrap_or(i64::MAX)
     }
 
-    async fn run(self, mut queue: mpsc::Receiver<oneshot::Sender<Result<(), BarrierError>>>) {
+    async fn run(self, mut queue: mpsc::Receiver<Caller>, mut patient: mpsc::Receiver<Caller>) {
         // Callers whose barrier failed during an election; they get the next one.
         let mut callers = Vec::new();
         // Successful barriers since the last failure.
         let mut steady = 0u32;
+        let mut patient_from = Instant::now();
         loop {
             let mut result = None;
+            let mut polls = Vec::new();
             if callers.is_empty() {
                 tokio::select! {
                     biased;
@@ -170,6 +200,10 @@ impl Barriers {
                         Some(caller) => callers.push(caller),
                         None => return,
                     },
+                    caller = async {
+                        tokio::time::sleep_until(patient_from).await;
+                        patient.recv().await
+                    } => polls.extend(caller),
                     refresh = self.refresh(steady) => result = Some(refresh),
                 }
             }
@@ -181,9 +215,14 @@ impl Barriers {
                         callers.push(caller);
                     }
                     callers.retain(|caller| !caller.is_closed());
+                    polls.extend(std::iter::from_fn(|| patient.try_recv().ok()));
+                    patient_from = Instant::now() + PATIENT_INTERVAL;
                     self.request_index(ReadIndexMode::Prompt).await
                 }
             };
+            // Polls are answered last, and cause no pause for the others.
+            let urgent = callers.len();
+            callers.append(&mut polls);
             match index {
                 Ok((index, told_ms)) => {
                     if told_ms > 0 {
@@ -195,7 +234,7 @@ impl Barriers {
                     steady = steady.wrapping_add(1).max(1);
                     let waiting = std::mem::take(&mut callers);
                     let took = self.consensus.clock().boottime().saturating_sub(sent_at);
-                    let pause = pause_after(waiting.len(), took);
+                    let pause = pause_after(urgent, took);
                     runtime::spawn(self.clone().applied(index, sent_at, waiting));
                     if let Some(pause) = pause {
                         tokio::time::sleep(pause).await;
@@ -250,10 +289,10 @@ impl Barriers {
             }
         };
         match index {
-            Ok(_) => self.quorum_loss.record_success(),
+            Ok(_) => self.consensus.inner.quorum_loss.record_success(),
             Err(_) => {
                 let took = self.consensus.clock().boottime().saturating_sub(sent_at);
-                self.quorum_loss.record_failure(took);
+                self.consensus.inner.quorum_loss.record_failure(took);
             }
         }
         if index.is_ok() && mode == ReadIndexMode::Prompt {
@@ -263,12 +302,7 @@ impl Barriers {
     }
 
     /// Completes a barrier when this node has applied the log up to `index`.
-    async fn applied(
-        self,
-        index: u64,
-        sent_at: Duration,
-        callers: Vec<oneshot::Sender<Result<(), BarrierError>>>,
-    ) {
+    async fn applied(self, index: u64, sent_at: Duration, callers: Vec<Caller>) {
         let wait = self.consensus.registry().wait_applied(index);
         let result = match tokio::time::timeout(APPLY_TIMEOUT, wait).await {
             Ok(()) => {
@@ -278,9 +312,12 @@ impl Barriers {
                 self.fresh_as_of.fetch_max(ms, Ordering::AcqRel);
                 Ok(())
             }
-            Err(_) => Err(BarrierError(format!(
-                "this node has not applied log entry {index} in time"
-            ))),
+            Err(_) => {
+                self.overdue.fetch_max(index, Ordering::AcqRel);
+                Err(BarrierError(format!(
+                    "this node has not applied log entry {index} in time"
+                )))
+            }
         };
         for caller in callers {
             // The caller may have stopped waiting.

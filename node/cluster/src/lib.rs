@@ -30,6 +30,7 @@ mod fatal;
 pub mod formation;
 mod group_commit;
 pub mod left_behind;
+mod majority;
 mod member_conditions;
 pub mod membership;
 mod network;
@@ -133,6 +134,7 @@ struct Inner {
     writes: WriteTimes,
     /// Boot time in milliseconds of the last contact with a quorum; 0 means never.
     quorum_at: AtomicU64,
+    quorum_loss: quorum_loss::QuorumLoss,
     voter_time: VoterTime,
     appends: group_commit::Sender<Append>,
     role_changes: watch::Receiver<()>,
@@ -341,6 +343,7 @@ impl Consensus {
             disk: start.disk,
             writes,
             quorum_at: AtomicU64::new(0),
+            quorum_loss: quorum_loss::QuorumLoss::default(),
             voter_time: VoterTime::default(),
             appends,
             role_changes,

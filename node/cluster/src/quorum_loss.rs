@@ -30,6 +30,10 @@ impl QuorumLoss {
         });
     }
 
+    pub(super) fn is_known(&self) -> bool {
+        self.0.borrow().is_some_and(|from| from <= Instant::now())
+    }
+
     /// Returns when the quorum counts as lost.
     pub(super) async fn known(&self) {
         let mut changes = self.0.subscribe();

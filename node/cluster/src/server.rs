@@ -462,6 +462,7 @@ impl Control for PeerServer {
             write_ms: u64::try_from(self.consensus.inner.writes.expected().as_millis())
                 .unwrap_or(u64::MAX),
             unreachable: self.consensus.inner.network.health.unreachable(),
+            has_no_quorum: self.consensus.inner.quorum_loss.is_known(),
             agreed_unix_ms: self.consensus.agreed_now_ms(),
             ..self.status.node_status()
         }))

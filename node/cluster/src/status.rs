@@ -87,7 +87,7 @@ impl Holds {
 #[derive(Clone)]
 pub struct Members {
     pub(super) consensus: Consensus,
-    pins: PeerKeys,
+    pub(super) pins: PeerKeys,
     seen: Arc<Mutex<BTreeMap<u64, Seen>>>,
     /// Removed members, with the boot time at which this process noticed it.
     left: Arc<Mutex<BTreeMap<u64, Duration>>>,

@@ -209,6 +209,8 @@ pub struct Issuance {
     /// Time without a quorum's confirmation after which this node stops issuing; zero is strict.
     /// At most `agent_ttl`.
     pub stale_issuance_limit: Duration,
+    /// Without a quorum, polls are answered even if a majority may run elsewhere.
+    pub always_answer_polls: bool,
     /// Key type of a new authority.
     pub ca_key_type: CaKeyType,
     /// Key type of a new JWT authority.

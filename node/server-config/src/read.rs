@@ -288,6 +288,8 @@ fn issuance(
         "Key type of new JWT authorities, which decides whether JWT-SVIDs are signed with ES256, ES384 or RS256. Some relying parties, such as Microsoft Entra ID, accept RS256 only. A change applies from the next JWT authority ([change it](reference/oidc.md#key-type)). Set the same on every node.");
     let jwt_issuer: Option<String> = file.optional("issuance.jwt_issuer", text(2_048), "no `iss` claim",
         "`iss` claim of JWT-SVIDs; for OIDC discovery, the provider's URL.");
+    let always_answer_polls = file.or("issuance.always_answer_polls", boolean(), "false",
+        "Whether a node without a quorum answers the polls of SPIRE's agents even if a majority may run elsewhere. They then keep renewing X.509-SVIDs, but a node that is cut off can give them deleted entries and revoked keys again.");
     let disable_jwt_svids = file.or("issuance.disable_jwt_svids", boolean(), "false",
         "Disables JWT-SVIDs: requests for them are refused, and no JWT authority is created. Must be the same on every node.");
     let enable_wit_svids = file.or("issuance.enable_wit_svids", boolean(), "false",
@@ -357,6 +359,7 @@ fn issuance(
             server_svid_ttl,
             ca_ttl,
             stale_issuance_limit,
+            always_answer_polls,
             ca_key_type,
             jwt_key_type: jwt_key_type.unwrap_or(ca_key_type),
             jwt_issuer,

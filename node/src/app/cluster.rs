@@ -79,6 +79,7 @@ impl Cluster {
             keep_after_snapshot: u64::from(config.raft.entries_kept_after_snapshot),
         };
         let stale_limit = config.issuance.stale_issuance_limit;
+        let always_answers_polls = config.issuance.always_answer_polls;
         // What is started here spawns tasks, which belong on the runtime of consensus.
         let started = host.consensus_runtime.spawn(async move {
             let consensus = Consensus::start(start, storage).await?;
@@ -98,6 +99,7 @@ impl Cluster {
                 proposer.clone(),
                 barriers.clone(),
                 stale_limit,
+                always_answers_polls,
                 members.clone(),
             );
             Ok::<_, ConsensusError>(Self {

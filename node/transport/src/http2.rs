@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chancery_http2::DrainedBody;
+use futures::FutureExt as _;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
@@ -17,6 +18,7 @@ use tonic::body::Body;
 use tower::{Service, ServiceExt};
 
 use super::limits::Limits;
+use super::other_node;
 use super::preface::Preface;
 use super::scheduler::{CallExecutor, ConnectionTask, WriteBuffer};
 
@@ -88,7 +90,9 @@ where
             .map(|body| Body::new(DrainedBody::with_executor(body, leaving, drains.clone())));
         request.extensions_mut().insert(extension.clone());
         request.extensions_mut().insert(request_leaving.clone());
-        service.clone().oneshot(request)
+        let can_move = other_node::can_move(&request);
+        let response = service.clone().oneshot(request);
+        response.map(move |Ok(response)| other_node::respond(response, can_move))
     });
     let (io, has_preface) = Preface::new(io);
     let io = WriteBuffer::new(io);

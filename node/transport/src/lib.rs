@@ -27,6 +27,7 @@ mod http2;
 mod limits;
 mod memory;
 mod metric_names;
+pub mod other_node;
 mod peer_names;
 mod peer_port;
 mod peer_proof;

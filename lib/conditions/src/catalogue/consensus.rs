@@ -18,9 +18,14 @@ kinds! {
         remedy: "Check whether the disks of a majority were restored. Repeat lost changes from the audit log, bans and revocations first.",
         runbook: "runbooks/back-up-and-restore.md#if-the-disks-of-all-nodes-were-restored";
     STATE_BEHIND: "state_behind", Warning,
-        meaning: "The node has a quorum, but applies changes too late. It refuses agents that may have seen newer entries, and they use other nodes.",
+        meaning: "The node has a quorum, but applies changes too late. It refuses agents that may have seen newer entries, and they use other nodes. On a follower, `/ready` fails too.",
         remedy: "Check the node's disk, its processor load, and its link to the leader.",
         runbook: "concepts/guarantees.md#identities-of-workloads";
+
+    POLLS_REFUSED: "polls_refused", Warning,
+        meaning: "The node has no quorum, and other nodes may have newer state, so it refuses the polls of SPIRE's agents. An agent that reaches no other node cannot start or renew X.509-SVIDs.",
+        remedy: "Repair the network between the servers, or start the other voters. If they are lost for good, run `chancery cluster recover`.",
+        runbook: "concepts/guarantees.md#without-a-quorum";
 
     LEFT_BEHIND: "left_behind", Critical,
         meaning: "The cluster was restored or recovered without this node.",

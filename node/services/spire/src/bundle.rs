@@ -13,6 +13,7 @@ use chancery_admission::ratelimit::RateLimits;
 use chancery_api::spire::api::server::bundle::v1 as api;
 use chancery_api::spire::api::server::bundle::v1::bundle_server::Bundle;
 use chancery_api::spire::api::types;
+use chancery_cluster::state_handle::Freshness;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_common_services::cluster_id::cluster_of;
 use chancery_common_services::page::PageRequest;
@@ -25,6 +26,7 @@ use chancery_issuance::upstream::OMIT_KEYS_METADATA;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{Actor, AppendBundle, Command};
 use chancery_raft_store::model::{AuthorityKind, BundleAuthority, FederatedBundle};
+use chancery_transport::Caller;
 use tonic::{Code, Request, Response, Status};
 
 use super::trust_domain_error;
@@ -83,6 +85,23 @@ impl BundleService {
                 ))
             }
         }
+    }
+
+    /// Waits until the cluster's bundle is fresh enough for `caller`. Agents and downstream servers act on
+    /// each answer, so an older one would bring a revoked key back. Administrators get it with a mark.
+    async fn prepare_read(&self, caller: Option<&Caller>) -> Result<Option<Freshness>, Status> {
+        let id = caller.and_then(Caller::id);
+        let is_downstream =
+            id.is_some_and(|id| self.state.local().downstream_entry(id.path()).is_some());
+        if convert::may_administer(self.own(), caller) && !is_downstream {
+            return Ok(Some(self.state.linearizable().await));
+        }
+        match caller {
+            Some(Caller::Certificate(_)) => self.state.ensure_current().await?,
+            Some(Caller::Key(_)) => self.state.ensure_fresh().await?,
+            _ => self.state.ensure_recent().await?,
+        }
+        Ok(None)
     }
 
     /// Adds a downstream server's key to the bundle, and to that of the upstream cluster or server, so
@@ -160,15 +179,7 @@ impl Bundle for BundleService {
         request: Request<api::GetBundleRequest>,
     ) -> Result<Response<types::Bundle>, Status> {
         permit(&request)?;
-        // Agents and anonymous callers get the local state. Administrators may have changed the
-        // bundle on another node just before, so they get the current state.
-        let is_exact = convert::may_administer(self.own(), request.extensions().get());
-        let freshness = if is_exact {
-            Some(self.state.linearizable().await)
-        } else {
-            self.state.ensure_fresh().await?;
-            None
-        };
+        let freshness = self.prepare_read(request.extensions().get()).await?;
         let message = convert::own_message(
             &self.issuer.bundle(),
             request.get_ref().output_mask.as_ref(),
@@ -291,7 +302,8 @@ impl Bundle for BundleService {
         let trust_domain = foreign(self.own(), &request.trust_domain, not_allowed)?;
         let mut freshness = None;
         let stored = if by_agent {
-            self.state.ensure_fresh().await?;
+            // An agent may fetch hundreds in one poll, which has no time for as many barriers.
+            self.state.ensure_recent().await?;
             let mut stored = self.stored(&trust_domain);
             // If the bundle is not found, the agent removes it from its workloads. Read again after
             // a barrier: this node may only lag behind.

@@ -73,13 +73,6 @@ impl EntryService {
         }
     }
 
-    /// An agent that polls may have asked another node before. With an older version of an entry, it would
-    /// give the SVID of the new version to the processes of the old one.
-    async fn ensure_current(&self) -> Result<(), Status> {
-        self.state.ensure_fresh().await?;
-        self.state.ensure_seen(0).await
-    }
-
     fn trust_domain(&self) -> &TrustDomain {
         &self.trust_domain
     }
@@ -329,7 +322,7 @@ impl Entry for EntryService {
         let caller = calling_agent(&request)?.clone();
         let authorization = CallAuthorization::of(&self.state, &self.trust_domain, &request)?;
         let mask = request.into_inner().output_mask;
-        self.ensure_current().await?;
+        self.state.ensure_current().await?;
         let mut authorized = authorization
             .read(|directory| directory.served_entries(caller.path()))
             .await?;
@@ -361,7 +354,7 @@ impl Entry for EntryService {
             return Ok(Response::new(Box::pin(futures::stream::empty())));
         };
         let mask = sync::first_mask(first)?;
-        self.ensure_current().await?;
+        self.state.ensure_current().await?;
         let path = caller.path();
         // Authorization, cache and entries are read from the same state.
         let cached = authorization
