@@ -14,6 +14,9 @@ use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+/// Agents that poll at the same time during a set-up. A poll waits up to 100 ms for a read barrier, so
+/// with few of them a large fleet would take minutes.
+pub(crate) const SETUP_POLLS: usize = 128;
 /// Largest message; servers send at most 500 entries in one.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Entries requested by one message.

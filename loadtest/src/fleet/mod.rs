@@ -72,6 +72,7 @@ pub struct Names {
     /// Random id of this measurement.
     run: u32,
     ttl_seconds: i32,
+    jwt_ttl_seconds: i32,
     has_addresses: bool,
 }
 
@@ -81,6 +82,7 @@ impl Names {
             trust_domain: target.trust_domain().as_str().to_owned(),
             run: u32::from_le_bytes(chancery_base::environment::random()),
             ttl_seconds: i32::try_from(scenario.ttl.as_secs()).unwrap_or(i32::MAX),
+            jwt_ttl_seconds: i32::try_from(scenario.jwt_lifetime().as_secs()).unwrap_or(i32::MAX),
             has_addresses: scenario.sources == Sources::Auto && target.is_on_loopback(),
         }
     }
@@ -109,7 +111,7 @@ impl Names {
                 value: format!("user:{name}"),
             }],
             x509_svid_ttl: self.ttl_seconds,
-            jwt_svid_ttl: self.ttl_seconds,
+            jwt_svid_ttl: self.jwt_ttl_seconds,
             ..Entry::default()
         }
     }

@@ -11,7 +11,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::entries::poll;
+use super::entries::{SETUP_POLLS, poll};
 use super::requests::new_agent_key;
 use super::{
     Agent, AgentConnection, CertificateRequests, Cleanup, Fleet, Names, Swarm, create, dial, token,
@@ -142,7 +142,7 @@ impl Fleet {
                 "agents have their entries",
                 connections.len(),
                 report_progress,
-                waits.buffered(CALLS),
+                waits.buffered(SETUP_POLLS),
             );
             let _: Vec<()> = waits.await.map_err(failed("waiting for entries"))?;
         }

@@ -21,6 +21,7 @@ use chancery_client::wire;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::{Request, Status};
 
+use crate::fleet::entries::SETUP_POLLS;
 use crate::fleet::follow::{Follower, SyncMode};
 use crate::fleet::{Agent, Credential, Fleet};
 use crate::scenario::{self, Scenario};
@@ -28,9 +29,6 @@ use connect::Renewals;
 use rotate::Rotation;
 use swarm::Mint;
 pub use workload::Fetch;
-
-/// Agents that start to follow the registry at the same time.
-const STARTS_MAX: usize = 16;
 
 /// What all operations share.
 pub struct Context {
@@ -210,7 +208,7 @@ async fn followers(context: &Context) -> Result<Vec<Follower>, Status> {
     let followers = agents
         .map(|agent| Follower::start(Arc::clone(&agent.connection), mode, context.patience()));
     stream::iter(followers)
-        .buffered(STARTS_MAX)
+        .buffered(SETUP_POLLS)
         .try_collect()
         .await
 }

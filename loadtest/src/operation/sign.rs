@@ -2,10 +2,12 @@
 
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
+use chancery_client::seen;
 use tonic::Status;
 
 use super::Context;
 use crate::fleet::{AgentConnection, Batch};
+use crate::scenario::Api;
 
 /// Largest number of SVIDs in one call.
 const BATCH: usize = 500;
@@ -61,10 +63,14 @@ pub(super) async fn jwt(context: &Context, number: usize) -> (usize, Result<(), 
     let agent = context.agent(number);
     let entry = number / context.fleet.agents.len() % agent.entries.len();
     let ask = |channel| {
-        let request = context.request(api::NewJwtsvidRequest {
+        let mut request = context.request(api::NewJwtsvidRequest {
             entry_id: agent.entries[entry].clone(),
             audience: vec![AUDIENCE.into()],
         });
+        if context.scenario.api == Api::Chancery {
+            // The fleet's entries keep their identities, so any state that has them is new enough.
+            request = seen::with_index(request, 1);
+        }
         async move {
             let answer = SvidClient::new(channel).new_jwtsvid(request).await?;
             let svid = answer.into_inner().svid;

@@ -127,13 +127,14 @@ pub enum Sources {
     One,
 }
 
-/// The method by which agents request X.509-SVIDs.
+/// How agents request SVIDs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Api {
     /// `BatchNewX509SVID` with certificate requests, as SPIRE's agent.
     Spire,
-    /// `BatchSignX509SVID` with public keys, as `chancery-agent`. Only Chancery has it.
+    /// `BatchSignX509SVID` with public keys, as `chancery-agent`. Only Chancery has it. All calls for
+    /// SVIDs carry a log index, so they need no read barrier.
     Chancery,
 }
 
@@ -200,7 +201,7 @@ pub struct Scenario {
     pub batch: usize,
     /// Key type of the workloads.
     pub key_type: KeyType,
-    /// The method by which agents request X.509-SVIDs.
+    /// How agents request SVIDs.
     pub api: Api,
     /// Whether keys and certificate requests are created in each operation, so that their cost is
     /// measured.
@@ -213,6 +214,9 @@ pub struct Scenario {
     /// Lifetime of the SVIDs; 0s for the server's default.
     #[serde(with = "span")]
     pub ttl: Duration,
+    /// Lifetime of the JWT-SVIDs of entries; 0s for that of `ttl`.
+    #[serde(with = "span")]
+    pub jwt_ttl: Duration,
     /// Lifetime of an entry in `churn`.
     #[serde(with = "span")]
     pub life: Duration,
@@ -281,6 +285,7 @@ impl Default for Scenario {
             watch: false,
             poll: Duration::from_secs(5),
             ttl: Duration::ZERO,
+            jwt_ttl: Duration::ZERO,
             life: Duration::from_secs(5),
             within: Duration::from_secs(1),
             retry: false,

@@ -6,6 +6,23 @@ fn read(text: &str, changes: &[&str]) -> Result<Scenario, String> {
 }
 
 #[test]
+fn streams_steady_with_jwt_ttl_renews_each_kind_at_its_own_rate() {
+    let rates = |jwt_ttl: &str| {
+        let changes = ["agents=900", "workloads=2", "ttl=1h", jwt_ttl].map(String::from);
+        Scenario::load("steady", &changes).unwrap().streams()
+    };
+    let expected = |jwt| {
+        [
+            Stream::Rate(Operation::Sign, 1.0),
+            Stream::Rate(Operation::Jwt, jwt),
+            Stream::Rate(Operation::Sync, 180.0),
+        ]
+    };
+    assert_eq!(rates("jwt_ttl=5m"), expected(12.0));
+    assert_eq!(rates("jwt_ttl=0s"), expected(1.0));
+}
+
+#[test]
 fn load_of_every_built_in_scenario_succeeds() {
     for (name, _) in BUILT_IN {
         let scenario = Scenario::load(name, &[]).expect(name);

@@ -89,10 +89,12 @@ impl Scenario {
             (Duration::from_millis(10)..=day).contains(&self.poll),
             "`poll` must be 10ms to 1day",
         );
-        hold(
-            self.ttl <= day * 365 && self.ttl.subsec_nanos() == 0,
-            "`ttl` must be whole seconds, at most a year",
-        );
+        for (key, ttl) in [("ttl", self.ttl), ("jwt_ttl", self.jwt_ttl)] {
+            hold(
+                ttl <= day * 365 && ttl.subsec_nanos() == 0,
+                &format!("`{key}` must be whole seconds, at most a year"),
+            );
+        }
         hold(
             self.operation != Operation::Attest
                 || self.rate * (self.warmup.as_secs_f64() + self.duration.as_secs_f64())
@@ -213,6 +215,14 @@ impl Scenario {
         }
     }
 
+    /// Lifetime of the JWT-SVIDs of entries; zero for the server's default.
+    pub fn jwt_lifetime(&self) -> Duration {
+        match self.jwt_ttl {
+            Duration::ZERO => self.ttl,
+            ttl => ttl,
+        }
+    }
+
     fn revocations(&self) -> f64 {
         let (rate, length) = match self.operation {
             Operation::Swarm => (self.revoke_rate, self.revoke_duration),
@@ -260,10 +270,10 @@ impl Scenario {
     /// Renewals of all SVIDs and JWTs, and polling. A given rate keeps their proportions.
     fn steady(&self) -> Vec<Stream> {
         let (agents, svids) = (self.agents as f64, (self.agents * self.workloads) as f64);
-        let renewals = svids / (self.ttl.as_secs_f64() * RENEWED_AFTER);
+        let renewals = |ttl: Duration| svids / (ttl.as_secs_f64() * RENEWED_AFTER);
         let parts = [
-            (Operation::Sign, renewals),
-            (Operation::Jwt, renewals),
+            (Operation::Sign, renewals(self.ttl)),
+            (Operation::Jwt, renewals(self.jwt_lifetime())),
             (Operation::Sync, agents / self.poll.as_secs_f64()),
         ];
         let all: f64 = parts.iter().map(|(_, rate)| rate).sum();

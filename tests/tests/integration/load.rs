@@ -78,7 +78,7 @@ async fn load_every_scenario_reports_and_cleans_up() -> anyhow::Result<()> {
     let scenarios: [(&str, &[&str]); 15] = [
         ("sign", &["--set", "batch=2"]),
         ("sign", &["--set", "batch=2", "--set", "api=chancery"]),
-        ("jwt", &["--set", "connections=1"]),
+        ("jwt", &["--set", "connections=1", "--set", "api=chancery"]),
         ("attest", &[]),
         ("renew", &[]),
         ("sync", &[]),
