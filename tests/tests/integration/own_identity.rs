@@ -223,3 +223,70 @@ async fn agent_entry_moves_to_another_user_serves_only_the_new_id() -> anyhow::R
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn batch_new_x509svid_csr_with_another_id_fails_only_for_changed_entry() -> anyhow::Result<()>
+{
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        ..Options::default()
+    })?;
+    let node = &cluster.nodes()[0];
+    let token = cluster.token(node).await?;
+    let agent = Agent::attest(&node.api, &cluster.trust()?, &token, None).await?;
+    let write = |verb: &str, entry: &str, name: &str| {
+        let parent = &agent.svid.id;
+        let line = format!(
+            "entry {verb} -entryID {entry} -parentID {parent} -spiffeID spiffe://example.org/{name} -selector unix:user:{entry}"
+        );
+        cluster.json(node, &Vec::from_iter(line.split(' ')))
+    };
+    write("create", "recreated", "old")?;
+    cluster.json(node, &["entry", "delete", "-entryID", "recreated"])?;
+    write("create", "recreated", "new")?;
+    write("create", "updated", "old")?;
+    write("update", "updated", "new")?;
+    write("create", "unchanged", "new")?;
+
+    let old = "spiffe://example.org/old";
+    let new = "spiffe://example.org/new";
+    let refused = Code::FailedPrecondition;
+    let cases = [
+        ("unchanged", Some(old), Code::Ok),
+        ("updated", Some(old), refused),
+        ("updated", Some("spiffe://other.test/new"), refused),
+        ("updated", Some(new), Code::Ok),
+        ("updated", Some("https://example.org/old"), Code::Ok),
+        // `chancery-agent`, downstream clusters and `chancery-load` send no names.
+        ("updated", None, Code::Ok),
+        ("recreated", Some(old), refused),
+        ("recreated", Some(new), Code::Ok),
+        ("recreated", None, Code::Ok),
+    ];
+    let key = rcgen::KeyPair::generate()?;
+    let mut params = Vec::new();
+    for (entry, uri, _) in cases {
+        let mut csr = rcgen::CertificateParams::default();
+        if let Some(uri) = uri {
+            csr.subject_alt_names = vec![rcgen::SanType::URI(uri.try_into()?)];
+        }
+        params.push(api::NewX509svidParams {
+            entry_id: entry.into(),
+            csr: csr.serialize_request(&key)?.der().to_vec(),
+        });
+    }
+    let results = SvidClient::new(agent.connect(&node.api).await?)
+        .batch_new_x509svid(api::BatchNewX509svidRequest { params })
+        .await?
+        .into_inner()
+        .results;
+    ensure!(results.len() == cases.len());
+    for (result, (entry, uri, code)) in results.into_iter().zip(cases) {
+        let status = result.status.context("a status")?;
+        ensure!(status.code == code as i32, "{entry}, {uri:?}: {status:?}");
+        let signed = result.svid.map(|svid| wire::id(svid.id.as_ref()));
+        ensure!(signed.as_deref() == (code == Code::Ok).then_some(new));
+    }
+    Ok(())
+}

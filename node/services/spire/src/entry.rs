@@ -5,7 +5,7 @@ mod batch;
 pub mod convert;
 mod encoder;
 mod filter;
-mod recreated;
+pub(crate) mod recreated;
 mod response_cache;
 pub mod sync;
 pub mod unmatched;
@@ -61,9 +61,10 @@ impl EntryService {
         federation: Federation,
         platforms: Platforms,
         watches: Watches,
+        recreated: Recreated,
     ) -> Self {
         Self {
-            recreated: Recreated::start(state.clone()),
+            recreated,
             state,
             trust_domain,
             federation,

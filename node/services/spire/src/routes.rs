@@ -35,6 +35,7 @@ use crate::bundle::BundleService;
 use crate::bundle::own::OwnBundleCache;
 use crate::debug::DebugService;
 use crate::entry::EntryService;
+use crate::entry::recreated::Recreated;
 use crate::local_authority::LocalAuthorityService;
 use crate::logger::LoggerService;
 use crate::svid::SvidService;
@@ -90,12 +91,14 @@ impl SpireServices {
     /// every call.
     pub fn add_to(self, services: Services) -> Services {
         let trust_domain = self.issuer.trust_domain();
+        let recreated = Recreated::start(self.state.clone());
         let svid = Arc::new(SvidService {
             state: self.state.clone(),
             issuer: self.issuer.clone(),
             signer: self.signer.clone(),
             queues: self.queues.clone(),
             limits: self.limits.clone(),
+            recreated: recreated.clone(),
         });
         let authority = LocalAuthorityService {
             state: self.state.clone(),
@@ -121,6 +124,7 @@ impl SpireServices {
                 self.federation.clone(),
                 self.platforms.clone(),
                 self.watches.clone(),
+                recreated,
             )))
             .with(SvidServer::from_arc(Arc::clone(&svid)))
             .with(SigningServer::from_arc(svid))

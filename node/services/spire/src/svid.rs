@@ -51,6 +51,7 @@ pub(crate) struct SvidService {
     pub(crate) signer: SvidSigner,
     pub(crate) queues: SigningQueues,
     pub(crate) limits: RateLimits,
+    pub(crate) recreated: crate::entry::recreated::Recreated,
 }
 
 #[grpc_service]

@@ -20,12 +20,13 @@ const REMEMBERED_MAX: usize = 20_000;
 /// The change feed reports a deletion a moment after the state has changed.
 const FEED_DELAY_SECONDS: i64 = 2;
 
-/// The Unix second of recent deletions, by entry ID.
-pub(super) struct Recreated(Arc<Cache<Text, i64>>);
+/// The Unix second of recent deletions, by entry ID. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Recreated(Arc<Cache<Text, i64>>);
 
 impl Recreated {
     /// Follows the change feed on the current runtime.
-    pub(super) fn start(state: StateHandle) -> Self {
+    pub(crate) fn start(state: StateHandle) -> Self {
         let deleted = Arc::new(Cache::new(REMEMBERED_MAX));
         let recreated = Self(Arc::clone(&deleted));
         let mut feed = state.registry().subscribe();
@@ -41,6 +42,11 @@ impl Recreated {
             }
         });
         recreated
+    }
+
+    /// Whether `entry` was ever updated, or has the ID of a deleted entry that this node still remembers.
+    pub(crate) fn has_changed(&self, entry: &Entry) -> bool {
+        entry.revision_number != 0 || self.0.get(&entry.id).is_some()
     }
 
     /// Changes the revision numbers of recreated entries. Returns whether the result stays the same after

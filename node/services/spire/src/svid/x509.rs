@@ -67,7 +67,7 @@ impl SvidService {
         };
         let signed = futures::stream::iter(items.into_iter().zip(entries))
             .chunks(run_length)
-            .map(|run| sign_run(&signing, &admission, run))
+            .map(|run| sign_run(self, &signing, &admission, run))
             .buffered(SIGNING_MAX)
             .concat()
             .await;
@@ -93,6 +93,24 @@ impl SvidService {
         }
         Ok(response)
     }
+
+    /// SPIRE's agent names the SPIFFE ID of its copy of the entry, but does not check the SVID: it would give
+    /// a new identity to the processes of the old one. For unchanged entries, names are ignored as in SPIRE.
+    fn check_requested_id(&self, csr: &Csr, entry: &Entry) -> Result<(), Status> {
+        if !self.recreated.has_changed(entry) {
+            return Ok(());
+        }
+        let trust_domain = self.issuer.trust_domain().as_str();
+        let id = format!("spiffe://{trust_domain}{}", entry.spiffe_path.as_str());
+        let names = csr.requested_names().unwrap_or_default();
+        let is_other = |uri: &String| uri.starts_with("spiffe://") && *uri != id;
+        match names.uris.iter().any(is_other) {
+            true => Err(Status::failed_precondition(format!(
+                "the entry has changed: its SPIFFE ID is {id}, but the CSR names another one; fetch the entry again"
+            ))),
+            false => Ok(()),
+        }
+    }
 }
 
 fn version(entry: &Result<Arc<Entry>, Status>) -> EntryVersion {
@@ -104,6 +122,7 @@ fn version(entry: &Result<Arc<Entry>, Status>) -> EntryVersion {
 
 /// Signs items one after the other in one slot. Between two runs, other calls may sign.
 async fn sign_run(
+    service: &SvidService,
     signing: &Signing<'_>,
     admission: &Admission<'_>,
     run: Vec<(Item, Result<Arc<Entry>, Status>)>,
@@ -111,7 +130,7 @@ async fn sign_run(
     let svids = run.len();
     let (mut signed, mut slot) = (Vec::with_capacity(svids), None);
     for (item, entry) in run {
-        let svid = item.sign(signing, entry, admission.slot_in(&mut slot, svids));
+        let svid = item.sign(service, signing, entry, admission.slot_in(&mut slot, svids));
         signed.push(svid.await);
     }
     signed
@@ -139,6 +158,7 @@ impl Item {
     /// An invalid item does not wait for `slot`.
     async fn sign(
         self,
+        service: &SvidService,
         signing: &Signing<'_>,
         entry: Result<Arc<Entry>, Status>,
         slot: impl Future<Output = Result<(), Status>>,
@@ -149,6 +169,7 @@ impl Item {
             Self::Csr(item) => {
                 let invalid = |e: CsrError| Status::invalid_argument(e.to_string());
                 let csr = Csr::parse(&item.csr).map_err(invalid)?;
+                service.check_requested_id(&csr, &entry)?;
                 slot.await?;
                 csr.verify_signature().map_err(invalid)?;
                 signing.workload_x509(entry, csr.public_key()).await
