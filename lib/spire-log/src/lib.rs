@@ -9,9 +9,11 @@ use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tracing::field::{Field, Visit};
+use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::layer::{Context, Layer};
 use tracing_subscriber::registry::LookupSpan;
 
 /// The two formats.
@@ -30,21 +32,62 @@ where
 {
     fn format_event(
         &self,
-        _: &FmtContext<'_, S, N>,
+        context: &FmtContext<'_, S, N>,
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
         let mut fields = Fields::default();
+        if let Some(span) = context.parent_span()
+            && let Some(call) = span.extensions().get::<Fields>()
+        {
+            fields = call.clone().with_spire_names();
+        }
         event.record(&mut fields);
         let level = *event.metadata().level();
         writeln!(writer, "{}", fields.line(*self, level, environment::now()))
     }
 }
 
-#[derive(Default)]
+/// Keeps the fields of a call's span, so that [`SpireLines`] adds them to each message about the call.
+#[derive(Debug)]
+pub struct CallFields;
+
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for CallFields {
+    fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
+        if let Some(span) = context.span(id) {
+            let mut fields = Fields::default();
+            attributes.record(&mut fields);
+            span.extensions_mut().insert(fields);
+        }
+    }
+
+    fn on_record(&self, id: &Id, values: &Record<'_>, context: Context<'_, S>) {
+        if let Some(span) = context.span(id)
+            && let Some(fields) = span.extensions_mut().get_mut::<Fields>()
+        {
+            values.record(fields);
+        }
+    }
+}
+
+#[derive(Clone, Default)]
 struct Fields(BTreeMap<&'static str, Value>);
 
 impl Fields {
+    fn with_spire_names(mut self) -> Self {
+        if let Some(address) = self.0.remove("caller_address") {
+            self.0.insert("caller_addr", address);
+        }
+        if let Some(Value::String(path)) = self.0.get("method").cloned()
+            && let Some((service, method)) = path.trim_start_matches('/').split_once('/')
+        {
+            let service = service.trim_start_matches("spire.api.server.");
+            self.0.insert("service", service.into());
+            self.0.insert("method", method.into());
+        }
+        self
+    }
+
     /// `now` is in Unix seconds.
     fn line(mut self, format: SpireLines, level: Level, now: i64) -> String {
         let time = OffsetDateTime::from_unix_timestamp(now).ok();

@@ -6,7 +6,7 @@
 use std::io::IsTerminal as _;
 
 use chancery_base::log_file::LogFile;
-use chancery_spire_log::SpireLines;
+use chancery_spire_log::{CallFields, SpireLines};
 use serde::Deserialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -55,15 +55,17 @@ pub fn logging(
     let writer = BoxMakeWriter::new(Sink(file));
     tracing_subscriber::registry()
         .with(levels.filter(audit))
-        .with(match (as_spire, format) {
-            (false, _) => lines(format, source_location, colours, writer),
-            (true, LogFormat::Text) => fmt::layer()
+        .with(match as_spire {
+            false => lines(format, source_location, colours, writer),
+            true => fmt::layer()
                 .with_writer(writer)
-                .event_format(SpireLines::Text)
-                .boxed(),
-            (true, LogFormat::Json) => fmt::layer()
-                .with_writer(writer)
-                .event_format(SpireLines::Json)
+                // `CallFields` has the fields of spans, so they need no formatting here.
+                .fmt_fields(fmt::format::debug_fn(|_, _, _| Ok(())))
+                .event_format(match format {
+                    LogFormat::Text => SpireLines::Text,
+                    LogFormat::Json => SpireLines::Json,
+                })
+                .and_then(CallFields)
                 .boxed(),
         })
         .try_init()

@@ -293,6 +293,8 @@ impl<P: PortHandler> Shared<P> {
         }
         // Changes if a proxy names another client.
         let mut client = from;
+        // A socket for both IP versions reports IPv4 clients as `::ffff:a.b.c.d`.
+        client.set_ip(from.ip().to_canonical());
         let removals = self.handler.root_removals();
         let handshake = tokio::select! {
             () = self.closing.cancelled() => return,
@@ -387,6 +389,7 @@ impl<P: PortHandler> Shared<P> {
             // The address of the client is in the proxy's header.
             Some(proxies) if proxies.contain(from.ip()) => {
                 *client = proxies.client(stream, from).await?;
+                client.set_ip(client.ip().to_canonical());
                 admitted.count_for(client.ip()).ok_or(Refusal::Limit)?
             }
             proxies => {

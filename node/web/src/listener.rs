@@ -264,7 +264,8 @@ async fn accept(
 ) -> io::Result<Option<(Stream, Option<SocketAddr>)>> {
     Ok(match port {
         Port::Tcp(listener) => {
-            let (stream, from) = listener.accept().await?;
+            let (stream, mut from) = listener.accept().await?;
+            from.set_ip(from.ip().to_canonical());
             // Without it an answer is only slower.
             let _ = stream.set_nodelay(true);
             descriptors

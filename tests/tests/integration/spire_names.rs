@@ -6,7 +6,9 @@ use std::process::{Child, Command, Output};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use chancery_tests::agent::Agent;
 use chancery_tests::cluster::{Ports, bin_dir, eventually, kill, text};
+use chancery_tests::tls::Trust;
 use rustix::process::Signal;
 
 const START: Duration = Duration::from_secs(60);
@@ -14,7 +16,7 @@ const START: Duration = Duration::from_secs(60);
 /// A folder as SPIRE's release archive has it.
 struct Installation {
     dir: tempfile::TempDir,
-    _ports: Ports,
+    ports: Ports,
 }
 
 /// Killed when the test ends.
@@ -59,7 +61,7 @@ impl Installation {
                 symlink(bin_dir()?.join(program), dir.path().join(name))?;
             }
         }
-        Ok(Self { dir, _ports: ports })
+        Ok(Self { dir, ports })
     }
 
     fn command(&self, line: &str) -> Command {
@@ -127,6 +129,40 @@ async fn run_with_spire_files_serves_svids_and_continues_after_conversion() -> a
     spire
         .start("chancery-agent run -config agent.toml", "", fetch)
         .await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn log_of_refused_call_names_the_caller_at_level_error() -> anyhow::Result<()> {
+    let spire = Installation::new()?;
+    let admin = |verb: &str| format!("spire-server {verb} -socketPath private/api.sock");
+    // As in SPIRE, this address stands for both IP versions.
+    let run = "spire-server run -bindAddress 0.0.0.0 -logLevel ERROR";
+    let _server = spire.start(run, "", &admin("healthcheck")).await?;
+    let trust = Trust::from_pem("a.test", spire.run(&admin("bundle show"))?)?;
+    let token = spire.run(&admin("token generate"))?;
+    let token = token.split_whitespace().nth(1).context("a token")?;
+    let address = format!("127.0.0.1:{}", spire.ports.first());
+    let agent = Agent::attest(&address, &trust, token, None).await?;
+    spire.run(&admin(&format!("agent evict -spiffeID {}", agent.svid.id)))?;
+    ensure!(agent.sync(agent.connect(&address).await?).await.is_err());
+
+    let line = eventually("the refusal in the log", START, || async {
+        let log = std::fs::read_to_string(spire.dir.path().join("log"))?;
+        let line = log
+            .lines()
+            .find(|line| line.contains("Agent is not attested"));
+        Ok(line.map(str::to_owned))
+    })
+    .await?;
+    for field in [
+        &format!(" caller_id=\"{}\"", agent.svid.id),
+        " caller_addr=\"127.0.0.1:",
+        " method=SyncAuthorizedEntries",
+        " service=entry.v1.Entry",
+    ] {
+        ensure!(line.contains(field), "{field} is missing: {line}");
+    }
     Ok(())
 }
 

@@ -253,7 +253,8 @@ fn split(path: &str) -> Option<(&str, &str)> {
 fn span<B>(request: &Request<B>) -> tracing::Span {
     let caller = request.extensions().get::<Caller>();
     // Fields are set here if possible: recording one later costs as much as the span.
-    tracing::info_span!(
+    // With a lower level, errors would lack their caller if `log_level` is `warn` or `error`.
+    tracing::error_span!(
         "rpc",
         method = request.uri().path(),
         caller = caller.map(Caller::kind),
