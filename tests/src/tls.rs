@@ -32,6 +32,28 @@ pub async fn connect_behind(
     source: Option<IpAddr>,
     header: &'static [u8],
 ) -> anyhow::Result<Channel> {
+    let endpoint = Endpoint::from_static("http://server");
+    connect_with(endpoint, address, trust, identity, source, header).await
+}
+
+/// Connects with the user agent of Go's gRPC library, which SPIRE's agent uses.
+pub async fn connect_as_go(
+    address: &str,
+    trust: &Trust,
+    identity: &ClientIdentity,
+) -> anyhow::Result<Channel> {
+    let endpoint = Endpoint::from_static("http://server").user_agent("grpc-go/1.75.0")?;
+    connect_with(endpoint, address, trust, Some(identity), None, b"").await
+}
+
+async fn connect_with(
+    endpoint: Endpoint,
+    address: &str,
+    trust: &Trust,
+    identity: Option<&ClientIdentity>,
+    source: Option<IpAddr>,
+    header: &'static [u8],
+) -> anyhow::Result<Channel> {
     let config = Arc::new(chancery_client::tls::client_config(
         Some(trust.clone()),
         identity,
@@ -56,7 +78,7 @@ pub async fn connect_behind(
             Ok::<_, std::io::Error>(TokioIo::new(stream))
         }
     });
-    let endpoint = Endpoint::from_static("http://server").connect_timeout(Duration::from_secs(5));
+    let endpoint = endpoint.connect_timeout(Duration::from_secs(5));
     let channel = endpoint.connect_with_connector(connector).await;
     channel.with_context(|| format!("cannot connect to {address}"))
 }

@@ -65,6 +65,7 @@ mod pacing;
 mod planted;
 mod platform;
 mod plugin_host;
+mod polls;
 mod postgres;
 mod recovery;
 mod regions;
