@@ -19,6 +19,8 @@ const PROBE_LIMIT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(250);
 /// A result counts for this long after its round began: until the next one ends.
 const VALID_FOR: Duration = Duration::from_millis(2_500);
+/// A member whose state was confirmed within this time has a quorum.
+const CONFIRMED_MS: u64 = 1_500;
 
 /// The boot time at which a round began, and why newer state may be served elsewhere.
 type Finding = (Duration, Option<String>);
@@ -65,9 +67,9 @@ async fn probe(members: &Members) -> Option<String> {
     for (id, status, is_stopped) in join_all(found).await {
         // Of several survivors, only those with the newest state answer.
         let applied = consensus.registry().applied_index();
-        if status
-            .as_ref()
-            .is_some_and(|s| s.applied_index > applied && s.not_ready.is_empty())
+        if let Some(other) = status.as_ref().filter(|other| other.not_ready.is_empty())
+            && (other.applied_index > applied
+                || other.freshness_ms.is_some_and(|ms| ms < CONFIRMED_MS))
         {
             return Some(format!("node {id} has newer state"));
         }

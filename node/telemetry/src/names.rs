@@ -256,7 +256,7 @@ pub const DECLARED: &[Metric] = &[
     counter(
         CONNECTIONS_REFUSED,
         &["port", "reason"],
-        "Refused connections (reason limit, descriptors, memory, timeout, left, proxy, handshake, protocol or certificate)",
+        "Refused connections (reason limit, descriptors, memory, timeout, left, stale, proxy, handshake, protocol or certificate)",
     ),
     counter(
         PROPOSALS,

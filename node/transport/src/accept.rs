@@ -123,6 +123,8 @@ pub(super) enum Refusal {
     Timeout,
     /// The client disconnected before its handshake.
     Left,
+    /// The agent was sent to nodes with newer state.
+    Stale,
     Proxy(ProxyError),
     Handshake(io::Error),
     Protocol,
@@ -307,7 +309,11 @@ impl<P: PortHandler> Shared<P> {
                 let (reason, detail) = refusal.reason();
                 let is_common = matches!(
                     refusal,
-                    Refusal::Limit | Refusal::Memory | Refusal::Timeout | Refusal::Left
+                    Refusal::Limit
+                        | Refusal::Memory
+                        | Refusal::Timeout
+                        | Refusal::Left
+                        | Refusal::Stale
                 );
                 if !is_common && let Some(refusals) = self.refusals.add(client, reason, detail) {
                     refusals.log(P::NAME);
@@ -449,6 +455,7 @@ impl Refusal {
             Self::Memory => ("memory", String::new()),
             Self::Timeout => ("timeout", String::new()),
             Self::Left => ("left", String::new()),
+            Self::Stale => ("stale", String::new()),
             Self::Proxy(error) => ("proxy", chancery_base::errors::chain(error)),
             Self::Handshake(error) => ("handshake", error.to_string()),
             Self::Protocol => ("protocol", "the client does not speak HTTP/2".to_owned()),

@@ -6,16 +6,19 @@ use std::sync::Arc;
 use chancery_base::cidr::Cidr;
 use chancery_base::environment::Clock;
 use chancery_identity::x509_svid::read_svid;
+use futures::TryFutureExt as _;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
+use tower::ServiceExt as _;
 
 use super::accept::{self, ListenError, PortHandler, Refusal, TcpPort};
 use super::caller::{AnonymousCaller, Caller, CertificateCaller, KeyCaller};
 use super::descriptors::Rank;
 use super::http2::GrpcService;
 use super::limits::Limits;
+use super::other_node::SentAway;
 use super::proxy::TrustedProxies;
 use super::sign_in_tls::key_of;
 use super::tls::{ALPN_HTTP2, TlsState};
@@ -39,16 +42,23 @@ pub async fn serve_agents<S: GrpcService>(
     let config = tls
         .server_config(Arc::clone(&clock))
         .map_err(ListenError::Tls)?;
+    let away = SentAway::default();
     let handler = AgentPort {
+        away: away.clone(),
         acceptor: TlsAcceptor::from(Arc::new(config)),
         tls,
         clock,
         proxies: TrustedProxies::new(proxies),
     };
+    let service = tower::service_fn(move |request| {
+        let finish = away.follow(&request);
+        service.clone().oneshot(request).map_ok(finish)
+    });
     accept::run(port, handler, limits, service, shutdown).await
 }
 
 struct AgentPort {
+    away: SentAway,
     acceptor: TlsAcceptor,
     tls: Arc<TlsState>,
     clock: Arc<dyn Clock>,
@@ -117,6 +127,9 @@ impl PortHandler for AgentPort {
             Some(chain @ [leaf, ..]) => {
                 // The handshake has verified this certificate.
                 let facts = read_svid(leaf).map_err(|e| Refusal::Certificate(e.to_string()))?;
+                if self.away.contains(&facts.id) {
+                    return Err(Refusal::Stale);
+                }
                 let serial = facts.serial.to_string();
                 let validity = (facts.not_before, facts.not_after);
                 let caller = CertificateCaller::new(from, facts.id, serial, validity);

@@ -33,6 +33,11 @@ const SEND_BUFFER_BYTES: usize = 256 << 10;
 pub struct Leaving(CancellationToken);
 
 impl Leaving {
+    /// Closes the connection when its calls have ended.
+    pub(super) fn begin(&self) {
+        self.0.cancel();
+    }
+
     /// Resolves when the connection is closing.
     pub async fn told(&self) {
         self.0.cancelled().await;
@@ -90,9 +95,8 @@ where
             .map(|body| Body::new(DrainedBody::with_executor(body, leaving, drains.clone())));
         request.extensions_mut().insert(extension.clone());
         request.extensions_mut().insert(request_leaving.clone());
-        let can_move = other_node::can_move(&request);
         let response = service.clone().oneshot(request);
-        response.map(move |Ok(response)| other_node::respond(response, can_move))
+        response.map(|Ok(response)| other_node::respond(response))
     });
     let (io, has_preface) = Preface::new(io);
     let io = WriteBuffer::new(io);
@@ -120,12 +124,13 @@ where
         }
         () = silent => return End::Silent,
         () = aged => limits.drain,
+        () = leaving.told() => limits.drain,
         () = closing.cancelled() => limits.drain.min(Limits::SHUTDOWN_DRAIN),
     };
     // Sends GOAWAY: clients open their next call on another connection, and calls in progress
     // continue.
     connection.connection().as_mut().graceful_shutdown();
-    leaving.0.cancel();
+    leaving.begin();
     match tokio::time::timeout(drain, connection).await {
         Ok(ended) => log_end(ended),
         Err(_) => tracing::debug!(?drain, "connection closed with calls in progress"),

@@ -4,10 +4,25 @@
 //! sick node of three would fail most polls. But Go's gRPC repeats a call at the next node, unnoticed by
 //! the agent, if its stream is reset with `REFUSED_STREAM` (gRFC A6, transparent retries). The
 //! connection stays open for the calls that this node can still answer.
+//!
+//! Go repeats a call only once, so of many concurrent calls some meet this node twice. An agent that does
+//! not need this node is therefore sent away: its connection is closed, and new ones are refused for a
+//! while. Only that removes a node from the rotation.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use chancery_base::lock;
+use chancery_identity::id::SpiffeId;
 use http::header::USER_AGENT;
 use http::{Request, Response};
+use tokio::time::Instant;
 use tonic::Status;
+use tonic::body::Body;
+use tonic::metadata::MetadataValue;
+
+use crate::{Caller, Leaving};
 
 /// Marks an error whose cause is the state of this node.
 const MARK: &str = "chancery-try-another-node";
@@ -21,27 +36,98 @@ const METHODS: [&str; 7] = [
     "svid.v1.SVID/BatchNewWITSVID",
     "svid.v1.SVID/NewJWTSVID",
 ];
+/// How long an agent's connections are refused after it was sent away.
+const AWAY_FOR: Duration = Duration::from_secs(30);
+/// Most agents that are remembered as sent away.
+const AWAY_MAX: usize = 100_000;
+
+/// What a node that refuses a call still does for SPIRE's agents.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Remains {
+    /// It may be the last node that signs.
+    Signing,
+    /// It is behind a running majority.
+    Nothing,
+}
 
 /// UNAVAILABLE, for a call that another node can probably answer.
-pub fn unavailable(message: String) -> Status {
+pub fn unavailable(message: String, remains: Remains) -> Status {
     let mut status = Status::unavailable(message);
-    status.metadata_mut().insert(MARK, 1.into());
+    let calls = if remains == Remains::Nothing {
+        "all"
+    } else {
+        "this"
+    };
+    status
+        .metadata_mut()
+        .insert(MARK, MetadataValue::from_static(calls));
     status
 }
 
-/// Whether the client repeats this call elsewhere after a reset. Other clients receive the error's text.
-pub(super) fn can_move<B>(request: &Request<B>) -> bool {
-    let client = request.headers().get(USER_AGENT);
-    let method = request.uri().path().strip_prefix("/spire.api.server.");
-    client.is_some_and(|name| name.as_bytes().starts_with(b"grpc-go/"))
-        && method.is_some_and(|method| METHODS.contains(&method))
-        && !matches!(request.extensions().get(), Some(crate::Caller::Local(_)))
-}
+/// In the extensions of a response that must not be sent.
+#[derive(Clone)]
+struct Reset;
 
 /// The response, or the error with which hyper resets its stream.
-pub(super) fn respond<B>(response: Response<B>, can_move: bool) -> Result<Response<B>, h2::Error> {
-    match can_move && response.headers().contains_key(MARK) {
-        true => Err(h2::Reason::REFUSED_STREAM.into()),
-        false => Ok(response),
+pub(super) fn respond<B>(response: Response<B>) -> Result<Response<B>, h2::Error> {
+    match response.extensions().get() {
+        Some(Reset) => Err(h2::Reason::REFUSED_STREAM.into()),
+        None => Ok(response),
+    }
+}
+
+/// The agents that were sent away, and when. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct SentAway(Arc<Mutex<BTreeMap<SpiffeId, Instant>>>);
+
+impl SentAway {
+    pub(super) fn contains(&self, id: &SpiffeId) -> bool {
+        let mut agents = lock(&self.0);
+        let is_away = agents.get(id).is_some_and(|at| at.elapsed() < AWAY_FOR);
+        if !is_away {
+            agents.remove(id);
+        }
+        is_away
+    }
+
+    /// Returns the function that the response to `request` must pass. It changes nothing for clients
+    /// in other languages, which receive the error's text.
+    pub(super) fn follow(
+        &self,
+        request: &Request<Body>,
+    ) -> impl FnOnce(Response<Body>) -> Response<Body> + use<> {
+        let client = request.headers().get(USER_AGENT);
+        let method = request.uri().path().strip_prefix("/spire.api.server.");
+        let is_go = client.is_some_and(|name| name.as_bytes().starts_with(b"grpc-go/"));
+        let call = method
+            .filter(|method| is_go && METHODS.contains(method))
+            .and_then(|method| {
+                let caller = request.extensions().get::<Caller>()?.clone();
+                let leaving = request.extensions().get::<Leaving>()?.clone();
+                // An agent asks for these only after another node has answered its poll.
+                let has_other_node = method.ends_with("GetFederatedBundle");
+                Some((self.clone(), caller, leaving, has_other_node))
+            });
+        move |mut response| {
+            let Some((away, caller, leaving, has_other_node)) = call else {
+                return response;
+            };
+            let Some(calls) = response.headers().get(MARK) else {
+                return response;
+            };
+            if let Some(agent) = caller
+                .id()
+                .filter(|id| id.is_agent() && (has_other_node || calls == "all"))
+            {
+                let mut agents = lock(&away.0);
+                if agents.len() >= AWAY_MAX {
+                    agents.clear();
+                }
+                agents.insert(agent.clone(), Instant::now());
+                leaving.begin();
+            }
+            response.extensions_mut().insert(Reset);
+            response
+        }
     }
 }

@@ -267,7 +267,11 @@ async fn read(world: &World, node: u64, running: &Running, id: String) {
     let wanted = id.clone();
     let read = world
         .within(running.group, async move {
-            barriers.pass(Duration::from_secs(2)).await.ok()?;
+            let limit = Duration::from_secs(2);
+            match acknowledged % 4 {
+                0 => barriers.pass_patiently(limit).await.ok()?,
+                _ => barriers.pass(limit).await.ok()?,
+            }
             let directory = registry.read();
             let found = directory.entry(&wanted).map(|entry| entry.encode_to_vec());
             Some((registry.applied_index(), found))

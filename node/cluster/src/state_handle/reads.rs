@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use chancery_conditions::catalogue::consensus::{POLLS_REFUSED, STATE_BEHIND};
-use chancery_transport::other_node;
+use chancery_transport::other_node::{self, Remains};
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
@@ -177,7 +177,8 @@ impl StateHandle {
     fn unavailable(&self, message: String) -> Status {
         match self.is_only_member() {
             true => Status::unavailable(message),
-            false => other_node::unavailable(message),
+            false if self.is_behind() => other_node::unavailable(message, Remains::Nothing),
+            false => other_node::unavailable(message, Remains::Signing),
         }
     }
 
