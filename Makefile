@@ -63,10 +63,10 @@ demo-departments: setup-demo-departments servers ## three departments: people si
 ##@ Build and install
 
 install: ## build the optimised programs and copy them to PREFIX/bin (~/.local, or /usr/local for root)
-	@scripts/install --check "$(DESTDIR)$(PREFIX)"
+	@scripts/install --check "$(PREFIX)"
 	@scripts/setup release
 	@scripts/progress $(CARGO) build --locked --release $(RELEASE) $(INSTALLED)
-	@scripts/install "$(DESTDIR)$(PREFIX)" $(PROGRAMS)
+	@scripts/install "$(PREFIX)" $(PROGRAMS)
 
 setup: ## install everything that the build and the tests need; compile RocksDB once
 	@scripts/setup
@@ -162,7 +162,7 @@ fuzz: setup-build ## libFuzzer on every target for TIME seconds each (60); resum
 	@scripts/fuzz $(or $(TIME),60) $$(echo "$(ONLY)" | tr , ' ')
 
 release-check: ## all long checks, in steps; resumes (ARGS="--list": what is left)
-	@MAKEFLAGS= ARGS= scripts/release-check $(ARGS)
+	@set -f; MAKEFLAGS= ARGS= scripts/release-check $(ARGS)
 
 ##@ Measure
 

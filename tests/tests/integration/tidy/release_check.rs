@@ -71,7 +71,12 @@ fn release_check_after_a_change_repeats_only_steps_with_other_inputs() -> anyhow
     // A step's own limit replaces the general one, which `timeout` would refuse here.
     check("export STEP_LIMIT=invalid", "'q*'", true, &["1 of 6"])?;
     check("true", "other", false, &["there is no step other"])?;
-    check("touch two", "", false, &["commit your changes"])
+    let given = "export OTHER_BIN_DIR=.. && chmod +x ../repaired";
+    check(given, "quick", true, &["quick: passed"])?;
+    let replaced = format!("{given} && echo other >../repaired");
+    check(&replaced, "quick --list", true, &["0 of 6"])?;
+    check("true", "quick", true, &["1 of 6"])?;
+    check("touch two", "quick", false, &["commit your changes"])
 }
 
 /// `cluster::long` checks its own callers. This finds the tests of other crates, and outdated lines.
