@@ -13,7 +13,7 @@ ROW, EQUAL, DECADE = 26, 500, 200
 def ratios(page: str) -> list[tuple[str, float]]:
     """Each operation with its ratio to SPIRE on SQLite."""
     section = page.split("<!-- spire -->")[1].split("<!-- end spire -->")[0]
-    rows = re.findall(r"^\| ([^|]+) \|(?:[^|]+\|){4} \*\*([\d.]+)\*\* \(", section, re.MULTILINE)
+    rows = re.findall(r"^\| ([^|]+) \|(?:[^|]+\|){4} \*\*([\d.]+)\*\* ", section, re.MULTILINE)
     return [(name.replace("`", ""), float(ratio)) for name, ratio in rows]
 
 

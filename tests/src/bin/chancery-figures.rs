@@ -61,7 +61,7 @@ async fn main() -> anyhow::Result<()> {
         Section::Spire(plan) => {
             let tables = compare::tables(&plan).await?;
             println!("{tables}");
-            if !plan.runs.only.is_empty() || plan.no_postgres {
+            if !plan.runs.only.is_empty() || plan.no_postgres || plan.other.is_some() {
                 return Ok(());
             }
             let (seconds, rounds) = (plan.runs.seconds, plan.runs.rounds);

@@ -18,7 +18,7 @@ mod servers;
 mod spire;
 mod usage;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 
@@ -35,10 +35,13 @@ const AGENTS: &str = "agents";
 pub struct Plan {
     /// Folder with spire-server and spire-agent
     #[arg(long, value_name = "DIR")]
-    pub spire: std::path::PathBuf,
+    pub spire: PathBuf,
     /// Measure SPIRE only on SQLite, and only print the tables
     #[arg(long)]
     pub no_postgres: bool,
+    /// Also measure the `chancery` in this folder, and only print the tables
+    #[arg(long, value_name = "DIR")]
+    pub other: Option<PathBuf>,
     /// What to measure.
     #[command(flatten)]
     pub runs: Runs,
@@ -51,10 +54,11 @@ pub struct Runs {
     /// print them; repeatable. Beside SPIRE, `agents` is the table of the agents
     #[arg(long, value_name = "TEXT")]
     pub only: Vec<String>,
-    /// Seconds of each measurement at the highest rate; the others take three times as long
+    /// Seconds of each measurement at the highest rate; those at 20 a second take three times as long
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     pub seconds: u64,
-    /// Measurements of each row; the table has their median
+    /// Measurements of each row; the table has their median. The polls are measured once, for 10 s
+    /// times this number
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=99))]
     pub rounds: u64,
 }
@@ -71,6 +75,7 @@ impl Runs {
 /// A program is missing, or a measurement failed.
 pub async fn tables(plan: &Plan) -> anyhow::Result<String> {
     check_programs(&plan.spire)?;
+    let other = plan.other.as_deref().map(other_programs).transpose()?;
     let (runs, mut texts) = (&plan.runs, plan.runs.texts());
     let has_agents = texts.is_empty() || texts.contains(&AGENTS);
     texts.retain(|text| *text != AGENTS);
@@ -93,6 +98,7 @@ pub async fn tables(plan: &Plan) -> anyhow::Result<String> {
         }
         let peers = servers::Peers {
             sqlite: &sqlite,
+            other: other.as_deref(),
             replicated: replicated
                 .as_ref()
                 .map(|(spire, postgres)| (spire, postgres)),
@@ -112,6 +118,16 @@ fn check_programs(folder: &Path) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+/// The absolute path of a folder with another build of Chancery.
+fn other_programs(folder: &Path) -> anyhow::Result<PathBuf> {
+    ensure!(
+        folder.join("chancery").is_file(),
+        "{} has no program `chancery`; set OTHER_BIN_DIR or --other to a folder such as `scripts/bin-dir dist` prints",
+        folder.display()
+    );
+    Ok(std::path::absolute(folder)?)
 }
 
 /// The lowest value, the median and the highest.

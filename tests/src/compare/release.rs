@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
 
-use super::rows::{self, Bench};
-use super::{Runs, rounded, spread};
+use super::rows::{self, Bench, JWT_P99};
+use super::{Runs, other_programs, rounded, spread};
 use crate::cluster::bin_dir;
 
 /// An operation may cost this many times as much as with the other programs.
@@ -38,12 +38,7 @@ impl Comparison {
     /// A program is missing, or a measurement failed.
     #[allow(clippy::print_stderr, reason = "progress of a long run")]
     pub fn measure(plan: &Plan) -> anyhow::Result<Self> {
-        let programs = [bin_dir()?, std::path::absolute(&plan.other)?];
-        ensure!(
-            programs[1].join("chancery").is_file(),
-            "{} has no program `chancery`; set OTHER_BIN_DIR to a folder such as `scripts/bin-dir dist` prints",
-            plan.other.display()
-        );
+        let programs = [bin_dir()?, other_programs(&plan.other)?];
         let (rows, bench) = (rows::chosen(&plan.runs.texts())?, Bench::new(&plan.runs)?);
         let mut lines = Vec::new();
         for group in rows.chunk_by(|a, b| a.keys == b.keys) {
@@ -56,11 +51,22 @@ impl Comparison {
                     rows.len(),
                     row.name
                 );
-                lines.push(Line::measure(row.name, plan.runs.rounds, |side| {
-                    let cost = bench.measure_cluster(row, &clusters[side]);
-                    let cost = cost.with_context(|| programs[side].display().to_string());
-                    Ok(cost.context(row.name)?.microseconds)
+                let mut latencies = [Vec::new(), Vec::new()];
+                lines.push(Line::measure(row.name, row.rounds(&plan.runs), |side| {
+                    let cost = bench
+                        .measure_cluster(row, &clusters[side])
+                        .with_context(|| programs[side].display().to_string())
+                        .context(row.name)?;
+                    latencies[side].extend(cost.jwt_p99);
+                    Ok(cost.microseconds)
                 })?);
+                let [own, other] = latencies;
+                if !own.is_empty() {
+                    lines.push(Line {
+                        name: JWT_P99,
+                        rounds: own.into_iter().zip(other).map(Into::into).collect(),
+                    });
+                }
             }
         }
         Ok(Self(lines))
@@ -117,8 +123,9 @@ impl Line {
         spread(self.rounds.iter().map(|[own, other]| own / other)).unwrap_or_default()
     }
 
+    /// A 99th percentile varies by more than the limit from run to run, so it is only shown.
     fn costs_too_much(&self) -> bool {
-        self.ratios()[1] > RATIO_MAX
+        self.name != JWT_P99 && self.ratios()[1] > RATIO_MAX
     }
 }
 
@@ -167,7 +174,13 @@ mod tests {
 
     #[test]
     fn judge_names_only_the_rows_above_ten_percent() {
-        let lines = [("a", 111.0), ("b", 110.0), ("c", 50.0), ("d", 200.0)];
+        let lines = [
+            ("a", 111.0),
+            ("b", 110.0),
+            ("c", 50.0),
+            ("d", 200.0),
+            (JWT_P99, 200.0),
+        ];
         let comparison = Comparison(lines.map(|(name, own)| line(name, &[own])).into());
         let error = comparison.judge().unwrap_err().to_string();
         let named: Vec<_> = error.lines().skip(1).collect();

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
-use chancery_load::report::Report;
+use chancery_load::report::{self, Report};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, KeyUsagePurpose};
 
 use super::postgres::Postgres;
@@ -17,7 +17,8 @@ pub(super) struct Row {
     /// Where Chancery has its keys. SPIRE always has them in memory.
     pub(super) keys: Keys,
     scenario: &'static str,
-    /// Calls a second that are due. Above [`LOW_RATE`], more than any of the servers handles.
+    /// Calls a second that are due. Above [`LOW_RATE`], more than any of the servers handles. The
+    /// fleet has 0, because its size decides.
     rate: u32,
     /// SVIDs or entries in a call.
     batch: u32,
@@ -40,6 +41,8 @@ pub(super) enum Keys {
 pub(super) struct Cost {
     pub(super) microseconds: f64,
     pub(super) per_second: f64,
+    /// Only for the fleet: the 99th percentile of its JWT calls, in microseconds.
+    pub(super) jwt_p99: Option<f64>,
 }
 
 /// What all measurements share.
@@ -49,7 +52,42 @@ pub(super) struct Bench<'a> {
     folder: tempfile::TempDir,
 }
 
+/// Name of the line that follows the fleet's row.
+pub(super) const JWT_P99: &str = "the same: latency of JWT calls, 99th percentile";
+
 const LOW_RATE: u32 = 20;
+
+/// Each second 1,000 polls of entries and bundle, 67 JWT calls and 6 X.509 calls. Each agent has one
+/// connection. The warm-up lets every agent poll once.
+const FLEET: [&str; 6] = [
+    "agents=5000",
+    "workloads=2",
+    "poll=5s",
+    "ttl=1h",
+    "jwt_ttl=5m",
+    "warmup=5s",
+];
+/// Seconds that the fleet is measured for each round: two reloads of SPIRE's entry cache.
+const FLEET_SECONDS: u64 = 10;
+
+impl Row {
+    /// How often it is measured. The fleet takes long to set up, so it has one long round.
+    pub(super) fn rounds(&self, runs: &Runs) -> u64 {
+        if self.is_fleet() { 1 } else { runs.rounds }
+    }
+
+    fn seconds(&self, runs: &Runs) -> u64 {
+        match self.rate {
+            _ if self.is_fleet() => FLEET_SECONDS * runs.rounds,
+            LOW_RATE => 3 * runs.seconds,
+            _ => runs.seconds,
+        }
+    }
+
+    fn is_fleet(&self) -> bool {
+        self.scenario == "steady"
+    }
+}
 
 const fn row(name: &'static str, scenario: &'static str, rate: u32, batch: u32) -> Row {
     Row {
@@ -72,11 +110,11 @@ const fn for_own_agent(name: &'static str, keys: Keys) -> Row {
 }
 
 #[rustfmt::skip]
-static ROWS: [Row; 13] = [
+static ROWS: [Row; 14] = [
     for_own_agent("X.509-SVIDs for `chancery-agent`, 50 a call", Keys::Memory),
     row("X.509-SVIDs by SPIRE's API, 1 a call", "sign", 30_000, 1),
-    row("JWT-SVIDs", "jwt", 30_000, 1),
-    row("polls of stock agents", "sync", 30_000, 1),
+    Row { own: Some("api=chancery"), ..row("JWT-SVIDs for `chancery-agent`", "jwt", 30_000, 1) },
+    row("JWT-SVIDs by SPIRE's API", "jwt", 30_000, 1),
     row("attestations at 20 a second", "attest", LOW_RATE, 1),
     row("new entries at 20 a second", "register", LOW_RATE, 1),
     row("attestations", "attest", 2_500, 1),
@@ -86,6 +124,8 @@ static ROWS: [Row; 13] = [
     row("new entries, 50 a call", "register", 800, 50),
     for_own_agent("X.509-SVIDs, 50 a call; SoftHSM, mode `direct`", Keys::SoftHsm("direct")),
     for_own_agent("X.509-SVIDs, 50 a call; SoftHSM, mode `intermediate`", Keys::SoftHsm("intermediate")),
+    // Last, so that its thousands of agents and entries cannot slow another row.
+    row("polls of 5,000 stock agents, every 5 s", "steady", 0, 1),
 ];
 
 /// The rows that have one of these texts in their name, or all without a text. A whole name
@@ -164,12 +204,16 @@ impl<'a> Bench<'a> {
         database: Option<&Postgres>,
     ) -> anyhow::Result<Cost> {
         let folder = tempfile::tempdir()?;
-        let seconds = self.runs.seconds * if row.rate == LOW_RATE { 3 } else { 1 };
+        let seconds = row.seconds(self.runs);
+        let settings: &[&str] = match row.is_fleet() {
+            true => &FLEET,
+            false => &["warmup=1s", "in_flight=32"],
+        };
         let mut command = Command::new(bin_dir()?.join("chancery-load"));
         command.current_dir(folder.path()).stdin(Stdio::null());
         command.args(["run", "--scenario", row.scenario, "--report", "."]);
         command
-            .args(["--set=warmup=1s", "--set=in_flight=32"])
+            .args(settings.iter().map(|setting| format!("--set={setting}")))
             .args(target);
         command.arg(format!("--set=duration={seconds}s"));
         command.arg(format!("--set=rate={}", row.rate));
@@ -203,16 +247,60 @@ impl<'a> Bench<'a> {
             let used = used("after")?.saturating_sub(used("before")?);
             milliseconds += 1000.0 * used.as_secs_f64() / done as f64;
         }
+        if row.is_fleet() {
+            return fleet_cost(&report.operations, milliseconds).with_context(|| text(&output));
+        }
         Ok(Cost {
             microseconds: 1000.0 * milliseconds / f64::from(row.batch),
             per_second: report.all.rate * f64::from(row.batch),
+            jwt_p99: None,
         })
     }
+}
+
+/// Charges all processor time to the polls. `milliseconds` is the mean for an operation of any kind.
+fn fleet_cost(operations: &[report::Row], milliseconds: f64) -> anyhow::Result<Cost> {
+    let succeeded = |name: &str| {
+        operations
+            .iter()
+            .find(|calls| calls.name == name && calls.done > 100 * calls.failed)
+            .with_context(|| format!("at least 1 % of the calls of `{name}` failed"))
+    };
+    let all: f64 = operations.iter().map(|calls| calls.rate).sum();
+    let polls = succeeded("sync")?.rate;
+    Ok(Cost {
+        microseconds: 1000.0 * milliseconds * all / polls,
+        per_second: polls,
+        jwt_p99: Some(1000.0 * succeeded("jwt")?.latency.p99),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fleet_cost_counts_all_time_and_refuses_failed_jwt_calls() {
+        let calls = |name: &str, rate: u32, failed, p99| report::Row {
+            name: name.into(),
+            rate: rate.into(),
+            done: rate.into(),
+            failed,
+            latency: report::Latency {
+                p99,
+                ..Default::default()
+            },
+        };
+        let fleet = |failed| {
+            [
+                calls("jwt", 100, failed, 4.0),
+                calls("sync", 1000, 0, 200.0),
+            ]
+        };
+        let cost = fleet_cost(&fleet(0), 0.5).unwrap();
+        assert_eq!((cost.microseconds, cost.jwt_p99), (550.0, Some(4000.0)));
+        assert!(fleet_cost(&fleet(2), 0.5).is_err());
+    }
 
     #[test]
     fn chosen_takes_a_whole_name_or_parts_of_names() {
@@ -221,7 +309,7 @@ mod tests {
         };
         assert_eq!(names(&[]).len(), ROWS.len());
         assert_eq!(names(&["attestations"]), ["attestations"]);
-        assert_eq!(names(&["attest", "JWT"]).len(), 4);
+        assert_eq!(names(&["attest", "JWT"]).len(), 5);
         let error = chosen(&["JWT", "nothing"]).err().unwrap().to_string();
         assert!(error.contains("\"nothing\"") && error.contains("JWT-SVIDs"));
     }

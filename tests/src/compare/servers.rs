@@ -1,20 +1,23 @@
 //! Processor time of the servers for each operation of `chancery-load`.
 
 use std::fmt::Write as _;
+use std::path::Path;
 
 use anyhow::Context as _;
 
 use super::postgres::Postgres;
-use super::rows::{Bench, Cost, Keys, Row};
+use super::rows::{Bench, Cost, JWT_P99, Keys, Row};
 use super::spire::Spire;
 use super::{Runs, rounded, spread};
 use crate::cluster::{Cluster, bin_dir};
 
-/// The SPIRE servers that are compared.
+/// The servers that are compared.
 pub(super) struct Peers<'a> {
     pub(super) sqlite: &'a Spire,
     /// SPIRE on PostgreSQL.
     pub(super) replicated: Option<(&'a Spire, &'a Postgres)>,
+    /// Folder with another build of Chancery.
+    pub(super) other: Option<&'a Path>,
 }
 
 /// Measures these rows.
@@ -25,26 +28,32 @@ pub(super) fn table(
     rows: &[&Row],
     peers: &Peers<'_>,
 ) -> anyhow::Result<String> {
-    let (names, rules) = match peers.replicated {
-        Some(_) => (" with PostgreSQL, µs | ratio |", " ---: | ---: |"),
-        None => ("", ""),
-    };
+    let further = [
+        peers.replicated.map(|_| " with PostgreSQL, µs | ratio |"),
+        peers.other.map(|_| " other Chancery, µs | ratio |"),
+    ];
+    let names: String = further.into_iter().flatten().collect();
+    let rules = " ---: |".repeat(names.matches('|').count());
     let mut table = format!(
         "| operation | Chancery, a second | SPIRE, a second | Chancery, µs | SPIRE, µs | ratio |{names}\n\
          | --- | ---: | ---: | ---: | ---: | ---: |{rules}\n",
     );
     let mut number = 0;
     for group in rows.chunk_by(|a, b| a.keys == b.keys) {
-        let cluster = bench.cluster(group[0].keys, &bin_dir()?)?;
+        let start = |programs: &Path| bench.cluster(group[0].keys, programs);
+        let cluster = start(&bin_dir()?)?;
+        let other = peers.other.map(start).transpose()?;
         for row in group {
             number += 1;
             eprintln!("compare: {number} of {}: {}", rows.len(), row.name);
-            let round = |_| round(bench, row, &cluster, peers).context(row.name);
-            let rounds: Vec<_> = (0..runs.rounds).map(round).collect::<Result<_, _>>()?;
+            let round = |_| round(bench, row, &cluster, other.as_ref(), peers).context(row.name);
+            let rounds: Vec<_> = (0..row.rounds(runs)).map(round).collect::<Result<_, _>>()?;
             let line = line(row.name, &rounds).context("no round")?;
-            // A later row may fail.
-            eprintln!("compare: {line}");
-            writeln!(table, "{line}")?;
+            for line in std::iter::once(line).chain(latency_line(&rounds[0])) {
+                // A later row may fail.
+                eprintln!("compare: {line}");
+                writeln!(table, "{line}")?;
+            }
         }
     }
     if rows.iter().any(|row| row.keys != Keys::Memory) {
@@ -53,11 +62,12 @@ pub(super) fn table(
     Ok(table)
 }
 
-/// The costs of Chancery, of SPIRE on SQLite, and of SPIRE on PostgreSQL if it runs.
+/// The costs of Chancery, of SPIRE on SQLite, and, if they run, of SPIRE on PostgreSQL and of `other`.
 fn round(
     bench: &Bench<'_>,
     row: &Row,
     cluster: &Cluster,
+    other: Option<&Cluster>,
     peers: &Peers<'_>,
 ) -> anyhow::Result<Vec<Cost>> {
     let measure = |spire: &Spire, database| {
@@ -68,6 +78,11 @@ fn round(
             database,
         )
     };
+    // The two builds follow each other, because the speed of a shared machine changes.
+    let other = other
+        .map(|other| bench.measure_cluster(row, other))
+        .transpose()
+        .context("the other Chancery")?;
     let mut costs = vec![
         bench.measure_cluster(row, cluster).context("Chancery")?,
         measure(peers.sqlite, None).context("SPIRE on SQLite")?,
@@ -75,6 +90,7 @@ fn round(
     if let Some((spire, postgres)) = peers.replicated {
         costs.push(measure(spire, Some(postgres)).context("SPIRE on PostgreSQL")?);
     }
+    costs.extend(other);
     Ok(costs)
 }
 
@@ -94,9 +110,23 @@ fn line(name: &str, rounds: &[Vec<Cost>]) -> Option<String> {
         let ratio = |round: &Vec<Cost>| round[of].microseconds / round[0].microseconds;
         let [low, middle, high] = spread(rounds.iter().map(ratio))?.map(rounded);
         cells.push(median(of, |cost| cost.microseconds)?);
-        cells.push(format!("**{middle}** ({low} to {high})"));
+        cells.push(match rounds.len() {
+            1 => format!("**{middle}**"),
+            _ => format!("**{middle}** ({low} to {high})"),
+        });
     }
     Some(format!("| {} |", cells.join(" | ")))
+}
+
+/// The line with the latencies of a round, if it has any. Its ratios are not bold, so the chart leaves
+/// them out.
+fn latency_line(round: &[Cost]) -> Option<String> {
+    let own = round.first()?.jwt_p99?;
+    let mut cells = vec![rounded(own)];
+    for cost in &round[1..] {
+        cells.extend([cost.jwt_p99?, cost.jwt_p99? / own].map(rounded));
+    }
+    Some(format!("| {JWT_P99} | | | {} |", cells.join(" | ")))
 }
 
 #[cfg(test)]
@@ -109,12 +139,17 @@ mod tests {
             Vec::from(costs.map(|microseconds| Cost {
                 microseconds,
                 per_second: 1e6 / microseconds,
+                jwt_p99: Some(100.0 * microseconds),
             }))
         };
         let rounds = [[10.0, 40.0, 80.0], [20.0, 40.0, 80.0], [40.0, 400.0, 40.0]].map(round);
         assert_eq!(
             line("a", &rounds).unwrap(),
             "| a | 50,000 | 25,000 | 20 | 40 | **4.0** (2.0 to 10) | 80 | **4.0** (1.0 to 8.0) |"
+        );
+        assert_eq!(
+            latency_line(&rounds[0]).unwrap(),
+            format!("| {JWT_P99} | | | 1,000 | 4,000 | 4.0 | 8,000 | 8.0 |")
         );
     }
 }

@@ -13,9 +13,8 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use super::fleet::within;
 use super::loads::each_processor_second;
 use super::{Loads, Ratio, bound, grouped, limits};
-use crate::agent::Agent;
 use crate::cluster::{Cluster, Node};
-use crate::tls::connect_admin;
+use crate::tls::{connect, connect_admin};
 
 /// Pause between two calls and between two synced writes, the limits of single new entries: the
 /// same as between those.
@@ -29,8 +28,9 @@ const FILL_CALLS: usize = 8;
 /// The row for polls with this number of registered `entries`.
 pub(super) async fn polls(loads: &Loads, entries: usize) -> anyhow::Result<Ratio> {
     fill(&loads.cluster, entries).await?;
-    // Poll at the maximum rate: at lower rates, most of the cost is waking up for each call.
-    let settings = ["rate=20000", "in_flight=128", "workloads=100"];
+    // Poll at the maximum rate: at lower rates, most of the cost is waking up for each call. A poll
+    // waits up to 200 ms for its barriers, so that takes many in progress, and connections for them.
+    let settings = ["rate=20000", "in_flight=2000", "agents=50", "workloads=100"];
     let mut costs = Vec::new();
     for _ in 0..POLL_ROUNDS {
         costs.push(1e6 / each_processor_second(&loads.timed("sync", &settings)?)?);
@@ -121,12 +121,12 @@ pub(super) async fn rows(mut loads: Loads) -> anyhow::Result<Vec<Ratio>> {
     Ok(vec![durable, single])
 }
 
-/// Median time of a minimal read call over mutual TLS, in seconds.
+/// Median time of a minimal read call over TLS, in seconds. The caller has no SVID, because an agent
+/// would wait for a read barrier.
 async fn empty_call(loads: &Loads) -> anyhow::Result<f64> {
     let node = &loads.cluster.nodes()[0];
-    let token = loads.cluster.token(node).await?;
-    let agent = Agent::attest(&node.api, &loads.cluster.trust()?, &token, None).await?;
-    let mut client = BundleClient::new(agent.connect(&node.api).await?);
+    let channel = connect(&node.api, &loads.cluster.trust()?, None, None).await?;
+    let mut client = BundleClient::new(channel);
     let mut took = Vec::new();
     for _ in 0..limits::SAMPLES {
         tokio::time::sleep(PAUSE).await;
