@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
-use chancery_api::spire::api::server::bundle::v1::{AppendBundleRequest, GetBundleRequest};
+use chancery_api::spire::api::server::bundle::v1::{
+    AppendBundleRequest, GetBundleRequest, GetFederatedBundleRequest,
+};
 use chancery_api::spire::api::server::entry::v1::GetAuthorizedEntriesRequest;
 use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::types;
@@ -94,6 +96,27 @@ impl Scene {
         .await
     }
 
+    async fn connect_as_go(&self) -> anyhow::Result<Channel> {
+        connect_as_go(
+            &self.follower.api,
+            &self.agent.trust,
+            &identity(&self.agent.svid),
+        )
+        .await
+    }
+
+    /// Waits until the follower has closed the connection of `channel`, and refused the next one.
+    async fn until_sent_away(&self, channel: &Channel) -> anyhow::Result<()> {
+        eventually("a refused connection", LIMIT, || async {
+            ensure!(bundle(channel).await.is_err());
+            let refused = self
+                .follower
+                .metric(|series| series.contains("reason=\"stale\""))?;
+            Ok((refused > 0.0).then_some(()))
+        })
+        .await
+    }
+
     async fn until_ready_is(&self, code: u16) -> anyhow::Result<()> {
         eventually(&format!("{code} from /ready"), LIMIT, || async {
             Ok((http_code(&self.follower.health, "/ready")? == code).then_some(()))
@@ -122,6 +145,13 @@ async fn bundle(channel: &Channel) -> Result<types::Bundle, Status> {
         .get_bundle(GetBundleRequest::default())
         .await?
         .into_inner())
+}
+
+/// Go's library repeats a call at the next node after this reset.
+fn ensure_reset<T>(result: Result<T, Status>) -> anyhow::Result<()> {
+    let status = format!("{:?}", result.err().context("the node answered")?);
+    ensure!(status.contains("REFUSED_STREAM"), "{status}");
+    Ok(())
 }
 
 fn ensure_refused<T>(result: Result<T, Status>, cause: &str) -> anyhow::Result<()> {
@@ -190,6 +220,9 @@ async fn poll_at_follower_that_is_behind_is_refused_at_once_until_it_catches_up(
     // A single call that waits for its barrier takes this long.
     ensure!(began.elapsed() < Duration::from_secs(5));
     reports(&scene.leader, "state_behind").await?;
+    let go = scene.connect_as_go().await?;
+    ensure_reset(bundle(&go).await)?;
+    scene.until_sent_away(&go).await?;
 
     std::fs::remove_file(hold)?;
     scene.until_ready_is(200).await?;
@@ -205,17 +238,24 @@ async fn poll_at_node_with_silent_peers_is_refused_while_it_signs() -> anyhow::R
     scene.ensure_polls_refused("may be running").await?;
     reports(&scene.follower, "polls_refused").await?;
 
-    // Go's library repeats a call at the next node after this reset.
-    let agent = &scene.agent;
-    let go = connect_as_go(&scene.follower.api, &agent.trust, &identity(&agent.svid)).await?;
+    let go = scene.connect_as_go().await?;
     for result in scene.poll(&go).await {
-        ensure!(
-            format!("{result:?}").contains("REFUSED_STREAM"),
-            "{result:?}"
-        );
+        ensure_reset(result)?;
     }
     scene.sign(&go).await?;
-    agent.jwt(go, ENTRY, "a").await?;
+    scene.agent.jwt(go.clone(), ENTRY, "a").await?;
+
+    // An agent that asks for a federated bundle has another node, which has answered its poll.
+    let request = GetFederatedBundleRequest {
+        trust_domain: "other.test".into(),
+        output_mask: None,
+    };
+    ensure_reset(
+        BundleClient::new(go.clone())
+            .get_federated_bundle(request)
+            .await,
+    )?;
+    scene.until_sent_away(&go).await?;
 
     scene.signal_peers(libc::SIGCONT)?;
     scene.until_polls_answered().await
