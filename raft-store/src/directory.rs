@@ -51,8 +51,8 @@ use crate::model::{
     Entry, JoinToken, KeyIntent, Member, Selector, TokenLogin,
 };
 use crate::model::{ClosedOrigin, Invitation, NodeToken, Origin};
-use crate::store::StoreError;
-use crate::view::{Guarded, Lookup, Table, Writes, decode, meta, parent_key};
+use crate::store::{Row, StoreError};
+use crate::view::{Guarded, Lookup, Table, Writes, decode, meta, parent_key, prefix_end};
 
 /// Path of the server's own SPIFFE ID: parent of node aliases.
 pub const SERVER_PATH: &str = "/spire/server";
@@ -62,8 +62,6 @@ pub const SERVER_PATH: &str = "/spire/server";
 pub struct Directory {
     cluster: Cluster,
     entries: Entries,
-    /// Ids of deleted entries that are remembered.
-    deleted_entries: BTreeSet<Vec<u8>>,
     agents: BTreeMap<String, Arc<Agent>>,
     agent_sequence: BTreeMap<u64, Arc<Agent>>,
     /// Without banned agents.
@@ -149,12 +147,6 @@ impl Directory {
                     self.note_rights(&entry);
                     self.departments.add_entry(&entry);
                     self.entries.insert(entry);
-                }
-            }
-            Table::DeletedEntries => {
-                self.deleted_entries.remove(key);
-                if value.is_some() {
-                    self.deleted_entries.insert(key.to_vec());
                 }
             }
             Table::Agents => {
@@ -304,6 +296,7 @@ impl Directory {
             | Table::Requests
             | Table::RequestOrder
             | Table::RequestFloor
+            | Table::DeletedEntries
             | Table::EntryFederation => {}
         }
         Ok(())
@@ -332,6 +325,23 @@ impl Directory {
         }
     }
 
+    /// The first rows of a table whose first rows are removed all the time: a scan of the store would
+    /// step over all of those until the next compaction. `None` for any other prefix.
+    pub(crate) fn rows(&self, prefix: &[u8], limit: usize) -> Option<Vec<Row>> {
+        match Table::of(prefix)? {
+            (Table::DeletedEntries, []) => {
+                let rows = self.hot.range(prefix.to_vec()..prefix_end(prefix)?);
+                let rows = rows.map(|(key, value)| (key.clone(), value.clone()));
+                Some(rows.take(limit).collect())
+            }
+            (table @ Table::UsedProofs, []) => {
+                let keys = self.swarms.used_proofs.iter().take(limit);
+                Some(keys.map(|key| (table.key(key), Vec::new())).collect())
+            }
+            _ => None,
+        }
+    }
+
     pub(crate) fn join_token(&self, sha256: &[u8]) -> Option<JoinToken> {
         let (expires_at, department, return_within) = self.join_tokens.get(sha256)?;
         Some(JoinToken {
@@ -347,13 +357,11 @@ impl Directory {
     pub(crate) fn is_absent(&self, rows: Lookup<'_>) -> bool {
         match rows {
             Lookup::Row(Table::Entries, id) => self.entries.get(id).is_none(),
-            Lookup::Row(Table::DeletedEntries, id) => !self.deleted_entries.contains(id),
             Lookup::Row(Table::Agents, path) => {
                 str::from_utf8(path).is_ok_and(|path| !self.agents.contains_key(path))
             }
             Lookup::Row(Table::Holders, key) => !self.ledger.has(key),
             Lookup::Row(Table::SetMembers, key) => self.sets.of(key).is_none(),
-            Lookup::Any(Table::DeletedEntries) => self.deleted_entries.is_empty(),
             Lookup::Any(Table::ClosedOrigins) => self.closed_origins.is_empty(),
             Lookup::Any(Table::Locks) => self.locks.is_empty(),
             Lookup::Any(Table::Departments) => self.departments.all().next().is_none(),
@@ -776,11 +784,11 @@ pub struct Above {
 }
 
 /// Whether the row is in [`Directory::hot`]. There is about one such row for each node that ever
-/// was a member.
+/// was a member, and one for each deleted entry that is remembered.
 fn is_hot(table: Table, key: &[u8]) -> bool {
     match table {
         Table::Meta => key == meta::CLUSTER || key == meta::REQUESTS_FROM,
-        Table::RequestFloor | Table::Estate => true,
+        Table::RequestFloor | Table::Estate | Table::DeletedEntries => true,
         _ => false,
     }
 }
@@ -840,6 +848,28 @@ mod tests {
                 directory.absorb_row(&key, value.as_deref())?;
                 assert_eq!(directory.row(&key), Some(value));
             }
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn rows_of_deleted_entries_or_used_proofs_equal_stored_rows() -> Result<(), StoreError> {
+        let mut directory = Directory::default();
+        directory.absorb_row(&Table::Estate.key(b"estate"), Some(&[]))?;
+        for (table, value) in [
+            (Table::DeletedEntries, vec![7; 8]),
+            (Table::UsedProofs, Vec::new()),
+        ] {
+            for key in [3, 1, 2] {
+                directory.absorb_row(&table.key(&[key]), Some(&value))?;
+            }
+            directory.absorb_row(&table.key(&[1]), None)?;
+            let row = |key| (table.key(&[key]), value.clone());
+            assert_eq!(directory.rows(&table.key(&[]), 1), Some(vec![row(2)]));
+            assert_eq!(
+                directory.rows(&table.key(&[]), 9),
+                Some(vec![row(2), row(3)])
+            );
         }
         Ok(())
     }

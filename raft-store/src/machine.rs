@@ -205,6 +205,9 @@ impl View for Tables<'_> {
     }
 
     fn rows(&self, prefix: &[u8], limit: usize) -> Result<Vec<Row>, StoreError> {
+        if let Some(rows) = self.directory.rows(prefix, limit) {
+            return Ok(rows);
+        }
         self.reader
             .scan(self.column, prefix, prefix_end(prefix).as_deref(), limit)
     }

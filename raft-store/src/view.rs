@@ -276,6 +276,7 @@ pub struct Txn<'a> {
     cluster: OnceCell<Option<Cluster>>,
     /// The cluster's record has changed. Its row is written once, at the end.
     cluster_changed: bool,
+    first_deleted: memory::FirstDeleted,
     changes: Vec<Change>,
     log_index: u64,
     time: ClusterTime,
@@ -290,6 +291,7 @@ impl<'a> Txn<'a> {
             own: Writes::new(),
             cluster: OnceCell::new(),
             cluster_changed: false,
+            first_deleted: memory::FirstDeleted::default(),
             changes: Vec::new(),
             log_index,
             time: ClusterTime::steady(clock_ms),
@@ -329,6 +331,7 @@ impl<'a> Txn<'a> {
     /// Discards all writes so far.
     pub fn roll_back(&mut self) {
         self.own.clear();
+        self.first_deleted = memory::FirstDeleted::default();
         if std::mem::take(&mut self.cluster_changed) {
             self.cluster.take();
         }
@@ -548,10 +551,7 @@ impl Txn<'_> {
 
     /// Removes an entry and its indexes.
     pub fn remove_entry(&mut self, entry: &Entry) {
-        if entry.created_at >= self.now() {
-            let created_at = entry.created_at.to_be_bytes().to_vec();
-            self.put_bytes(Table::DeletedEntries, entry.id.as_bytes(), created_at);
-        }
+        self.remember_deleted(entry);
         self.remove(Table::Entries, entry.id.as_bytes());
         self.remove(Table::EntrySequence, &entry.sequence.to_be_bytes());
         self.remove(Table::EntrySimilar, &Similarity::of(entry).key(entry));

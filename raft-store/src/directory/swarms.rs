@@ -22,7 +22,7 @@ pub struct Swarms {
     /// End and insertion sequence of the revocations that are not withdrawn, by path.
     revoked: BTreeMap<String, BTreeSet<(i64, u64)>>,
     /// Keys of their rows, which begin with the expiry.
-    used_proofs: BTreeSet<Vec<u8>>,
+    pub(super) used_proofs: BTreeSet<Vec<u8>>,
 }
 
 impl Swarms {

@@ -4,9 +4,11 @@
 //! Each command removes a few old ones. Which ones depends only on the log, so every node removes
 //! the same.
 
+use std::collections::BTreeMap;
+
 use super::{Table, Txn, meta};
 use crate::command::RequestId;
-use crate::model::RequestMemory;
+use crate::model::{Entry, RequestMemory};
 use crate::store::StoreError;
 
 /// Log positions that one command removes from the request memory at most.
@@ -21,6 +23,17 @@ const SWEEP_EVERY: u64 = 64;
 
 /// Deleted entries that one command checks for removal.
 const DELETED_FORGET_MAX: usize = 16;
+
+/// The first rows of [`Table::DeletedEntries`] as the running command sees them. A set checks them
+/// for each entry that it deletes, and each read of the table passes all rows that it has written.
+#[derive(Default)]
+pub(super) struct FirstDeleted {
+    rows: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The table has no further rows.
+    is_complete: bool,
+    /// Limit of the last read. It doubles each time, so that a command needs few reads.
+    limit: usize,
+}
 
 /// Requests.
 impl Txn<'_> {
@@ -137,11 +150,38 @@ impl Txn<'_> {
         Ok(self.now().max(after))
     }
 
+    /// Records the creation second of an entry that is deleted before that second has passed.
+    pub(super) fn remember_deleted(&mut self, entry: &Entry) {
+        if entry.created_at < self.now() {
+            return;
+        }
+        let id = entry.id.as_bytes();
+        let created_at = entry.created_at.to_be_bytes();
+        self.put_bytes(Table::DeletedEntries, id, created_at.to_vec());
+        let first = &mut self.first_deleted;
+        let last = first.rows.keys().next_back();
+        if first.is_complete || last.is_some_and(|last| id <= last.as_slice()) {
+            first.rows.insert(id.to_vec(), created_at.to_vec());
+        }
+    }
+
     /// Forgets deleted entries whose creation second has passed, a few at a time.
     pub fn forget_deleted_entries(&mut self) -> Result<(), StoreError> {
-        for (id, created_at) in self.pairs(Table::DeletedEntries, &[], DELETED_FORGET_MAX)? {
-            if number("creation second", &created_at)?.cast_signed() < self.now() {
+        if !self.first_deleted.is_complete && self.first_deleted.rows.len() < DELETED_FORGET_MAX {
+            let limit = DELETED_FORGET_MAX.max(2 * self.first_deleted.limit);
+            let rows = self.pairs(Table::DeletedEntries, &[], limit)?;
+            self.first_deleted = FirstDeleted {
+                is_complete: rows.len() < limit,
+                rows: rows.into_iter().collect(),
+                limit,
+            };
+        }
+        let first = self.first_deleted.rows.iter().take(DELETED_FORGET_MAX);
+        for id in first.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            let created_at = &self.first_deleted.rows[&id];
+            if number("creation second", created_at)?.cast_signed() < self.now() {
                 self.remove(Table::DeletedEntries, &id);
+                self.first_deleted.rows.remove(&id);
             }
         }
         Ok(())

@@ -6,6 +6,7 @@ mod bounds;
 mod bundle;
 mod children;
 mod clock;
+mod deleted_entries;
 mod departments;
 mod downstream;
 mod entries;

@@ -7,7 +7,7 @@ use chancery_raft_store::command::{
 use super::*;
 use crate::support::entry;
 
-fn world() -> World {
+pub(super) fn world() -> World {
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel(RaiseFeatureLevel {
         level: FEATURE_LEVEL,
@@ -15,7 +15,7 @@ fn world() -> World {
     world
 }
 
-fn command(set: &str, revision: u64, changes: &[(SetAction, &str)]) -> Command {
+pub(super) fn command(set: &str, revision: u64, changes: &[(SetAction, &str)]) -> Command {
     let change = |(action, id): &(SetAction, &str)| SetChange {
         action: (*action).into(),
         object: Some(SetObject::Entry(entry(
