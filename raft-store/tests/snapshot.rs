@@ -6,9 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use chancery_raft_store::command::CreateEntries;
-use chancery_raft_store::snapshot::{SnapshotFile, Snapshots};
+use chancery_raft_store::snapshot::{Encoder, SnapshotFile, Snapshots};
 use chancery_raft_store::store::Store;
 use chancery_raft_store::types::{LogEntry, SnapshotMeta};
+use chancery_raft_store::view::Table;
 use chancery_raft_store::{ChangeKind, Command, Registry, StateMachine};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use tempfile::TempDir;
@@ -274,6 +275,45 @@ async fn install_damaged_snapshot_keeps_the_old_state() {
     bad[good.len() / 2] ^= 1;
     refuses(&meta, &bad, "a flipped bit").await;
     refuses(&meta, &[], "empty").await;
+}
+
+#[tokio::test]
+async fn install_snapshot_with_correct_checksums_and_a_bad_row_is_refused() {
+    let mut leader = Node::new().with_entries("c", 50).await;
+    let (meta, file) = leader.build().await;
+    let key = Table::Entries.key(b"e2");
+    let mut rows = rows_in(&file);
+    // It fills the first frame.
+    rows.insert(Table::Requests.key(&[0]), vec![0; 1 << 20]);
+    let repeated = (key.clone(), rows[&key].clone());
+    let mut undecodable = rows.clone();
+    undecodable.insert(key, vec![0xff]);
+    for (rows, last, why) in [
+        (rows.clone(), Some(repeated), "a repeated entry"),
+        (rows, Some((vec![0xfe], Vec::new())), "an unknown table"),
+        (undecodable, None, "an entry that does not decode"),
+    ] {
+        let mut encoder = Encoder::new(Vec::new(), file.check().unwrap()).unwrap();
+        for (key, value) in rows.into_iter().chain(last) {
+            encoder.row(key, value).unwrap();
+        }
+        refuses(&meta, &encoder.finish().unwrap(), why).await;
+    }
+}
+
+#[tokio::test]
+async fn install_snapshot_damaged_after_its_check_is_refused() {
+    let mut leader = Node::new().with_entries("c", 50).await;
+    let (meta, file) = leader.build().await;
+    assert_eq!(rows_in(&file), leader.rows());
+    let good = fs::read(file.path()).unwrap();
+    fs::write(file.path(), &good[..good.len() - 1]).unwrap();
+    let mut node = Node::new().with_entries("c", 7).await;
+    let before = (node.rows(), node.registry.digest());
+
+    assert!(node.machine.install_snapshot(&meta, file).await.is_err());
+
+    assert_eq!((node.rows(), node.registry.digest()), before);
 }
 
 #[tokio::test]

@@ -35,6 +35,10 @@ const STEP_LIMIT: Duration = Duration::from_secs(5);
 /// All members must have supported a feature level for this long before it is committed. Until then
 /// an upgrade can be rolled back.
 const LEVEL_OFFERED_FOR: Duration = Duration::from_secs(600);
+/// How long membership changes wait for a new member's snapshot.
+const SNAPSHOT_LIMIT: Duration = Duration::from_secs(60);
+/// A new member applies a shorter log in about a second, so no snapshot is taken for it.
+const LOG_BYTES_MIN: u64 = 4 << 20;
 
 /// Input of [`plan`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -270,6 +274,16 @@ impl Consensus {
                 }
                 continue;
             };
+            if matches!(step, Step::AddLearner(..)) {
+                let taken = tokio::time::timeout(SNAPSHOT_LIMIT, self.snapshot_for_new_member());
+                if let Err(error) = taken.await.unwrap_or_else(|late| Err(late.into())) {
+                    tracing::warn!(%error, "no snapshot was taken for the new member; it will take longer to catch up");
+                }
+                // The member may have been removed in the meantime.
+                if plan(&self.plan_input(&members)).as_ref() != Some(&step) {
+                    continue;
+                }
+            }
             let carried_out = tokio::time::timeout(STEP_LIMIT, self.carry_out(&step)).await;
             match carried_out.unwrap_or_else(|_| Err("no answer in time".into())) {
                 Ok(()) => tracing::info!(?step, "membership changed"),
@@ -277,6 +291,32 @@ impl Consensus {
             }
             tokio::time::sleep(INTERVAL).await;
         }
+    }
+
+    /// Takes a snapshot if the log since the last one is large, which would be slow to apply.
+    async fn snapshot_for_new_member(&self) -> Result<(), Box<dyn std::error::Error>> {
+        let raft = &self.inner.raft;
+        let covered = || raft.metrics().borrow_watched().snapshot;
+        let before = covered();
+        let from = before.map_or(0, |id| id.index + 1);
+        let registry = self.registry().clone();
+        let snapshots = self.inner.snapshots.clone();
+        let is_large = super::server::beside("log-size", move || -> std::io::Result<bool> {
+            let file = snapshots.current()?.map(|file| file.path().metadata());
+            let bytes = file.transpose()?.map_or(0, |file| file.len());
+            // A byte of the log takes about as long to apply as 8 of a snapshot take to write.
+            Ok(registry.log_exceeds(from, LOG_BYTES_MIN.max(bytes / 8))?)
+        });
+        if !is_large.await?? {
+            return Ok(());
+        }
+        tracing::info!("taking a snapshot for a new member");
+        raft.trigger().snapshot().await?;
+        while covered() == before && self.is_leader() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        // Raft sends the log as long as it has its beginning. Slow followers still need the rest.
+        Ok(raft.trigger().purge_log(1).await?)
     }
 
     async fn carry_out(&self, step: &Step) -> Result<(), String> {

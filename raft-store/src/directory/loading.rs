@@ -15,10 +15,10 @@ pub(crate) enum LoadedRow {
 }
 
 impl LoadedRow {
-    pub(crate) fn of(key: Vec<u8>, value: Vec<u8>) -> Result<Self, StoreError> {
-        match Table::of(&key) {
-            Some((Table::Entries, _)) => decode(Table::Entries, &value).map(Self::Entry),
-            _ => Ok(Self::Other(key, value)),
+    pub(crate) fn of(key: &[u8], value: &[u8]) -> Result<Self, StoreError> {
+        match Table::of(key) {
+            Some((Table::Entries, _)) => decode(Table::Entries, value).map(Self::Entry),
+            _ => Ok(Self::Other(key.to_vec(), value.to_vec())),
         }
     }
 }

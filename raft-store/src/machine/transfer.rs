@@ -90,18 +90,26 @@ pub(crate) fn current_column(reader: &dyn Reader) -> Result<Column, StoreError> 
     }
 }
 
-/// Loads a whole state into memory. One thread reads and decodes, and the calling one builds the
-/// directory.
-pub(crate) fn load(
+/// A state in memory, with its last log entry and its membership.
+type Loaded = (Directory, Option<LogId>, StoredMembership);
+
+/// Loads a whole state into memory.
+pub(crate) fn load(store: &dyn Store, column: Column) -> Result<Loaded, StoreError> {
+    load_from(store, column, |ahead| read_ahead(store, column, ahead))
+}
+
+/// One thread reads and decodes the rows with `read`, and the calling one builds the directory.
+fn load_from(
     store: &dyn Store,
     column: Column,
-) -> Result<(Directory, Option<LogId>, StoredMembership), StoreError> {
+    read: impl FnOnce(&SyncSender<Vec<LoadedRow>>) -> Result<(), StoreError> + Send,
+) -> Result<Loaded, StoreError> {
     let mut loading = DirectoryBuilder::default();
     thread::scope(|scope| {
         let (ahead, groups) = mpsc::sync_channel(GROUPS_AHEAD);
         let reader = thread::Builder::new()
             .name("state-read".into())
-            .spawn_scoped(scope, move || read_ahead(store, column, &ahead))
+            .spawn_scoped(scope, move || read(&ahead))
             .map_err(|e| StoreError::Engine {
                 operation: "starting a thread to read the state",
                 cause: EngineError(e.to_string()),
@@ -132,8 +140,8 @@ fn read_ahead(
     ahead: &SyncSender<Vec<LoadedRow>>,
 ) -> Result<(), StoreError> {
     let mut group = Vec::with_capacity(GROUP_ROWS);
-    let mut read = |key, value| {
-        group.push(LoadedRow::of(key, value)?);
+    let mut read = |key: Vec<u8>, value: Vec<u8>| {
+        group.push(LoadedRow::of(&key, &value)?);
         if group.len() == GROUP_ROWS {
             let full = std::mem::replace(&mut group, Vec::with_capacity(GROUP_ROWS));
             ahead.send(full).map_err(|_| given_up())?;
@@ -163,9 +171,9 @@ pub(super) fn fill(
     file: &SnapshotFile,
     expected: Option<LogId>,
     cluster_id: &str,
-) -> Result<(Directory, Option<LogId>, StoredMembership), StoreError> {
+) -> Result<Loaded, StoreError> {
     // Check the whole file before using its first row.
-    let header = file.check()?;
+    let header = file.check_once()?;
     if snapshot_meta(&header)?.last_log_id != expected {
         return Err(StoreError::corrupt(
             "the snapshot has another log position than the leader announced",
@@ -179,14 +187,28 @@ pub(super) fn fill(
     }
     store.write(cleared(target), Durability::Buffered)?;
     faults::point("install.cleared").map_err(super::broken)?;
-    file.read(|_, rows| {
-        let mut batch = Batch::default();
-        for (key, value) in rows {
-            batch.put(target, key, value.unwrap_or_default());
-        }
-        store.write(batch, Durability::Buffered)
+    let loaded = load_from(store, target, |ahead| {
+        let mut last = Vec::new();
+        file.read(|_, rows| {
+            let mut batch = Batch::default();
+            let mut group = Vec::new();
+            for (key, value) in rows {
+                // A repeated row would be in the column once, and in the directory twice.
+                if key <= last {
+                    return Err(StoreError::corrupt("snapshot: rows are out of order"));
+                }
+                last.clone_from(&key);
+                let value = value.unwrap_or_default();
+                if Table::of(&key).is_none_or(|(table, _)| !Directory::LEFT_OUT.contains(&table)) {
+                    group.push(LoadedRow::of(&key, &value)?);
+                }
+                batch.put(target, key, value);
+            }
+            ahead.send(group).map_err(|_| given_up())?;
+            store.write(batch, Durability::Buffered)
+        })
+        .map(drop)
     })?;
-    let loaded = load(store, target)?;
     if loaded.1 != expected {
         return Err(StoreError::corrupt(
             "the rows of the snapshot have another log position than its header",
@@ -342,6 +364,18 @@ fn write_rows(
 }
 
 impl Registry {
+    /// Whether the stored log from `index` on is larger than `bytes`. Blocks while it reads that much.
+    pub fn log_exceeds(&self, mut index: u64, bytes: u64) -> Result<bool, StoreError> {
+        let mut read = 0;
+        while read <= bytes
+            && let Some(row) = self.shared.store.get(Column::Log, &index.to_be_bytes())?
+        {
+            read += row.len() as u64;
+            index += 1;
+        }
+        Ok(read > bytes)
+    }
+
     /// Writes the current state, all at one log position, to a temporary file for another node. The
     /// file is removed with its last handle. `name` must be different for files that exist at the
     /// same time. Blocks: call it on a thread of its own.

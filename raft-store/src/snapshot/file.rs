@@ -30,7 +30,7 @@ struct Inner {
     path: PathBuf,
     /// The file is removed with its last handle.
     doomed: AtomicBool,
-    /// Result of [`SnapshotFile::check_once`].
+    /// The header, once the file was found complete.
     whole: OnceLock<Header>,
 }
 
@@ -80,7 +80,9 @@ impl SnapshotFile {
         &self,
         rows: impl FnMut(&Header, Writes) -> Result<(), StoreError>,
     ) -> Result<Header, StoreError> {
-        decode(self.open()?, rows)
+        let header = decode(self.open()?, rows)?;
+        self.inner.whole.get_or_init(|| header.clone());
+        Ok(header)
     }
 
     /// Checks the file without decoding its rows; see [`check`].

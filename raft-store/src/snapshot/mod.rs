@@ -304,7 +304,8 @@ impl Frame {
             return Err(bad("frame too long"));
         }
         let plain = lz4_flex::decompress(block, size).map_err(|_| bad("damaged frame"))?;
-        Self::decode(plain.as_slice()).map_err(|_| bad("frame does not decode"))
+        // From a slice, prost would copy each key and value twice.
+        Self::decode(prost::bytes::Bytes::from(plain)).map_err(|_| bad("frame does not decode"))
     }
 }
 

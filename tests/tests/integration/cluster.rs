@@ -485,6 +485,44 @@ async fn follower_behind_purged_log_catches_up_by_snapshot() -> anyhow::Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_member_after_large_writes_gets_a_snapshot_and_late_follower_the_log()
+-> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&Options {
+        keys: "memory",
+        ..Options::default()
+    })?;
+    let leader = cluster.leader(&cluster.nodes()[0]).await?;
+    let late = cluster.nodes().iter().find(|n| n.id != leader);
+    let late = late.context("a follower")?.id.clone();
+    let there = cluster.node(&leader)?.clone();
+    cluster.signal(&late, KILL)?;
+    // 5 MB in a few log entries.
+    let path = format!("/{}", "x".repeat(1900));
+    for call in 0..26 {
+        let entries = (0..50).map(|n| cluster.entry(&path, &format!("{path}/{call}/{n}")));
+        cluster.create(&there, entries.collect()).await?;
+    }
+    let expected = entry_ids(&there).await?;
+
+    let added = cluster.add(&[])?;
+    cluster.restart(&late, &[])?;
+
+    for (id, by_snapshot) in [(added, true), (late, false)] {
+        let node = cluster.node(&id)?;
+        ensure!(
+            entry_ids(node).await? == expected,
+            "node {id} lacks entries"
+        );
+        let log = std::fs::read_to_string(&node.log)?;
+        ensure!(
+            log.contains("snapshot installed") == by_snapshot,
+            "node {id} should have installed a snapshot: {by_snapshot}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_status_during_writes_answers() -> anyhow::Result<()> {
     use chancery_api::chancery::cluster::v1::StatusRequest;
     use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
