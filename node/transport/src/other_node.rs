@@ -38,6 +38,8 @@ const METHODS: [&str; 7] = [
 ];
 /// How long an agent's connections are refused after it was sent away.
 const AWAY_FOR: Duration = Duration::from_secs(30);
+/// A second refusal within this time is the repetition of the first.
+const REPEATED_WITHIN: Duration = Duration::from_secs(2);
 /// Most agents that are remembered as sent away.
 const AWAY_MAX: usize = 100_000;
 
@@ -46,6 +48,8 @@ const AWAY_MAX: usize = 100_000;
 pub enum Remains {
     /// It may be the last node that signs.
     Signing,
+    /// Nothing that no other node does.
+    Dispensable,
     /// It is behind a running majority.
     Nothing,
 }
@@ -53,10 +57,10 @@ pub enum Remains {
 /// UNAVAILABLE, for a call that another node can probably answer.
 pub fn unavailable(message: String, remains: Remains) -> Status {
     let mut status = Status::unavailable(message);
-    let calls = if remains == Remains::Nothing {
-        "all"
-    } else {
-        "this"
+    let calls = match remains {
+        Remains::Signing => "this",
+        Remains::Dispensable => "later",
+        Remains::Nothing => "all",
     };
     status
         .metadata_mut()
@@ -90,6 +94,26 @@ impl SentAway {
         is_away
     }
 
+    /// Returns when the agent was sent away before.
+    fn insert(&self, agent: &SpiffeId) -> Option<Instant> {
+        let mut agents = lock(&self.0);
+        if agents.len() >= AWAY_MAX {
+            agents.clear();
+        }
+        agents.insert(agent.clone(), Instant::now())
+    }
+
+    /// For two sick nodes in a row: the agent's poll fails, and it connects again without this node. If the
+    /// repeated call comes back here, the agent has no other node and must keep this one.
+    fn insert_unless_repeated(&self, agent: &SpiffeId) {
+        if self
+            .insert(agent)
+            .is_some_and(|at| at.elapsed() < REPEATED_WITHIN)
+        {
+            lock(&self.0).remove(agent);
+        }
+    }
+
     /// Returns the function that the response to `request` must pass. It changes nothing for clients
     /// in other languages, which receive the error's text.
     pub(super) fn follow(
@@ -100,34 +124,52 @@ impl SentAway {
         let method = request.uri().path().strip_prefix("/spire.api.server.");
         let is_go = client.is_some_and(|name| name.as_bytes().starts_with(b"grpc-go/"));
         let call = method
-            .filter(|method| is_go && METHODS.contains(method))
+            .filter(|_| is_go)
+            .and_then(|method| METHODS.into_iter().find(|known| *known == method))
             .and_then(|method| {
                 let caller = request.extensions().get::<Caller>()?.clone();
                 let leaving = request.extensions().get::<Leaving>()?.clone();
-                // An agent asks for these only after another node has answered its poll.
-                let has_other_node = method.ends_with("GetFederatedBundle");
-                Some((self.clone(), caller, leaving, has_other_node))
+                Some((self.clone(), caller, leaving, method))
             });
         move |mut response| {
-            let Some((away, caller, leaving, has_other_node)) = call else {
+            let Some((away, caller, leaving, method)) = call else {
                 return response;
             };
             let Some(calls) = response.headers().get(MARK) else {
                 return response;
             };
-            if let Some(agent) = caller
-                .id()
-                .filter(|id| id.is_agent() && (has_other_node || calls == "all"))
-            {
-                let mut agents = lock(&away.0);
-                if agents.len() >= AWAY_MAX {
-                    agents.clear();
+            if let Some(agent) = caller.id().filter(|id| id.is_agent()) {
+                // An agent asks for bundles only after a node has sent its entries.
+                if calls == "all" || method.ends_with("/GetFederatedBundle") {
+                    away.insert(agent);
+                    leaving.begin();
+                } else if calls == "later" || method.ends_with("/GetBundle") {
+                    away.insert_unless_repeated(agent);
                 }
-                agents.insert(agent.clone(), Instant::now());
-                leaving.begin();
             }
             response.extensions_mut().insert(Reset);
             response
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn insert_unless_repeated_keeps_an_agent_without_another_node() {
+        let away = SentAway::default();
+        let agent = SpiffeId::parse("spiffe://example.org/spire/agent/a").unwrap();
+        away.insert_unless_repeated(&agent);
+        away.insert_unless_repeated(&agent);
+        assert!(!away.contains(&agent));
+        for _ in 0..2 {
+            away.insert_unless_repeated(&agent);
+            tokio::time::advance(REPEATED_WITHIN).await;
+            assert!(away.contains(&agent));
+        }
+        tokio::time::advance(AWAY_FOR).await;
+        assert!(!away.contains(&agent));
     }
 }

@@ -175,11 +175,31 @@ impl StateHandle {
     }
 
     fn unavailable(&self, message: String) -> Status {
-        match self.is_only_member() {
-            true => Status::unavailable(message),
-            false if self.is_behind() => other_node::unavailable(message, Remains::Nothing),
-            false => other_node::unavailable(message, Remains::Signing),
+        if self.is_only_member() {
+            return Status::unavailable(message);
         }
+        // Of several nodes without a quorum, the first one that signs is enough.
+        let mut before = self
+            .members
+            .others()
+            .into_iter()
+            .filter(|id| *id < self.consensus.me());
+        let signs = |id| {
+            self.members
+                .seen_lately(id)
+                .is_some_and(|seen| seen.status.not_ready.is_empty())
+        };
+        let has_stopped = self
+            .age()
+            .is_none_or(|age| age >= self.stale_limit.max(BARRIER_LIMIT));
+        let remains = if self.is_behind() {
+            Remains::Nothing
+        } else if has_stopped || before.any(signs) {
+            Remains::Dispensable
+        } else {
+            Remains::Signing
+        };
+        other_node::unavailable(message, remains)
     }
 
     fn is_only_member(&self) -> bool {
