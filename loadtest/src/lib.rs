@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | [`cli`] | arguments, progress, exit codes |
 //! | [`scenario`] | what to measure, from a small file |
-//! | [`target`], [`process`] | the servers, their trust bundle and resource usage |
+//! | [`target`], [`process`], [`members`] | the servers, their trust bundle and resource usage |
 //! | [`fleet`] | the agents: attested identities, connections, registration entries |
 //! | [`pace`] | starts operations on schedule, however slow the servers are |
 //! | [`operation`] | the operations of agents and workloads |
@@ -29,6 +29,7 @@ pub mod fault;
 pub mod fleet;
 pub mod limit;
 pub mod measure;
+pub mod members;
 pub mod merge;
 pub mod objective;
 pub mod operation;

@@ -72,6 +72,8 @@ impl Objective {
         let rollout = report.rollout.as_ref();
         let served = rollout.map_or(report.served, |rollout| rollout.outside_elections);
         for objective in objectives {
+            let is_met = objective.is_kept(&served);
+            report.objectives.insert(objective.to_string(), is_met);
             if let Some(how) = objective.violation(&served) {
                 let text = format!("the objective {objective} was not met: {how}");
                 report.verdict.problems.push((Problem::Unmet, text));

@@ -122,6 +122,7 @@ impl Meter {
             program: self.process.name.clone(),
             cpu_s: self.cpu.as_secs_f64(),
             memory_max_bytes: self.memory_max,
+            is_remote: false,
         }
     }
 

@@ -15,6 +15,7 @@ use tonic::Status;
 
 use crate::event::{Event, ExecutedEvent};
 use crate::measure::{Live, Measured, Recorder, Sample, Shape};
+use crate::members::{self, Member};
 use crate::operation::timed_out;
 use crate::pace::{Arrival, Work, drive, exhaust, saturate};
 use crate::process::Meter;
@@ -43,7 +44,7 @@ pub struct Outcome {
     pub began_at: i64,
     /// From the first operation to the end of the last one.
     pub took: Duration,
-    /// Usage of the servers on this machine.
+    /// Usage of the servers.
     pub servers: Vec<Used>,
     /// Usage of this program.
     pub own: Used,
@@ -60,6 +61,7 @@ pub struct Outcome {
 }
 
 /// Measures a scenario. With `start_at` (Unix seconds), the warm-up begins at that time.
+/// `stop` ends it early.
 ///
 /// # Errors
 /// The preparation of an operation failed, or ended after `start_at`.
@@ -68,10 +70,11 @@ pub async fn measure(
     scenario: &Scenario,
     events: &[Event],
     start_at: Option<i64>,
+    stop: &CancellationToken,
     on_progress: OnProgress<'_>,
-) -> Result<Outcome, Status> {
+) -> Result<(Outcome, Vec<Member>), Status> {
     let timing = Timing::of(scenario);
-    let tasks = subject.prepare(scenario).await?;
+    let tasks = unless_stopped(stop, subject.prepare(scenario)).await?;
     let tasks: Vec<_> = tasks.into_iter().map(Arc::new).collect();
     let nodes = subject.nodes();
     let shape = shape(scenario, nodes.len(), subject.agents());
@@ -84,7 +87,7 @@ pub async fn measure(
     let mut meters = Meters::new(subject.meters().await, timing.window.clone());
     let _renewals = subject.keep_renewing();
     if let Some(start_at) = start_at {
-        wait_for_start(start_at).await?;
+        unless_stopped(stop, wait_for_start(start_at)).await?;
     }
 
     let (began_at, clock) = (environment::now(), Arc::new(Stopwatch::start()));
@@ -122,15 +125,34 @@ pub async fn measure(
     let executed = events.iter().map(async |event| {
         let at = timing.window.start + event.at.unwrap_or(timing.event_at);
         match rollout.as_ref().filter(|_| event.at.is_none()) {
-            Some(rollout) => rollout.third_began.cancelled().await,
-            None => sleep(at.saturating_sub(clock.elapsed())).await,
+            Some(rollout) => {
+                stop.run_until_cancelled(rollout.third_began.cancelled())
+                    .await?
+            }
+            None => {
+                stop.run_until_cancelled(sleep(at.saturating_sub(clock.elapsed())))
+                    .await?
+            }
         }
-        ExecutedEvent {
+        Some(ExecutedEvent {
             at_s: clock.elapsed().as_secs_f64(),
             command: event.command.clone(),
-            failure: event.run(&environment).await,
-        }
+            failure: stop
+                .run_until_cancelled(event.run(&environment))
+                .await
+                .flatten(),
+        })
     });
+    let ended = CancellationToken::new();
+    let members = subject
+        .fleets()
+        .iter()
+        .enumerate()
+        .map(async |(at, fleet)| {
+            ended.run_until_cancelled(sleep(timing.window.start)).await;
+            let end = timeout(timing.window.end - timing.window.start, ended.cancelled());
+            members::measure(at, &fleet.target, end).await
+        });
     // Commands may take longer than the operations, which alone are measured.
     let driven = async {
         let watch = async {
@@ -145,16 +167,22 @@ pub async fn measure(
         };
         let driven = tokio::select! {
             done = try_join_all(streams) => done,
+            () = stop.cancelled() => Ok(Vec::new()),
             never = watch => match never {},
         };
         let took = clock.elapsed();
+        ended.cancel();
         meters.read(took).await;
         (driven, took)
     };
-    let ((driven, took), events) = tokio::join!(driven, join_all(executed));
+    let ((driven, took), events, members) =
+        tokio::join!(driven, join_all(executed), join_all(members));
     driven.map_err(|e| Status::internal(format!("cannot start the pacing thread: {e}")))?;
-    Ok(Outcome {
-        measured: recorder.measured(),
+    let mut outcome = Outcome {
+        measured: match stop.is_cancelled() {
+            true => recorder.measured_until(took),
+            false => recorder.measured(),
+        },
         operations: scenario.operations(),
         nodes,
         began_at,
@@ -165,10 +193,32 @@ pub async fn measure(
             .span
             .map_or(Duration::ZERO, |span| span.end - span.start),
         cpu: meters.cpu,
-        events,
+        events: events.into_iter().flatten().collect(),
         verified: tasks.iter().map(|task| task.verified()).sum(),
         samples: rollout.map_or_else(Vec::new, |of| std::mem::take(&mut *lock(&of.samples))),
-    })
+    };
+    let members = members.concat();
+    // The sum of only some nodes would understate the cost.
+    if outcome.servers.len() < outcome.nodes.len() && members.len() >= outcome.nodes.len() {
+        let used = |node: &Member| Used {
+            name: node.name.clone(),
+            program: "chancery".into(),
+            cpu_s: node.busy_cores * outcome.metered.as_secs_f64(),
+            memory_max_bytes: node.memory_bytes,
+            is_remote: true,
+        };
+        outcome.servers = members.iter().map(used).collect();
+        outcome.cpu.clear();
+    }
+    Ok((outcome, members))
+}
+
+async fn unless_stopped<T>(
+    stop: &CancellationToken,
+    step: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let result = stop.run_until_cancelled(step).await;
+    result.unwrap_or_else(|| Err(Status::cancelled("stopped")))
 }
 
 /// The dimensions of the records of a scenario with so many nodes and agents.

@@ -101,10 +101,12 @@ impl Subject {
             Self::Fleets(fleets) => Servers::together(fleets.iter().map(|fleet| Servers {
                 version: fleet.target.version.clone(),
                 absent: fleet.target.absent.clone(),
+                members: Vec::new(),
             })),
             Self::Agent { version, .. } => Servers {
                 version: version.clone(),
                 absent: Vec::new(),
+                members: Vec::new(),
             },
         }
     }

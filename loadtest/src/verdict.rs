@@ -14,6 +14,8 @@ const EXPIRED: f64 = 0.01;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Problem {
+    /// A signal ended the measurement early.
+    Stopped,
     /// Servers did not answer.
     Unreachable,
     /// Credentials had expired.
@@ -75,6 +77,7 @@ impl Problem {
     /// Exit code of the program.
     pub fn exit_code(self) -> u8 {
         match self {
+            Self::Stopped => 1,
             Self::Unreachable => 3,
             Self::Expired => 4,
             Self::Refused => 5,

@@ -1,5 +1,6 @@
 //! The command-line arguments.
 
+use std::ffi::OsString;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
@@ -51,6 +52,15 @@ pub(super) enum Command {
     #[command(after_help = "Example:\n  \
         chancery-load capacity --scenario sign --slo p99=50ms --cluster /tmp/chancery/cluster.json")]
     Capacity(CapacityArgs),
+    /// Removes the entries, agents, join tokens and swarms of all runs, also of those in progress
+    #[command(after_help = "Example:\n  chancery-load clean --context staging")]
+    Clean {
+        #[command(flatten)]
+        servers: ServerArgs,
+        /// Only counts what it would remove
+        #[arg(long, alias = "dryRun")]
+        dry_run: bool,
+    },
     /// Compares two reports, with ratios and their bounds
     #[command(after_help = "Example:\n  chancery-load compare /tmp/before /tmp/after")]
     Compare {
@@ -120,7 +130,7 @@ pub(super) struct RunArgs {
     #[arg(long, value_name = "DIR")]
     pub(super) report: Option<PathBuf>,
     /// Time at which the warm-up begins, in UTC, such as 2030-01-31T14:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = unix_second)]
+    #[arg(long, alias = "startAt", value_name = "TIME", value_parser = unix_second)]
     pub(super) start_at: Option<i64>,
     /// Number of instances that run this scenario at the same time, each with its whole load
     #[arg(long, value_name = "N", requires = "start_at")]
@@ -129,8 +139,11 @@ pub(super) struct RunArgs {
     #[arg(long, value_name = "I", requires = "instances")]
     instance: Option<usize>,
     /// Also prints this instance's histograms, so that `merge` can read them from a log
-    #[arg(long, requires = "instances")]
+    #[arg(long, alias = "printHistograms", requires = "instances")]
     pub(super) print_histograms: bool,
+    /// Does not ask before `rotate` replaces the authorities of a cluster in use
+    #[arg(long)]
+    pub(super) yes: bool,
 }
 
 #[derive(Args)]
@@ -253,6 +266,18 @@ impl CapacityArgs {
             }
         }
     }
+}
+
+/// The arguments of this process. As in `chancery`, a long flag may have one dash.
+pub(super) fn with_two_dashes() -> impl Iterator<Item = OsString> {
+    let mut has_ended = false;
+    std::env::args_os().map(move |arg| {
+        has_ended |= arg == "--";
+        match arg.as_encoded_bytes() {
+            [b'-', b'a'..=b'z', _, ..] if !has_ended => ["-".into(), arg].into_iter().collect(),
+            _ => arg,
+        }
+    })
 }
 
 fn unix_second(text: &str) -> Result<i64, String> {

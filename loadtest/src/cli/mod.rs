@@ -6,21 +6,24 @@ mod servers;
 mod session;
 mod swarm;
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
 use chancery_base::process::raise_open_files;
 use chancery_cli::Flags;
 use clap::{CommandFactory as _, FromArgMatches as _};
+use tokio_util::sync::CancellationToken;
 
 use crate::capacity::Search;
 use crate::compare::compare;
+use crate::fault::Fault;
+use crate::fleet::marks;
 use crate::merge::{Histograms, MergeError, merge};
 use crate::objective::Objective;
 use crate::report::{Report, ReportError, table};
 use crate::scenario::{BUILT_IN, Operation, Scenario, ScenarioError};
-use crate::target::TargetError;
+use crate::target::{Target, TargetError};
 use crate::verdict::Problem;
 use args::{CapacityArgs, Command, CommandLine, MergeArgs, RunArgs};
 use progress::Progress;
@@ -89,7 +92,8 @@ impl From<TargetError> for Failure {
 
 /// Runs the command line of this process. `--version` prints `commit`.
 pub fn main(commit: Option<&str>) -> ExitCode {
-    let matches = chancery_cli::with_commit(CommandLine::command(), commit).get_matches();
+    let matches = chancery_cli::with_commit(CommandLine::command(), commit)
+        .get_matches_from(args::with_two_dashes());
     let line = CommandLine::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     // Each agent needs a connection. If the limit stays too low, opening one fails with a clear
     // error.
@@ -117,6 +121,12 @@ async fn run(command: Command, commit: Option<&str>) -> Result<ExitCode, Failure
         Command::Run(args) => measure(&args).await,
         Command::Merge(args) => merge_instances(&args),
         Command::Capacity(args) => capacity(&args).await,
+        Command::Clean { servers, dry_run } => {
+            for target in servers.find(&Scenario::default()).await?.targets() {
+                clean(target, dry_run).await?;
+            }
+            Ok(ExitCode::SUCCESS)
+        }
         Command::Compare { first, second } => {
             let reports = [Report::read(&first)?, Report::read(&second)?];
             let names = [first.display().to_string(), second.display().to_string()];
@@ -170,7 +180,11 @@ async fn measure(args: &RunArgs) -> Result<ExitCode, Failure> {
         name: args.scenario.name.clone(),
         rate_given_for: args.rate.map(|_| scenario.operation),
         instance,
+        stop: CancellationToken::new(),
     };
+    if let (Operation::Rekey, [target]) = (scenario.operation, session.found.targets()) {
+        confirm_rotation(target, args.yes).await?;
+    }
     let measured = session.with_subject(&scenario, &progress, async |subject| {
         let (events, at) = (&args.events, args.start_at);
         if scenario.operation != Operation::Swarm {
@@ -184,14 +198,55 @@ async fn measure(args: &RunArgs) -> Result<ExitCode, Failure> {
     let ((mut report, histograms), left) = measured.await?;
     report.verdict.warnings.extend(left);
     drop(progress);
-    let code = conclude(report, &args.objectives, folder.as_deref())?;
+    let code = conclude(report, 1, &args.objectives, folder.as_deref())?;
     if let Some(histograms) = histograms {
         if args.print_histograms {
             print(&histograms.line()?)?;
         }
         folder.map_or(Ok(()), |folder| histograms.write(&folder))?;
     }
-    Ok(code)
+    Ok(if session.stop.is_cancelled() {
+        FAILURE.into()
+    } else {
+        code
+    })
+}
+
+/// Warns if the cluster has other users, and asks at a terminal.
+async fn confirm_rotation(target: &Target, yes: bool) -> Result<(), Failure> {
+    let users = match marks::find(target).await {
+        Ok((_, 0)) => return Ok(()),
+        Ok((_, others)) => format!("has {others} hosts and entries of other users"),
+        Err(status) => format!("may be in use ({})", status.message()),
+    };
+    let domain = target.trust_domain();
+    writeln!(
+        io::stderr(),
+        "warning: {domain} {users}. This scenario replaces and taints its X.509 authorities, \
+         so every real agent and workload must replace its SVIDs. That cannot be undone."
+    )?;
+    if yes || !io::stdin().is_terminal() {
+        return Ok(());
+    }
+    write!(io::stderr(), "Type yes to continue: ")?;
+    match io::stdin().lines().next().transpose()? {
+        Some(answer) if answer.trim() == "yes" => Ok(()),
+        _ => Err(Failure::new(FAILURE, "not confirmed; nothing was changed")),
+    }
+}
+
+async fn clean(target: &Target, dry_run: bool) -> Result<(), Failure> {
+    let (found, _) = marks::find(target).await.map_err(|status| {
+        let fault = Fault::of(&status);
+        session::failure(&fault, &format!("listing what is left: {}", fault.message))
+    })?;
+    let counts = found.counts();
+    if !dry_run {
+        let removed = found.remove_all(target).await;
+        removed.map_err(|why| Failure::new(FAILURE, why))?;
+    }
+    let verb = if dry_run { "would remove" } else { "removed" };
+    Ok(print(&format!("{verb} {counts}\n"))?)
 }
 
 fn merge_instances(args: &MergeArgs) -> Result<ExitCode, Failure> {
@@ -199,19 +254,31 @@ fn merge_instances(args: &MergeArgs) -> Result<ExitCode, Failure> {
     for path in &args.results {
         parts.extend(Histograms::read(path)?);
     }
-    conclude(merge(parts)?, &args.objectives, args.report.as_deref())
+    let machines = parts.len();
+    conclude(
+        merge(parts)?,
+        machines,
+        &args.objectives,
+        args.report.as_deref(),
+    )
 }
 
 /// Checks the objectives, prints the report, and writes it into `folder`.
 fn conclude(
     mut report: Report,
+    machines: usize,
     objectives: &[Objective],
     folder: Option<&Path>,
 ) -> Result<ExitCode, Failure> {
     Objective::judge(objectives, &mut report);
+    if !matches!(report.verdict.problems[..], [(Problem::Stopped, _), ..]) {
+        report.add_sizing(report.limit(machines));
+    }
+    // First, because printing fails if the terminal was closed.
+    let page = folder.map(|folder| report.write(folder));
     print(&format!("{}\n{}", report.headline(), table(&report)))?;
-    if let Some(folder) = folder {
-        let page = report.write(folder)?;
+    print(&report.conclusion())?;
+    if let Some(page) = page.transpose()? {
         print(&format!("\nreport: {}\n", page.display()))?;
     }
     Ok(ExitCode::from(report.verdict.exit_code()))
@@ -226,8 +293,11 @@ async fn capacity(args: &CapacityArgs) -> Result<ExitCode, Failure> {
         name: args.scenario.name.clone(),
         rate_given_for: Some(scenario.operation),
         instance: None,
+        stop: CancellationToken::new(),
     };
     let mut steps = String::new();
+    // What limited the lowest rate that failed.
+    let mut limit = ("the end of the search, before any rate failed", false);
     let found = session.with_subject(&scenario, &progress, async |subject| {
         let (mut search, mut best) = (Search::default(), None);
         while let Some(rate) = search.next(start) {
@@ -235,17 +305,24 @@ async fn capacity(args: &CapacityArgs) -> Result<ExitCode, Failure> {
                 rate,
                 ..scenario.clone()
             };
-            let (report, _) = session
-                .measure(subject, &scenario, &[], None, &progress)
-                .await?;
-            let mut slos = args.objectives.iter();
-            let is_kept =
-                report.verdict.problems.is_empty() && slos.all(|slo| slo.is_kept(&report.served));
+            let step = session.measure(subject, &scenario, &[], None, &progress);
+            let (mut report, _) = match step.await {
+                _ if session.stop.is_cancelled() => {
+                    limit = ("a signal, which stopped the search", false);
+                    break;
+                }
+                measured => measured?,
+            };
+            let headline = report.headline();
+            Objective::judge(&args.objectives, &mut report);
+            let is_kept = report.verdict.problems.is_empty();
             let word = if is_kept { "kept  " } else { "broken" };
-            steps.push_str(&format!("{word} at {rate:>9.1}: {}\n", report.headline()));
+            steps.push_str(&format!("{word} at {rate:>9.1}: {headline}\n"));
             search.note(rate, is_kept);
             if is_kept {
                 best = Some(report);
+            } else {
+                limit = report.limit(1);
             }
         }
         Ok(best)
@@ -266,20 +343,34 @@ async fn capacity(args: &CapacityArgs) -> Result<ExitCode, Failure> {
         .chain(&left)
         .map(|text| format!("warning: {text}\n"));
     let warnings: String = warnings.collect();
-    let Some(best) = best else {
-        print(&format!(
-            "{name}: no rate keeps the objective\n{warnings}\n{steps}"
-        ))?;
-        return Ok(ExitCode::from(Problem::Missed.exit_code()));
+    let exit = |code| {
+        ExitCode::from(if session.stop.is_cancelled() {
+            FAILURE
+        } else {
+            code
+        })
     };
+    let steps = format!("{warnings}\n{steps}");
+    let (why, is_capacity) = limit;
+    let Some(mut best) = best else {
+        print(&format!(
+            "{name}: no rate keeps the objective\n{steps}\nlimited by: {why}\n"
+        ))?;
+        return Ok(exit(Problem::Missed.exit_code()));
+    };
+    best.add_sizing(limit);
+    let written = args.report.as_ref().map(|folder| best.write(folder));
     let rate = best.scenario.rate;
+    let doubt = match is_capacity {
+        true => "",
+        false => "warning: the servers may be able to do more; see `limited by`\n",
+    };
     print(&format!(
-        "{name}: {rate:.1} operations a second keep the objective\n{warnings}\n{steps}"
+        "{name}: {rate:.1} operations a second keep the objective\n{doubt}{steps}"
     ))?;
-    if let Some(folder) = &args.report {
-        best.write(folder)?;
-    }
-    Ok(ExitCode::SUCCESS)
+    print(&best.conclusion())?;
+    written.transpose()?;
+    Ok(exit(0))
 }
 
 /// Writes to standard output. A closed pipe is not an error.

@@ -23,19 +23,25 @@ pub(super) struct ServerArgs {
     #[arg(long, value_name = "NAME", group = "subject", conflicts_with_all = ["server", "bundle", "rights"])]
     context: Vec<String>,
     /// Address of a server's agent port as host:port; repeat for each server
-    #[arg(long, value_name = "ADDR", group = "subject", requires = "rights")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        value_name = "ADDR",
+        group = "subject",
+        requires = "rights"
+    )]
     server: Vec<String>,
     /// PEM file with the trust bundle of the servers (default: read from the admin socket or the Workload API)
-    #[arg(long, value_name = "PEM", requires = "server")]
+    #[arg(long, alias = "trustBundle", value_name = "PEM", requires = "server")]
     bundle: Option<PathBuf>,
     /// Admin socket of a server; repeat in the order of --server
-    #[arg(long, value_name = "PATH", group = "rights")]
+    #[arg(long, alias = "socketPath", value_name = "PATH", group = "rights")]
     admin_socket: Vec<PathBuf>,
     /// Workload API of an agent, as a path or tcp://IP:PORT. The scenario `workload` measures it; with --server, it supplies an administrator's SVID
-    #[arg(long, value_name = "ADDR", groups = ["subject", "rights"], value_parser = socket)]
+    #[arg(long, alias = "workloadSocket", value_name = "ADDR", groups = ["subject", "rights"], value_parser = socket)]
     workload_socket: Option<Socket>,
     /// Version to show in reports for servers or agents that do not report one, such as 'SPIRE 1.15.2'
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, alias = "serverVersion", value_name = "TEXT")]
     pub(super) server_version: Option<String>,
 }
 
@@ -47,6 +53,15 @@ pub(super) enum Found {
         socket: Socket,
         version: Option<String>,
     },
+}
+
+impl Found {
+    pub(super) fn targets(&self) -> &[Arc<Target>] {
+        match self {
+            Self::Clusters(targets) => targets,
+            Self::Agent { .. } => &[],
+        }
+    }
 }
 
 impl ServerArgs {

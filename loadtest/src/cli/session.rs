@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use chancery_base::stop_signals::StopSignals;
 use futures::future::{join_all, try_join_all};
+use tokio_util::sync::CancellationToken;
 
 use super::progress::Progress;
 use super::servers::Found;
@@ -12,7 +13,7 @@ use crate::event::Event;
 use crate::fault::Fault;
 use crate::fleet::{Cleanup, Fleet};
 use crate::merge::{Histograms, Instance};
-use crate::report::{Machine, Report, Source};
+use crate::report::{Machine, Report, Servers, Source};
 use crate::run::measure;
 use crate::scenario::{Operation, Scenario};
 use crate::subject::Subject;
@@ -26,6 +27,8 @@ pub(super) struct Session {
     pub(super) rate_given_for: Option<Operation>,
     /// Which instance this is, if the run has instances.
     pub(super) instance: Option<Instance>,
+    /// Cancelled by Ctrl-C and other signals.
+    pub(super) stop: CancellationToken,
 }
 
 impl Session {
@@ -37,11 +40,13 @@ impl Session {
         progress: &Progress,
         work: impl AsyncFnOnce(&Subject) -> Result<T, Failure>,
     ) -> Result<(T, Vec<String>), Failure> {
-        let mut stop = StopSignals::register()?;
-        let targets = match &self.found {
-            Found::Clusters(targets) => &targets[..],
-            Found::Agent { .. } => &[],
-        };
+        let mut signals = StopSignals::register()?;
+        let stop = self.stop.clone();
+        tokio::spawn(async move {
+            signals.received().await;
+            stop.cancel();
+        });
+        let targets = self.found.targets();
         let cleanups: Vec<Arc<Cleanup>> = targets.iter().map(|_| Arc::default()).collect();
         let clusters = || targets.iter().zip(&cleanups);
         let done = async {
@@ -57,12 +62,12 @@ impl Session {
                     _ => failure(&error.fault, &format!("{}: {error}", target.nodes[0].name)),
                 })
             });
-            work(&Subject::Fleets(try_join_all(fleets).await?)).await
-        };
-        let done = tokio::select! {
-            done = done => done,
-            () = stop.received() => Err(Failure::new(FAILURE, "stopped")),
-        };
+            match self.stop.run_until_cancelled(try_join_all(fleets)).await {
+                Some(fleets) => work(&Subject::Fleets(fleets?)).await,
+                None => Err(Failure::new(FAILURE, "stopped")),
+            }
+        }
+        .await;
         progress.step("measurements removed from the servers", 0, 1);
         let removed = clusters().map(|(target, cleanup)| cleanup.remove_all(target));
         let left = join_all(removed).await.into_iter().filter_map(Result::err);
@@ -93,8 +98,8 @@ impl Session {
         if start_at.is_some() {
             progress.say("waiting for the start time");
         }
-        let outcome = measure(subject, scenario, events, start_at, on_progress).await;
-        let outcome = outcome.map_err(|status| {
+        let outcome = measure(subject, scenario, events, start_at, &self.stop, on_progress).await;
+        let (outcome, members) = outcome.map_err(|status| {
             let fault = Fault::of(&status);
             failure(
                 &fault,
@@ -104,22 +109,40 @@ impl Session {
                 ),
             )
         })?;
+        let is_stopped = self.stop.is_cancelled();
+        let mut scenario = scenario.clone();
+        if is_stopped && !scenario.ends_when_done() {
+            let measured = outcome.took.saturating_sub(scenario.warmup);
+            if measured.is_zero() {
+                return Err(Failure::new(FAILURE, "stopped during the warm-up"));
+            }
+            scenario.duration = scenario.duration.min(measured);
+        }
         let source = Source {
             name: &self.name,
-            scenario,
+            scenario: &scenario,
             is_rate_given: self.rate_given_for == Some(scenario.operation),
-            servers: subject.servers(),
+            servers: Servers {
+                members,
+                ..subject.servers()
+            },
             machine: Machine::own(),
             outcome: &outcome,
         };
+        let mut report = Report::new(&source);
+        if is_stopped {
+            let text = format!("stopped after {:.1} s", report.measured_s);
+            report.verdict.problems.insert(0, (Problem::Stopped, text));
+            return Ok((report, None));
+        }
         let histograms = self
             .instance
             .map(|instance| Histograms::new(instance, &source));
-        Ok((Report::new(&source), histograms))
+        Ok((report, histograms))
     }
 }
 
-fn failure(fault: &Fault, text: &dyn std::fmt::Display) -> Failure {
+pub(super) fn failure(fault: &Fault, text: &dyn std::fmt::Display) -> Failure {
     let problem = Problem::of(fault.kind);
     Failure::new(problem.map_or(FAILURE, Problem::exit_code), text)
 }

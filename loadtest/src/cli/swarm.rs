@@ -45,7 +45,10 @@ pub(super) async fn measure(
             _ => &[],
         };
         let measured = session.measure(subject, &phase, events, start_at.take(), progress);
-        reports.push(measured.await?.0);
+        match measured.await {
+            Err(_) if session.stop.is_cancelled() && !reports.is_empty() => break,
+            measured => reports.push(measured?.0),
+        }
     }
     progress.name("");
     let report = Report::of_swarm(limit, pkcs11, &reports);

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use chancery_api::chancery::invite::v1::RevokeInvitationRequest;
+use chancery_api::chancery::invite::v1::invitations_client::InvitationsClient;
 use chancery_api::chancery::swarm::v1::DeleteSwarmRequest;
 use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
 use chancery_api::spire::api::server::agent::v1::DeleteAgentRequest;
@@ -27,12 +29,13 @@ const AGENT_CALLS: usize = 128;
 /// Timeout of a call.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The registration entries, agents and swarm to remove.
+/// The registration entries, agents, join tokens and swarms to remove.
 #[derive(Default)]
 pub struct Cleanup {
     entries: Mutex<BTreeSet<String>>,
     agents: Mutex<Vec<Spiffeid>>,
-    swarm: Mutex<Option<String>>,
+    tokens: Mutex<BTreeSet<String>>,
+    swarms: Mutex<Vec<String>>,
     /// Calls that create something.
     under_way: TaskTracker,
 }
@@ -66,12 +69,31 @@ impl Cleanup {
         lock(&self.agents).push(id);
     }
 
-    /// Sets the name of the created swarm.
+    /// Adds a created swarm.
     pub fn track_swarm(&self, name: String) {
-        *lock(&self.swarm) = Some(name);
+        lock(&self.swarms).push(name);
     }
 
-    /// Removes all entries and agents, and the swarm.
+    pub(super) fn track_token(&self, id: String) {
+        lock(&self.tokens).insert(id);
+    }
+
+    pub(super) fn untrack_token(&self, id: &str) {
+        lock(&self.tokens).remove(id);
+    }
+
+    /// How much there is to remove, as text.
+    pub fn counts(&self) -> String {
+        format!(
+            "{} entries, {} agents, {} join tokens and {} swarms",
+            lock(&self.entries).len(),
+            lock(&self.agents).len(),
+            lock(&self.tokens).len(),
+            lock(&self.swarms).len()
+        )
+    }
+
+    /// Removes everything that is tracked.
     ///
     /// # Errors
     /// Some could not be removed.
@@ -84,24 +106,28 @@ impl Cleanup {
             why = self.remove_once(target, only).await;
             if why.is_none() {
                 return settled.map_err(|_| {
-                    "some calls of this measurement are still running; entries and agents may remain"
+                    "some calls of this measurement are still running; run `chancery-load clean`"
                         .to_owned()
                 });
             }
         }
-        let left = lock(&self.entries).len() + lock(&self.agents).len();
+        let left = self.counts();
         let why = why.map_or_else(String::new, |status| innermost(&status));
-        if let Some(name) = lock(&self.swarm).as_ref() {
-            return Err(format!(
-                "cannot delete the swarm of this measurement: {why}; run `chancery swarm delete {name}`"
-            ));
-        }
         Err(format!(
-            "cannot remove {left} entries and agents of this measurement: {why}"
+            "cannot remove {left}: {why}; run `chancery-load clean`"
         ))
     }
 
     async fn remove_once(&self, target: &Target, only: Option<usize>) -> Option<Status> {
+        let admin = |at| target.admin(only.unwrap_or(at)).channel.clone();
+        let revoke = async |at, id| {
+            let mut client = InvitationsClient::new(admin(at));
+            within(client.revoke_invitation(RevokeInvitationRequest { id })).await
+        };
+        // First, because only the entries show `clean` which tokens belong to a run.
+        if let Some(status) = remove_each(&self.tokens, revoke).await {
+            return Some(status);
+        }
         let entries: Vec<_> = std::mem::take(&mut *lock(&self.entries))
             .into_iter()
             .collect();
@@ -111,31 +137,33 @@ impl Cleanup {
             deleted.err().inspect(|_| self.track_entries(ids))
         });
         let entries: Vec<_> = entries.buffer_unordered(CALLS).collect().await;
-        let agents = std::mem::take(&mut *lock(&self.agents));
-        let agents = stream::iter(agents.into_iter().enumerate()).map(|(at, id)| async move {
-            let mut client = AgentClient::new(target.admin(only.unwrap_or(at)).channel.clone());
-            let request = DeleteAgentRequest {
-                id: Some(id.clone()),
-            };
-            let deleted = within(client.delete_agent(request)).await.err();
-            deleted
-                .filter(|status| status.code() != Code::NotFound)
-                .inspect(|_| self.track_agent(id))
-        });
-        let agents: Vec<_> = agents.buffer_unordered(AGENT_CALLS).collect().await;
-        let swarm = self.delete_swarm(target, only.unwrap_or(0)).await;
-        swarm.or(entries.into_iter().chain(agents).flatten().last())
+        let evict = async |at, id| {
+            let request = DeleteAgentRequest { id: Some(id) };
+            within(AgentClient::new(admin(at)).delete_agent(request)).await
+        };
+        let delete = async |at, name| {
+            within(SwarmsClient::new(admin(at)).delete_swarm(DeleteSwarmRequest { name })).await
+        };
+        let agents = remove_each(&self.agents, evict).await;
+        let swarms = remove_each(&self.swarms, delete).await;
+        swarms.or(agents).or(entries.into_iter().flatten().last())
     }
+}
 
-    async fn delete_swarm(&self, target: &Target, number: usize) -> Option<Status> {
-        let name = lock(&self.swarm).take()?;
-        let mut client = SwarmsClient::new(target.admin(number).channel.clone());
-        let request = DeleteSwarmRequest { name: name.clone() };
-        let failure = within(client.delete_swarm(request)).await.err();
+/// Removes items with one call each. Keeps those whose call fails, and returns the last error.
+async fn remove_each<T: Clone, R>(
+    items: &Mutex<impl Default + Extend<T> + IntoIterator<Item = T>>,
+    remove: impl AsyncFn(usize, T) -> Result<R, Status>,
+) -> Option<Status> {
+    let taken = std::mem::take(&mut *lock(items));
+    let calls = stream::iter(taken).enumerate().map(async |(at, item)| {
+        let failure = remove(at, item.clone()).await.err();
         failure
             .filter(|status| !matches!(status.code(), Code::NotFound | Code::Unimplemented))
-            .inspect(|_| self.track_swarm(name))
-    }
+            .inspect(|_| lock(items).extend([item]))
+    });
+    let failures: Vec<_> = calls.buffer_unordered(AGENT_CALLS).collect().await;
+    failures.into_iter().flatten().last()
 }
 
 /// Deletes entries. Missing entries are not an error.

@@ -9,16 +9,16 @@ pub mod dial;
 pub mod entries;
 pub mod failover;
 pub mod follow;
+pub mod marks;
 mod minter;
 pub mod requests;
 mod setup;
+pub(crate) mod tokens;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_api::spire::api::server::agent::v1::CreateJoinTokenRequest;
-use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::entry::v1::BatchCreateEntryRequest;
 use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::types::{Entry, Selector, Spiffeid};
@@ -36,8 +36,8 @@ pub use minter::Swarm;
 pub use requests::{AgentKeys, CertificateRequests};
 pub use setup::{Credential, ReportProgress, SetupError, become_agent};
 
-/// Lifetime of a join token in seconds.
-const TOKEN_TTL: i32 = 3600;
+/// Start of the join token or common name of every simulated host.
+const HOST_MARK: &str = "chancery-load-";
 
 /// An agent.
 pub struct Agent {
@@ -98,6 +98,11 @@ impl Names {
         self.has_addresses.then(|| Ipv4Addr::from(address).into())
     }
 
+    /// A join token or common name with the mark of this run.
+    pub fn host(&self, name: &str) -> String {
+        format!("{HOST_MARK}{:08x}-{name}", self.run)
+    }
+
     /// A registration entry for `name` with an agent as its parent.
     pub fn entry(&self, parent: Spiffeid, name: &str) -> Entry {
         Entry {
@@ -143,19 +148,6 @@ impl Fleet {
         let (number, created) = try_servers(patience, number, ask).await;
         (self.target.admin(number).node, created)
     }
-}
-
-/// Creates a join token at the next server.
-///
-/// # Errors
-/// The call failed.
-pub async fn token(target: &Target, number: usize) -> Result<String, Status> {
-    let mut client = AgentClient::new(target.admin(number).channel.clone());
-    let request = CreateJoinTokenRequest {
-        ttl: TOKEN_TTL,
-        ..CreateJoinTokenRequest::default()
-    };
-    Ok(client.create_join_token(request).await?.into_inner().value)
 }
 
 async fn create(

@@ -11,10 +11,11 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 use tonic::transport::Channel;
 
+use super::cleanup::delete_entries;
 use super::entries::{SETUP_POLLS, poll};
 use super::requests::new_agent_key;
 use super::{
-    Agent, AgentConnection, CertificateRequests, Cleanup, Fleet, Names, Swarm, create, dial, token,
+    Agent, AgentConnection, CertificateRequests, Cleanup, Fleet, Names, Swarm, create, dial, tokens,
 };
 use crate::fault::Fault;
 use crate::scenario::Scenario;
@@ -25,7 +26,7 @@ const CALLS: usize = 16;
 /// Entries created by one call.
 const BATCH: usize = 100;
 /// Time limit for one step of one agent.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 /// Pause before an agent checks again whether its entries have arrived.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -88,8 +89,11 @@ impl Fleet {
             0 => scenario.agents,
             shared => shared,
         };
-        let attested = stream::iter(0..connections)
-            .map(|number| connect_agent(target, &names, cleanup, number));
+        let planned = tokens::plan(target, &names, cleanup, connections).await;
+        let (tokens, records) = planned.map_err(failed("recording join tokens"))?;
+        let attested = stream::iter(tokens)
+            .enumerate()
+            .map(|(number, token)| connect_agent(target, &names, cleanup, number, token));
         let attested = counted(
             "agents attested",
             connections,
@@ -98,6 +102,10 @@ impl Fleet {
         );
         let connections: Vec<Arc<AgentConnection>> =
             attested.await.map_err(failed("attesting agents"))?;
+        if !records.is_empty() {
+            // The tokens are used up. After an error, `cleanup` deletes their records.
+            let _ = delete_entries(target, 0, records).await;
+        }
 
         let agents: Vec<_> = (0..scenario.agents)
             .map(|agent| &connections[agent % connections.len()])
@@ -173,9 +181,10 @@ async fn connect_agent(
     names: &Names,
     cleanup: &Arc<Cleanup>,
     number: usize,
+    token: String,
 ) -> Result<Arc<AgentConnection>, Status> {
     let (node, source) = (number % target.nodes.len(), names.source(number));
-    let token = within(token(target, number)).await?;
+    let token = within(tokens::create(target, cleanup, number, token)).await?;
     let token = Arc::new(Credential::JoinToken(token));
     let requested = new_agent_key()?;
     let to = dial::unauthenticated(target.nodes[node].address, source, &target.trust)?;
@@ -220,7 +229,10 @@ pub async fn become_agent(
     let svid = answer
         .svid
         .ok_or_else(|| Status::internal("attested without an SVID"))?;
-    cleanup.track_agent(svid.id.clone().unwrap_or_default());
+    match &*credential {
+        Credential::JoinToken(token) => cleanup.untrack_token(&tokens::id(token)),
+        Credential::Attestor(_) => cleanup.track_agent(svid.id.clone().unwrap_or_default()),
+    }
     Ok(svid)
 }
 

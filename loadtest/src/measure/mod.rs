@@ -214,6 +214,12 @@ impl Recorder {
 
     /// The merged results of all threads.
     pub fn measured(&self) -> Measured {
+        self.measured_until(Duration::MAX)
+    }
+
+    /// The same for a run that was stopped at `end`.
+    pub fn measured_until(&self, end: Duration) -> Measured {
+        let end = end.min(self.shape.window.end);
         let mut all = Shard::new(&self.shape);
         for shard in &self.shards {
             all.merge(&lock(shard));
@@ -222,7 +228,7 @@ impl Recorder {
         // The period of a wave has no end.
         if self.shape.window.end < Duration::MAX {
             let last = self.last_done_us.load(Relaxed);
-            pause_max_us = pause_max_us.max(micros(self.shape.window.end).saturating_sub(last));
+            pause_max_us = pause_max_us.max(micros(end).saturating_sub(last));
         }
         let agents = self.agents.iter().map(|agent| {
             let done = agent.done.load(Relaxed);

@@ -154,3 +154,56 @@ fn parse_of_damaged_histograms_names_the_problem() {
     let none = Histograms::parse(b"sign: 100 operations a second\n");
     assert!(none.expect_err("has none").contains("--print-histograms"));
 }
+
+/// A run of `sign` that a node with two processors and 4 GiB served without problems.
+fn served_report() -> Report {
+    let (mut report, _) = measure(0, 1, &[(0, 0, 10, false); 300]);
+    report.scenario = Scenario::default();
+    report.servers.members = vec![crate::members::Member {
+        cores: 2,
+        memory_limit_bytes: 4 << 30,
+        ..Default::default()
+    }];
+    report
+}
+
+#[test]
+fn limit_names_the_cause_and_whether_it_is_the_capacity() {
+    let check = |report: &Report, words, is_capacity| {
+        let limit = report.limit(1);
+        assert!(
+            limit.0.contains(words) && limit.1 == is_capacity,
+            "{limit:?}"
+        );
+    };
+    let mut report = served_report();
+    check(&report, "offered load", false);
+    report.all.rate /= 2.0;
+    check(&report, "waiting", false);
+    report.served.not_begun = 9;
+    check(&report, "in_flight", false);
+    report.servers.members[0].signing_waits = 200;
+    check(&report, "HSM", true);
+    report.processes[0].cpu_s = 3.0 * report.machine.cores as f64;
+    check(&report, "runs chancery-load", false);
+    assert!(report.limit(2).1, "two machines are half idle");
+    report.servers.members[0].busy_cores = 1.7;
+    check(&report, "processors of a node", true);
+    report.servers.members[0].rate_limited_calls = 30;
+    check(&report, "rate limit", false);
+}
+
+#[test]
+fn add_sizing_is_bounded_by_rate_and_memory() {
+    for (batch, is_capacity, start) in [
+        (1, false, "at least 40000 "),
+        (10, true, "about 400000 "),
+        (100, false, "about 1000000 "),
+    ] {
+        let mut report = served_report();
+        report.scenario.batch = batch;
+        report.add_sizing(("", is_capacity));
+        let estimate = report.estimate.unwrap();
+        assert!(estimate.starts_with(start), "{estimate}");
+    }
+}

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::Context;
 use crate::fleet::failover::{RETRY_PAUSE, within_patience};
-use crate::fleet::{Credential, become_agent, dial, token};
+use crate::fleet::{Credential, become_agent, dial, tokens};
 use crate::scenario::{Attestor, Scenario};
 
 /// Concurrent requests for join tokens.
@@ -31,9 +31,12 @@ pub(super) async fn credentials(
     context: &Context,
     count: usize,
 ) -> Result<Vec<Arc<Credential>>, Status> {
+    let fleet = &context.fleet;
     if context.scenario.attestor == Attestor::JoinToken {
-        let tokens = (0..count).map(|number| token(&context.fleet.target, number));
-        return stream::iter(tokens)
+        let (planned, _) = tokens::plan(&fleet.target, &fleet.names, &fleet.cleanup, count).await?;
+        return stream::iter(planned)
+            .enumerate()
+            .map(|(number, token)| tokens::create(&fleet.target, &fleet.cleanup, number, token))
             .buffered(TOKEN_REQUESTS_MAX)
             .map_ok(|token| Arc::new(Credential::JoinToken(token)))
             .try_collect()
@@ -42,7 +45,8 @@ pub(super) async fn credentials(
     let ca = read_ca(&context.scenario)?;
     let mut credentials = Vec::with_capacity(count);
     for number in 0..count {
-        let proof = Proof::Attestor(Box::new(certify(&ca, number)?));
+        let name = fleet.names.host(&number.to_string());
+        let proof = Proof::Attestor(Box::new(certify(&ca, name)?));
         credentials.push(Arc::new(Credential::Attestor(proof)));
         // Lets Ctrl-C end the preparation.
         tokio::task::yield_now().await;
@@ -133,13 +137,12 @@ fn read_ca(scenario: &Scenario) -> Result<Issuer<'static, KeyPair>, Status> {
 }
 
 /// A new P-256 key with a certificate of `ca`. Neither leaves this process's memory.
-fn certify(ca: &Issuer<'_, KeyPair>, number: usize) -> Result<Holder, Status> {
+fn certify(ca: &Issuer<'_, KeyPair>, name: String) -> Result<Holder, Status> {
     let failed = |why: &dyn std::fmt::Display| {
         Status::internal(format!("cannot create the certificate of a host: {why}"))
     };
     let key = KeyPair::generate().map_err(|e| failed(&e))?;
     let mut params = CertificateParams::default();
-    let name = format!("load-{number}");
     params.distinguished_name.push(DnType::CommonName, name);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     let certificate = params.signed_by(&key, ca).map_err(|e| failed(&e))?;

@@ -23,6 +23,7 @@ const PERCENTILES: [f64; 17] = [
 const TELLING: f64 = 10.0;
 /// If operations start later than this, the load generator is too slow.
 const LATE: Duration = Duration::from_millis(5);
+pub(super) const STARVED: &str = "this program got too little processor time";
 
 /// The input of a report.
 pub struct Source<'a> {
@@ -125,6 +126,10 @@ impl Report {
             swarm: None,
             rollout: None,
             tables: Vec::new(),
+            objectives: Default::default(),
+            limited_by: None,
+            workloads: None,
+            estimate: None,
             verdict,
         };
         if scenario.is_rollout() {
@@ -146,7 +151,7 @@ fn warnings(source: &Source<'_>, total: &Row, curve: &[Point]) -> Vec<String> {
     let late = crate::measure::quantile(&outcome.measured.all.late, 0.99);
     if late > LATE && millis(late) > total.latency.p99 / 4.0 {
         warnings.push(format!(
-            "this program got too little processor time: one in 100 operations began {late:.0?} late or more, and that is \
+            "{STARVED}: one in 100 operations began {late:.0?} late or more, and that is \
              part of their latency; measure from another machine, or ask for less"
         ));
     }

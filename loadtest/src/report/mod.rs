@@ -5,6 +5,7 @@
 //! | `build`, `curve`, `served` | calculates the figures |
 //! | `rollout` | the hosts, shares and SVIDs of a rollout |
 //! | `swarm` | joins the phases of a swarm, with their targets |
+//! | `sizing` | what limited the run, and the number of workloads |
 //! | `table` | text for a terminal |
 //! | `page` | a web page in one file |
 //! | `machine` | describes the machine |
@@ -15,16 +16,18 @@ mod machine;
 mod page;
 mod rollout;
 mod served;
+mod sizing;
 mod swarm;
 mod table;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use crate::event::ExecutedEvent;
+use crate::members::Member;
 use crate::scenario::{Operation, Scenario};
 use crate::verdict::Verdict;
 pub use build::Source;
@@ -81,7 +84,7 @@ pub struct Report {
     pub agents: Agents,
     /// Errors by operation and code.
     pub errors: Vec<Failed>,
-    /// Usage of the servers on this machine, and of this program.
+    /// Usage of the servers, and of this program.
     pub processes: Vec<Used>,
     /// Processor time of all servers per successful operation, in milliseconds.
     pub cpu_ms_per_operation: Option<f64>,
@@ -105,6 +108,15 @@ pub struct Report {
     /// Further results, shown before the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<Table>,
+    /// Each objective, and whether it was met.
+    #[serde(default)]
+    pub objectives: BTreeMap<String, bool>,
+    /// What limited the run.
+    pub limited_by: Option<String>,
+    /// About how many workloads the servers carry.
+    pub workloads: Option<u64>,
+    /// That number with its assumptions.
+    pub estimate: Option<String>,
 }
 
 /// Results as text.
@@ -123,13 +135,19 @@ pub struct Servers {
     pub version: Option<String>,
     /// Servers that did not answer, with the reason.
     pub absent: Vec<String>,
+    /// What the nodes report about themselves.
+    #[serde(default)]
+    pub members: Vec<Member>,
 }
 
 impl Servers {
     /// Describes several groups of servers as one.
     pub fn together(groups: impl Iterator<Item = Self>) -> Self {
         let (mut versions, mut absent) = (BTreeSet::new(), Vec::new());
+        let mut members = Vec::new();
         for group in groups {
+            // The instances of a run have asked the same nodes.
+            members = std::cmp::max_by_key(members, group.members, Vec::len);
             versions.extend(group.version);
             for why in group.absent {
                 if !absent.contains(&why) {
@@ -140,6 +158,7 @@ impl Servers {
         Self {
             version: versions.into_iter().reduce(|all, next| all + "; " + &next),
             absent,
+            members,
         }
     }
 }
@@ -216,6 +235,9 @@ pub struct Used {
     pub cpu_s: f64,
     /// Largest resident memory in bytes.
     pub memory_max_bytes: u64,
+    /// Whether the node reported these figures over the network.
+    #[serde(default)]
+    pub is_remote: bool,
 }
 
 /// A point of the curves.

@@ -79,7 +79,7 @@ impl Report {
     /// figures, problems and errors of all phases; `None` without that phase.
     pub fn of_swarm(limit: SignatureLimit, pkcs11: bool, phases: &[Self]) -> Option<Self> {
         let is_main = |phase: &&Self| phase.scenario.operation == Operation::Swarm;
-        let main = phases.iter().find(is_main)?;
+        let main = phases.iter().find(is_main).or(phases.last())?;
         let mut verdict = Verdict {
             problems: Vec::new(),
             warnings: main.servers.absent.clone(),

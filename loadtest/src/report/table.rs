@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{Phase, Report, Row, SwarmReport};
+use super::{Phase, Report, Row, SwarmReport, phase_name};
 
 /// Number of errors shown.
 const ERRORS: usize = 8;
@@ -21,7 +21,7 @@ pub fn table(report: &Report) -> String {
         text.push_str(&format!("\n{}\n{rows}", table.title));
     }
     if let Some(swarm) = &report.swarm {
-        text.push_str(&phases(swarm));
+        text.push_str(&phases(swarm, phase_name(&report.scenario)));
     }
     let header = [
         "",
@@ -74,7 +74,7 @@ pub fn table(report: &Report) -> String {
 }
 
 /// The phases of a swarm, and the heading of what follows them.
-fn phases(swarm: &SwarmReport) -> String {
+fn phases(swarm: &SwarmReport, main: &str) -> String {
     let header = [
         "",
         "per call",
@@ -94,7 +94,7 @@ fn phases(swarm: &SwarmReport) -> String {
     format!(
         "\n{}\nsignature limit  {:.0} P-256 signatures a second on {} cores, {:.0} on each\n\
          targets          scaled to this limit, for {keys} keys\n\
-         verified         a sample of {verified} credentials\n\nmint latency in detail:\n",
+         verified         a sample of {verified} credentials\n\n{main} in detail:\n",
         aligned(&rows),
         limit.rate,
         limit.cores,

@@ -257,7 +257,7 @@ fn unreachable(absent: &[Fault]) -> TargetError {
     }
 }
 
-async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+pub(crate) async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     let answer = tokio::time::timeout(PATIENCE, call).await;
     answer.unwrap_or_else(|_| {
         Err(Status::deadline_exceeded(format!(

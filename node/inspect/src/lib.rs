@@ -27,6 +27,7 @@ pub mod host_names;
 pub mod hosts;
 mod reports;
 pub mod search;
+mod usage;
 
 pub use self::contacts::{Contacts, OpenContact};
 pub use self::holder_names::HolderNames;

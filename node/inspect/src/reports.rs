@@ -211,6 +211,7 @@ impl Reports {
         if request.with_activity {
             report.samples = self.activity().samples(consensus.clock().boottime());
             report.connected_agents = self.contacts.connected() as u64;
+            report.usage = Some(crate::usage::own());
         }
         report
     }

@@ -9,6 +9,8 @@ use super::signature_counts;
 pub const BUCKETS: usize = 26;
 
 static ATTESTATIONS: AtomicU64 = AtomicU64::new(0);
+pub(super) static RATE_LIMITED: AtomicU64 = AtomicU64::new(0);
+pub(super) static SIGNING_WAITS: AtomicU64 = AtomicU64::new(0);
 static LATENCIES: [AtomicU64; BUCKETS] = [const { AtomicU64::new(0) }; BUCKETS];
 
 /// What this process has done.
@@ -18,6 +20,10 @@ pub struct Totals {
     pub signatures: u64,
     /// Successful attestations.
     pub attestations: u64,
+    /// Calls that a rate limit delayed or refused.
+    pub rate_limited: u64,
+    /// How often a call waited for a signing key.
+    pub signing_waits: u64,
     /// Successful calls for SVIDs, by their duration; see [`BUCKETS`].
     pub latencies: [u64; BUCKETS],
 }
@@ -27,6 +33,8 @@ pub fn totals() -> Totals {
     Totals {
         signatures: signature_counts::total(),
         attestations: ATTESTATIONS.load(Ordering::Relaxed),
+        rate_limited: RATE_LIMITED.load(Ordering::Relaxed),
+        signing_waits: SIGNING_WAITS.load(Ordering::Relaxed),
         latencies: LATENCIES
             .each_ref()
             .map(|count| count.load(Ordering::Relaxed)),

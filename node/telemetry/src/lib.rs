@@ -23,6 +23,7 @@ mod store;
 mod testing;
 mod text;
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chancery_conditions::catalogue;
@@ -65,6 +66,9 @@ pub fn conditions() {
 
 /// Records a call that was accepted or refused by its rate limit after `waited`.
 pub fn rate_limit(method: &'static str, code: Code, waited: Duration) {
+    if code != Code::Ok || waited >= Duration::from_millis(1) {
+        activity::RATE_LIMITED.fetch_add(1, Ordering::Relaxed);
+    }
     let code = code_name(code);
     counter!(names::RATE_LIMIT, "method" => method, "code" => code).increment(1);
     histogram!(names::RATE_LIMIT_SECONDS, "method" => method).record(waited);
@@ -96,6 +100,7 @@ pub fn fsync(elapsed: Duration) {
 
 /// Records that `svids` of `class` begin or stop to wait for their signatures.
 pub fn signing_waits(class: &'static str, svids: usize, begins: bool) {
+    activity::SIGNING_WAITS.fetch_add(begins.into(), Ordering::Relaxed);
     let svids = approximate(svids as u64);
     gauge!(names::SIGNING_WAITING, "class" => class).increment(if begins { svids } else { -svids });
 }

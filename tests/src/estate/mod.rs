@@ -207,6 +207,7 @@ pub async fn measure(size: Size) -> anyhow::Result<Measurement> {
         servers: Servers {
             version: root_target.version.clone(),
             absent: Vec::new(),
+            members: Vec::new(),
         },
         outcome: phases.outcome(nodes.map(|node| node.name.clone()).collect()),
     };

@@ -4,6 +4,7 @@
 mod distributed;
 mod estate;
 mod hosts;
+mod in_use;
 
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, SystemTime};
@@ -285,7 +286,10 @@ async fn load_search_finds_highest_rate_within_objective() -> anyhow::Result<()>
     check_output(&output, 0, "operations a second keep the objective")?;
     let steps = text(&output);
     ensure!(
-        steps.contains("\nkept") && steps.contains("\nbroken"),
+        steps.contains("\nkept")
+            && steps.contains("\nbroken")
+            && steps.contains("objective p90=10s: met\nlimited by: ")
+            && steps.contains("\ncarries "),
         "{steps}"
     );
     Ok(())

@@ -21,7 +21,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use chancery_base::environment::Stopwatch;
 use chancery_base::lock;
 use chancery_base::token_bucket::{self, Refused, Reservation};
 use chancery_identity::id::{SpiffeId, TrustDomain};
@@ -253,12 +252,12 @@ struct TokenRequest<'a> {
 
 impl TokenRequest<'_> {
     async fn take(self, buckets: &Mutex<Buckets>, count: usize) -> Result<(), Status> {
-        let watch = Stopwatch::start();
         let taken = match self.address {
             Some(address) => wait(self.shared, buckets, address, count, self.deadline).await,
-            None => Ok(()),
+            None => Ok(Duration::ZERO),
         };
-        let answer = taken.map_err(|refused| {
+        let waited = taken.as_ref().map_or(Duration::ZERO, |wait| *wait);
+        let answer = taken.map(drop).map_err(|refused| {
             let text = format!("{}: {refused}", self.refusal);
             match refused {
                 Refused::TooLate { wait, .. } => pushback::exhausted(text, wait),
@@ -269,18 +268,19 @@ impl TokenRequest<'_> {
         let code = answer
             .as_ref()
             .map_or_else(Status::code, |()| tonic::Code::Ok);
-        chancery_telemetry::rate_limit(self.method, code, watch.elapsed());
+        chancery_telemetry::rate_limit(self.method, code, waited);
         answer
     }
 }
 
+/// Returns the delay that the limit imposed. The elapsed time would also count a busy processor.
 async fn wait(
     shared: &Shared,
     buckets: &Mutex<Buckets>,
     address: IpAddr,
     count: usize,
     deadline: CallDeadline,
-) -> Result<(), Refused> {
+) -> Result<Duration, Refused> {
     let now = shared.epoch.elapsed();
     let mut waiting = Waiting {
         buckets,
@@ -296,7 +296,7 @@ async fn wait(
         tokio::time::sleep_until(shared.epoch + now + wait).await;
     }
     waiting.reservations.fill(None);
-    Ok(())
+    Ok(wait)
 }
 
 /// Returns the tokens if the call is refused, or cancelled while it waits.

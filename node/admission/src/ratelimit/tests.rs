@@ -61,7 +61,7 @@ async fn take_second_attestation_waits_or_is_refused_by_its_deadline() {
     );
     // Another host has its own limit.
     limits.take(ATTEST, &from(2), 1, soon()).await.unwrap();
-    let watch = Stopwatch::start();
+    let watch = chancery_base::environment::Stopwatch::start();
     limits.take(ATTEST, &from(1), 1, patient()).await.unwrap();
     let waited = watch.elapsed();
     assert!(waited > Duration::from_millis(800), "{waited:?}");

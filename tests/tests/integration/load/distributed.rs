@@ -101,6 +101,18 @@ async fn load_without_admin_sockets_measures_several_clusters_and_cleans_up() ->
         (format!("b {}", sites[1].2), 100),
     ];
     ensure!(nodes == expected && report.agents.count == 8, "{report:?}");
+    let members = &report.servers.members;
+    let has_resources = members
+        .iter()
+        .all(|m| m.cores > 0 && m.memory_limit_bytes > m.memory_bytes);
+    let remote = report
+        .processes
+        .iter()
+        .filter(|used| used.is_remote && used.memory_max_bytes > 0);
+    ensure!(
+        has_resources && remote.count() == 2 && report.cpu_ms_per_operation > Some(0.0),
+        "{report:?}"
+    );
     for (_, cluster, ..) in &sites {
         // Only the real agent and its entry are left.
         let node = &cluster.nodes()[0];
