@@ -32,7 +32,7 @@ BENCHES := --profile dist $(RELEASE) -p chancery-identity -p chancery-issuance -
 GIVEN_FIGURES := $(if $(CHANCERY_BIN_DIR),$(wildcard $(CHANCERY_BIN_DIR)/chancery-figures))
 FIGURES = $(or $(GIVEN_FIGURES),$$(scripts/bin-dir dist)/chancery-figures)
 CARGO := cargo
-PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
+PREFIX ?= $(or $(prefix),$(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local))
 BUILD_DIST = scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED)
 
 # `--version` shows it.

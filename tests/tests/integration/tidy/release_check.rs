@@ -17,6 +17,7 @@ echo 'slow 2 - - test -e ../begun || { touch ../begun; exit 124; }'
 echo 'reader 1x1m 1 - cat ../pipe >../received'
 echo 'writer 1x1m 2 - echo text >../pipe'
 echo 'alone 1 - - grep text ../received'
+# Reads PACKAGES.
 ";
 const COMMIT: &str = "git add . && git -c user.name=test -c user.email=test@example.org -c commit.gpgsign=false commit -qm change";
 
@@ -76,6 +77,8 @@ fn release_check_after_a_change_repeats_only_steps_with_other_inputs() -> anyhow
     let replaced = format!("{given} && echo other >../repaired");
     check(&replaced, "quick --list", true, &["0 of 6"])?;
     check("true", "quick", true, &["1 of 6"])?;
+    check("export PACKAGES=old", "--list", true, &["0 of 6"])?;
+    check("export UNRELATED=1", "--list", true, &["1 of 6"])?;
     check("touch two", "quick", false, &["commit your changes"])
 }
 
