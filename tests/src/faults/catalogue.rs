@@ -374,6 +374,17 @@ pub const FAULTS: &[Fault] = &[
         |s| alone(s, s.leader, "the leader"),
     ),
     fault(
+        "follower-cut-off",
+        "a follower is cut off from its peers for many polls of the agents",
+        // Pairs have it as a form of `partition`.
+        None,
+        (12_000, 13_000),
+        |s| {
+            let follower = s.follower();
+            alone(s, follower, "a follower")
+        },
+    ),
+    fault(
         "one-way",
         "packets are lost in one direction: to or from the leader, to or from a follower",
         Some(Tool::Firewall),
@@ -634,7 +645,7 @@ pub const FAULTS: &[Fault] = &[
 
 /// The rounds of `make reliability`.
 pub const FULL_COUNTS: &str = "pause=20,hang=12,follower-lags=12,\
-    partition=12,leader-cut-off=12,one-way=12,bridge=12,loss=12,delay=12,reorder=12,\
+    partition=12,leader-cut-off=12,follower-cut-off=12,one-way=12,bridge=12,loss=12,delay=12,reorder=12,\
     leader-firewalled=12,slow-election=12,clock-tie=12,audit-hangs=6,hsm-hangs=6,dns-outage=4,\
     agent-clock=6,agent-disk-hangs=6,long-outage=4,pair=100,\
     kill-one=200,kill-leader=100,kill-all=50,power-loss=100,sync-slow=12,sync-fails=12,descriptors=12,\

@@ -51,6 +51,11 @@ pub trait Injection: Send {
         2 * self.without_quorum().len() < nodes
     }
 
+    /// Whether a majority keeps running, even if some of it is slow, or the fault is at an agent.
+    fn leaves_quorum(&self, nodes: usize) -> bool {
+        self.spares_majority(nodes) || self.keeps_writing() || self.without_quorum().is_empty()
+    }
+
     /// `cluster status` must list one of these conditions during the fault, and none after it. Empty
     /// for a form of a fault that is within what a healthy cluster meets.
     fn conditions(&self) -> &'static [&'static str];

@@ -356,6 +356,7 @@ impl Run<'_> {
         workloads.set_majority(true);
         let bench = Bench {
             checker: self.checker,
+            observer: self.observer,
             workload: &Workload::new(cluster).await?,
             workloads,
         };

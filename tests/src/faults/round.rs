@@ -1,6 +1,7 @@
 //! One round: clients send requests, a fault begins and ends, the cluster recovers, and the answers
 //! that the clients received are checked.
 
+use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,7 @@ use super::injection::{Injection, Seen};
 use super::random::Random;
 use super::record::{self, Finding};
 use super::workloads::Workloads;
+use super::workloads::polling::Polling;
 
 /// How long clients run before the fault, and after the recovery.
 const STEADY: Duration = Duration::from_millis(1_200);
@@ -25,6 +27,8 @@ const HEAL_LIMIT: Duration = Duration::from_secs(45);
 const CONVERGE_LIMIT: Duration = Duration::from_secs(20);
 /// A node whose clock is far off must stop signing within this time.
 const MUTE_AFTER: Duration = Duration::from_secs(2);
+/// Nodes without a leader for this long have no quorum.
+const LONG_ELECTION: Duration = Duration::from_secs(2);
 /// Number of shared entries, and of clients for each.
 const ENTRIES: usize = 3;
 const CLIENTS_OF_AN_ENTRY: usize = 3;
@@ -84,6 +88,8 @@ impl Report {
 pub struct Bench<'a> {
     /// The linearizability checker.
     pub checker: &'a Path,
+    /// The program of the workloads.
+    pub observer: &'a Path,
     /// The agent that requests SVIDs.
     pub workload: &'a Workload,
     /// Real agents and their workloads.
@@ -101,6 +107,7 @@ pub async fn run(
 ) -> anyhow::Result<Report> {
     let mut report = Report::default();
     let world = World::new(cluster, number);
+    let polling = Polling::start(cluster, &world, bench.observer).await?;
     let (journal, issuance) = (Journal::default(), Issuance::default());
     let (wrong, mut wrongs) = tokio::sync::mpsc::channel(1_000);
     let mut clients = start(
@@ -122,6 +129,7 @@ pub async fn run(
     bench
         .workloads
         .set_majority(injection.spares_majority(cluster.nodes.len()));
+    let begins = Instant::now();
     injection.begin(cluster).await?;
     clients.push(bench.workloads.rotate(&world));
     let fault = Instant::now();
@@ -151,6 +159,7 @@ pub async fn run(
 
     let back = ready(cluster, injection, &journal, &issuance, healed, &mut report).await?;
     bench.workloads.set_majority(true);
+    let outage = (!injection.leaves_quorum(cluster.nodes.len())).then(|| begins..Instant::now());
     match back {
         Ok(()) => report.healed_after = Some(healed.elapsed()),
         Err(why) => report.violations.push(format!(
@@ -163,6 +172,9 @@ pub async fn run(
     }
     tokio::time::sleep(STEADY).await;
     world.stop();
+    let mut outages = long_elections(&journal, world.began);
+    outages.extend(outage);
+    polling.finish(&outages, &mut report).await;
     for client in clients {
         client.await.context("a client panicked")?;
     }
@@ -202,6 +214,17 @@ pub async fn run(
     bench.workloads.report(&mut report);
     judge(cluster, bench, &world, &mut report)?;
     Ok(report)
+}
+
+/// The long periods in which no node acknowledged a write, each with a second for all nodes to notice
+/// the new leader. An overloaded machine causes them even without a fault.
+fn long_elections(journal: &Journal, from: Instant) -> Vec<Range<Instant>> {
+    journal
+        .acknowledged(from)
+        .windows(2)
+        .filter(|pair| pair[1].back > pair[0].back + LONG_ELECTION)
+        .map(|pair| pair[0].back..pair[1].back + Duration::from_secs(1))
+        .collect()
 }
 
 /// Starts every client of a round.

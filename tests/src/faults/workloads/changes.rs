@@ -18,7 +18,7 @@ use crate::faults::random::Random;
 use crate::tls::connect_admin;
 
 /// Time limit from an acknowledged change until it is at every workload, while a majority is healthy.
-const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Changes the entry with the number `slot` until the round ends.
@@ -57,7 +57,11 @@ pub(super) async fn run(world: World, site: Arc<Site>, slot: usize, mut random: 
     }
 }
 
-async fn write(channel: Channel, entry: types::Entry, recreates: bool) -> anyhow::Result<()> {
+pub(super) async fn write(
+    channel: Channel,
+    entry: types::Entry,
+    recreates: bool,
+) -> anyhow::Result<()> {
     let mut client = EntryClient::new(channel.clone());
     if recreates {
         let ids = vec![entry.id.clone()];

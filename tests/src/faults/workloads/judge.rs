@@ -29,15 +29,17 @@ pub(super) struct Grant {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Response {
-    kind: Kind,
-    svids: Vec<Svid>,
-    roots: Vec<String>,
-    error: Option<String>,
+    pub(super) kind: Kind,
+    pub(super) svids: Vec<Svid>,
+    /// The IDs of the bundle's X.509 roots or JWT keys.
+    pub(super) roots: Vec<String>,
+    pub(super) may_be_cached: bool,
+    pub(super) error: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Kind {
+pub(super) enum Kind {
     #[default]
     X509,
     Jwt,
@@ -45,12 +47,13 @@ enum Kind {
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-struct Svid {
+pub(super) struct Svid {
     id: String,
+    pub(super) hint: String,
     dns_names: Vec<String>,
     expires_at: i64,
     /// Why go-spiffe refuses it.
-    error: Option<String>,
+    pub(super) error: Option<String>,
 }
 
 /// The results of a round.

@@ -7,9 +7,11 @@
 //! | `judge` | checks what the workloads receive |
 //! | `changes` | moves entries between the users, and waits until the workloads agree |
 //! | `rotation` | replaces the X.509 root |
+//! | `polling` | agents that poll as SPIRE's does, with their own judge |
 
 mod changes;
 mod judge;
+pub mod polling;
 mod programs;
 mod rotation;
 mod site;

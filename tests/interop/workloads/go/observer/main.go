@@ -35,10 +35,13 @@ type response struct {
 	SVIDs []svid   `json:"svids,omitempty"`
 	Roots []string `json:"roots,omitempty"`
 	Error string   `json:"error,omitempty"`
+	// An earlier call had the same audience.
+	MayBeCached bool `json:"may_be_cached,omitempty"`
 }
 
 type svid struct {
 	ID        string   `json:"id"`
+	Hint      string   `json:"hint,omitempty"`
 	DNSNames  []string `json:"dns_names,omitempty"`
 	ExpiresAt int64    `json:"expires_at"`
 	Error     string   `json:"error,omitempty"`
@@ -68,7 +71,7 @@ func main() {
 	for call := 0; ; call++ {
 		// The agent has a token for every other audience in its cache.
 		svids, err := o.fetchJWTSVIDs(ctx, fmt.Sprint("audience-", call%2*call))
-		o.print(response{Kind: "jwt", SVIDs: svids, Error: text(err)})
+		o.print(response{Kind: "jwt", SVIDs: svids, Roots: o.jwtKeyIDs(), Error: text(err), MayBeCached: call%2 == 0})
 		time.Sleep(jwtInterval)
 	}
 }
@@ -79,7 +82,7 @@ func (o *observer) OnX509ContextUpdate(update *workloadapi.X509Context) {
 	for _, each := range update.SVIDs {
 		leaf := each.Certificates[0]
 		_, _, err := x509svid.Verify(each.Certificates, update.Bundles)
-		out.SVIDs = append(out.SVIDs, svid{each.ID.String(), leaf.DNSNames, leaf.NotAfter.Unix(), text(err)})
+		out.SVIDs = append(out.SVIDs, svid{each.ID.String(), each.Hint, leaf.DNSNames, leaf.NotAfter.Unix(), text(err)})
 	}
 	for _, bundle := range update.Bundles.Bundles() {
 		for _, root := range bundle.X509Authorities() {
@@ -103,6 +106,22 @@ func (o *observer) OnJWTBundlesWatchError(err error) {
 	log.Print(err)
 }
 
+// jwtKeyIDs lists the keys of the last JWT bundles that the agent has sent.
+func (o *observer) jwtKeyIDs() []string {
+	o.lock.Lock()
+	defer o.lock.Unlock()
+	if len(o.jwtBundles) == 0 {
+		return nil
+	}
+	var ids []string
+	for _, bundle := range o.jwtBundles[len(o.jwtBundles)-1].Bundles() {
+		for id := range bundle.JWTAuthorities() {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
 // fetchJWTSVIDs verifies each token with the bundles that the agent had during the call. One of them must fit.
 func (o *observer) fetchJWTSVIDs(ctx context.Context, audience string) ([]svid, error) {
 	ctx, cancel := context.WithTimeout(ctx, callLimit)
@@ -124,7 +143,7 @@ func (o *observer) fetchJWTSVIDs(ctx context.Context, audience string) ([]svid, 
 	var svids []svid
 	for _, token := range tokens {
 		verdict := validate(token.Marshal(), audience, during)
-		svids = append(svids, svid{ID: token.ID.String(), ExpiresAt: token.Expiry.Unix(), Error: text(verdict)})
+		svids = append(svids, svid{ID: token.ID.String(), Hint: token.Hint, ExpiresAt: token.Expiry.Unix(), Error: text(verdict)})
 	}
 	return svids, nil
 }
