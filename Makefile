@@ -33,7 +33,9 @@ GIVEN_FIGURES := $(if $(CHANCERY_BIN_DIR),$(wildcard $(CHANCERY_BIN_DIR)/chancer
 FIGURES = $(or $(GIVEN_FIGURES),$$(scripts/bin-dir dist)/chancery-figures)
 CARGO := cargo
 PREFIX ?= $(or $(prefix),$(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local))
-BUILD_DIST = scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED)
+# The tests depend on shared libraries, for which cargo compiles common dependencies with other link-time settings. With
+# one small test program in each build, packages, measurements and fault programs get the same ones.
+BUILD_DIST = scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED) --bin example-agent
 
 # `--version` shows it.
 install build dist bench figure-programs token-rate scaling estate: export CHANCERY_COMMIT = $(shell git rev-parse --short=12 HEAD 2>/dev/null)$(shell git diff --quiet HEAD 2>/dev/null || echo -dirty)
