@@ -149,7 +149,7 @@ impl Barriers {
         self.consensus.inner.quorum_loss.known().await;
     }
 
-    /// Whether this node still lacks a committed log entry for which a barrier has waited in vain.
+    /// Whether this node still lacks a committed log entry for which a barrier has timed out.
     pub(super) fn is_overdue(&self) -> bool {
         let overdue = self.overdue.load(Ordering::Acquire);
         overdue > 0 && overdue > self.consensus.registry().applied_index()

@@ -205,9 +205,17 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The node has a quorum, but applies changes too late. It refuses agents that may have seen newer entries, and they use other nodes."
+          summary: "The node has a quorum, but applies changes too late. It refuses agents that may have seen newer entries, and they use other nodes. On a follower, `/ready` fails too."
           description: "Check the node's disk, its processor load, and its link to the leader."
           runbook_url: docs/concepts/guarantees.md#identities-of-workloads
+      - alert: ChanceryPollsRefused
+        expr: max by (job) (chancery_condition{name="polls_refused"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The node has no quorum, and other nodes may have newer state, so it refuses the polls of SPIRE's agents. An agent that reaches no other node cannot start or renew X.509-SVIDs."
+          description: "Repair the network between the servers, or start the other voters. If they are lost for good, run `chancery cluster recover`."
+          runbook_url: docs/concepts/guarantees.md#without-a-quorum
       - alert: ChanceryLeftBehind
         expr: max by (job) (chancery_condition{name="left_behind"}) == 1
         for: 2m

@@ -13,7 +13,7 @@ const ONCE: &str = "
     agent/src/workload/mod.rs agent/src/workload/socket.rs lib/client/src/attest/files.rs
     lib/client/src/attest/tpm_devid/device.rs lib/client/src/attest/x509pop.rs lib/base/src/process.rs
     lib/base/src/service_manager.rs lib/client/src/state.rs hsm/src/pkcs11/mod.rs node/cluster/src/disk/reserve.rs
-    node/cluster/src/lib.rs node/src/app/ca_keys.rs node/src/app/data_dir.rs
+    node/cluster/src/lib.rs node/cluster/src/membership.rs node/src/app/ca_keys.rs node/src/app/data_dir.rs
     node/src/app/faults.rs node/src/app/founding.rs node/src/app/joining.rs node/src/app/own_files.rs
     node/src/app/recovery.rs node/services/admin/src/keys.rs node/services/spire/src/trust_domain.rs
     node/transport/src/limits.rs node/web/src/acme/store.rs raft-store/src/log/mod.rs
