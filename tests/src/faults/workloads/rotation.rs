@@ -106,8 +106,11 @@ impl Step {
                     let of_old = all.iter().find(|held| held["authority_id"] == *old);
                     let holders =
                         of_old.context("the old root's holders")?["display_names"].to_string();
+                    // Hosts that share an ID are shown as NAME@SUFFIX.
+                    let shared = format!("{}@", HOST.trim_start_matches('/'));
+                    let awaited = [HOST, &shared, DEPARTMENT];
                     ensure!(
-                        !holders.contains(HOST) && !holders.contains(DEPARTMENT),
+                        !awaited.iter().any(|name| holders.contains(name)),
                         "{holders}"
                     );
                     // The simulated agents of earlier rounds remain holders.
