@@ -14,28 +14,24 @@ OPTIMISED := --config=.cargo/release.toml
 # The same packages as `make build`; a different set would rebuild dependencies with other features.
 RELEASE := $(OPTIMISED) -p chancery-node -p chancery-agent -p chancery-load -p chancery-tests --features chancery-tests/measure
 # `make faults` and `make reliability` run servers as users do, without debug assertions, which could hide a fault.
-# They share their dependencies with `make build`, or with the measurements if PROFILE=dist. Their programs have a folder of
+# They share their dependencies with `make build`. Their programs have a folder of
 # their own, so that they never reach a package.
-PROFILE := release
-FAULTS_BIN = $$(scripts/bin-dir faults/$(PROFILE))
-BUILD_FAULTS = CARGO_BUILD_BUILD_DIR="$$(dirname "$$(scripts/bin-dir)")" scripts/progress $(CARGO) build --profile $(PROFILE) --target-dir "$$(scripts/bin-dir faults)"
+FAULTS_BIN = $$(scripts/bin-dir faults/release)
+BUILD_FAULTS = CARGO_BUILD_BUILD_DIR="$$(dirname "$$(scripts/bin-dir)")" scripts/progress $(CARGO) build --release --target-dir "$$(scripts/bin-dir faults)"
 # The shim needs a command of its own: with `--lib`, cargo would compile all dependencies of the programs again.
 SHIM := $(OPTIMISED) -p chancery-pkcs11-shim --lib
 REGION_SCENARIOS := near,agents,barrier,failover,links,leader
 # The installed programs.
 PROGRAMS := chancery chancery-agent chancery-load
 INSTALLED := $(addprefix --bin ,$(PROGRAMS))
-SPLIT_DEBUG := $(CURDIR)/scripts/split-debug
-BENCHES := --profile dist $(RELEASE) -p chancery-identity -p chancery-issuance -p chancery-raft-store -p chancery-spire-services --features chancery-agent/testing \
+BENCHES := --release $(RELEASE) -p chancery-identity -p chancery-issuance -p chancery-raft-store -p chancery-spire-services --features chancery-agent/testing \
 	--bench csr --bench issue --bench sync --bench storage --bench fan_out
 # The measurements use the programs of `make dist`. Nothing is built if CHANCERY_BIN_DIR has them and chancery-figures.
 GIVEN_FIGURES := $(if $(CHANCERY_BIN_DIR),$(wildcard $(CHANCERY_BIN_DIR)/chancery-figures))
-FIGURES = $(or $(GIVEN_FIGURES),$$(scripts/bin-dir dist)/chancery-figures)
+FIGURES = $(or $(GIVEN_FIGURES),$$(scripts/bin-dir)/chancery-figures)
 CARGO := cargo
 PREFIX ?= $(or $(prefix),$(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local))
-# The tests depend on shared libraries, for which cargo compiles common dependencies with other link-time settings. With
-# one small test program in each build, packages, measurements and fault programs get the same ones.
-BUILD_DIST = scripts/progress $(CARGO) build --profile dist $(RELEASE) $(INSTALLED) --bin example-agent
+BUILD_DIST = scripts/progress $(CARGO) build --release $(RELEASE) $(INSTALLED)
 
 # `--version` shows it.
 install build dist bench figure-programs token-rate scaling estate: export CHANCERY_COMMIT = $(shell git rev-parse --short=12 HEAD 2>/dev/null)$(shell git diff --quiet HEAD 2>/dev/null || echo -dirty)
@@ -76,19 +72,16 @@ setup: ## install everything that the build and the tests need; compile RocksDB 
 setup-build setup-release setup-lint setup-demo setup-demo-swarm setup-demo-departments setup-basic:
 	@scripts/setup $(@:setup-%=%)
 
-# scripts/deb would combine the new programs with debug files that an older build has left.
 build: setup-release ## every program, release mode
 	@scripts/progress $(CARGO) build --release --bins $(RELEASE)
-	@cd "$$(scripts/bin-dir)" && rm -f $(PROGRAMS:=.debug)
 
 # The demos run development builds, which take a third of the time to compile; `make test` uses them again.
 servers: setup-demo
 	@scripts/progress $(CARGO) build $(SERVERS)
 
-dist: setup-release ## programs for packages: optimised across crates, and with line numbers, which takes longer
+dist: setup-release ## the programs of `make install` and of the packages; prints their folder
 	@$(BUILD_DIST)
-	@cd "$$(scripts/bin-dir dist)" && $(SPLIT_DEBUG) $(PROGRAMS)
-	@scripts/bin-dir dist
+	@scripts/bin-dir
 
 bin-dir: ## the folder of `make build`
 	@scripts/bin-dir
@@ -173,7 +166,7 @@ bench: setup-release ## benchmarks of every component and the machine's limits, 
 	@scripts/progress $(CARGO) bench $(BENCHES) --no-run
 	@records="$$(dirname "$$(scripts/bin-dir)")/criterion"; rm -rf "$$records"; \
 		CRITERION_HOME="$$records" $(CARGO) bench $(BENCHES) && \
-		"$$(scripts/bin-dir dist)/chancery-figures" benches --records "$$records"
+		"$$(scripts/bin-dir)/chancery-figures" benches --records "$$records"
 
 figure-programs:
 ifeq ($(GIVEN_FIGURES),)
@@ -195,16 +188,16 @@ compare-release: figure-programs ## fails if an operation costs over 10 % more t
 
 token-rate: setup-release setup ## signing rate of the nodes compared with that of their PKCS#11 token, at three token speeds
 	@$(BUILD_DIST) --bin chancery-token-rate
-	@scripts/progress $(CARGO) build --profile dist $(SHIM)
-	@$$(scripts/bin-dir dist)/chancery-token-rate $(ARGS)
+	@scripts/progress $(CARGO) build --release $(SHIM)
+	@$$(scripts/bin-dir)/chancery-token-rate $(ARGS)
 
 scaling: setup-release setup ## signing rate of 1, 2 and 4 downstream clusters of one root
 	@$(BUILD_DIST) --bin chancery-scaling
-	@$$(scripts/bin-dir dist)/chancery-scaling $(ARGS)
+	@$$(scripts/bin-dir)/chancery-scaling $(ARGS)
 
 estate: setup-release setup-demo ## ten million workloads in ten departments, and a rotation of their root; 16 GiB of memory (ARGS="--help": sizes)
 	@$(BUILD_DIST) --bin chancery-estate
-	@$$(scripts/bin-dir dist)/chancery-estate $(ARGS)
+	@$$(scripts/bin-dir)/chancery-estate $(ARGS)
 
 ##@ Packages
 
