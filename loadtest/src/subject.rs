@@ -4,6 +4,7 @@
 //! all clusters, so that one recorder takes all results.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use chancery_client::workload::Socket;
 use futures::future::try_join_all;
@@ -102,11 +103,13 @@ impl Subject {
                 version: fleet.target.version.clone(),
                 absent: fleet.target.absent.clone(),
                 members: Vec::new(),
+                svid_lifetime_s: Some(fleet.svid_lifetime_s.load(Relaxed)).filter(|s| *s > 0),
             })),
             Self::Agent { version, .. } => Servers {
                 version: version.clone(),
                 absent: Vec::new(),
                 members: Vec::new(),
+                svid_lifetime_s: None,
             },
         }
     }

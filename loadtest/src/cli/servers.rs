@@ -1,5 +1,6 @@
 //! The flags that choose what to measure: clusters, or an agent.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -83,7 +84,7 @@ impl ServerArgs {
                 "there are more --admin-socket than --server flags; name both in the same order";
             return Err(Failure::new(USAGE, text));
         }
-        let is_estate = self.cluster.len() + self.context.len() > 1;
+        let is_estate = distinct(&self.cluster).count() + distinct(&self.context).count() > 1;
         if let Some(why) = scenario.why_indivisible().filter(|_| is_estate) {
             let text = format!("this scenario cannot use several clusters, because {why}");
             return Err(Failure::new(USAGE, text));
@@ -107,12 +108,12 @@ impl ServerArgs {
     /// The clusters with their names.
     async fn clusters(&self) -> Result<Vec<(String, TargetConfig)>, Failure> {
         let mut clusters = Vec::new();
-        for file in &self.cluster {
+        for file in distinct(&self.cluster) {
             let folder = file.parent().and_then(Path::file_name);
             let name = folder.unwrap_or(file.as_os_str()).to_string_lossy();
             clusters.push((name.into_owned(), TargetConfig::from_file(file)?));
         }
-        let contexts = self.context.iter().map(async |name| {
+        let contexts = distinct(&self.context).map(async |name| {
             let config = TargetConfig::from_context(name).await;
             Ok::<_, Failure>((name.clone(), config.map_err(|e| failure_of(name, e))?))
         });
@@ -128,6 +129,12 @@ impl ServerArgs {
         }
         Ok(clusters)
     }
+}
+
+/// A cluster that is named twice would receive twice the load, and its usage would count twice.
+fn distinct<T: Ord>(names: &[T]) -> impl Iterator<Item = &T> {
+    let mut seen = BTreeSet::new();
+    names.iter().filter(move |name| seen.insert(*name))
 }
 
 fn failure_of(cluster: &str, error: TargetError) -> Failure {

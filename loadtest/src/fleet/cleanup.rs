@@ -99,7 +99,14 @@ impl Cleanup {
     /// Some could not be removed.
     pub async fn remove_all(&self, target: &Target) -> Result<(), String> {
         self.under_way.close();
-        let settled = tokio::time::timeout(PATIENCE, self.under_way.wait()).await;
+        // A rate limit lets the calls end one by one.
+        let settled = loop {
+            let before = self.under_way.len();
+            let settled = tokio::time::timeout(PATIENCE, self.under_way.wait()).await;
+            if settled.is_ok() || self.under_way.len() >= before {
+                break settled;
+            }
+        };
         let mut why = None;
         // All servers share the work. Because one may be unavailable, each then gets what is left.
         for only in std::iter::once(None).chain((0..target.admins.len()).map(Some)) {

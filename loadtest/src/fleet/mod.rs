@@ -17,6 +17,7 @@ pub(crate) mod tokens;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use chancery_api::spire::api::server::entry::v1::BatchCreateEntryRequest;
@@ -63,6 +64,8 @@ pub struct Fleet {
     pub names: Names,
     /// If the scenario has a swarm, all connections are those of its minter.
     pub swarm: Option<Swarm>,
+    /// Longest lifetime of the SVIDs that the measurement has received, in seconds; 0 before the first.
+    pub svid_lifetime_s: AtomicI64,
 }
 
 /// SPIFFE IDs and source addresses that are unique to this measurement.

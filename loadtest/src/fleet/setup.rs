@@ -83,6 +83,7 @@ impl Fleet {
                 cleanup: Arc::clone(cleanup),
                 names,
                 swarm: Some(swarm),
+                svid_lifetime_s: 0.into(),
             });
         }
         let connections = match scenario.connections {
@@ -162,6 +163,7 @@ impl Fleet {
             cleanup: Arc::clone(cleanup),
             names,
             swarm: None,
+            svid_lifetime_s: 0.into(),
         })
     }
 }

@@ -189,6 +189,10 @@ fn limit_names_the_cause_and_whether_it_is_the_capacity() {
     assert!(report.limit(2).1, "two machines are half idle");
     report.servers.members[0].busy_cores = 1.7;
     check(&report, "processors of a node", true);
+    report.errors = measure(0, 1, &[(0, 0, 10, true); 30]).0.errors;
+    check(&report, "processors of a node", true);
+    report.errors[0].code = "Unimplemented".into();
+    check(&report, "failed operations", false);
     report.servers.members[0].rate_limited_calls = 30;
     check(&report, "rate limit", false);
 }
@@ -202,8 +206,21 @@ fn add_sizing_is_bounded_by_rate_and_memory() {
     ] {
         let mut report = served_report();
         report.scenario.batch = batch;
+        report.scenario.ttl = Duration::from_hours(720);
+        report.servers.svid_lifetime_s = Some(3600);
         report.add_sizing(("", is_capacity));
         let estimate = report.estimate.unwrap();
         assert!(estimate.starts_with(start), "{estimate}");
     }
+}
+
+#[test]
+fn report_of_a_growing_queue_misses_the_rate() {
+    // Nine operations are due in 3 s, and one ends each second.
+    let calls = Vec::from_iter((0..9).map(|n| (0, 0, 500_000 + n * 1_000_000, false)));
+    let warnings = measure(0, 1, &calls).0.verdict.warnings;
+    assert!(
+        warnings.iter().any(|w| w.contains("was missed")),
+        "{warnings:?}"
+    );
 }

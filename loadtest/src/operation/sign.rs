@@ -1,13 +1,16 @@
 //! Operations that request SVIDs for workloads.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
+use chancery_base::environment;
 use chancery_client::seen;
 use tonic::Status;
 
 use super::Context;
 use crate::fleet::{AgentConnection, Batch};
-use crate::scenario::Api;
+use crate::scenario::{Api, Operation};
 
 /// Largest number of SVIDs in one call.
 const BATCH: usize = 500;
@@ -55,6 +58,9 @@ async fn sign<'a>(
     };
     let ask = |channel| batch.send(channel, context.scenario.timeout);
     let (node, signed) = connection.call(context.patience(), ask).await;
+    if let Ok([first, ..]) = signed.as_deref() {
+        note_lifetime(context, environment::now(), first.expires_at);
+    }
     (node, signed.map(drop))
 }
 
@@ -74,9 +80,17 @@ pub(super) async fn jwt(context: &Context, number: usize) -> (usize, Result<(), 
         async move {
             let answer = SvidClient::new(channel).new_jwtsvid(request).await?;
             let svid = answer.into_inner().svid;
+            if let (Some(svid), Operation::Jwt) = (&svid, context.scenario.operation) {
+                note_lifetime(context, svid.issued_at, svid.expires_at);
+            }
             svid.map(drop)
                 .ok_or_else(|| Status::internal("the response has no JWT-SVID"))
         }
     };
     agent.connection.call(context.patience(), ask).await
+}
+
+fn note_lifetime(context: &Context, issued_at: i64, expires_at: i64) {
+    let lifetime = expires_at.saturating_sub(issued_at);
+    context.fleet.svid_lifetime_s.fetch_max(lifetime, Relaxed);
 }

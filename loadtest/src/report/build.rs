@@ -87,7 +87,7 @@ impl Report {
             rate: scenario.offered().map(|_| Rate {
                 due,
                 reached: rate,
-                under_way: under_way(due, total.latency.p50) / length.as_secs_f64(),
+                under_way: under_way(all.due, due, total.latency.p50) / length.as_secs_f64(),
                 is_given: source.is_rate_given,
             }),
         };
@@ -140,8 +140,9 @@ impl Report {
 }
 
 /// Expected difference between the operations that are due in a period and those that end in it.
-fn under_way(rate: f64, p50_ms: f64) -> f64 {
-    3.0 * (rate * p50_ms / 1000.0).sqrt()
+/// It has a limit, because a growing queue raises the latency too.
+fn under_way(due: u64, rate: f64, p50_ms: f64) -> f64 {
+    (3.0 * (rate * p50_ms / 1000.0).sqrt()).min(1.0 + 0.15 * due as f64)
 }
 
 /// Warnings about the meaning of the figures.

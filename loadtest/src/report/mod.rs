@@ -138,6 +138,9 @@ pub struct Servers {
     /// What the nodes report about themselves.
     #[serde(default)]
     pub members: Vec<Member>,
+    /// Lifetime of the SVIDs that they issued, in seconds. It can be shorter than the requested one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub svid_lifetime_s: Option<i64>,
 }
 
 impl Servers {
@@ -145,7 +148,9 @@ impl Servers {
     pub fn together(groups: impl Iterator<Item = Self>) -> Self {
         let (mut versions, mut absent) = (BTreeSet::new(), Vec::new());
         let mut members = Vec::new();
+        let mut lifetimes = Vec::new();
         for group in groups {
+            lifetimes.extend(group.svid_lifetime_s);
             // The instances of a run have asked the same nodes.
             members = std::cmp::max_by_key(members, group.members, Vec::len);
             versions.extend(group.version);
@@ -159,6 +164,7 @@ impl Servers {
             version: versions.into_iter().reduce(|all, next| all + "; " + &next),
             absent,
             members,
+            svid_lifetime_s: lifetimes.into_iter().min(),
         }
     }
 }

@@ -9,6 +9,13 @@ use crate::scenario::Operation;
 
 /// Processors limit a run if they are busy for this part of the time.
 const BUSY: f64 = 0.8;
+/// Errors that more processors would not prevent.
+const REJECTED: [&str; 4] = [
+    "InvalidArgument",
+    "NotFound",
+    "PermissionDenied",
+    "Unimplemented",
+];
 /// These three are the assumptions of `docs/guides/capacity.md`.
 const RENEWED_AFTER: f64 = 0.45;
 const LOAD_SHARE: f64 = 0.25;
@@ -28,6 +35,8 @@ impl Report {
         let has_kept_up = self.offered.is_some_and(|due| self.all.rate >= 0.9 * due);
         let not_capacity = if was_refused || share(|m| m.rate_limited_calls) > 0.01 {
             "a rate limit of the servers, not their capacity; exempt this machine by `ratelimit.rules`"
+        } else if self.has_rejections() {
+            "failed operations"
         } else if members.iter().any(is_busy) {
             return ("the processors of a node", true);
         } else if local_cores >= BUSY * self.machine.cores as f64 * machines as f64 {
@@ -50,14 +59,23 @@ impl Report {
         (not_capacity, false)
     }
 
+    /// Whether over a twentieth of the operations failed for a reason that load does not explain.
+    fn has_rejections(&self) -> bool {
+        let rejected = self
+            .errors
+            .iter()
+            .filter(|e| REJECTED.iter().any(|code| e.code.starts_with(code)));
+        rejected.map(|e| e.count).sum::<u64>() > self.served.due / 20
+    }
+
     /// Adds the result of [`Self::limit`] and the number of workloads.
     pub fn add_sizing(&mut self, (limit, is_capacity): (&str, bool)) {
         self.limited_by = Some(limit.to_owned());
         let scenario = &self.scenario;
-        let (ttl, default_ttl, load) = match scenario.operation {
-            Operation::Sign => (scenario.ttl, 3600, "X.509-SVID, and agents do not poll"),
-            Operation::Jwt => (scenario.jwt_lifetime(), 300, "JWT-SVID, and no agent polls"),
-            Operation::Steady => (scenario.ttl, 3600, "X.509-SVID, beside the other calls"),
+        let load = match scenario.operation {
+            Operation::Sign => "X.509-SVID, and agents do not poll",
+            Operation::Jwt => "JWT-SVID, and no agent polls",
+            Operation::Steady => "X.509-SVID, beside the other calls",
             _ => return,
         };
         let is_jwt = scenario.operation == Operation::Jwt;
@@ -66,9 +84,9 @@ impl Report {
         let ([signing, ..], []) = (&self.operations[..], &self.verdict.problems[..]) else {
             return;
         };
-        let ttl = Some(ttl.as_secs())
-            .filter(|ttl| *ttl > 0)
-            .unwrap_or(default_ttl);
+        let Some(ttl) = self.servers.svid_lifetime_s else {
+            return;
+        };
         let rate = signing.rate * batch as f64;
         let mut count = (rate * LOAD_SHARE * RENEWED_AFTER * ttl as f64) as u64;
         let mut bound = if is_capacity { "about" } else { "at least" };

@@ -205,6 +205,7 @@ pub async fn measure(size: Size) -> anyhow::Result<Measurement> {
         root_calls: root.calls()?,
         disk: resources::disk_usage(&clusters),
         servers: Servers {
+            svid_lifetime_s: None,
             version: root_target.version.clone(),
             absent: Vec::new(),
             members: Vec::new(),
