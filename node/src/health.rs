@@ -200,6 +200,7 @@ impl Health {
 
     /// Updates the conditions that follow from this node's state and its view of the members.
     fn update_conditions(&self) {
+        self.state.update_conditions();
         let consensus = self.state.consensus();
         let me = consensus.me();
         let obstacles = Some(self.obstacles().join("; ")).filter(|why| !why.is_empty());

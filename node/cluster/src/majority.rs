@@ -11,6 +11,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 
+use crate::barrier::Barriers;
 use crate::status::Members;
 
 /// Time limit for finding a port closed.
@@ -21,6 +22,9 @@ const PAUSE: Duration = Duration::from_millis(250);
 const VALID_FOR: Duration = Duration::from_millis(2_500);
 /// A member whose state was confirmed within this time has a quorum.
 const CONFIRMED_MS: u64 = 1_500;
+/// Closed ports count only if this node had a quorum or evidence within this time. Otherwise the stopped
+/// voters may have made many changes without it. The time covers a server that stops gracefully.
+const DOUBT_MAX: Duration = Duration::from_secs(10);
 
 /// The boot time at which a round began, and why newer state may be served elsewhere.
 type Finding = (Duration, Option<String>);
@@ -31,14 +35,21 @@ pub(super) struct Evidence(watch::Receiver<Option<Finding>>);
 
 impl Evidence {
     /// Starts the probes on the current runtime.
-    pub(super) fn start(members: Members) -> Self {
+    pub(super) fn start(members: Members, barriers: Barriers) -> Self {
         let (findings, latest) = watch::channel(None);
         tokio::spawn(async move {
             let consensus = &members.consensus;
+            let mut had_evidence_at = None;
             while !findings.is_closed() {
                 consensus.inner.quorum_loss.known().await;
                 let began = consensus.clock().boottime();
-                findings.send_replace(Some((began, probe(&members).await)));
+                let trusts_ports = barriers.age().is_some_and(|age| age < DOUBT_MAX)
+                    || had_evidence_at.is_some_and(|at| began < at + DOUBT_MAX);
+                let doubt = probe(&members, trusts_ports).await;
+                if doubt.is_none() {
+                    had_evidence_at = Some(began);
+                }
+                findings.send_replace(Some((began, doubt)));
                 tokio::time::sleep(PAUSE).await;
             }
         });
@@ -57,13 +68,14 @@ impl Evidence {
     }
 }
 
-async fn probe(members: &Members) -> Option<String> {
+async fn probe(members: &Members, trusts_ports: bool) -> Option<String> {
     let consensus = &members.consensus;
     let found = members.others().into_iter().map(async |id| {
         let (seen, is_stopped) = futures::join!(members.ask(id, false), is_stopped(members, id));
         (id, seen.map(|seen| seen.status), is_stopped)
     });
     let mut outside = BTreeSet::from([consensus.me()]);
+    let mut stopped = BTreeSet::new();
     for (id, status, is_stopped) in join_all(found).await {
         // Of several survivors, only those with the newest state answer.
         let applied = consensus.registry().applied_index();
@@ -73,14 +85,21 @@ async fn probe(members: &Members) -> Option<String> {
         {
             return Some(format!("node {id} has newer state"));
         }
-        if status.map_or(is_stopped, |status| status.has_no_quorum) {
-            outside.insert(id);
+        match status {
+            Some(status) => outside.extend(status.has_no_quorum.then_some(id)),
+            None => stopped.extend(is_stopped.then_some(id)),
         }
     }
     let metrics = consensus.inner.raft.server_metrics();
     let membership = metrics.borrow_watched().membership_config.clone();
-    let others = possible_majority(membership.membership().get_joint_config(), &outside)?;
-    Some(format!("nodes {others:?} may be running as a majority"))
+    let voters = membership.membership().get_joint_config();
+    if let Some(others) = possible_majority(voters, &(&outside | &stopped)) {
+        return Some(format!("nodes {others:?} may be running as a majority"));
+    }
+    let others = possible_majority(voters, &outside).filter(|_| !trusts_ports)?;
+    Some(format!(
+        "nodes {others:?} may have made changes without it before they stopped"
+    ))
 }
 
 /// Voters that can be a majority without those `outside`. During a change of voters there are two sets,

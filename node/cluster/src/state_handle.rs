@@ -43,7 +43,8 @@ impl StateHandle {
         members: Members,
     ) -> Self {
         Self {
-            evidence: (!always_answers_polls).then(|| Evidence::start(members.clone())),
+            evidence: (!always_answers_polls)
+                .then(|| Evidence::start(members.clone(), barriers.clone())),
             change_quotas: Default::default(),
             consensus,
             proposer,

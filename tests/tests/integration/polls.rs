@@ -266,20 +266,43 @@ async fn poll_at_node_with_killed_peers_is_answered_only_if_both_ports_are_close
 -> anyhow::Result<()> {
     let scene = Scene::start("").await?;
     scene.signal_peers(libc::SIGKILL)?;
-    // The peers now look as if they ran behind a firewall that rejects only the peer port.
     let mut agent_ports = Vec::new();
     for peer in [&scene.leader, &scene.third] {
+        // One stopped peer is enough: the other one alone is no majority.
+        scene.until_polls_answered().await?;
         let listen = || async { Ok(Some(TcpListener::bind(&peer.api).await?)) };
         agent_ports.push(eventually("a free port", LIMIT, listen).await?);
     }
+    // The peers now look as if they ran behind a firewall that rejects only the peer port.
     eventually("refused polls", LIMIT, || async {
         scene.ensure_polls_refused("may be running").await.map(Some)
     })
-    .await?;
+    .await
+}
 
-    // One stopped peer is enough: the other one alone is no majority.
-    agent_ports.pop();
-    scene.until_polls_answered().await
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn poll_after_peers_were_silent_and_then_stopped_stays_refused() -> anyhow::Result<()> {
+    let scene = Scene::start("").await?;
+    scene.signal_peers(libc::SIGSTOP)?;
+    scene.sign(&scene.channel).await?;
+    scene.ensure_polls_refused("may be running").await?;
+    eventually("old state", LIMIT, || async {
+        let age = scene
+            .follower
+            .metric(|series| series == "chancery_freshness_seconds")?;
+        Ok((age > 15.0).then_some(()))
+    })
+    .await?;
+    // Nobody has polled meanwhile.
+    reports(&scene.follower, "polls_refused").await?;
+    scene.signal_peers(libc::SIGKILL)?;
+    eventually("refused polls", LIMIT, || async {
+        scene
+            .ensure_polls_refused("before they stopped")
+            .await
+            .map(Some)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

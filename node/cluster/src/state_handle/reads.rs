@@ -89,14 +89,16 @@ impl StateHandle {
         let Some(evidence) = self.evidence.as_ref().filter(|_| !has_caught_up) else {
             return Ok(());
         };
-        let doubt = match self.barriers.is_overdue() {
-            true => Some("it lacks changes that the other nodes have made".into()),
-            false => evidence.doubt(self.consensus.clock().boottime()).await,
+        if self.barriers.is_overdue() {
+            return Err(self.behind());
+        }
+        let Some(doubt) = evidence.doubt(self.consensus.clock().boottime()).await else {
+            POLLS_REFUSED.clear("");
+            return Ok(());
         };
-        let Some(doubt) = doubt else { return Ok(()) };
         let me = self.consensus.me();
         let cause = format!("node {me} answers no polls, because it has no quorum and {doubt}");
-        POLLS_REFUSED.note_for(REPORTED_FOR, "", &cause);
+        POLLS_REFUSED.raise("", &cause);
         Err(self.refusal(&cause))
     }
 
@@ -157,6 +159,16 @@ impl StateHandle {
             && self.consensus.leadership().leader != Some(self.consensus.me())
     }
 
+    /// Lists refusals for as long as their cause lasts, because refused agents call rarely.
+    pub fn update_conditions(&self) {
+        if !self.consensus.inner.quorum_loss.is_known() {
+            POLLS_REFUSED.clear("");
+        }
+        if self.is_behind() {
+            note_behind();
+        }
+    }
+
     fn refuse_if_behind(&self) -> Result<(), Status> {
         match self.is_behind() {
             true => Err(self.behind()),
@@ -165,9 +177,7 @@ impl StateHandle {
     }
 
     fn behind(&self) -> Status {
-        let cause = format!("this node has not caught up with the leader within {BARRIER_LIMIT:?}");
-        STATE_BEHIND.note_for(REPORTED_FOR, "", &cause);
-        self.refusal(&cause)
+        self.refusal(&note_behind())
     }
 
     fn refusal(&self, cause: &str) -> Status {
@@ -249,4 +259,11 @@ impl StateHandle {
             ))
         })
     }
+}
+
+/// Lists the condition, and returns its cause.
+fn note_behind() -> String {
+    let cause = format!("this node has not caught up with the leader within {BARRIER_LIMIT:?}");
+    STATE_BEHIND.note_for(REPORTED_FOR, "", &cause);
+    cause
 }
