@@ -143,7 +143,9 @@ impl SentAway {
                 if calls == "all" || method.ends_with("/GetFederatedBundle") {
                     away.insert(agent);
                     leaving.begin();
-                } else if calls == "later" || method.ends_with("/GetBundle") {
+                } else if calls == "later" || method.ends_with("/GetBundle") || away.contains(agent)
+                {
+                    // An agent that was sent away may have lost its other nodes since.
                     away.insert_unless_repeated(agent);
                 }
             }

@@ -242,7 +242,11 @@ async fn poll_at_node_with_silent_peers_is_refused_while_it_signs() -> anyhow::R
     for result in scene.poll(&go).await {
         ensure_reset(result)?;
     }
-    scene.sign(&go).await?;
+    // A repeated refusal shows that the agent has no other node, so it may connect again.
+    for _ in 0..2 {
+        ensure_reset(scene.agent.sync(go.clone()).await)?;
+    }
+    scene.sign(&scene.connect_as_go().await?).await?;
     scene.agent.jwt(go.clone(), ENTRY, "a").await?;
 
     // An agent that asks for a federated bundle has another node, which has answered its poll.
