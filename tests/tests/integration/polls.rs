@@ -108,7 +108,8 @@ impl Scene {
     /// Waits until the follower has closed the connection of `channel`, and refused the next one.
     async fn until_sent_away(&self, channel: &Channel) -> anyhow::Result<()> {
         eventually("a refused connection", LIMIT, || async {
-            ensure!(bundle(channel).await.is_err());
+            // Another poll that overtakes the closing would count as a repetition, and keep the agent here.
+            ensure!(federated_bundle(channel).await.is_err());
             let refused = self
                 .follower
                 .metric(|series| series.contains("reason=\"stale\""))?;
@@ -145,6 +146,15 @@ async fn bundle(channel: &Channel) -> Result<types::Bundle, Status> {
         .get_bundle(GetBundleRequest::default())
         .await?
         .into_inner())
+}
+
+async fn federated_bundle(channel: &Channel) -> Result<(), Status> {
+    let request = GetFederatedBundleRequest {
+        trust_domain: "other.test".into(),
+        output_mask: None,
+    };
+    let mut client = BundleClient::new(channel.clone());
+    client.get_federated_bundle(request).await.map(drop)
 }
 
 /// Go's library repeats a call at the next node after this reset.
@@ -250,15 +260,7 @@ async fn poll_at_node_with_silent_peers_is_refused_while_it_signs() -> anyhow::R
     scene.agent.jwt(go.clone(), ENTRY, "a").await?;
 
     // An agent that asks for a federated bundle has another node, which has answered its poll.
-    let request = GetFederatedBundleRequest {
-        trust_domain: "other.test".into(),
-        output_mask: None,
-    };
-    ensure_reset(
-        BundleClient::new(go.clone())
-            .get_federated_bundle(request)
-            .await,
-    )?;
+    ensure_reset(federated_bundle(&go).await)?;
     scene.until_sent_away(&go).await?;
 
     scene.signal_peers(libc::SIGCONT)?;
