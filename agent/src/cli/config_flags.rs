@@ -89,7 +89,7 @@ pub(super) struct ConfigFlags {
 /// A checked configuration.
 pub(super) struct Loaded {
     pub(super) config: Config,
-    /// Where the agent behaves differently than an `agent.conf` says.
+    /// Where the agent behaves differently than an `agent.conf` or a flag says.
     pub(super) warnings: Vec<String>,
     /// The `join_token` of an `agent.conf`.
     pub(super) join_token: Option<Zeroizing<String>>,
@@ -134,6 +134,8 @@ impl ConfigFlags {
             loaded.join_token = None;
             loaded.config.join_token_file = self.join_token_file.as_deref().map(absolute);
         }
+        let dash = chancery_cli::dash_warning([self.data_dir.as_deref(), self.log_file.as_deref()]);
+        loaded.warnings.extend(dash.map(str::to_owned));
         Ok(loaded)
     }
 

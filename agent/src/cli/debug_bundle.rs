@@ -1,6 +1,6 @@
 //! `debug bundle`.
 
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const LIMIT: Duration = Duration::from_secs(10);
 pub(super) struct Flags {
     #[command(flatten)]
     socket: socket::SocketFlags,
-    /// The archive to write; by default chancery-agent-debug-TIME.tar.gz
+    /// The archive to write, or - for standard output; by default chancery-agent-debug-TIME.tar.gz
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
 }
@@ -62,8 +62,11 @@ impl Flags {
         for line in bundle.missing() {
             writeln!(std::io::stderr(), "warning: {line}")?;
         }
-        print(&summary(
-            &bundle.write("chancery-agent", self.file.as_deref())?,
-        ))
+        let stdout = Some(std::io::stdout()).filter(|stdout| !stdout.is_terminal());
+        let path = bundle.write("chancery-agent", self.file.as_deref(), stdout)?;
+        match chancery_cli::is_stdout(&path) {
+            true => Ok(write!(std::io::stderr(), "{}", summary(&path))?),
+            false => print(&summary(&path)),
+        }
     }
 }

@@ -87,7 +87,7 @@ enum Command {
     )]
     Man {
         /// Folder for the pages; it is created if it is missing
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
         dir: PathBuf,
     },
 }

@@ -21,6 +21,9 @@ use crate::log::{self, LogFormat};
 pub(super) struct Validate {
     #[command(flatten)]
     flags: ConfigFlags,
+    /// Checks only the configuration, and opens no file that it names; for a file that is meant for another host
+    #[arg(long = "configOnly")]
+    config_only: bool,
 }
 
 impl Validate {
@@ -31,6 +34,10 @@ impl Validate {
             text => text?,
         };
         let (path, config) = (&self.flags.config, self.flags.load(&text)?.config);
+        if self.config_only {
+            print("The agent's configuration is valid.\n")?;
+            return Ok(ExitCode::SUCCESS);
+        }
         log::start(LogFormat::Text, None, "warn")?;
         become_agent_user(&config.data_dir).context("data_dir")?;
         checks::check(path, &config, Occasion::Validate)?;

@@ -20,7 +20,7 @@ use crate::session::Format;
     Ctrl-C stops everything. Do not use it for production.")]
 pub struct Dev {
     /// Keeps the cluster in this folder and continues with it next time; by default a temporary folder
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
     pub dir: Option<PathBuf>,
     /// Number of nodes in each cluster; by default 3
     #[arg(long, value_name = "N",

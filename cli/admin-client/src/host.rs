@@ -5,6 +5,7 @@
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read, Write};
 use std::os::fd::AsFd as _;
+use std::path::Path;
 
 use chancery_base::environment::{Clock as _, SystemClock};
 
@@ -64,6 +65,17 @@ impl Host<'_> {
             false => self.stderr.write_all(text.as_bytes()),
         };
         written.map_err(CliError::Output)
+    }
+
+    /// Prints the report on a written `file`: to standard error if the file went to standard output.
+    ///
+    /// # Errors
+    /// [`CliError::Output`].
+    pub fn report_on(&mut self, file: Option<&Path>, text: &str) -> Result<(), CliError> {
+        match file.is_some_and(chancery_cli::is_stdout) {
+            true => self.err(text),
+            false => self.out(text),
+        }
     }
 
     /// The progress bar.

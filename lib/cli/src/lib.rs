@@ -4,6 +4,7 @@
 
 mod completion;
 mod condition;
+mod dash;
 mod duration;
 mod fish;
 mod man;
@@ -12,6 +13,7 @@ mod version;
 
 pub use completion::{Shell, completion};
 pub use condition::condition_help;
+pub use dash::{STDOUT_IS_TERMINAL, dash_warning, is_stdout, not_stdout};
 pub use duration::{duration, seconds, seconds_or_number};
 pub use man::write_man_pages;
 pub use reference::reference;

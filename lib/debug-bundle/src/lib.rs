@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use chancery_base::{NewFile, environment};
+use chancery_cli::{STDOUT_IS_TERMINAL, is_stdout};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
@@ -42,11 +43,16 @@ impl Bundle {
     }
 
     /// Writes a compressed tar file that only its owner can read: `path`, or a new one in the current folder.
-    /// Returns its path.
+    /// Returns its path. With `-`, it goes to `stdout`, which is `None` for a terminal.
     ///
     /// # Errors
     /// It cannot be written. The error has the path.
-    pub fn write(mut self, program: &str, path: Option<&Path>) -> io::Result<PathBuf> {
+    pub fn write(
+        mut self,
+        program: &str,
+        path: Option<&Path>,
+        stdout: Option<impl io::Write>,
+    ) -> io::Result<PathBuf> {
         let now = environment::now().unsigned_abs();
         let folder = format!("{program}-debug-{now}");
         let path = path.map_or_else(|| format!("{folder}.tar.gz").into(), Path::to_owned);
@@ -59,7 +65,7 @@ impl Bundle {
         );
         let write = || {
             // The rename would replace a device or a link, such as /dev/stdout.
-            if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+            if !is_stdout(&path) && path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
                 return Err(io::Error::other("it is not a regular file"));
             }
             let mut tar = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
@@ -72,7 +78,13 @@ impl Bundle {
                 header.set_mtime(now);
                 tar.append_data(&mut header, format!("{folder}/{name}"), text.as_bytes())?;
             }
-            NewFile::beside(&path, 0o600)?.finish(&tar.into_inner()?.finish()?, &path)
+            let bytes = tar.into_inner()?.finish()?;
+            if !is_stdout(&path) {
+                return NewFile::beside(&path, 0o600)?.finish(&bytes, &path);
+            }
+            let mut stdout = stdout.ok_or_else(|| io::Error::other(STDOUT_IS_TERMINAL))?;
+            stdout.write_all(&bytes)?;
+            stdout.flush()
         };
         write().map_err(|error| {
             io::Error::new(
@@ -86,8 +98,11 @@ impl Bundle {
 
 /// What the commands print at the end.
 pub fn summary(path: &Path) -> String {
+    let shown = match is_stdout(path) {
+        true => "the archive to standard output".into(),
+        false => path.to_string_lossy(),
+    };
     format!(
-        "Wrote {}\nIt names your hosts, identities and addresses. Read it before you share it.\n",
-        path.display()
+        "Wrote {shown}\nIt names your hosts, identities and addresses. Read it before you share it.\n"
     )
 }

@@ -17,7 +17,7 @@ use crate::service::output;
 #[derive(Debug, Args)]
 pub struct SetupFlags {
     /// Keeps all files below this folder and starts no service, for machines without the package
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "FOLDER", value_parser = chancery_cli::not_stdout())]
     pub(crate) dir: Option<PathBuf>,
     /// Only checks, and prints what it would do
     #[arg(long = "dryRun")]

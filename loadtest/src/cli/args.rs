@@ -92,7 +92,7 @@ pub(super) enum Command {
     )]
     Man {
         /// Folder for the pages; it is created if it is missing
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
         dir: PathBuf,
     },
 }
@@ -127,7 +127,7 @@ pub(super) struct RunArgs {
     #[arg(long = "slo", value_name = "OBJECTIVE", value_parser = Objective::parse)]
     pub(super) objectives: Vec<Objective>,
     /// Folder for report.html and report.json; with --instances, for the folder instance-I
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
     pub(super) report: Option<PathBuf>,
     /// Time at which the warm-up begins, in UTC, such as 2030-01-31T14:00:00Z
     #[arg(long, alias = "startAt", value_name = "TIME", value_parser = unix_second)]
@@ -155,7 +155,7 @@ pub(super) struct MergeArgs {
     #[arg(long = "slo", value_name = "OBJECTIVE", value_parser = Objective::parse)]
     pub(super) objectives: Vec<Objective>,
     /// Folder for report.html and report.json
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
     pub(super) report: Option<PathBuf>,
 }
 
@@ -172,7 +172,7 @@ pub(super) struct CapacityArgs {
     #[arg(long, value_name = "R")]
     rate: Option<f64>,
     /// Folder for the report of the highest rate that meets the objectives
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
     pub(super) report: Option<PathBuf>,
 }
 

@@ -21,10 +21,19 @@ pub(super) fn read(
     file: &mut ConfigFile,
     own: Option<&TrustDomain>,
     upstream: &mut Option<Settings>,
+    overrides: &crate::Overrides,
 ) -> Option<IsolatedParent> {
     #[rustfmt::skip]
     let path = file.optional(KEY, path(), "none",
         "File that `chancery department enrol` wrote at the parent ([departments](reference/departments.md#a-cluster-of-its-own)). It replaces `upstream.authority` and `upstream.parent`; an isolated department may have another upstream CA beside it. Keep the file.")?;
+    let conflict = format!("cannot be combined with {KEY}, which names the parent; remove it");
+    if matches!(upstream, Some(Settings::Parent(_))) {
+        file.report("upstream.authority", conflict);
+        return None;
+    }
+    if overrides.skips_enrolment {
+        return None;
+    }
     let enrolment = file.check(KEY, Enrolment::read(&path))?;
     if own?.as_str() != enrolment.trust_domain {
         let (name, wanted) = (&enrolment.department, &enrolment.trust_domain);
@@ -35,11 +44,8 @@ pub(super) fn read(
         return None;
     }
     let is_isolated = enrolment.trust_domain != enrolment.parent_trust_domain;
-    if matches!(upstream, Some(Settings::Parent(_))) || upstream.is_some() && !is_isolated {
-        file.report(
-            "upstream.authority",
-            format!("cannot be combined with {KEY}, which names the parent; remove it"),
-        );
+    if upstream.is_some() && !is_isolated {
+        file.report("upstream.authority", conflict);
         return None;
     }
     let settings = ParentSettings {

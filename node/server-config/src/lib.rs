@@ -248,7 +248,7 @@ impl Config {
         };
         overrides.apply(&mut table);
         let mut file = ConfigFile::new(table.clone());
-        let config = read::config(&mut file);
+        let config = read::config(&mut file, overrides);
         match (config, file.finish()) {
             (Some(config), problems) if problems.is_empty() => Ok(Self {
                 written: values::Written(table),

@@ -26,6 +26,9 @@ pub struct Overrides {
     pub bind_address: Option<String>,
     /// The port in `api.address`.
     pub server_port: Option<u16>,
+    /// Does not open `upstream.enrolment_file`, the only file that parsing reads. The result then
+    /// lacks the parent, so no server may run with it.
+    pub skips_enrolment: bool,
 }
 
 impl Overrides {
@@ -109,6 +112,7 @@ mod tests {
             admin_socket: Some("/run/x.sock".into()),
             bind_address: Some("127.0.0.1".into()),
             server_port: Some(9_443),
+            skips_enrolment: false,
         };
         let config = Config::parse_with(&file(""), "x.toml", &overrides).unwrap();
         let written = "trust_domain = \"other.org\"\ndata_dir = \"/srv\"\nlog_level = \"debug\"\n\

@@ -44,7 +44,7 @@ const INTERMEDIATE_DIVISOR: u32 = 6;
 
 /// Reads all keys. Returns `None` only if a problem was reported.
 #[rustfmt::skip]
-pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
+pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Option<Config> {
     let trust_domain = file.required("trust_domain", text(255),
         "Name of the trust domain, without `spiffe://`. Must be the same on every node, and cannot be changed later.");
     let trust_domain = trust_domain.and_then(|name| file.check("trust_domain", TrustDomain::parse(&name)));
@@ -120,7 +120,7 @@ pub(super) fn config(file: &mut ConfigFile) -> Option<Config> {
     let recovery = super::recovery::read(file, &cluster);
     let sign_in = chancery_sign_in::Settings::read(file);
     let mut upstream = upstream::read(file, keys.as_ref(), &plugins);
-    let isolated_parent = enrolment::read(file, trust_domain.as_ref(), &mut upstream);
+    let isolated_parent = enrolment::read(file, trust_domain.as_ref(), &mut upstream, overrides);
     let issuance = issuance(file, keys.as_ref(), upstream.as_ref());
     let platforms = chancery_platform::Platform::read_all(file, issuance.jwt_issuer.as_deref(), &sign_in);
     let metrics = file.optional("metrics.address", bind(), "no listener",

@@ -22,7 +22,7 @@ const fn one_of(of: &'static [&'static str]) -> Kind {
 /// All keys, in the order of the documentation.
 pub static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
     let mut file = ConfigFile::new(Table::new());
-    super::read::config(&mut file);
+    super::read::config(&mut file, &crate::Overrides::default());
     file.keys().to_vec()
 });
 

@@ -12,7 +12,11 @@ const CONFLICT: u16 = 409;
 
 /// Checks the file alone, because a hook has neither the servers' volumes nor their secrets.
 pub(super) fn validate(verb: &K8sValidate, host: &mut Host<'_>) -> anyhow::Result<()> {
-    Config::load_with(&verb.config, &Overrides::default(), Some(host.variable))?;
+    let overrides = Overrides {
+        skips_enrolment: true,
+        ..Overrides::default()
+    };
+    Config::load_with(&verb.config, &overrides, Some(host.variable))?;
     host.out("The configuration is valid.\n")?;
     Ok(())
 }

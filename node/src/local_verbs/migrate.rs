@@ -5,6 +5,7 @@ use std::io::{self, Read as _};
 
 use anyhow::{Context as _, bail};
 use chancery_admin_client::Host;
+use chancery_cli::is_stdout;
 use chancery_commands::{MigrateConfig, ServerFlags};
 use chancery_config::spire::{Program, Source, write_converted};
 use chancery_config::{hcl, read_text};
@@ -46,7 +47,7 @@ pub(super) fn config(verb: &MigrateConfig, host: &mut Host<'_>) -> anyhow::Resul
     for problem in &translation.left_open {
         lines.push(format!("the converted file still has a problem: {problem}"));
     }
-    match &verb.out {
+    match verb.out.as_ref().filter(|out| !is_stdout(out)) {
         Some(out) => {
             let out_shown = out.display();
             write_converted(out, &translation.toml)

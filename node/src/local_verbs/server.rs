@@ -32,6 +32,7 @@ pub(super) fn run(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Result<()>
 /// The configuration, if a server can start with it, and warnings.
 fn checked(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Result<(Config, Vec<Problem>)> {
     let file = flags.config.clone();
+    let dash = chancery_cli::dash_warning([flags.data_dir.as_deref(), flags.log_file.as_deref()]);
     let (mut config, mut warnings) = match ServerConf::read(&flags, host)? {
         Some(conf) => {
             let SingleNode {
@@ -49,6 +50,7 @@ fn checked(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Result<(Config, V
     warnings.extend(config.lifetime_warnings());
     warnings.extend(config.web.warning());
     warnings.extend(config.sign_in.warnings());
+    warnings.extend(dash.map(|text| Problem::new("", text)));
     Ok((config, warnings))
 }
 
@@ -163,6 +165,7 @@ fn load(flags: ServerFlags, host: &Host<'_>) -> Result<Config, ConfigErrors> {
         admin_socket: flags.socket_path,
         bind_address: flags.bind_address,
         server_port: flags.server_port,
+        skips_enrolment: false,
     };
     let variable = flags.expand_env.then_some(host.variable);
     Config::load_with(&flags.config, &overrides, variable)

@@ -19,7 +19,7 @@ pub(super) struct Bundles {
     #[command(flatten)]
     common: Common,
     /// Folder for bundle.TRUST-DOMAIN.pem and bundle.TRUST-DOMAIN.jwks
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
     write: Option<PathBuf>,
 }
 

@@ -26,7 +26,7 @@ pub(super) struct Fetch {
     #[arg(long)]
     silent: bool,
     /// Folder for svid.N.token and its private key, svid.N.jwk
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
     write: Option<PathBuf>,
 }
 

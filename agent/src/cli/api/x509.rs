@@ -25,7 +25,7 @@ pub(super) struct X509 {
     #[arg(long)]
     silent: bool,
     /// Folder for svid.N.pem, svid.N.key, bundle.N.pem and federated_bundle.N.M.pem
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
     write: Option<PathBuf>,
 }
 

@@ -80,10 +80,10 @@ pub(super) struct Exec {
     #[arg(long = "socketPath", value_name = "PATH")]
     socket_path: Option<PathBuf>,
     /// Private folder for the files, which are below "current" (default: a new temporary folder)
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
     dir: Option<PathBuf>,
     /// Writes the files directly into this folder, which others may use, and leaves them there
-    #[arg(long, value_name = "DIR", conflicts_with = "dir")]
+    #[arg(long, value_name = "DIR", conflicts_with = "dir", value_parser = chancery_cli::not_stdout())]
     write: Option<PathBuf>,
     /// SPIFFE ID of the identity to use (default: the first identity)
     #[arg(long = "spiffeID", value_name = "ID")]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use chancery_base::printable;
+use chancery_cli::is_stdout;
 use chancery_config::read_text;
 use chancery_config::spire::{Severity, Source, expand, write_converted};
 use clap::Args;
@@ -81,7 +82,7 @@ impl MigrateConfig {
                 lost.join(", ")
             ));
         }
-        match &self.out {
+        match self.out.as_ref().filter(|out| !is_stdout(out)) {
             Some(out) => {
                 let shown = out.display();
                 write_converted(out, &converted.toml)

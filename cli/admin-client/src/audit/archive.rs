@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
     The exit code is 1 if a node did not answer, or if events were lost since the last run.")]
 pub struct Flags {
     /// The folder of the archive; it is created if it is missing
-    #[arg(value_name = "DIR")]
+    #[arg(value_name = "DIR", value_parser = chancery_cli::not_stdout())]
     dir: PathBuf,
     /// Keeps running and copies new events; waits for servers that restart
     #[arg(long)]

@@ -63,7 +63,7 @@ struct Stream {
     #[arg(long)]
     follow: bool,
     /// File that remembers what was printed; the next run resumes after that
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = chancery_cli::not_stdout())]
     cursor: Option<PathBuf>,
     /// Prints only this log: admin, issuance, refusals or checkpoints; may be repeated
     #[arg(long = "log", value_name = "LOG", value_parser = log_name)]

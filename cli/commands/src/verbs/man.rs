@@ -13,7 +13,7 @@ use crate::grammar;
 #[command(after_help = "Example:\n  chancery man -dir /usr/local/share/man/man1")]
 pub(crate) struct Man {
     /// Folder for the pages; it is created if it is missing
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
     dir: PathBuf,
 }
 

@@ -48,6 +48,11 @@ impl Verb {
 
 impl Export {
     async fn export(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
+        if chancery_cli::is_stdout(&self.write) {
+            return Err(CliError::Flags(
+                "-write cannot be standard output; pass a folder",
+            ));
+        }
         if self.write.is_empty() {
             return Err(CliError::Flags("write must be specified"));
         }

@@ -71,7 +71,7 @@ pub struct NodeFlags {
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_533))]
     pub port: Option<u16>,
     /// For the first server: file for the recovery key, in place of the terminal. If it exists, its key is used
-    #[arg(long = "recoveryKeyFile", value_name = "FILE")]
+    #[arg(long = "recoveryKeyFile", value_name = "FILE", value_parser = chancery_cli::not_stdout())]
     pub recovery_key_file: Option<PathBuf>,
     /// TOML file with further keys for the new configuration
     #[arg(long = "extraConfig", value_name = "FILE")]

@@ -1,6 +1,6 @@
 //! Creates the recovery key, gives it to the user, and reads it back.
 
-use std::io::Write as _;
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -64,16 +64,16 @@ pub(in crate::local_verbs) fn create(
         .or((!host.stdout_is_terminal).then_some(default));
     let key = RecoveryKey::generate();
     // The user must have the key before any server encrypts for it.
-    host.out(&deliver(&key, file.as_deref())?)?;
+    let advice = deliver(&key, file.as_deref(), host.stdout)?;
+    host.report_on(file.as_deref(), &advice)?;
     // By the time, it also wins against a key that only a stopped member has.
     let generation = generation
         .saturating_add(1)
         .max(host.now_unix_s.unsigned_abs());
     folder.set_key(&key.writer_key(&cluster_id, generation))?;
     if !old_id.is_empty() {
-        host.out(&format!(
-            "Existing backups still need the previous key, {old_id}.\n"
-        ))?;
+        let text = format!("Existing backups still need the previous key, {old_id}.\n");
+        host.report_on(file.as_deref(), &text)?;
     }
     if is_packaged && Path::new("/run/systemd/system").exists() {
         let started = Command::new("systemctl")
@@ -83,16 +83,26 @@ pub(in crate::local_verbs) fn create(
             host.err("Warning: run `systemctl start chancery-full-backup.path` as root, so that changes start a backup\n")?;
         }
     }
-    wait_for_members(&config, &key.id(), host)
+    let outcome = wait_for_members(&config, &key.id(), host)?;
+    Ok(host.report_on(file.as_deref(), &outcome)?)
 }
 
 /// Writes a new key to a new file, or else into the returned text, which says what to do with it.
 pub(in crate::local_verbs) fn deliver(
     key: &RecoveryKey,
     file: Option<&Path>,
+    stdout: &mut dyn Write,
 ) -> anyhow::Result<Zeroizing<String>> {
     let id = key.id();
+    let write_to = |out: &mut dyn Write| {
+        writeln!(out, "# Chancery recovery key {id}\n{}", *key.to_text())?;
+        out.flush()
+    };
     let what = match file {
+        Some(path) if chancery_cli::is_stdout(path) => {
+            write_to(stdout).context("cannot write the key to standard output")?;
+            format!("Wrote the recovery key {id} to standard output.")
+        }
         Some(path) => {
             let write = || {
                 let mut file = std::fs::File::options()
@@ -100,7 +110,7 @@ pub(in crate::local_verbs) fn deliver(
                     .create_new(true)
                     .mode(0o600)
                     .open(path)?;
-                writeln!(file, "# Chancery recovery key {id}\n{}", *key.to_text())?;
+                write_to(&mut file)?;
                 file.sync_all()?;
                 std::fs::File::open(std::path::absolute(path)?.with_file_name(""))?.sync_all()
             };
@@ -148,7 +158,7 @@ pub(in crate::local_verbs) fn read(file: Option<&PathBuf>) -> anyhow::Result<Rec
     RecoveryKey::find(&bytes).with_context(|| path.display().to_string())
 }
 
-fn wait_for_members(config: &Config, id: &str, host: &mut Host<'_>) -> anyhow::Result<()> {
+fn wait_for_members(config: &Config, id: &str, host: &mut Host<'_>) -> anyhow::Result<String> {
     let waited = Stopwatch::start();
     loop {
         let mut others = members(config, host)?;
@@ -164,12 +174,12 @@ fn wait_for_members(config: &Config, id: &str, host: &mut Host<'_>) -> anyhow::R
                 )
             }
             Some(_) => std::thread::sleep(LOOK_INTERVAL),
-            None if others.is_empty() => return Ok(host.out("All servers use the new key.\n")?),
+            None if others.is_empty() => return Ok("All servers use the new key.\n".into()),
             None => {
                 let ids = Vec::from_iter(others.into_iter().map(|member| member.id)).join(", ");
-                return Ok(host.out(&format!(
+                return Ok(format!(
                     "These nodes do not answer or run an older version, and will use the key after their next start: {ids}\n"
-                ))?);
+                ));
             }
         }
     }

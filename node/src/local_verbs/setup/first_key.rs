@@ -56,7 +56,7 @@ pub(super) fn create(
         }
         None => {
             let key = RecoveryKey::generate();
-            machine.say(&deliver(&key, file.as_deref())?)?;
+            machine.say(&deliver(&key, file.as_deref(), &mut std::io::stdout())?)?;
             key
         }
     };

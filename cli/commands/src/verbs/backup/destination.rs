@@ -10,6 +10,7 @@ use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::part_file::Part;
 use chancery_admin_client::session::Format;
+use chancery_cli::{STDOUT_IS_TERMINAL, is_stdout};
 use clap::Args;
 
 use super::directory;
@@ -24,7 +25,7 @@ pub(super) struct Destination {
     #[arg(long)]
     force: bool,
     /// Writes chancery-TIME-CLUSTER.backup in this directory, instead of -file
-    #[arg(long, value_name = "DIR", conflicts_with = "file")]
+    #[arg(long, value_name = "DIR", conflicts_with = "file", value_parser = chancery_cli::not_stdout())]
     directory: Option<PathBuf>,
     /// Then deletes all but the newest N backups of the same cluster in -directory
     #[arg(long, value_name = "N", conflicts_with = "file", value_parser = clap::value_parser!(u16).range(1..))]
@@ -53,14 +54,12 @@ impl Destination {
     pub(super) fn open(&self, host: &Host<'_>) -> Result<Writer, CliError> {
         let part = match &self.directory {
             Some(directory) => Some(directory::create_part(directory)?),
-            None if self.file() != Path::new("-") => {
+            None if !is_stdout(self.file()) => {
                 self.check_free()?;
                 Some(Part::create(self.file())?)
             }
             None if host.stdout_is_terminal => {
-                return Err(CliError::Flags(
-                    "standard output is a terminal: redirect it to a file, and do not pass -t to kubectl exec",
-                ));
+                return Err(CliError::Flags(STDOUT_IS_TERMINAL));
             }
             None => None,
         };

@@ -21,7 +21,7 @@ pub struct BackupFull {
     #[arg(long = "expandEnv")]
     pub expand_env: bool,
     /// Directory for the file
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
     pub directory: PathBuf,
     /// Then keeps only this server's first file of the last N days, and the five newest others
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
@@ -45,7 +45,7 @@ pub struct BackupRecoveryKey {
     /// Replaces the cluster's key. Existing backups still need the old one
     #[arg(long)]
     pub replace: bool,
-    /// New file for the key. By default a terminal shows it; without one it goes to /etc/credstore/chancery.recovery-key
+    /// New file for the key, or - for standard output. By default a terminal shows it; without one it goes to /etc/credstore/chancery.recovery-key
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
 }

@@ -24,7 +24,7 @@ use serde_json::json;
     It works without a quorum. The archive names what it lacks, and has no keys, PINs or tokens."
 )]
 pub(crate) struct Flags {
-    /// The archive to write; by default chancery-debug-TIME.tar.gz
+    /// The archive to write, or - for standard output; by default chancery-debug-TIME.tar.gz
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -37,13 +37,17 @@ impl Flags {
             let bundle = collect(session).await?;
             let missing = bundle.missing().to_vec();
             input::warn(&missing, session.host())?;
+            let host = session.host();
+            let stdout = (!host.stdout_is_terminal).then_some(&mut host.stdout);
             let path = bundle
-                .write("chancery", self.file.as_deref())
+                .write("chancery", self.file.as_deref(), stdout)
                 .map_err(|error| CliError::Message(error.to_string()))?;
-            session.print_struct(
-                &json!({"file": path.to_string_lossy(), "missing": missing}),
-                || summary(&path),
-            )
+            let report = json!({"file": path.to_string_lossy(), "missing": missing});
+            let text = match session.is_json() {
+                true => output::struct_json(&report)?,
+                false => summary(&path),
+            };
+            session.host().report_on(Some(&path), &text)
         })
     }
 }

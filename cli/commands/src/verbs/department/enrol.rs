@@ -9,6 +9,7 @@ use chancery_admin_client::target::absolute;
 use chancery_admin_client::{output, text};
 use chancery_api::chancery::department::v1::{EnrolDepartmentRequest, EnrolDepartmentResponse};
 use chancery_base::printable;
+use chancery_cli::is_stdout;
 use chancery_config::HostPort;
 use clap::Args;
 use serde_json::json;
@@ -41,7 +42,7 @@ pub(crate) struct Enrol {
         value_delimiter = ','
     )]
     parent_addresses: Vec<HostPort>,
-    /// File to write, readable by its owner alone; by default NAME.enrolment.json. An existing file is replaced
+    /// File to write, readable by its owner alone, or - for standard output; by default NAME.enrolment.json. An existing file is replaced
     #[arg(long, value_name = "FILE")]
     write: Option<PathBuf>,
     #[command(flatten)]
@@ -69,21 +70,26 @@ impl Enrol {
             .write
             .clone()
             .unwrap_or_else(|| format!("{}.enrolment.json", self.name).into());
-        if path.metadata().is_ok_and(|found| !found.is_file()) {
+        let is_file = !is_stdout(&path);
+        if is_file && path.metadata().is_ok_and(|found| !found.is_file()) {
             return Err(CliError::Message(format!(
                 "{} is not a regular file; choose another -write",
                 path.display()
             )));
         }
         // The server returns the token only once, so the file is created first.
-        let part = Part::create(&path)?;
+        let part = is_file.then(|| Part::create(&path)).transpose()?;
         let mut client = client(session).await?;
         let enrolment = session
             .call(client.enrol_department(request(message)))
             .await?;
-        part.finish(enrolment.file.as_bytes(), &path)?;
-
-        let path = absolute(&path).display().to_string();
+        let path = if let Some(part) = part {
+            part.finish(enrolment.file.as_bytes(), &path)?;
+            absolute(&path).display().to_string()
+        } else {
+            session.out(&enrolment.file)?;
+            path.display().to_string()
+        };
         let text = match session.is_json() {
             true => output::value_json(&json!({
                 "path": path,
@@ -93,13 +99,16 @@ impl Enrol {
             }))?,
             false => next_steps(&enrolment, &path),
         };
-        session.out(&text)
+        session.host().report_on(self.write.as_deref(), &text)
     }
 }
 
 fn next_steps(enrolment: &EnrolDepartmentResponse, path: &str) -> String {
     let nodes = text::count(enrolment.nodes as usize, "node", "nodes");
     let until = text::date(enrolment.expires_at);
+    if is_stdout(path) {
+        return format!("Keep the enrolment secret: its token admits {nodes} until {until}.\n");
+    }
     let (shown, trust_domain) = (printable(path), &enrolment.trust_domain);
     format!(
         "Wrote {shown}. Keep it secret: its token admits {nodes} until {until}.\n\

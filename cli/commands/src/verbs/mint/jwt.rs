@@ -54,7 +54,7 @@ pub(crate) struct Mint {
     /// Audience of the JWT-SVID; required, and may be repeated
     #[arg(long, value_name = "NAME")]
     audience: Vec<String>,
-    /// File for the token; by default standard output
+    /// File for the token; by default, or with -, standard output
     #[arg(
         long,
         value_name = "FILE",
@@ -107,6 +107,9 @@ impl Mint {
         if self.write.is_empty() {
             let name = "spire.api.server.svid.v1.MintJWTSVIDResponse";
             return session.print(name, &answer, || Ok(token + "\n"));
+        }
+        if chancery_cli::is_stdout(&self.write) {
+            return session.out(&token);
         }
         let path = cleaned(Path::new(&self.write));
         write(&path, token.as_bytes(), Readers::Owner)

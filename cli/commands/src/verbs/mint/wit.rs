@@ -59,7 +59,7 @@ pub(crate) struct Mint {
         value_parser = duration
     )]
     ttl: Duration,
-    /// Folder for the files token and key; by default standard output
+    /// Folder for the files token and key; by default, or with -, standard output
     #[arg(
         long,
         value_name = "FOLDER",
@@ -155,7 +155,7 @@ impl Mint {
             .ok_or(CliError::Flags("server response missing token"))?;
         warn_if_capped("WIT-SVID", &svid.token, self.ttl, session)?;
 
-        if self.write.is_empty() {
+        if self.write.is_empty() || chancery_cli::is_stdout(&self.write) {
             let minted = Minted {
                 private_key: &jwk,
                 svid: Svid::from(&svid),

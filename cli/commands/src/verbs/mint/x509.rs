@@ -56,7 +56,7 @@ pub(crate) struct Mint {
     /// A DNS name for the X.509-SVID; may be repeated
     #[arg(long, value_name = "NAME")]
     dns: Vec<String>,
-    /// Folder for svid.pem, key.pem and bundle.pem; by default standard output
+    /// Folder for svid.pem, key.pem and bundle.pem; by default, or with -, standard output
     #[arg(
         long,
         value_name = "FOLDER",
@@ -144,7 +144,7 @@ impl Mint {
                 .map(|authority| authority.asn1)
                 .collect(),
         };
-        if self.write.is_empty() {
+        if self.write.is_empty() || chancery_cli::is_stdout(&self.write) {
             return session.print_struct(&minted, || minted.pretty());
         }
         minted.write(Path::new(&self.write), session)

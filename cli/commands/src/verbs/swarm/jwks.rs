@@ -33,7 +33,7 @@ pub(crate) struct Jwks {
     kind: Tokens,
     /// Folder that a web host serves at the swarm's issuer URL; receives the discovery document and
     /// the keys of WAGs and WIT-SVIDs
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
     write: Option<PathBuf>,
     #[command(flatten)]
     pub(super) common: Common,

@@ -10,6 +10,7 @@ use chancery_admin_client::session::{ANSWER_BYTES_MAX, Common, Session, request}
 use chancery_api::chancery::swarm::v1::minter_client::MinterClient;
 use chancery_api::chancery::swarm::v1::{MintRequest, Names, Template};
 use chancery_base::printable;
+use chancery_cli::is_stdout;
 use chancery_client::wit::{WitKey, WitKeyType};
 use chancery_identity::swarm::{BATCH_MAX, MINT_METHOD};
 use clap::{ArgGroup, Args};
@@ -86,7 +87,7 @@ pub(crate) struct Mint {
     /// File with the access token of the user for whom they act; - reads standard input
     #[arg(long = "userTokenFile", value_name = "FILE", conflicts_with = "parent")]
     user_token_file: Option<String>,
-    /// Folder for the identities; by default standard output
+    /// Folder for the identities; by default, or with -, standard output
     #[arg(long, value_name = "DIR")]
     write: Option<PathBuf>,
     #[command(flatten)]
@@ -121,6 +122,11 @@ struct Order {
 }
 
 impl Mint {
+    /// `None` for standard output.
+    fn folder(&self) -> Option<&PathBuf> {
+        self.write.as_ref().filter(|path| !is_stdout(path))
+    }
+
     pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let parent = self.parent.as_deref().map(Agent::read).transpose()?;
         let user_token = self
@@ -146,7 +152,7 @@ impl Mint {
             bundle_pem: folder::bundle_pem(session, &kinds).await?,
             kinds,
         };
-        if let Some(parent) = &self.write {
+        if let Some(parent) = self.folder() {
             folder::create_parent(parent)?;
         }
 
@@ -172,7 +178,7 @@ impl Mint {
             return result;
         }
         // Identities of the calls before a failed one are valid, so they are printed too.
-        if self.write.is_none() {
+        if self.folder().is_none() {
             minted.bundle_pem = order.bundle_pem;
         }
         minted.print("Minted", session)?;
@@ -239,7 +245,7 @@ impl Mint {
         }
         for (identity, key) in identities.into_iter().zip(&keys) {
             let credentials = Credentials::new(identity, key.as_ref())?;
-            minted.identities.push(match &self.write {
+            minted.identities.push(match self.folder() {
                 Some(parent) => credentials.create_in(parent, &order.bundle_pem)?,
                 None => credentials,
             });
