@@ -67,6 +67,8 @@ pub struct Follower {
     pub members: Members,
     /// The status of this node.
     pub this: Arc<dyn SelfStatus>,
+    /// Seconds for which the parent's new roots should wait for this cluster's kubelets.
+    pub bundle_sync_seconds: u32,
 }
 
 /// An open stream, with its first response.
@@ -193,10 +195,11 @@ impl Follower {
     fn report(&self, own: &watch::Sender<StatusResponse>) -> AttachRequest {
         let (status, now) = (own.borrow().clone(), self.state.earlier_clock());
         let bundle = self.is_isolated.then(|| (self.bundles.own)()).flatten();
+        let name = self.parent.name();
         let directory = self.state.local();
         AttachRequest {
             membership: Some(returns::membership(&directory)),
-            clusters: health::own(&directory, status, self.parent.name(), now),
+            clusters: health::own(&directory, status, name, self.bundle_sync_seconds, now),
             bundle,
             held_bundles: None,
         }

@@ -31,6 +31,7 @@ pub fn own(
     directory: &Directory,
     status: StatusResponse,
     name: &str,
+    bundle_sync_seconds: u32,
     now: i64,
 ) -> Vec<ClusterReport> {
     let mut conditions = status.conditions;
@@ -63,6 +64,7 @@ pub fn own(
             .own()
             .is_some_and(|own| own.suspended),
         cluster_id: status.cluster_id,
+        bundle_sync_seconds,
         locks_digest: locks::digest_of(&locks::recorded(directory)),
         members: directory
             .members()

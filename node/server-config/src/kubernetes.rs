@@ -2,12 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use chancery_attest::k8s_psat::ClusterSettings;
 use chancery_cluster::stateful_set::PodAddresses;
 use chancery_config::WhenAbsent::{Absent, Required};
-use chancery_config::{ConfigFile, HostPort, Key, Kind, Problem, key, path, tables, text};
+use chancery_config::{
+    ConfigFile, HostPort, Key, Kind, Problem, duration, key, path, tables, text,
+};
 use chancery_identity::id::TrustDomain;
+use chancery_issuance::authority::kubelets::SYNC_SECONDS_MAX;
 use chancery_kubernetes::{ApiServer, Resource};
 use chancery_registrar::Settings;
 use serde::Deserialize;
@@ -29,6 +33,8 @@ pub struct Kubernetes {
     pub registrars: Vec<Settings>,
     /// Where the trust bundle is published.
     pub bundle_config_maps: Vec<BundleConfigMap>,
+    /// Seconds within which kubelets update these ConfigMaps in pods; 0 if there are none.
+    pub bundle_sync_seconds: u32,
     /// The StatefulSet of the servers.
     pub stateful_set: Option<StatefulSet>,
 }
@@ -140,17 +146,20 @@ pub(super) fn read(file: &mut ConfigFile, trust_domain: Option<&TrustDomain>, ow
 
     let maps = file.or(CONFIG_MAPS, tables(CLUSTERS_MAX, CONFIG_MAP_KEYS), "[]",
         "ConfigMaps to which the leader writes the trust bundle, for agents that start.");
-    let bundle_config_maps = maps.into_iter().filter_map(|raw: RawConfigMap| Some(BundleConfigMap {
+    let bundle_config_maps: Vec<_> = maps.into_iter().filter_map(|raw: RawConfigMap| Some(BundleConfigMap {
         path: file.check(CONFIG_MAPS, object_path(Resource::v1("", "configmaps"), &raw.name))?,
         key: raw.key.unwrap_or_else(|| "bundle.crt".into()),
         kubeconfig: raw.kube_config_file,
     })).collect();
+    let sync_time = file.or("kubernetes.bundle_sync_time", duration(Duration::ZERO, Duration::from_secs(SYNC_SECONDS_MAX.into())), "\"100s\"",
+        "A new root [waits this long](concepts/authorities.md#kubelets) before it signs, so that kubelets can update these ConfigMaps in pods.");
+    let bundle_sync_seconds = if bundle_config_maps.is_empty() { 0 } else { u32::try_from(sync_time.as_secs()).unwrap_or(SYNC_SECONDS_MAX) };
 
     let name = file.optional(STATEFUL_SET, text(320), "none",
         "`NAMESPACE/NAME` of the StatefulSet that runs the servers. [Its pods become the members](reference/helm-chart.md#members-and-volumes), without tokens.");
     let kubeconfig = file.optional("kubernetes.stateful_set.kube_config_file", path(), "the pod's service account", KUBECONFIG.meaning);
     let stateful_set = name.and_then(|name| file.check(STATEFUL_SET, stateful_set(&name, kubeconfig, own?, cluster)));
-    Kubernetes { attested_clusters, registrars, bundle_config_maps, stateful_set }
+    Kubernetes { attested_clusters, registrars, bundle_config_maps, bundle_sync_seconds, stateful_set }
 }
 
 fn stateful_set(

@@ -69,7 +69,7 @@ const TABLE: &[(&str, &str, Scope, Effect)] = &[
     ("keys.pkcs11", "init_parameters", NodeSecret, Restart),
     ("keys.pkcs11", "wrappable_keys", Cluster, Restart),
     ("keys.plugin", "shared concurrency", Node, Restart),
-    ("kubernetes", "registrars bundle_config_maps", Cluster, Restart),
+    ("kubernetes", "registrars bundle_config_maps bundle_sync_time", Cluster, Restart),
     ("kubernetes.bundle_config_maps[]", "name key", Cluster, Restart),
     ("kubernetes.bundle_config_maps[]", "kube_config_file", Node, Restart),
     ("kubernetes.registrars[]", "name cluster_domain class_name enforce_departments watch_classless ignore_namespaces parent_id_template", Cluster, Restart),

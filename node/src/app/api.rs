@@ -177,6 +177,7 @@ impl Api {
             return_within: config.agents.return_within,
             enrolment_file: config.enrolment_file(),
             refresh_hint: config.web.refresh_hint(),
+            bundle_sync_seconds: config.kubernetes.bundle_sync_seconds,
         };
         let health = HealthService::new(issuer.clone(), parts.agent_port.clone());
         let services = admin

@@ -42,6 +42,7 @@ pub(super) fn spawn_department_tasks(
         bundles: estate_bundles(parts.issuance.issuer.clone()),
         members: parts.cluster.members.clone(),
         this: Arc::new(parts.health.clone()),
+        bundle_sync_seconds: parts.config.kubernetes.bundle_sync_seconds,
     };
     tasks.spawn(follower.run());
 }

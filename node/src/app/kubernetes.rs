@@ -61,8 +61,13 @@ pub(super) fn pod_membership(parts: &Parts) -> Option<PodMembership> {
 }
 
 async fn publish_bundle(map: BundleConfigMap, state: StateHandle, issuer: Issuer) {
+    // The ConfigMaps of different Kubernetes clusters usually have the same path.
+    let name = match &map.kubeconfig {
+        Some(file) => format!("{} of {}", map.path, file.display()),
+        None => map.path.clone(),
+    };
     let api = ApiServer::new(map.kubeconfig);
-    let condition = BUNDLE_NOT_PUBLISHED.scoped(&map.path);
+    let condition = BUNDLE_NOT_PUBLISHED.scoped(&name);
     let (mut published, mut age) = (String::new(), Stopwatch::start());
     loop {
         let pem = issuer.bundle().to_pem();
@@ -78,11 +83,8 @@ async fn publish_bundle(map: BundleConfigMap, state: StateHandle, issuer: Issuer
                     condition.clear();
                 }
                 Err(error) => {
-                    condition.raise(format!(
-                        "cannot write the trust bundle to {}: {error}",
-                        map.path
-                    ));
-                    tracing::warn!(config_map = map.path, %error, "cannot publish the trust bundle; retrying");
+                    condition.raise(format!("cannot write the trust bundle to {name}: {error}"));
+                    tracing::warn!(config_map = name, %error, "cannot publish the trust bundle; retrying");
                     sleep(POLL_INTERVAL).await;
                 }
             }

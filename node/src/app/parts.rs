@@ -115,6 +115,7 @@ impl Parts {
                 ledger: issuance.ledger.clone(),
                 reports: reports.clone(),
                 refresh_hint: config.web.refresh_hint(),
+                bundle_sync_seconds: config.kubernetes.bundle_sync_seconds,
             },
             settings: SettingsService {
                 state: state.clone(),

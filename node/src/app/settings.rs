@@ -35,6 +35,7 @@ pub(super) fn new_authorities(config: &Config) -> AuthoritySettings {
         trust_domain: config.trust_domain.clone(),
         kinds: issued_kinds(config),
         refresh_hint: config.web.refresh_hint(),
+        bundle_sync_seconds: config.kubernetes.bundle_sync_seconds,
     }
 }
 

@@ -48,7 +48,7 @@ pub(crate) struct Rotate {
     /// Rotates only this kind; may be repeated
     #[arg(long = "kind", value_name = "KIND", value_parser = ["x509", "jwt", "wit", "wag", "access"])]
     kinds: Vec<String>,
-    /// Time for all waits together; by default 2m, and without -compromised also the partners' refresh hint
+    /// Time for all waits together; by default 2m, and without -compromised also the time for partners and kubelets
     #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
     wait: Option<Duration>,
     /// Activates without departments, partners and nodes that are missing, and revokes after -wait in spite of holders
@@ -167,9 +167,10 @@ impl Rotate {
         } else {
             plan.refresh_hint.into()
         };
+        let verifiers = u64::max(partners, plan.bundle_sync_seconds.into());
         let wait = self
             .wait
-            .unwrap_or(DEFAULT_WAIT + Duration::from_secs(partners));
+            .unwrap_or(DEFAULT_WAIT + Duration::from_secs(verifiers));
         let limit = if self.force {
             wait.saturating_add(FORCED_TIME)
         } else {

@@ -134,7 +134,7 @@ kinds! {
         remedy: "Retire downstream clusters that are gone. In the others, raise `issuance.ca_ttl` or let the nodes share authorities.",
         runbook: "reference/nested.md#jwt-keys-of-downstream-servers";
     ROOT_WAITS_FOR_PARTNERS: "root_waits_for_partners", Warning,
-        meaning: "A new member, or the first shared authority after a move to an HSM, does not sign until federation partners can have fetched its root.",
+        meaning: "A new member, or the first shared authority after a move to an HSM, does not sign until federation partners and kubelets can have fetched its root.",
         remedy: "Wait. It signs at once if no other authority can.",
         runbook: "concepts/authorities.md#federation-partners";
 }

@@ -65,6 +65,8 @@ pub struct AuthoritySettings {
     pub kinds: Vec<AuthorityKind>,
     /// Seconds within which partners fetch the bundle from this node; 0 without a bundle endpoint.
     pub refresh_hint: u32,
+    /// Seconds within which kubelets update the ConfigMaps with the bundle; 0 if there are none.
+    pub bundle_sync_seconds: u32,
 }
 
 /// Creates and rotates authorities on this node. Cheap to clone.

@@ -14,6 +14,7 @@ mod issuer;
 mod key_check;
 mod key_cleanup;
 pub mod keys;
+pub mod kubelets;
 mod logins;
 mod manual_rotation;
 mod needs;

@@ -42,6 +42,8 @@ pub struct InvitationsService {
     pub enrolment_file: Option<PathBuf>,
     /// Refresh hint of this node's bundle endpoint in seconds; 0 if it has none.
     pub refresh_hint: u32,
+    /// Seconds within which kubelets update this cluster's ConfigMaps with the bundle.
+    pub bundle_sync_seconds: u32,
     /// `agents.return_within` in seconds.
     pub return_within: u32,
 }

@@ -13,6 +13,7 @@ use chancery_cluster::token::NodeToken;
 use chancery_common_services::status;
 use chancery_department::enrol;
 use chancery_identity::id::SpiffeId;
+use chancery_issuance::authority::kubelets::sync_seconds;
 use chancery_issuance::upstream::parent::Enrolment;
 use chancery_raft_store::apply::hidden_token;
 use chancery_raft_store::command::{
@@ -252,13 +253,18 @@ impl InvitationsService {
             .authorities(AuthorityKind::X509)
             .into_iter()
             .rfind(|a| a.status() == AuthorityStatus::Active);
+        let sync = sync_seconds(
+            &self.state.local(),
+            AuthorityKind::X509,
+            self.bundle_sync_seconds,
+        );
         let hint = self
             .state
             .members()
             .statuses()
             .values()
             .map(|status| status.refresh_hint)
-            .fold(self.refresh_hint, u32::max);
+            .fold(self.refresh_hint.max(sync), u32::max);
         let response = RedeemResponse {
             token: NodeToken::new(
                 self.state.consensus(),

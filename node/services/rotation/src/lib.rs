@@ -59,6 +59,8 @@ pub struct RotationService {
     pub reports: Reports,
     /// Seconds within which partners fetch the bundle.
     pub refresh_hint: u32,
+    /// Seconds within which kubelets update this cluster's ConfigMaps with the bundle.
+    pub bundle_sync_seconds: u32,
 }
 
 /// The earliest stage with something missing is that of the whole kind.

@@ -4,6 +4,7 @@
 //! and its ID has the last insertion sequence, by which a later run selects the same ones.
 
 use chancery_api::chancery::rotation::v1 as api;
+use chancery_issuance::authority::kubelets::sync_seconds;
 use chancery_issuance::authority::{has_file_key, rotation_id};
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Cluster};
 use tonic::Status;
@@ -67,6 +68,10 @@ pub(crate) fn plan(
             .map(replaced)
             .collect(),
         refresh_hint: service.refresh_hint,
+        bundle_sync_seconds: match request.compromised {
+            true => 0,
+            false => sync_seconds(&directory, AuthorityKind::X509, service.bundle_sync_seconds),
+        },
         file_keys: request.file_keys,
         published: published::select(&directory, request, last, now)?,
         downstream_ids: request.downstream_ids.clone(),

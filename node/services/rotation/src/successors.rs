@@ -6,6 +6,7 @@ use std::sync::Arc;
 use chancery_api::chancery::rotation::v1::TakeStepRequest;
 use chancery_department::roots::lacks_root_of;
 use chancery_inspect::HolderNames;
+use chancery_issuance::authority::kubelets::sync_seconds;
 use chancery_issuance::authority::plan::{learned_at, made_at};
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::AuthorityStatus::{Active, Prepared};
@@ -95,15 +96,19 @@ impl Pass<'_> {
                 .replaced(&[Active])
                 .iter()
                 .any(|a| a.upstream_root == next.upstream_root);
-        let fetched_at = made_at(next).saturating_add(self.service.refresh_hint.into());
-        if self.service.refresh_hint > 0 && now < fetched_at && !has_known_root {
-            self.waits(
-                Stage::Publishing,
-                format!(
-                    "federation partners may not fetch the new key before {}",
-                    rfc3339(fetched_at)
-                ),
-            );
+        // A stolen key is worse than a minute of failed connections.
+        let kubelets = match self.request.compromised {
+            true => 0,
+            false => sync_seconds(&state.local(), self.kind, self.service.bundle_sync_seconds),
+        };
+        let partners = self.service.refresh_hint;
+        for (who, seconds) in [("federation partners", partners), ("kubelets", kubelets)] {
+            let fetched_at = made_at(next).saturating_add(seconds.into());
+            if seconds > 0 && now < fetched_at && !has_known_root {
+                let at = rfc3339(fetched_at);
+                let reason = format!("{who} may not fetch the new key before {at}");
+                self.waits(Stage::Publishing, reason);
+            }
         }
         let clusters = clusters_without(&state.local(), next);
         if !clusters.is_empty() {

@@ -4,12 +4,12 @@ use chancery_raft_store::model::AuthorityStatus;
 use chancery_telemetry::rfc3339;
 
 use super::Driver;
-use crate::authority::has_file_key;
 use crate::authority::plan::{PlanInput, Step, made_at};
+use crate::authority::{has_file_key, kubelets};
 
 impl Driver {
-    /// Why a step must wait: it replaces keys in files by a shared key that federation partners may
-    /// not have fetched yet. As in `rotate`, the old keys sign until then.
+    /// Why a step must wait: it replaces keys in files by a shared key that federation partners or
+    /// kubelets may not have fetched yet. As in `rotate`, the old keys sign until then.
     pub(super) fn move_waits_for_partners(&self, input: &PlanInput, step: &Step) -> Option<String> {
         let Step::Activate { kind, id } = step else {
             return None;
@@ -23,7 +23,12 @@ impl Driver {
             .values()
             .map(|status| status.refresh_hint)
             .fold(self.settings.refresh_hint, u32::max);
-        let known_at = made_at(next) + i64::from(refresh_hint);
+        let sync = kubelets::sync_seconds(
+            &self.state.local(),
+            *kind,
+            self.settings.bundle_sync_seconds,
+        );
+        let known_at = made_at(next) + i64::from(refresh_hint.max(sync));
         let waits = input.now < known_at
             && active().all(|a| a.node_id != 0 && !a.compromised)
             && active().any(|a| {

@@ -5,8 +5,8 @@ use chancery_raft_store::model::{AuthorityKind, AuthorityStatus, KeyIntent, Memb
 use chancery_telemetry::rfc3339;
 
 use super::{Driver, StepError};
-use crate::authority::key_ref;
 use crate::authority::plan::{PlanInput, Step, made_at};
+use crate::authority::{key_ref, kubelets};
 
 impl Driver {
     /// Continues with an authority from before a restore, if this node has its key. Returns whether it does.
@@ -53,8 +53,8 @@ impl Driver {
         Ok(false)
     }
 
-    /// Why a step must wait: it activates this member's first authority before federation partners have
-    /// fetched it, although another member can sign.
+    /// Why a step must wait: it activates this member's first authority before federation partners and
+    /// kubelets have fetched it, although another member can sign.
     pub(super) fn wait_for_partners(&self, input: &PlanInput, step: &Step) -> Option<String> {
         let Step::Activate { kind, id } = step else {
             return None;
@@ -64,9 +64,14 @@ impl Driver {
         let signs =
             |node| of_kind().any(|a| a.node_id == node && a.status() == AuthorityStatus::Active);
         let others = self.members.statuses();
-        let known_at =
-            made_at(next) + i64::from(others.values().map(|status| status.refresh_hint).max()?);
+        let hint = others.values().map(|status| status.refresh_hint).max()?;
         let directory = self.state.local();
+        let sync = kubelets::sync_seconds(&directory, *kind, self.settings.bundle_sync_seconds);
+        // Just after an installation or a recovery, the other members' roots are as new as this one.
+        let has_synced_root = of_kind()
+            .filter(|a| a.status() == AuthorityStatus::Active && others.contains_key(&a.node_id))
+            .any(|a| made_at(a) + i64::from(sync) <= made_at(next));
+        let known_at = made_at(next) + i64::from(hint.max(if has_synced_root { sync } else { 0 }));
         // No partner has a bundle from before the founding.
         let is_founder = directory.cluster().past_epochs.is_empty()
             && directory.member(input.me)?.wanted() == MemberRole::Founding;
