@@ -98,7 +98,9 @@ pub(super) struct Loaded {
 impl ConfigFlags {
     /// The text of the file, after `-expandEnv`.
     pub(super) fn read(&self) -> Result<String, ConfigError> {
-        let text = read_text(&self.config).map_err(|why| self.unreadable(why))?;
+        let text = read_text(&self.config)
+            .and_then(chancery_config::check_digest)
+            .map_err(|why| self.unreadable(why))?;
         Ok(match self.expand_env {
             Some(true) => expand(&text, |name| std::env::var(name).ok()).text,
             _ => text,

@@ -1,6 +1,8 @@
 //! What all commands have in common. It is added to the tree of commands here, so that a new command
 //! gets it without code of its own. `tests/grammar.rs` checks the result.
 
+use std::path::PathBuf;
+
 use chancery_admin_client::{CliError, Format, Host, output};
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser as _};
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _, ValueEnum as _};
@@ -93,7 +95,14 @@ pub(crate) fn run(
             "`{path}` works on this machine, not on the cluster of a context; leave out -context"
         )));
     }
+    let written: Option<&PathBuf> = match path.as_str() {
+        "backup recovery-key" => matches.get_one("file"),
+        "migrate config" => matches.get_one("out"),
+        _ => None,
+    };
     match matches.try_get_one(TEXT_OUTPUT) {
+        // A buffer would hide a failed write until the servers use the new recovery key.
+        _ if written.is_some_and(chancery_cli::is_stdout) => verb(host),
         // The schema is JSON already.
         Ok(Some(Format::Json)) if noun != "schema" => print_lines_as_json(host, verb),
         _ => verb(host),

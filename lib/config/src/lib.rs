@@ -13,6 +13,7 @@
 //! | `manual` | the table of keys in the documentation |
 //! | [`spire`] | what the conversions of SPIRE's `server.conf` and `agent.conf` share |
 
+mod digest;
 mod file;
 pub mod hcl;
 mod host_port;
@@ -23,6 +24,7 @@ pub mod spire;
 use std::fmt;
 use std::path::Path;
 
+pub use digest::check_digest;
 pub use file::{ConfigFile, set as set_key};
 pub use host_port::{HostPort, port_conflict};
 pub use kind::{

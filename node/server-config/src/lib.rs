@@ -10,7 +10,6 @@
 //! | `schema` | the list of all keys |
 //! | `scope`, [`values`] | which keys belong to the cluster; their values, to show, compare and pass on |
 //! | `overrides` | command-line flags that override keys |
-//! | `digest` | whether the file is the one that the deployment expects |
 //! | `checked` | the result that the server uses |
 //! | `environment` | checks against this machine: directories, files, modes |
 //! | `upstream_ca` | whether the configured upstream CA can sign |
@@ -19,7 +18,6 @@
 
 mod built_in_attestors;
 mod checked;
-mod digest;
 mod enrolment;
 mod environment;
 mod keys;
@@ -206,7 +204,7 @@ impl Config {
     ) -> Result<Self, ConfigErrors> {
         let origin = path.display().to_string();
         let text = read_text(path)
-            .and_then(digest::check)
+            .and_then(chancery_config::check_digest)
             .map_err(|message| ConfigErrors::new(&origin, vec![Problem::new("", message)]))?;
         let text = match variable {
             // Missing variables are empty, as in Go.
