@@ -3,6 +3,20 @@ trustDomain: ""
 # Name of this Kubernetes cluster in the IDs of agents and registration entries.
 clusterName: default
 clusterDomain: cluster.local
+# The settings of `chancery init`: CAs last a year, or a week below a parent, and expired hosts may return for 30 days.
+production: false
+# HOST:PORT of the servers for clients outside this Kubernetes cluster. Invitations and enrolments contain it.
+# Default: port 443 of admin.ingress.host, if that Ingress is enabled.
+externalAddress: ""
+
+# Attaches the servers to a parent cluster: docs/guides/kubernetes/department.md.
+department:
+  # Secret with the key `enrolment.json`, from `chancery department enrol` at the parent.
+  existingSecret: ""
+  # The department's prefix, such as /shop. Required unless it is isolated.
+  prefix: ""
+  # The department has a trust domain of its own.
+  isolated: false
 
 # The beginning of all object names; default: the name of the release. It cannot be changed later.
 fullnameOverride: ""
@@ -27,6 +41,8 @@ image:
   pullSecrets: []
 
 server:
+  # false: the servers are elsewhere. See docs/guides/kubernetes/agents-only.md.
+  enabled: true
   # 3, 5 or 7.
   replicas: 3
   # Secret with the key `cluster-secret`, at least 16 bytes. Default: the chart generates one.
@@ -56,9 +72,10 @@ server:
   # More tables for kubernetes.bundle_config_maps, such as {name: mesh/roots}. In this Kubernetes cluster, the
   # chart adds the permission, and creates the ConfigMap unless the table has `create: false`.
   extraBundleConfigMaps: []
-  # A Job checks the configuration before each upgrade.
+  # A Job checks the configuration of servers and agents before each upgrade.
   validateConfig: true
-  # The agent port, for agents outside this Kubernetes cluster.
+  # The agent port, for agents outside this Kubernetes cluster. Every `service` of this chart also takes nodePort,
+  # externalTrafficPolicy, loadBalancerClass and loadBalancerSourceRanges.
   service:
     type: ClusterIP
     annotations: {}
@@ -131,6 +148,7 @@ nodeAttestation:
 
 registrar:
   enabled: true
+  # Only custom resources of this class apply. Two releases in one Kubernetes cluster need different classes.
   className: ""
   watchClassless: false
   # Writes no entry that breaks the limits of its department.
@@ -146,6 +164,10 @@ identities:
 
 agent:
   enabled: true
+  # With server.enabled=false: the servers, each as HOST:PORT.
+  servers: []
+  # With server.enabled=false: the output of `chancery bundle show`. Agents use it until the servers publish theirs.
+  trustBundle: ""
   # Namespace of the agents and the CSI driver. Default: that of the release.
   namespace: ""
   # Creates that namespace, with the Pod Security level `privileged`.

@@ -8,6 +8,8 @@ from pathlib import Path
 from cluster import CHART, DIR, Json, failure, run
 
 DIGEST = "sha256:" + "ab" * 32
+DEPARTMENT = {"department": {"existingSecret": "enrolment", "prefix": "/shop"}}
+AGENTS_ONLY: Json = {"clusterName": "edge", "server": {"enabled": False}, "agent": {"servers": ["a.test:443", "[fd00::1]:8081"]}}
 
 
 def render(values: Json) -> str:
@@ -19,6 +21,10 @@ def objects(values: Json) -> dict[str, Json]:
     words = ["kubectl", "create", "--dry-run=server", "--validate=strict", "-o", "jsonpath-as-json={}", "-f", "-"]
     lists = run(*words, stdin=render(values)).replace("]\n[", ",")
     return {f"{found['kind']}/{found['metadata']['name']}": found for found in json.loads(lists)}
+
+
+def settings(workload: Json, file: str = "chancery.toml") -> Json:
+    return tomllib.loads(workload["spec"]["template"]["metadata"]["annotations"][file])
 
 
 def chart() -> None:
@@ -43,6 +49,14 @@ def refused_values() -> None:
         "needs agent.adminSocketDir": {"agent": {"authorizedDelegates": ["spiffe://example.org/a"]}},
         "must be outside agent.socketDir": {"agent": {"socketDir": "/run/a/", "adminSocketDir": "/run/a/admin"}},
         "needs an agent.namespace": {"agent": {"createNamespace": True}},
+        "externalAddress": {"externalAddress": "https://a.test"},
+        "needs department.prefix": {"department": {"existingSecret": "enrolment"}},
+        "root CA of their own": {"department": {"prefix": "/shop"}},
+        "set server.enabled=false": AGENTS_ONLY | {"server": {}},
+        "needs agent.servers": AGENTS_ONLY | {"agent": {}},
+        "needs a clusterName": AGENTS_ONLY | {"clusterName": "default"},
+        "--set-file": AGENTS_ONLY | {"agent": AGENTS_ONLY["agent"] | {"trustBundle": "bundle.pem"}},
+        "admin.enabled needs server.enabled": AGENTS_ONLY | {"admin": {"enabled": True}},
     }
     for expected, values in cases.items():
         assert expected in failure(lambda values=values: render(values)), expected
@@ -52,6 +66,45 @@ def same_rendering() -> None:
     values = {"gitOps": True, "csiDriver": {"enabled": True}, "commonLabels": {"b": "1", "a": "2"}, "admin": {"enabled": True}}
     assert len({render(values) for _ in range(3)}) == 1
     assert render({}) != render({})
+
+
+def production_settings() -> None:
+    production = {"production": True}
+    for values, lifetime in [
+        ({}, None),
+        (production, "8760h"),
+        (production | DEPARTMENT, "168h"),
+        (production | {"department": {"existingSecret": "enrolment", "isolated": True}}, "8760h"),
+        (production | {"server": {"config": {"issuance": {"ca_ttl": "72h"}}}}, "72h"),
+    ]:
+        config = settings(objects(values)["StatefulSet/chancery-server"])
+        assert config.get("issuance", {}).get("ca_ttl") == lifetime, values
+        assert config["agents"].get("return_within") == (lifetime and "720h"), values
+
+
+def without_servers() -> None:
+    found = objects(AGENTS_ONLY | {"gitOps": True, "agent": AGENTS_ONLY["agent"] | {"trustBundle": "-----BEGIN CERTIFICATE-----"}})
+    assert not [name for name in found if re.match("StatefulSet|Service/|PodDisruptionBudget|.*create-secret", name)]
+    assert "data" not in found["ConfigMap/chancery-bundle"], "an upgrade would overwrite the published bundle"
+    assert settings(found["DaemonSet/chancery-agent"], "agent.toml")["servers"] == AGENTS_ONLY["agent"]["servers"]
+
+
+def external_address() -> None:
+    balancer = {"type": "LoadBalancer", "externalTrafficPolicy": "Local", "loadBalancerClass": "a.test/b", "loadBalancerSourceRanges": ["192.0.2.0/24"]}
+    service = {"server": {"service": balancer | {"port": 443, "nodePort": 30999}}}
+    named = service | {"externalAddress": "a.test:443"}
+    some = {"from": [{"ipBlock": {"cidr": "192.0.2.0/24"}}]}
+    for values, address, is_open in [
+        (service, None, False),
+        (named, "a.test:443", True),
+        (named | {"networkPolicy": {"extraIngress": [some]}}, "a.test:443", False),
+        (service | {"admin": some | {"enabled": True, "ingress": {"enabled": True, "host": "b.test"}}}, "b.test:443", False),
+    ]:
+        found = objects(values)
+        assert settings(found["StatefulSet/chancery-server"])["api"].get("external_address") == address
+        assert any("from" not in rule for rule in found["NetworkPolicy/chancery-server"]["spec"]["ingress"]) == is_open, values
+        spec = found["Service/chancery-server"]["spec"]
+        assert spec | balancer == spec and [spec["ports"][0][key] for key in ("port", "targetPort", "nodePort")] == [443, 8081, 30999]
 
 
 def extra_lists() -> None:

@@ -1,10 +1,15 @@
 """Steps in which an upgrade must not cost the quorum."""
 
-from cluster import CHART, DIR, Json, failure, get, run, until
-from release import Release, release
+import json
+
+from cluster import CHART, DIR, Json, apply, failure, get, kubectl, run, until
+from release import Release, examples, release
+from rendering import AGENTS_ONLY, DEPARTMENT, settings
 
 # The commit of chart 0.2.0.
 RELEASED = "92c192f2fa6df5c6d9c3d07a4ac0601158fdf695"
+LATER_RELEASES = ["e250364d", "18540684"]
+NO_NODE = {"nodeSelector": {"example.org/none": "none"}}
 TYPO = {"server": {"config": {"issuance": {"ca_tll": "72h"}}}}
 
 
@@ -39,7 +44,7 @@ def config_typo() -> None:
     members, pods = servers.members(), [servers.pod(number)["metadata"]["uid"] for number in range(3)]
     assert "issuance.ca_tll" in failure(lambda: servers.helm(TYPO))
     assert [servers.pod(number)["metadata"]["uid"] for number in range(3)] == pods
-    servers.kubectl("delete job chancery-validate")
+    servers.kubectl("delete job -l app.kubernetes.io/component=validate")
     servers.helm({})
     check_stuck_rollout(servers)
     assert servers.members() == members
@@ -73,5 +78,63 @@ def released_chart() -> None:
         assert servers.members() == members and get("-n released secret chancery-server")["data"] == secret
         servers.helm({})
         assert "NotFound" in failure(lambda: servers.kubectl("get configmap chancery-server"))
+        assert "NotFound" in failure(lambda: servers.kubectl("get configmap chancery-agent"))
         servers.helm({"gitOps": True})
         assert servers.members() == members
+
+
+def without_pods(class_name: str) -> Json:
+    """The values of a release whose pods never start."""
+    server = NO_NODE | {"storage": {"className": "none"}}
+    return {"trustDomain": "example.org", "registrar": {"className": class_name}, "server": server, "agent": NO_NODE}
+
+
+def reused_values() -> None:
+    """An upgrade from each released chart keeps the lifetimes, and the ConfigMap that the old agents mount."""
+    old = DIR / "reused.tgz"
+    for commit in [RELEASED, *LATER_RELEASES]:
+        run("git", "archive", "--prefix", "chancery/", "-o", old, f"{commit}:{CHART}")
+        Release("reused").helm(without_pods("reused"), "--create-namespace --skip-crds", old)
+        before = get("-n reused configmap chancery-agent")["data"]
+        run("helm", *f"upgrade chancery {CHART} -n reused --reuse-values --no-hooks --set agent.config.log_level=debug".split())
+        assert "issuance" not in settings(get("-n reused statefulset chancery-server"))
+        assert settings(get("-n reused daemonset chancery-agent"), "agent.toml")["log_level"] == "debug"
+        assert get("-n reused configmap chancery-agent")["data"] == before
+        run("helm", "uninstall", "chancery", "-n", "reused")
+    kubectl("delete namespace reused --wait=false")
+
+
+def live_checks() -> None:
+    """The chart warns of a second release with the same class, and refuses to stop a department's last ready server."""
+    servers = Release("checked")
+    servers.helm(without_pods("checked") | DEPARTMENT, "--create-namespace --skip-crds")
+    for class_name in ("checked", "another"):
+        notes = Release("second").helm(without_pods(class_name), "--dry-run=server --skip-crds")
+        assert ("WARNING: the servers checked:chancery-server" in notes) == (class_name == "checked")
+
+    def make_ready(number: int, total: int) -> None:
+        status = '{"status":{"phase":"Running","conditions":[{"type":"Ready","status":"True"}]}}'
+        until("pod", lambda: run("kubectl", "-n", "checked", "patch", "pod", f"chancery-server-{number}", "--subresource=status", "-p", status))
+        until("ready pod", lambda: get("-n checked statefulset chancery-server")["status"].get("readyReplicas") == total)
+
+    servers.helm({"server": {"replicas": 5}}, "--no-hooks")
+    make_ready(4, 1)
+    assert "last server that can sign" in failure(lambda: servers.helm({}, "--no-hooks"))
+    servers.helm({"server": {"updateStrategy": {"type": "OnDelete"}}}, "--no-hooks")
+    make_ready(3, 2)
+    assert "last server that can sign" in failure(lambda: servers.helm({"server": {"replicas": 3}}, "--no-hooks"))
+    servers.helm({"server": {"updateStrategy": {"type": "RollingUpdate"}}}, "--no-hooks")
+    run("helm", "uninstall", "chancery", "-n", "checked")
+    kubectl("delete namespace checked --wait=false")
+
+
+def applied_by_kubectl() -> None:
+    """The manual's commands apply a changed configuration while the earlier Job still exists."""
+    apply("Namespace", "applied")
+    script = examples("reference/helm-chart.md", "sh", "## GitOps")[0].replace("values.yaml", "applied.json")
+    for level in ("warn", "debug"):
+        agent = AGENTS_ONLY["agent"] | NO_NODE | {"config": {"log_level": level}}
+        (DIR / "applied.json").write_text(json.dumps(without_pods("applied") | AGENTS_ONLY | {"agent": agent}))
+        Release("applied").shell(script)
+        assert settings(get("-n applied daemonset chancery-agent"), "agent.toml")["log_level"] == level
+    kubectl("delete namespace applied --wait=false")

@@ -127,3 +127,11 @@
   values:
     registrar: {enforceDepartments: false}
     agent: {priorityClassQuota: auto}
+# No marker: these are always added, because a missing server.enabled must never remove the servers.
+- marker: ''
+  values:
+    production: false
+    externalAddress: ''
+    department: {existingSecret: '', prefix: '', isolated: false}
+    server: {enabled: true}
+    agent: {servers: [], trustBundle: ''}

@@ -1,34 +1,44 @@
-{{/* chancery.toml. It does not depend on the number of replicas, so scaling restarts no server. */}}
-{{- define "chancery.serverConfig" -}}
-{{ include "chancery.toml" (include "chancery.serverSettings" . | fromJson) }}
-{{- end }}
-
 {{/*
-The configuration is part of the pod template, so each revision of the StatefulSet has its own. A ConfigMap would also
-change for the servers that a rollout has not reached.
+The configuration is part of the pod template, so each revision of the StatefulSet or DaemonSet has its own. A ConfigMap
+would also change for the pods that a rollout has not reached. These templates take (list $ "server") or (list $ "agent").
 */}}
 {{- define "chancery.configAnnotation" -}}
-chancery.toml: | {{- include "chancery.serverConfig" . | nindent 2 }}
+{{- $settings := include (printf "chancery.%sSettings" (last .)) (first .) | fromJson -}}
+{{ include "chancery.configFile" . }}: | {{- include "chancery.toml" $settings | nindent 2 }}
+{{- end }}
+
+{{- define "chancery.configFile" -}}
+{{ last . | replace "server" "chancery" }}.toml
 {{- end }}
 
 {{/* Many controllers may change a pod's annotations, but its environment is immutable. */}}
 {{- define "chancery.configDigest" -}}
-{name: CHANCERY_CONFIG_SHA256, value: {{ get (include "chancery.configAnnotation" . | fromYaml) "chancery.toml" | sha256sum | quote }}}
+{name: CHANCERY_CONFIG_SHA256, value: {{ include "chancery.configAnnotation" . | fromYaml | values | first | sha256sum | quote }}}
 {{- end }}
 
-{{- define "chancery.configVolume" -}}
-{name: config, downwardAPI: {items: [{path: chancery.toml, fieldRef: {fieldPath: "metadata.annotations['chancery.toml']"}}]}}
+{{- define "chancery.configSource" -}}
+{{- $file := include "chancery.configFile" . -}}
+downwardAPI: {items: [{path: {{ $file }}, fieldRef: {fieldPath: "metadata.annotations['{{ $file }}']"}}]}
 {{- end }}
 
-{{/* The keys of chancery.toml, as JSON. */}}
+{{/* The keys of chancery.toml, as JSON. They do not depend on the number of replicas, so scaling restarts no server. */}}
 {{- define "chancery.serverSettings" -}}
-{{ mergeOverwrite (include "chancery.serverDefaults" . | fromYaml) (deepCopy .Values.server.config) | toJson }}
+{{ mergeOverwrite (include "chancery.serverDefaults" . | fromYaml) (include "chancery.production" . | fromYaml) (deepCopy .Values.server.config) | toJson }}
+{{- end }}
+
+{{/* What `chancery init` sets. A parent cannot revoke the CA certificate of a department, so that is short-lived. */}}
+{{- define "chancery.production" -}}
+{{- if .Values.production }}
+issuance: {ca_ttl: {{ if and .Values.department.existingSecret (not .Values.department.isolated) }}168h{{ else }}8760h{{ end }}}
+agents: {return_within: 720h}
+{{- end }}
 {{- end }}
 
 {{- define "chancery.serverDefaults" -}}
 {{- $members := include "chancery.members" . -}}
 {{- $name := include "chancery.fullname" . -}}
 {{- $namespaces := list .Release.Namespace (include "chancery.agentNamespace" .) | uniq -}}
+{{- $ingress := .Values.admin.ingress -}}
 {{- $keys := .Values.server.keys -}}
 trust_domain: {{ required "trustDomain is required, for example --set trustDomain=example.org" .Values.trustDomain | quote }}
 data_dir: /var/lib/chancery/data
@@ -36,6 +46,12 @@ api:
   address: "0.0.0.0:8081"
   advertise: ${POD_NAME}.{{ $members }}:8081
   admin_socket: /run/chancery/api.sock
+  {{- with .Values.externalAddress | default (and $ingress.enabled (not (hasPrefix "*" $ingress.host)) (print $ingress.host ":443")) }}
+  external_address: {{ quote . }}
+  {{- end }}
+{{- if .Values.department.existingSecret }}
+upstream: {enrolment_file: /run/secrets/enrolment/enrolment.json}
+{{- end }}
 peer:
   address: "0.0.0.0:8082"
   advertise: ${POD_NAME}.{{ $members }}:8082
@@ -144,9 +160,9 @@ admin: 8081
 {{- end }}
 {{- end }}
 
-{{/* agent.toml */}}
-{{- define "chancery.agentConfig" -}}
-{{ include "chancery.toml" (include "chancery.agentSettings" . | fromJson) }}
+{{/* The addresses that agents call, separated by commas. */}}
+{{- define "chancery.servers" -}}
+{{ .Values.agent.servers | join "," | default (printf "%s:8081" (include "chancery.members" .)) }}
 {{- end }}
 
 {{/* The keys of agent.toml, as JSON. */}}
@@ -158,7 +174,7 @@ admin: 8081
 {{- $values := .Values.agent -}}
 {{- $isIPv6 := dig "health" "address" "" .Values.server.config | hasPrefix "[" -}}
 trust_domain: {{ quote .Values.trustDomain }}
-servers: ["{{ include "chancery.members" . }}:8081"]
+servers: {{ include "chancery.servers" . | splitList "," | toJson }}
 trust_bundle_path: /run/bundle/bundle.crt
 data_dir: /var/lib/chancery-agent/data
 socket_path: /run/sockets/{{ $values.socketName }}

@@ -70,6 +70,15 @@ metadata:
 {{ splitList ":" . | last }}
 {{- end }}
 
+{{/* Takes (list $ SERVICE PORT): the values of a Service of the servers, and the defaults of its port. */}}
+{{- define "chancery.serviceSpec" -}}
+{{- $service := index . 1 -}}
+spec:
+  {{- omit $service "annotations" "port" "nodePort" | toYaml | nindent 2 }}
+  selector: {{- include "chancery.selector" (list (first .) "server") | nindent 4 }}
+  ports: [{{ merge (pick $service "port" "nodePort") (last .) | toJson }}]
+{{- end }}
+
 {{/* Takes (list $ SPEC). Adds the registrar's class to the spec of a custom resource that has none. */}}
 {{- define "chancery.withClass" -}}
 {{- $spec := deepCopy (last .) }}

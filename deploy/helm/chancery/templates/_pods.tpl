@@ -52,3 +52,9 @@ securityContext: {{ include "chancery.serverPodSecurityContext" . }}
 {{- define "chancery.jobLabels" -}}
 {{ merge (include "chancery.labels" . | fromYaml) (dict "sidecar.istio.io/inject" "false") | toYaml }}
 {{- end }}
+
+{{/* `kubectl apply` cannot change a Job, so other values or another chart give it another name. */}}
+{{- define "chancery.jobName" -}}
+{{- $hash := list (first .).Release.Name (first .).Chart (first .).Values | toJson | sha256sum | trunc 8 -}}
+{{ include "chancery.fullname" (first .) | trunc 40 }}-{{ last . }}-{{ $hash }}
+{{- end }}

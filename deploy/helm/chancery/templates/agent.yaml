@@ -8,11 +8,25 @@
 {{- if $values.adminSocketDir }}
 {{- $_ := set $folders "admin" (dict "socket" $values.adminSocketName) }}
 {{- end }}
+{{- /* Agents of charts up to 0.4.0 mount this ConfigMap. It stays unchanged until a rollout has replaced them all. */}}
+{{- with lookup "v1" "ConfigMap" (include "chancery.agentNamespace" .) (print $name "-agent") }}
+{{- $set := lookup "apps/v1" "DaemonSet" .metadata.namespace .metadata.name }}
+{{- $isRolling := lt (dig "status" "updatedNumberScheduled" 0 $set) (dig "status" "currentNumberScheduled" 0 $set) }}
+{{- if and $set (or $isRolling (not (dig "spec" "template" "metadata" "annotations" "agent.toml" "" $set))) }}
 apiVersion: v1
 kind: ConfigMap
 {{ include "chancery.metadata" $agent }}
-data:
-  agent.toml: | {{- include "chancery.agentConfig" . | nindent 4 }}
+data: {{ toJson .data }}
+{{- end }}
+{{- end }}
+{{- with $values.trustBundle }}
+---
+# Separate from the published bundle, so that no upgrade or rollback overwrites that.
+apiVersion: v1
+kind: ConfigMap
+{{ include "chancery.metadata" (list $ "first-bundle" "agent") }}
+data: {bundle.crt: {{ toJson . }}}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -22,7 +36,7 @@ spec:
   selector:
     matchLabels: {{- include "chancery.selector" $agent | nindent 6 }}
   template:
-    {{- $annotations := dict "checksum/config" (include "chancery.agentConfig" . | sha256sum) "kubectl.kubernetes.io/default-container" "agent" }}
+    {{- $annotations := set (include "chancery.configAnnotation" $agent | fromYaml) "kubectl.kubernetes.io/default-container" "agent" }}
     {{- include "chancery.podMetadata" (list . $annotations "agent") | nindent 4 }}
     spec:
       {{- include "chancery.pod" $agent | nindent 6 }}
@@ -67,6 +81,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: {{ eq $values.podSource "kubelet" | ternary "status.hostIP" "spec.nodeName" }}}}
             - name: SPIFFE_ENDPOINT_SOCKET
               value: unix:///run/sockets/{{ $values.socketName }}
+            - {{ include "chancery.configDigest" $agent }}
             {{- range $values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
@@ -98,13 +113,17 @@ spec:
         - {{ toJson . }}
         {{- end }}
       volumes:
-        - name: config
-          configMap: {name: {{ $name }}-agent}
-        # With `items`, the pod starts only when the servers have published the bundle.
+        - {name: config, {{ include "chancery.configSource" $agent }}}
         - name: bundle
+          {{- if $values.trustBundle }}
+          # The last source that has bundle.crt provides the file.
+          projected: {sources: [{configMap: {name: {{ $name }}-first-bundle, optional: true}}, {configMap: {name: {{ $name }}-bundle}}]}
+          {{- else }}
+          # With `items`, the pod starts only when the servers have published the bundle.
           configMap:
             name: {{ $name }}-bundle
             items: [{key: bundle.crt, path: bundle.crt}]
+          {{- end }}
         - name: token
           projected:
             sources:

@@ -6,11 +6,7 @@
 apiVersion: v1
 kind: Service
 {{ include "chancery.metadataWith" (list $of (pick $values.service "annotations")) }}
-spec:
-  type: {{ $values.service.type }}
-  selector: {{- include "chancery.selector" $of | nindent 4 }}
-  ports:
-    - {name: {{ $endpoint }}, port: {{ $values.service.port }}, targetPort: {{ $port }}}
+{{ include "chancery.serviceSpec" (list $ $values.service (dict "name" $endpoint "targetPort" $port)) }}
 {{- with $values.ingress }}
 {{- if .enabled }}
 {{- $host := .host }}

@@ -1,38 +1,5 @@
 {{- $hook := dict "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" "helm.sh/hook-output-log-policy" "hook-failed" }}
-{{- if .Values.server.validateConfig }}
-{{- $of := list . "validate" }}
-# A mistake in the configuration fails the upgrade before any server changes.
-apiVersion: batch/v1
-kind: Job
-{{ include "chancery.metadataWith" (list $of (dict "annotations" (merge (dict "helm.sh/hook" "pre-upgrade") $hook))) }}
-spec:
-  backoffLimit: 0
-  activeDeadlineSeconds: 600
-  ttlSecondsAfterFinished: 3600
-  template:
-    metadata:
-      labels: {{- include "chancery.jobLabels" $of | nindent 8 }}
-      annotations: {{- merge (include "chancery.configAnnotation" . | fromYaml) .Values.commonAnnotations | toYaml | nindent 8 }}
-    spec:
-      {{- include "chancery.jobPod" . | nindent 6 }}
-      restartPolicy: Never
-      automountServiceAccountToken: false
-      containers:
-        - name: validate
-          {{- include "chancery.container" (list . "chancery") | nindent 10 }}
-          args: [k8s, validate, -config, /etc/chancery/chancery.toml]
-          env:
-            - {name: POD_NAME, value: {{ include "chancery.fullname" . }}-server-0}
-            - {{ include "chancery.configDigest" . }}
-            {{- range .Values.server.extraEnv }}
-            - {{ toJson . }}
-            {{- end }}
-          resources: {{ toJson .Values.server.resources }}
-          volumeMounts: [{name: config, mountPath: /etc/chancery, readOnly: true}]
-      volumes:
-        - {{ include "chancery.configVolume" . }}
-{{- end }}
-{{- if and .Values.gitOps (not .Values.server.existingSecret) }}
+{{- if and .Values.server.enabled .Values.gitOps (not .Values.server.existingSecret) }}
 {{- $of := list . "create-secret" }}
 {{- $name := printf "%s-create-secret" (include "chancery.fullname" .) }}
 {{- $hook = merge (dict "helm.sh/hook" "pre-install,pre-upgrade") $hook }}
@@ -57,7 +24,7 @@ subjects: [{kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Releas
 # The cluster secret is created in the cluster, so that the rendered chart contains nothing random.
 apiVersion: batch/v1
 kind: Job
-{{ include "chancery.metadataWith" (list $of (dict "annotations" $hook)) }}
+{{ include "chancery.metadataWith" (list $of (dict "name" (include "chancery.jobName" $of) "annotations" $hook)) }}
 spec:
   backoffLimit: 3
   activeDeadlineSeconds: 600

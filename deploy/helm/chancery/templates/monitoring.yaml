@@ -1,6 +1,7 @@
 {{- $server := list . "server" }}
 {{- $values := .Values.monitoring }}
 {{- if $values.prometheusOperator }}
+{{- if .Values.server.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 {{ include "chancery.metadataWith" (list $server (pick $values "labels")) }}
@@ -8,6 +9,7 @@ spec:
   selector:
     matchLabels: {{- include "chancery.selector" $server | nindent 6 }}
   podMetricsEndpoints: [{port: http}]
+{{- end }}
 {{- if .Values.agent.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1

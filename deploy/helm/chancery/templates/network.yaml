@@ -1,5 +1,6 @@
 {{- $server := list . "server" }}
 {{- $agent := list . "agent" }}
+{{- if .Values.server.enabled }}
 apiVersion: v1
 kind: Service
 {{ include "chancery.metadata" (list . "members" "server") }}
@@ -15,11 +16,7 @@ spec:
 apiVersion: v1
 kind: Service
 {{ include "chancery.metadataWith" (list $server (pick .Values.server.service "annotations")) }}
-spec:
-  type: {{ .Values.server.service.type }}
-  selector: {{- include "chancery.selector" $server | nindent 4 }}
-  ports:
-    - {name: agents, port: 8081}
+{{ include "chancery.serviceSpec" (list . .Values.server.service (dict "name" "agents" "port" 8081 "targetPort" 8081)) }}
 {{- if .Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -55,6 +52,13 @@ spec:
     {{- range .Values.networkPolicy.extraIngress }}
     - {{ toJson . }}
     {{- end }}
+    {{- /* Outside clients may connect, unless other values say which of them may. */}}
+    {{- if and .Values.externalAddress (ne .Values.server.service.type "ClusterIP") (not .Values.networkPolicy.extraIngress) (not .Values.admin.enabled) }}
+    - ports: [{port: 8081}]
+    {{- end }}
+{{- end }}
+{{- end }}
+{{- if .Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -31,7 +31,7 @@ subjects: [{{ toJson $subject }}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
-{{ include "chancery.metadataWith" (list (list . "server") (dict "name" (print $prefix "-server") "namespace" "")) }}
+{{ include "chancery.metadataWith" (list (list . "server") (dict "name" (print $prefix "-server") "namespace" "" "annotations" (dict "chancery/registrar-classes" (include "chancery.classes" .)))) }}
 rules:
   # Node attestation.
   - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
@@ -68,10 +68,21 @@ kind: Role
 {{ include "chancery.metadata" (list . "server") }}
 rules:
   - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-bundle], verbs: [patch]}
+  {{- if .Values.server.enabled }}
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}-server], verbs: [get]}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 {{ include "chancery.metadata" (list . "server") }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-server}
 subjects: [{kind: ServiceAccount, name: {{ include "chancery.serviceAccount" (list . "server") | quote }}, namespace: {{ quote .Release.Namespace }}}]
+{{- if and (not .Values.server.enabled) .Values.server.serviceAccount.create }}
+{{- $account := dict "kubernetes.io/service-account.name" (include "chancery.serviceAccount" (list . "server")) }}
+---
+# Kubernetes adds the token for the kubeconfig of the remote servers.
+apiVersion: v1
+kind: Secret
+{{ include "chancery.metadataWith" (list (list . "server-token" "server") (dict "annotations" $account)) }}
+type: kubernetes.io/service-account-token
+{{- end }}

@@ -1,9 +1,24 @@
+{{- if .Values.server.enabled }}
 {{- $server := list . "server" }}
 {{- $values := .Values.server }}
 {{- $name := printf "%s-server" (include "chancery.fullname" .) }}
-{{- $running := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $running := dig "spec" "replicas" 0 $set }}
 {{- if le (mul 2 $values.replicas) (int64 $running) }}
 {{- fail "server.replicas: the remaining servers would be no majority; scale down by two at a time" }}
+{{- end }}
+{{- /* A rollout ignores the disruption budget, and restarts the highest pod even if the others wait for a CA. */}}
+{{- if and .Values.department.existingSecret (not (.Values.recovery).clusterID) }}
+{{- $ready := 0 }}
+{{- range until (int $values.replicas) }}
+{{- range lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name .) | dig "status" "conditions" list }}
+{{- if and (eq .type "Ready") (eq .status "True") }}{{ $ready = add1 $ready }}{{ end }}
+{{- end }}
+{{- end }}
+{{- $needed := eq (toString ($values.updateStrategy).type) "OnDelete" | ternary 1 2 }}
+{{- if and (dig "status" "readyReplicas" 0 $set) (lt $ready $needed) }}
+{{- fail "this upgrade could stop the last server that can sign. Admit the other servers first; `chancery status` prints the command. To restart the pods yourself, keep server.replicas and set server.updateStrategy.type=OnDelete" }}
+{{- end }}
 {{- end }}
 {{- $certificates := dict }}
 {{- range $endpoint := list "oidc" "federation" }}
@@ -48,7 +63,7 @@ spec:
   selector:
     matchLabels: {{- include "chancery.selector" $server | nindent 6 }}
   template:
-    {{- include "chancery.podMetadata" (list . (include "chancery.configAnnotation" . | fromYaml) "server") | nindent 4 }}
+    {{- include "chancery.podMetadata" (list . (include "chancery.configAnnotation" $server | fromYaml) "server") | nindent 4 }}
     spec:
       {{- include "chancery.pod" $server | nindent 6 }}
       securityContext: {{ include "chancery.serverPodSecurityContext" . }}
@@ -80,7 +95,7 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - {{ include "chancery.configDigest" . }}
+            - {{ include "chancery.configDigest" $server }}
             {{- with $values.keys.pkcs11.p11KitSocket }}
             - name: P11_KIT_SERVER_ADDRESS
               value: {{ printf "unix:path=%s" . | quote }}
@@ -117,6 +132,10 @@ spec:
             - {name: config, mountPath: /etc/chancery, readOnly: true}
             - {name: secrets, mountPath: /run/secrets/chancery, readOnly: true}
             - {name: admin-socket, mountPath: /run/chancery}
+            {{- if .Values.department.existingSecret }}
+            # A folder, because a subPath would not receive the next enrolment.
+            - {name: department-enrolment, mountPath: /run/secrets/enrolment, readOnly: true}
+            {{- end }}
             {{- range $endpoint, $_ := $certificates }}
             - {name: {{ $endpoint }}-certificate, mountPath: /run/secrets/{{ $endpoint }}, readOnly: true}
             {{- end }}
@@ -127,7 +146,7 @@ spec:
         - {{ toJson . }}
         {{- end }}
       volumes:
-        - {{ include "chancery.configVolume" . }}
+        - {name: config, {{ include "chancery.configSource" $server }}}
         - name: secrets
           projected:
             defaultMode: 0440
@@ -137,6 +156,10 @@ spec:
               {{- end }}
         - name: admin-socket
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        {{- with .Values.department.existingSecret }}
+        - name: department-enrolment
+          secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
         {{- range $endpoint, $secret := $certificates }}
         - name: {{ $endpoint }}-certificate
           secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
@@ -155,3 +178,4 @@ spec:
         {{- end }}
         resources:
           requests: {storage: {{ quote $values.storage.size }}}
+{{- end }}

@@ -13,7 +13,7 @@ spec:
   containers:
     - name: test
       {{- include "chancery.container" (list . "chancery") | nindent 6 }}
-      args: [bundle, show, -server, "{{ include "chancery.members" . }}:8081", -serverTrustDomain, {{ quote .Values.trustDomain }}, -trustBundle, /run/bundle/bundle.crt]
+      args: [bundle, show, -server, {{ include "chancery.servers" . | quote }}, -serverTrustDomain, {{ quote .Values.trustDomain }}, -trustBundle, /run/bundle/bundle.crt]
       resources: {{ toJson .Values.agent.resources }}
       volumeMounts: [{name: bundle, mountPath: /run/bundle, readOnly: true}]
   volumes:
@@ -21,7 +21,9 @@ spec:
       configMap: {name: {{ $name }}-bundle, items: [{key: bundle.crt, path: bundle.crt}]}
 {{- if and .Values.agent.enabled .Values.registrar.enabled }}
 {{- $namespace := include "chancery.agentNamespace" . }}
-{{- $id := printf "spiffe://%s/chancery-test" .Values.trustDomain }}
+{{- /* Remote servers may serve several Kubernetes clusters, which must not share the node alias. */}}
+{{- $cluster := .Values.server.enabled | ternary "" (print "/" .Values.clusterName) }}
+{{- $id := printf "spiffe://%s%s/chancery-test%s" .Values.trustDomain .Values.department.prefix $cluster }}
 {{- $nodes := dict "spiffeID" (print $id "/nodes") "parentID" (printf "spiffe://%s/spire/server" .Values.trustDomain) "selectors" (list (print "k8s_psat:cluster:" .Values.clusterName)) }}
 {{- $workload := dict "spiffeID" $id "parentID" $nodes.spiffeID "selectors" (list (print "k8s:ns:" $namespace) (printf "k8s:pod-name:%s-test-workload" $name)) }}
 {{- range $suffix, $spec := dict "nodes" $nodes "workload" $workload }}

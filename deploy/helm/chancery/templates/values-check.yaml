@@ -26,3 +26,32 @@
 {{- if and .ingress.enabled (not .enabled) }}{{ fail (printf "%s.ingress.enabled needs %s.enabled" $endpoint $endpoint) }}{{ end }}
 {{- end }}
 {{- end }}
+{{- $department := .Values.department }}
+{{- if and $department.existingSecret (not $department.prefix) (not $department.isolated) }}
+{{- fail "department.existingSecret needs department.prefix, such as /shop, or department.isolated=true; see `chancery department show` at the parent" }}
+{{- end }}
+{{- if .Values.server.enabled }}
+{{- if or .Values.agent.servers .Values.agent.trustBundle }}
+{{- fail "agent.servers and agent.trustBundle are for servers that run elsewhere; set server.enabled=false, or remove them" }}
+{{- end }}
+{{- if and (or $department.prefix $department.isolated) (not $department.existingSecret) (not $settings.upstream) }}
+{{- fail "department.existingSecret is required for a department; without the enrolment, the servers would create a root CA of their own" }}
+{{- end }}
+{{- else }}
+{{- if not .Values.agent.servers }}
+{{- fail "server.enabled=false needs agent.servers, for example --set 'agent.servers={chancery.example.org:8081}'" }}
+{{- end }}
+{{- if eq .Values.clusterName "default" }}
+{{- fail "server.enabled=false needs a clusterName other than `default`, because the servers distinguish Kubernetes clusters by that name" }}
+{{- end }}
+{{- with .Values.agent.trustBundle }}
+{{- if or (not (contains "-----BEGIN CERTIFICATE-----" .)) (contains "PRIVATE KEY" .) }}
+{{- fail "agent.trustBundle must be the output of `chancery bundle show`; pass it with --set-file agent.trustBundle=FILE" }}
+{{- end }}
+{{- end }}
+{{- range list "oidc.enabled" "federation.enabled" "admin.enabled" "backup.schedule" "recovery.clusterID" "department.existingSecret" }}
+{{- if get (splitList "." . | first | get $.Values | default dict) (splitList "." . | last) }}
+{{- fail (printf "%s needs server.enabled=true; configure it where the servers run" .) }}
+{{- end }}
+{{- end }}
+{{- end }}
