@@ -18,6 +18,7 @@ use kube::core::SelectorExt as _;
 
 use crate::Settings;
 use crate::custom::with_earlier_spec;
+use crate::departments::check_enforced;
 use crate::entry::id_of;
 use crate::model::{Model, Outcome};
 use crate::objects::{self, Key, Kind, Labels};
@@ -78,7 +79,7 @@ pub async fn check_pod(
     {
         model.set(kind, &Key::of(object), Some(object));
     }
-    model.render(1);
+    model.render(1, &state.local());
     let now = state.earlier_clock();
     let check = Check {
         model,
@@ -142,12 +143,8 @@ impl Check<'_> {
             };
             report.findings.extend(rules.iter().map(explain));
         }
-        let is_for_pods = |entry: &Entry| {
-            entry
-                .selectors
-                .iter()
-                .any(|selector| selector.kind == "k8s")
-        };
+        let is_for_pods =
+            |entry: &Entry| !entry.store_svid && entry.selectors.iter().any(|s| s.kind == "k8s");
         let matching = authorized
             .values()
             .filter(|entry| is_for_pods(entry) && self.missing_selectors(entry).is_empty());
@@ -240,16 +237,23 @@ impl Check<'_> {
                         "entry {id} exists, but its parent {} is not the node's agent",
                         self.id(&entry.parent_path)
                     ),
-                    (None, None) => {
-                        "selects the pod, but its entry does not exist yet; see the leader's log"
-                            .into()
-                    }
+                    (None, None) => self.explain_missing(id),
                 }
             }
         };
         match problem {
             Some(problem) => format!("{problem}: {result}"),
             None => result,
+        }
+    }
+
+    fn explain_missing(&self, id: &str) -> String {
+        let check = |entry| check_enforced(self.directory, &self.model.settings, entry).err();
+        match self.model.declared(id).and_then(|(_, entry)| check(entry)) {
+            Some(breach) => format!("selects the pod, but its entry is refused: {breach}"),
+            None => {
+                "selects the pod, but its entry does not exist yet; see the leader's log".into()
+            }
         }
     }
 

@@ -8,7 +8,28 @@ use chancery_raft_store::directory::SERVER_PATH;
 use chancery_raft_store::model::{Agent, Entry};
 use chancery_raft_store::standing::IdRights;
 
+use crate::Settings;
 use crate::entry::{is_owned, without_token};
+
+/// Checks a pod's entry against the limits that the writer, or the registry of a department's own cluster, enforces.
+pub(crate) fn check_enforced(
+    directory: &Directory,
+    settings: &Settings,
+    entry: &Entry,
+) -> Result<(), Breach> {
+    if let Some(own) = directory.departments().own() {
+        if !own.may_issue_entry(entry) {
+            let path = &entry.spiffe_path;
+            return Err(Breach::new(Rule::Prefix, &own.name, path, &own.prefix));
+        }
+        own.check_values(entry)?;
+    }
+    check_below(directory, &settings.name, entry)?;
+    match settings.enforces_departments {
+        true => check(directory, &settings.name, entry, &[]),
+        false => Ok(()),
+    }
+}
 
 /// `created` are about to be written before it.
 pub(crate) fn check(

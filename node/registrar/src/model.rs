@@ -8,12 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chancery_identity::id::TrustDomain;
+use chancery_raft_store::Directory;
+use chancery_raft_store::command::Rule as Limit;
 use chancery_raft_store::model::Entry;
 use kube::api::DynamicObject;
 use kube::core::SelectorExt as _;
 use serde_json::Value;
 
 use crate::custom::Custom;
+use crate::departments::{check_enforced, narrowed};
 use crate::objects::{self, EndpointSlice, Key, Kind, Labels, Origin, Pod};
 use crate::rule::Rule;
 use crate::trust_domain::{self, Partner};
@@ -32,6 +35,10 @@ pub(crate) struct Model {
     pub(crate) outcomes: BTreeMap<Key, Vec<(Arc<Origin>, Outcome)>>,
     /// For each rule, the number of outcomes that are [`Outcome::Kept`], unless it is zero.
     kept: BTreeMap<Arc<Origin>, usize>,
+    /// Pods that have the entry of an earlier spec, by the limit that the current spec breaks.
+    pub(crate) refused_pods: BTreeMap<Limit, BTreeSet<Key>>,
+    /// Rules that were refused for the last pod. Its replacement needs the earlier spec too.
+    refused_rules: BTreeSet<Arc<Origin>>,
     /// By entry ID, sorted by origin. The first one applies and masks the others.
     declared: BTreeMap<String, Vec<(Arc<Origin>, Entry)>>,
     /// Names of nodes with their pods.
@@ -72,6 +79,8 @@ impl Model {
             partners: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             kept: BTreeMap::new(),
+            refused_pods: BTreeMap::new(),
+            refused_rules: BTreeSet::new(),
             declared: BTreeMap::new(),
             pods_by_node: BTreeSet::new(),
             changed_pods: BTreeSet::new(),
@@ -134,9 +143,20 @@ impl Model {
     /// Forgets the earlier specs of rules that no pod needs. Call it when all pods are known and
     /// rendered.
     pub(crate) fn accept_rules(&mut self) {
+        self.refused_rules
+            .retain(|origin| self.rules.values().any(|rule| rule.origin == *origin));
         for rule in self.rules.values_mut() {
-            if !self.kept.contains_key(&rule.origin) {
+            if !self.kept.contains_key(&rule.origin) && !self.refused_rules.contains(&rule.origin) {
                 rule.accept();
+            }
+        }
+    }
+
+    /// Makes the writer compare all Nodes with their agents again.
+    pub(crate) fn mark_nodes(&mut self) {
+        for (key, node) in &self.nodes {
+            if let Some(uid) = node["metadata"]["uid"].as_str() {
+                self.new_nodes.insert(key.name.clone(), uid.to_owned());
             }
         }
     }
@@ -155,7 +175,7 @@ impl Model {
     }
 
     /// Renders at most `count` of the changed pods.
-    pub(crate) fn render(&mut self, count: usize) {
+    pub(crate) fn render(&mut self, count: usize, directory: &Directory) {
         for _ in 0..count {
             let Some(key) = self.changed_pods.pop_first() else {
                 return;
@@ -171,10 +191,21 @@ impl Model {
                     self.withdraw(&origin, id);
                 }
             }
-            for (origin, result) in self.apply_rules(&key) {
+            for pods in self.refused_pods.values_mut() {
+                pods.remove(&key);
+            }
+            for (origin, result) in self.apply_rules(&key, directory) {
                 let outcome = match result {
-                    Some(Ok((entry, None))) => Outcome::Declared(self.declare(&origin, entry)),
-                    Some(Ok((entry, Some(error)))) => {
+                    Some(Ok((entry, None))) => {
+                        self.refused_rules.remove(&origin);
+                        Outcome::Declared(self.declare(&origin, entry))
+                    }
+                    Some(Ok((entry, Some((error, limit))))) => {
+                        if let Some(limit) = limit {
+                            let pods = self.refused_pods.entry(limit).or_default();
+                            pods.insert(key.clone());
+                            self.refused_rules.insert(Arc::clone(&origin));
+                        }
                         *self.kept.entry(Arc::clone(&origin)).or_default() += 1;
                         let id = self.declare(&origin, entry);
                         Outcome::Kept { id, error }
@@ -213,7 +244,11 @@ impl Model {
     }
 
     /// The result of each rule that selects the pod; `None` for a fallback that is not needed.
-    fn apply_rules(&self, key: &Key) -> Vec<(Arc<Origin>, Option<Rendered>)> {
+    fn apply_rules(
+        &self,
+        key: &Key,
+        directory: &Directory,
+    ) -> Vec<(Arc<Origin>, Option<Rendered>)> {
         let namespace = self.namespaces.get(&Key::new("", &key.namespace));
         let namespace = namespace.filter(|_| !self.settings.ignores(&key.namespace));
         let (Some(pod), Some(namespace)) = (self.pods.get(key), namespace) else {
@@ -242,12 +277,24 @@ impl Model {
             )
         };
         let mut has_entry = false;
-        let render_or_keep = |custom: &Custom<Rule>, rule: &Rule| match render(rule) {
-            Ok(entry) => Ok((entry, None)),
-            Err(error) => match custom.earlier().filter(|rule| selects(rule)).map(render) {
-                Some(Ok(entry)) => Ok((rule.limit(entry), Some(error))),
-                _ => Err(error),
-            },
+        // A full quota is no fault of the spec, and a pod's author could fill it to keep an earlier ID.
+        let refusal = |entry: &Entry| {
+            let breach = check_enforced(directory, &self.settings, entry).err();
+            breach.filter(|breach| breach.rule() != Limit::Entries)
+        };
+        let render_or_keep = |custom: &Custom<Rule>, rule: &Rule| -> Rendered {
+            let earlier = custom.earlier().filter(|rule| selects(rule));
+            match (render(rule), earlier.map(render)) {
+                (Err(error), Some(Ok(kept))) => Ok((rule.limit(kept), Some((error, None)))),
+                (Ok(entry), Some(Ok(kept))) => {
+                    let kept = narrowed(&kept, &entry);
+                    Ok(match refusal(&entry).filter(|_| refusal(&kept).is_none()) {
+                        Some(breach) => (kept, Some((breach.to_string(), Some(breach.rule())))),
+                        None => (entry, None),
+                    })
+                }
+                (current, _) => Ok((current?, None)),
+            }
         };
         let results = rules.into_iter().map(|(custom, rule)| {
             let result = (!rule.is_fallback || !has_entry).then(|| render_or_keep(custom, rule));
@@ -338,8 +385,8 @@ impl Model {
     }
 }
 
-/// An entry. If it is from the last valid spec, also the error of the current one.
-type Rendered = Result<(Entry, Option<String>), String>;
+/// An entry. If it is from the last valid spec, also the error of the current one, and the limit that it breaks.
+type Rendered = Result<(Entry, Option<(String, Option<Limit>)>), String>;
 
 /// Sets or removes a value. Returns whether that changed the map.
 fn replace<T: PartialEq>(map: &mut BTreeMap<Key, T>, key: &Key, value: Option<T>) -> bool {
@@ -375,7 +422,7 @@ pub fn fuzz(json: &[u8]) {
                 model.set(kind, &Key::of(object), exists.then_some(object));
             }
         }
-        model.render(usize::MAX);
+        model.render(usize::MAX, &Directory::default());
         model.accept_rules();
         assert!(
             model

@@ -68,7 +68,7 @@ async fn reconcile(
 ) {
     let cluster = model.settings.name.clone();
     let mut feed = state.registry().subscribe();
-    let mut writer = Writer::new(state, federation);
+    let mut writer = Writer::new(state.clone(), federation);
     writer.mark_all(&mut model);
     let mut listings = Listings::new();
     let mut status_due = None;
@@ -101,7 +101,7 @@ async fn reconcile(
             }
             () = sleep_until(status_due.unwrap_or_else(Instant::now)), if status_due.is_some() => {
                 status_due = None;
-                let all = status::compute(&model, &writer.failures);
+                let all = status::compute(&model, &writer.failures, |id| state.local().entry(id).is_some());
                 let mut errors = all.iter().filter_map(|(origin, status)| Some((origin, status["error"].as_str()?)));
                 let count = errors.clone().count();
                 chancery_telemetry::registrar_errors(&cluster, count);
@@ -118,7 +118,7 @@ async fn reconcile(
             continue;
         }
         while !model.changed_pods.is_empty() {
-            model.render(STEP);
+            model.render(STEP, &state.local());
             tokio::task::yield_now().await;
         }
         model.accept_rules();

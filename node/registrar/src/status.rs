@@ -33,9 +33,13 @@ struct Stats {
     entry_failures: usize,
 }
 
-/// `failures` are the writer's.
-pub(crate) fn compute(model: &Model, failures: &BTreeMap<String, String>) -> Statuses {
-    let mut rules = of_rules(model, failures);
+/// `failures` are the writer's. `exists` says whether the registry has an entry.
+pub(crate) fn compute(
+    model: &Model,
+    failures: &BTreeMap<String, String>,
+    exists: impl Fn(&str) -> bool,
+) -> Statuses {
+    let mut rules = of_rules(model, failures, exists);
     let mut all = Statuses::new();
     for custom in model.rules.values() {
         let mut status = json!(rules.remove(&custom.origin));
@@ -68,6 +72,7 @@ fn add<T>(all: &mut Statuses, custom: &Custom<T>, mut status: Value) {
 fn of_rules<'a>(
     model: &'a Model,
     failures: &BTreeMap<String, String>,
+    exists: impl Fn(&str) -> bool,
 ) -> BTreeMap<&'a Arc<Origin>, RuleStatus> {
     let mut all = BTreeMap::<_, RuleStatus>::new();
     for custom in model.rules.values() {
@@ -96,15 +101,16 @@ fn of_rules<'a>(
                     stats.pod_entry_render_failures += 1;
                     problem = Some(why.clone());
                 }
-                Outcome::Kept { error: why, .. } => {
+                Outcome::Kept { error: why, id } => {
                     stats.pod_entry_render_failures += 1;
-                    stats.entries_to_set += 1;
+                    stats.entries_to_set += usize::from(!failures.contains_key(id) || exists(id));
+                    stats.entry_failures += usize::from(failures.contains_key(id));
                     problem = Some(with_earlier_spec(why));
                 }
                 Outcome::Declared(id) if is_masked(model, origin, id) => stats.entries_masked += 1,
                 Outcome::Declared(id) => {
                     problem = failures.get(id).cloned();
-                    stats.entries_to_set += 1;
+                    stats.entries_to_set += usize::from(problem.is_none() || exists(id));
                     stats.entry_failures += usize::from(problem.is_some());
                 }
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use chancery_identity::id::TrustDomain;
+use chancery_raft_store::Directory;
 use chancery_raft_store::model::Entry;
 use kube::api::DynamicObject;
 use kube::runtime::watcher::Event;
@@ -65,7 +66,7 @@ fn model(mut settings: Value, objects: &[Object]) -> Model {
     base.iter()
         .chain(objects)
         .for_each(|object| set(&mut model, object, true));
-    model.render(usize::MAX);
+    model.render(usize::MAX, &Directory::default());
     model
 }
 
@@ -90,7 +91,7 @@ fn paths(model: &Model) -> Vec<String> {
 }
 
 fn statuses(model: &Model) -> Value {
-    let all = status::compute(model, &BTreeMap::new()).into_iter();
+    let all = status::compute(model, &BTreeMap::new(), |_| true).into_iter();
     all.map(|(origin, status)| (origin.name.clone(), status))
         .collect()
 }
@@ -237,7 +238,7 @@ fn status_reports_masked_and_invalid_resources() {
 /// Applies a change as the loop does.
 fn edit(model: &mut Model, object: &Object) {
     set(model, object, true);
-    model.render(usize::MAX);
+    model.render(usize::MAX, &Directory::default());
     model.accept_rules();
 }
 
@@ -396,7 +397,7 @@ fn set_among_30_000_pods_renders_only_the_changed_pod() {
     }
     set(&mut model, &pod("new", "web"), true);
     assert_eq!(model.changed_pods.len(), 1);
-    model.render(usize::MAX);
+    model.render(usize::MAX, &Directory::default());
     assert_eq!(model.changed_entries.len(), 1);
 }
 
@@ -417,7 +418,7 @@ fn listing_removes_missing_objects_only_when_it_is_complete() {
     }
     let mut apply = |event| {
         listings.apply(&mut model, Kind::Pod, event);
-        model.render(usize::MAX);
+        model.render(usize::MAX, &Directory::default());
         (listings.are_complete(), paths(&model).join(""))
     };
     assert_eq!(apply(Event::Init), (false, "/p/q".into()));
@@ -454,13 +455,13 @@ proptest! {
         for (object, exists) in &changes {
             set(&mut at_once, object, *exists);
             set(&mut stepwise, object, *exists);
-            stepwise.render(usize::MAX);
+            stepwise.render(usize::MAX, &Directory::default());
             stepwise.accept_rules();
             for id in std::mem::take(&mut stepwise.changed_entries) {
                 written.insert(id.clone(), stepwise.declared(&id).map(|(_, entry)| entry.clone()));
             }
         }
-        at_once.render(usize::MAX);
+        at_once.render(usize::MAX, &Directory::default());
         for model in [&mut stepwise, &mut at_once] {
             model.accept_rules();
         }

@@ -75,6 +75,8 @@ impl Writer {
             .chain(model.declared_ids().cloned())
             .collect();
         model.changed_entries.extend(ids);
+        let refused = std::mem::take(&mut model.refused_pods);
+        model.changed_pods.extend(refused.into_values().flatten());
         model.have_partners_changed = true;
     }
 
@@ -96,6 +98,8 @@ impl Writer {
             _ => &[],
         };
         if !lifted.is_empty() {
+            let refused = lifted.iter().filter_map(|r| model.refused_pods.remove(r));
+            model.changed_pods.extend(refused.flatten());
             let waiting = self
                 .breaches
                 .iter()
@@ -116,6 +120,8 @@ impl Writer {
                 let ids: Vec<_> = self.failures.keys().filter(needs_it).cloned().collect();
                 return model.changed_entries.extend(ids);
             }
+            // A locked agent is not evicted when its Node registers again, so that must follow the unlock.
+            ChangeKind::LocksChanged => return model.mark_nodes(),
             ChangeKind::SwarmRemoved => {
                 return model.changed_entries.extend(self.failures.keys().cloned());
             }

@@ -1,7 +1,9 @@
 //! `k8s_psat` and the registrar, with real servers and agents and recorded responses of Kubernetes.
 
 mod api_server;
+mod departments;
 mod disruptions;
+mod kubelets;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -195,6 +197,45 @@ async fn until_patch(api: &ApiServer, object: &str, text: &str) -> anyhow::Resul
     .await
 }
 
+/// Waits until the output of a command has `expected`, or no longer has it.
+async fn until_output(
+    (cluster, node): (&Cluster, &Node),
+    command: &str,
+    expected: &str,
+    is_there: bool,
+) -> anyhow::Result<()> {
+    let words: Vec<_> = command.split(' ').collect();
+    eventually(expected, LIMIT, || async {
+        let output = text(&cluster.cli(node, &words)?);
+        ensure!(output.contains(expected) == is_there, "{output}");
+        Ok(Some(()))
+    })
+    .await
+}
+
+/// Starts the agent of the recorded node in the Kubernetes cluster `a`.
+async fn agent(cluster: &Cluster) -> anyhow::Result<Host> {
+    let token = cluster.dir().join("psat");
+    std::fs::write(&token, "valid")?;
+    let more = format!(
+        "[node_attestor.k8s_psat]\ncluster = 'a'\ntoken_path = '{}'",
+        token.display()
+    );
+    let host = Host::with(Setup {
+        more: &more,
+        ..Setup::of(cluster)
+    })?;
+    host.serves().await?;
+    Ok(host)
+}
+
+fn config_map(api: &ApiServer) -> String {
+    format!(
+        "[[kubernetes.bundle_config_maps]]\nname = 'chancery/bundle'\n{}\n",
+        api.config_line()
+    )
+}
+
 fn registrar(api: &ApiServer, name: &str) -> String {
     format!(
         "[[kubernetes.registrars]]\nname = '{name}'\n{}\n",
@@ -211,17 +252,13 @@ async fn registrar_follows_pods_and_changes_only_its_own_entries() -> anyhow::Re
         "ADDED",
         json!({"metadata": {"name": "vm"}, "spec": entry}),
     );
-    let publisher = format!(
-        "[[kubernetes.bundle_config_maps]]\nname = 'chancery/bundle'\n{}",
-        api.config_line()
-    );
     let cluster = start(
         1,
         &[
             psat(&api, "a", ""),
             registrar(&api, "a"),
             registrar(&other, "a.b"),
-            publisher,
+            config_map(&api),
         ]
         .concat(),
     )?;

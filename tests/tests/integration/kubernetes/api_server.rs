@@ -16,7 +16,7 @@ pub(super) struct ApiServer {
     /// `tests/vectors/kubernetes/api-server.json`. A token is the name of one of its `reviews`.
     pub(super) recorded: Arc<Value>,
     pub(super) state: watch::Sender<State>,
-    kubeconfig: tempfile::NamedTempFile,
+    pub(super) kubeconfig: tempfile::NamedTempFile,
     port: u16,
 }
 
@@ -24,6 +24,8 @@ pub(super) struct ApiServer {
 pub(super) struct State {
     /// The resource whose requests fail.
     pub(super) failing: &'static str,
+    /// Requests get no response while this is set.
+    pub(super) is_silent: bool,
     /// The last patch of each path.
     pub(super) patches: BTreeMap<String, Value>,
     /// The Events that were created.
@@ -156,6 +158,7 @@ async fn serve(
     state: watch::Sender<State>,
     recorded: Arc<Value>,
 ) -> anyhow::Result<()> {
+    state.subscribe().wait_for(|s| !s.is_silent).await?;
     let mut head = String::new();
     while stream.read_line(&mut head).await? > 2 {}
     let number_after = |text| {

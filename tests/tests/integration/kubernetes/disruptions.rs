@@ -1,27 +1,13 @@
-//! Running pods keep or regain their identities after a typo, and after their Node registers again.
+//! Running pods keep or regain their identities after a typo, after their Node registers again, and while
+//! another cluster is unreachable.
 
 use anyhow::ensure;
-use chancery_tests::cluster::{Cluster, Node, eventually, text};
-use chancery_tests::host::{Host, Setup};
 
 use super::api_server::ApiServer;
-use super::{LIMIT, pod, psat, registrar, rule, start, uid, until_entries, until_patch};
-
-/// Waits until the output of a command has `expected`, or no longer has it.
-async fn until_output(
-    (cluster, node): (&Cluster, &Node),
-    command: &str,
-    expected: &str,
-    is_there: bool,
-) -> anyhow::Result<()> {
-    let words: Vec<_> = command.split(' ').collect();
-    eventually(expected, LIMIT, || async {
-        let output = text(&cluster.cli(node, &words)?);
-        ensure!(output.contains(expected) == is_there, "{output}");
-        Ok(Some(()))
-    })
-    .await
-}
+use super::{
+    agent, config_map, pod, psat, registrar, rule, start, uid, until_entries, until_output,
+    until_patch,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn registrar_invalid_rule_keeps_entries_across_leader_change() -> anyhow::Result<()> {
@@ -71,17 +57,7 @@ async fn registrar_node_with_new_uid_makes_its_agent_attest_again() -> anyhow::R
     api.send("clusterspiffeids", "ADDED", rule("agent", ""));
     let cluster = start(1, &(psat(&api, "a", "") + &registrar(&api, "a")))?;
     let node = (&cluster, &cluster.nodes()[0]);
-    let token = cluster.dir().join("psat");
-    std::fs::write(&token, "valid")?;
-    let more = format!(
-        "[node_attestor.k8s_psat]\ncluster = 'a'\ntoken_path = '{}'",
-        token.display()
-    );
-    let host = Host::with(Setup {
-        more: &more,
-        ..Setup::of(&cluster)
-    })?;
-    host.serves().await?;
+    let _host = agent(&cluster).await?;
 
     let mut object = api.recorded["node"].clone();
     api.send("nodes", "DELETED", object.clone());
@@ -101,4 +77,55 @@ async fn registrar_node_with_new_uid_makes_its_agent_attest_again() -> anyhow::R
     .await?;
     until_output(node, "k8s check chancery/valid", "/valid is locked", true).await?;
     until_output(node, "k8s check chancery/valid", identity, false).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn registrar_locked_node_with_new_uid_stays_locked() -> anyhow::Result<()> {
+    let api = ApiServer::start().await?;
+    api.send("clusterspiffeids", "ADDED", rule("agent", ""));
+    let cluster = start(1, &(psat(&api, "a", "") + &registrar(&api, "a")))?;
+    let node = (&cluster, &cluster.nodes()[0]);
+    let _host = agent(&cluster).await?;
+    cluster.json(node.1, &["lock", "-host", "k8s:a/node2", "-reason", "test"])?;
+
+    let mut object = api.recorded["node"].clone();
+    api.send("nodes", "DELETED", object.clone());
+    object["metadata"]["uid"] = "uid-again".into();
+    api.send("nodes", "ADDED", object);
+    // The registrar evicts agents before it moves their entries.
+    until_output(node, "entry show", "k8s_psat/a/uid-again", true).await?;
+    until_output(node, "k8s check chancery/valid", "is locked", true).await?;
+
+    cluster.json(node.1, &["unlock", "-host", "k8s:a/node2"])?;
+    until_output(node, "agent list", "k8s_psat/a/uid-again", true).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn api_server_that_never_answers_affects_only_its_cluster() -> anyhow::Result<()> {
+    let (api, silent) = (ApiServer::start().await?, ApiServer::start().await?);
+    silent.state.send_modify(|state| state.is_silent = true);
+    api.send("clusterspiffeids", "ADDED", rule("agent", ""));
+    let tables = |api, name| psat(api, name, "") + &registrar(api, name) + &config_map(api);
+    let cluster = start(1, &(tables(&silent, "b") + &tables(&api, "a")))?;
+    let node = (&cluster, &cluster.nodes()[0]);
+    until_patch(&api, "configmaps/bundle", "BEGIN CERTIFICATE").await?;
+    let _host = agent(&cluster).await?;
+    until_output(
+        node,
+        "k8s check -cluster a chancery/valid",
+        "SPIFFE ID: ",
+        true,
+    )
+    .await?;
+
+    // Both ConfigMaps have the same name, so the condition names the kubeconfig file.
+    silent.state.send_modify(|state| {
+        state.failing = "bundle";
+        state.is_silent = false;
+    });
+    let subject = format!(
+        "configmaps/bundle of {}",
+        silent.kubeconfig.path().display()
+    );
+    until_output(node, "cluster status", &subject, true).await
 }
