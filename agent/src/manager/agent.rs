@@ -103,7 +103,7 @@ pub(super) fn record_call<T>(call: ServerCall, result: &Result<T, ClusterError>,
 pub(super) struct Agent {
     config: Config,
     token: Option<Zeroizing<String>>,
-    store: Store,
+    pub(super) store: Store,
     plugins: AgentPlugins,
     servers: Arc<Servers>,
     state: Mutex<State>,
@@ -162,6 +162,7 @@ impl Agent {
             roots: Vec::new(),
         };
         let servers = Servers::new(config.servers.clone(), Some(no_roots), Proxy::of_process()?)?;
+        servers.set_cluster(store.cluster());
         let used = Arc::new(Used::load(dir));
         let started_at = environment::now();
         let state = attest::load_or_attest(attest::AttestContext {

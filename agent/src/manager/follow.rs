@@ -194,7 +194,8 @@ impl RegistryFollower {
             accepts_locks: true,
             ..self.resume.clone()
         };
-        let opened = self.agent.servers().open(|channel| {
+        let agent = &self.agent;
+        let opened = agent.servers().open(|channel| {
             let begin = begin.clone();
             async move {
                 let (requests, outgoing) = mpsc::channel(1);
@@ -203,6 +204,9 @@ impl RegistryFollower {
                 let mut client =
                     WatchClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
                 let updates = client.subscribe(ReceiverStream::new(outgoing)).await?;
+                agent
+                    .servers()
+                    .learn_cluster(updates.metadata(), &agent.store);
                 let mut updates = updates.into_inner();
                 let first = updates.message().await?.ok_or_else(ended)?;
                 Ok(Stream {

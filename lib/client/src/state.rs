@@ -4,8 +4,8 @@
 //! state is one file of mode 0600 in a folder of mode 0700. It is synced and replaced atomically,
 //! so that a crash leaves either the old or the new state.
 //!
-//! Two more files can exist: a state that the cluster has refused, and the key of an attestation
-//! with a join token that has not finished.
+//! Three more files can exist: a state that the cluster has refused, the key of an attestation
+//! with a join token that has not finished, and the cluster's ID.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::credentials::Svid;
+use crate::servers::cluster::KnownCluster;
 
 /// Name of the file in its folder.
 pub const NAME: &str = "agent.json";
@@ -29,6 +30,8 @@ pub const NAME: &str = "agent.json";
 const REFUSED_NAME: &str = "agent.refused.json";
 /// Contains the SHA-256 of a join token, followed by a key as PKCS#8 DER.
 const TOKEN_KEY_NAME: &str = "agent.token-key";
+/// A file of its own, because older agents refuse a state with unknown fields.
+const CLUSTER_NAME: &str = "agent.cluster.json";
 /// Prefix of all files of an agent.
 const PREFIX: &str = "agent.";
 /// A state with many roots is far smaller.
@@ -168,6 +171,20 @@ impl Store {
             .and_then(|bytes| serde_json::from_slice::<File>(&bytes).ok())
             .map(|file| file.members.clone())
             .unwrap_or_default()
+    }
+
+    /// The cluster of the stored members. `None` if its file is missing or damaged.
+    #[doc(hidden)]
+    pub fn cluster(&self) -> Option<KnownCluster> {
+        let path = self.beside(CLUSTER_NAME).path;
+        serde_json::from_slice(&SecretFile::document(&path, BYTES_MAX).read().ok()?).ok()
+    }
+
+    pub(crate) fn save_cluster(&self, cluster: &KnownCluster) {
+        let json = serde_json::json!(cluster).to_string();
+        if let Err(error) = self.beside(CLUSTER_NAME).replace(json.as_bytes()) {
+            tracing::warn!(%error, "cannot save {CLUSTER_NAME}; the next start tries again");
+        }
     }
 
     /// Replaces the stored state, and one that was set aside.

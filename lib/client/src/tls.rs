@@ -1,6 +1,7 @@
 //! TLS connections to nodes. The server's certificate must belong to the trust bundle and have the
 //! SPIFFE ID `spiffe://TD/spire/server`. DNS names and addresses do not matter.
 
+use std::error::Error;
 use std::sync::Arc;
 
 use chancery_identity::id::{IdError, SpiffeId, TrustDomain};
@@ -122,14 +123,20 @@ pub(crate) fn config_with_key(
 
 /// Whether a call failed because the server's certificate is not from a trusted CA.
 pub fn is_stranger(status: &tonic::Status) -> bool {
-    let unknown = rustls::Error::from(CertificateError::UnknownIssuer);
-    let mut next = std::error::Error::source(status);
+    has_cause(
+        status,
+        &rustls::Error::from(CertificateError::UnknownIssuer),
+    )
+}
+
+pub(crate) fn has_cause<E: Error + PartialEq + 'static>(status: &tonic::Status, cause: &E) -> bool {
+    let mut next = status.source();
     while let Some(error) = next {
         // `io::Error` does not return the error that it wraps as its source.
         let wrapped = error.downcast_ref::<std::io::Error>();
         let wrapped = wrapped.and_then(|error| error.get_ref());
-        let found = wrapped.and_then(|error| error.downcast_ref::<rustls::Error>());
-        if found.or(error.downcast_ref()) == Some(&unknown) {
+        let found = wrapped.and_then(|error| error.downcast_ref::<E>());
+        if found.or(error.downcast_ref()) == Some(cause) {
             return true;
         }
         next = error.source();

@@ -30,6 +30,7 @@ pub struct StateHandle {
     /// `None` if polls are answered without evidence.
     evidence: Option<Evidence>,
     change_quotas: crate::change_quota::ChangeQuotas,
+    external_address: Option<std::sync::Arc<str>>,
 }
 
 impl StateHandle {
@@ -41,17 +42,24 @@ impl StateHandle {
         stale_limit: Duration,
         always_answers_polls: bool,
         members: Members,
+        external_address: Option<String>,
     ) -> Self {
         Self {
             evidence: (!always_answers_polls)
                 .then(|| Evidence::start(members.clone(), barriers.clone())),
             change_quotas: Default::default(),
+            external_address: external_address.map(Into::into),
             consensus,
             proposer,
             barriers,
             stale_limit,
             members,
         }
+    }
+
+    /// `api.external_address`.
+    pub fn external_address(&self) -> Option<String> {
+        self.external_address.as_deref().map(str::to_owned)
     }
 
     /// Consensus of this node.

@@ -197,9 +197,16 @@ impl Follower {
         let bundle = self.is_isolated.then(|| (self.bundles.own)()).flatten();
         let name = self.parent.name();
         let directory = self.state.local();
+        let mut clusters = health::own(&directory, status, name, self.bundle_sync_seconds, now);
+        if let (Some(own), Some(external)) = (clusters.first_mut(), self.state.external_address()) {
+            // The parent's administrators build their contexts from these addresses.
+            for member in &mut own.members {
+                member.address.clone_from(&external);
+            }
+        }
         AttachRequest {
             membership: Some(returns::membership(&directory)),
-            clusters: health::own(&directory, status, name, self.bundle_sync_seconds, now),
+            clusters,
             bundle,
             held_bundles: None,
         }

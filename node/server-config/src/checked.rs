@@ -107,6 +107,8 @@ pub struct Api {
     pub address: SocketAddr,
     /// Address that agents and other members connect to.
     pub advertise: HostPort,
+    /// Address of the whole cluster for clients in other networks.
+    pub external_address: Option<HostPort>,
     /// Path of the admin socket.
     pub admin_socket: PathBuf,
     /// Limits of the agent port.

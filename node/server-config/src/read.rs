@@ -194,6 +194,8 @@ fn api(file: &mut ConfigFile, listen: SocketAddr) -> Option<Api> {
     let advertise = file.optional("api.advertise", address(), "`api.address`; required if that is a wildcard",
         "Address at which agents and other members reach `api.address`. Members and Chancery's agents learn it from the cluster.");
     let advertise = advertised(file, "api", listen, advertise);
+    let external_address = file.optional("api.external_address", address(), "none",
+        "Address at which clients in other networks reach the cluster, such as a load balancer that passes TLS through. Invitations and enrolments name it [instead of the members](invitations.md#addresses).");
     let admin_socket = file.or("api.admin_socket", path(), "\"/tmp/spire-server/private/api.sock\"",
         "Unix socket for administration (mode 0770). The default is where SPIRE's command line looks. Its directory and all parent directories must belong to root or the server's user. Below a directory that everybody can write to, such as `/tmp`, `chancery` commands accept only a server that runs as root or as the caller.");
     check_socket(file, &admin_socket);
@@ -224,7 +226,7 @@ fn api(file: &mut ConfigFile, listen: SocketAddr) -> Option<Api> {
     };
     let proxy_protocol_trusted_cidrs = file.or("api.proxy_protocol_trusted_cidrs", ranges(100), "[]",
         "IP ranges of load balancers that send the client's address in a PROXY protocol header (v1 or v2) on the agent port. Connections with a header from any other address are closed.");
-    Some(Api { address: listen, advertise: advertise?, admin_socket, limits, proxy_protocol_trusted_cidrs })
+    Some(Api { address: listen, advertise: advertise?, external_address, admin_socket, limits, proxy_protocol_trusted_cidrs })
 }
 
 #[rustfmt::skip]

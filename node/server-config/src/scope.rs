@@ -42,6 +42,7 @@ const TABLE: &[(&str, &str, Scope, Effect)] = &[
     ("", "admin_ids platforms", Cluster, Reload),
     ("agents", "return_within prune_expired_for prune_batch_size prune_tofu", Cluster, Restart),
     ("api", "address advertise admin_socket max_connections max_connections_per_source max_anonymous_connections_per_source max_memory_mib max_handshakes max_streams_per_connection handshake_timeout max_connection_age connection_drain proxy_protocol_trusted_cidrs", Node, Restart),
+    ("api", "external_address", Cluster, Restart),
     ("audit", "directory to_log", Node, Restart),
     ("audit", "on_failure", Cluster, Restart),
     ("audit.admin", "max_size_mib max_age", Node, Restart),

@@ -80,6 +80,7 @@ impl Cluster {
         };
         let stale_limit = config.issuance.stale_issuance_limit;
         let always_answers_polls = config.issuance.always_answer_polls;
+        let external_address = config.api.external_address.clone();
         // What is started here spawns tasks, which belong on the runtime of consensus.
         let started = host.consensus_runtime.spawn(async move {
             let consensus = Consensus::start(start, storage).await?;
@@ -101,6 +102,7 @@ impl Cluster {
                 stale_limit,
                 always_answers_polls,
                 members.clone(),
+                external_address.map(|address| address.to_string()),
             );
             Ok::<_, ConsensusError>(Self {
                 channels: PeerChannels::new(consensus.clone(), peers),

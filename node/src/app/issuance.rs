@@ -61,6 +61,10 @@ impl Issuance {
             .map_err(anyhow::Error::msg)
             .context("cannot open the ledger of holders")?;
         let tls = TlsState::new(trust_domain.clone(), config.admin_ids.iter().cloned());
+        let registry = cluster.state.registry().clone();
+        tls.refuse_protocols(Box::new(move |protocol| {
+            chancery_client::servers::cluster::excludes(protocol, registry.read().cluster().ids())
+        }));
         tls.set_node_key(
             node.peer_tls
                 .identity()

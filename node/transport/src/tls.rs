@@ -76,6 +76,15 @@ pub struct RetainedIdentity {
     pub identity: ServerIdentity,
 }
 
+type IsRefused = dyn Fn(&[u8]) -> bool + Send + Sync;
+struct ProtocolFilter(Box<IsRefused>);
+
+impl fmt::Debug for ProtocolFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ProtocolFilter")
+    }
+}
+
 /// The server's SVID and the trust bundles, which every handshake reads.
 #[derive(Debug)]
 pub struct TlsState {
@@ -83,6 +92,7 @@ pub struct TlsState {
     admins: ArcSwap<BTreeSet<SpiffeId>>,
     identity: watch::Sender<Option<ServerIdentity>>,
     node_key: OnceLock<ServerIdentity>,
+    filter: OnceLock<ProtocolFilter>,
     retained: ArcSwap<Vec<RetainedIdentity>>,
     roots: ArcSwap<BTreeMap<TrustDomain, Vec<Vec<u8>>>>,
     /// Counts the changes that have removed a root.
@@ -98,6 +108,7 @@ impl TlsState {
             admins: ArcSwap::from_pointee(admins.into_iter().collect()),
             identity: watch::Sender::new(None),
             node_key: OnceLock::new(),
+            filter: OnceLock::new(),
             retained: ArcSwap::default(),
             roots: ArcSwap::default(),
             removals: watch::Sender::new(0),
@@ -117,6 +128,11 @@ impl TlsState {
     /// Clients of the agent port that ask for the node's key receive this one.
     pub fn set_node_key(&self, key: ServerIdentity) {
         self.node_key.get_or_init(|| key);
+    }
+
+    /// Clients of the agent port that offer such an ALPN protocol receive the alert `access_denied`.
+    pub fn refuse_protocols(&self, is_refused: Box<IsRefused>) {
+        self.filter.get_or_init(|| ProtocolFilter(is_refused));
     }
 
     /// A client of the agent port receives the first of these that it asks for.
@@ -324,6 +340,10 @@ impl ResolvesServerCert for RequestedIdentity {
             .filter(|name| *name != ALPN_HTTP2)
             .take(PROTOCOLS_MAX)
             .collect();
+        let filter = identity.0.filter.get();
+        if filter.is_some_and(|filter| offered.iter().any(|name| filter.0(name))) {
+            return None;
+        }
         if offered.contains(ALPN_NODE_KEY) {
             return identity.0.node_key.get().map(|key| key.0.clone());
         }

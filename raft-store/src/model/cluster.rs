@@ -134,6 +134,14 @@ pub struct Cluster {
     pub timeline: Option<Timeline>,
 }
 
+impl Cluster {
+    /// Its IDs before restores and recoveries, the oldest first, and then the current one.
+    pub fn ids(&self) -> impl Iterator<Item = &String> {
+        let past = self.past_epochs.iter().map(|epoch| &epoch.cluster_id);
+        past.chain([&self.id])
+    }
+}
+
 /// How an epoch of a cluster ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]

@@ -193,6 +193,7 @@ impl Agent {
             Proxy::of_process().ok()?,
         )
         .ok()?;
+        servers.set_cluster(self.servers.cluster());
         servers.set_members(self.state().members.clone());
         let bundle = tokio::time::timeout(CHECK_INTERVAL, servers.call(get_bundle))
             .await

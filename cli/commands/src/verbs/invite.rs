@@ -104,7 +104,7 @@ pub(crate) struct New {
     /// Lifetime of the invitation, at most 7d
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = lifetime)]
     ttl: u32,
-    /// Addresses at which the joiner reaches this cluster, separated by commas; by default those of the members
+    /// Addresses at which the joiner reaches this cluster, separated by commas; by default api.external_address (not for servers), or those of the members
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     address: Vec<HostPort>,
     #[command(flatten)]

@@ -12,8 +12,9 @@ use tonic::{Code, Request, Status};
 use tonic_types::StatusExt as _;
 
 use super::balancer::{CallTicket, Outcome};
+use super::cluster::OtherCluster;
 use super::{Address, Backoff, Servers, Shared, lock};
-use crate::tls::is_stranger;
+use crate::tls::{has_cause, is_stranger};
 use crate::wire;
 
 /// Time limit for a call, over all nodes.
@@ -215,10 +216,11 @@ impl<'a> Call<'a> {
     }
 
     /// Keeps the more specific error: refusals first, and an untrusted certificate only if there is
-    /// nothing else.
+    /// nothing else. Servers of other clusters count even less, or they would prevent a rebootstrap.
     fn keep_error(&mut self, status: Status) {
+        let rank = |status: &Status| (!has_cause(status, &OtherCluster), !is_stranger(status));
         let is_more_specific = self.last.as_ref().is_none_or(|last| {
-            outcome_of(last) != Outcome::Answered && (is_stranger(last) || !is_stranger(&status))
+            outcome_of(last) != Outcome::Answered && rank(&status) >= rank(last)
         });
         if is_more_specific {
             self.last = Some(status);

@@ -11,7 +11,7 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use super::Address;
+use super::{Address, Shared};
 use crate::proxy::Proxy;
 
 /// Time limit for a connection, TLS handshake included.
@@ -26,15 +26,16 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct Connections {
     /// Also used when a connection is opened again.
     config: Arc<ArcSwap<rustls::ClientConfig>>,
-    proxy: Arc<Proxy>,
-    channels: BTreeMap<Address, Channel>,
+    shared: Arc<Shared>,
+    /// Each with the cluster that its handshakes name, as ALPN protocols.
+    channels: BTreeMap<Address, (Vec<Vec<u8>>, Channel)>,
 }
 
 impl Connections {
-    pub(super) fn new(config: rustls::ClientConfig, proxy: Arc<Proxy>) -> Self {
+    pub(super) fn new(config: rustls::ClientConfig, shared: Arc<Shared>) -> Self {
         Self {
             config: Arc::new(ArcSwap::from_pointee(config)),
-            proxy,
+            shared,
             channels: BTreeMap::new(),
         }
     }
@@ -46,16 +47,20 @@ impl Connections {
 
     /// The connection to a node.
     pub(super) fn to(&mut self, address: &Address) -> Channel {
-        let channel = self.channels.entry(address.clone());
-        let dial = || dial(address, &self.config, &self.proxy);
-        channel.or_insert_with(dial).clone()
+        let protocols = self.shared.cluster_protocols(address);
+        let channel = self.open_or_temporary(address);
+        self.channels
+            .insert(address.clone(), (protocols, channel.clone()));
+        channel
     }
 
     /// The connection to a node if there is one. Otherwise a new one, which closes when it is
     /// dropped.
     pub(super) fn open_or_temporary(&self, address: &Address) -> Channel {
-        let open = self.channels.get(address).cloned();
-        open.unwrap_or_else(|| dial(address, &self.config, &self.proxy))
+        match self.channels.get(address) {
+            Some((named, open)) if *named == self.shared.cluster_protocols(address) => open.clone(),
+            _ => dial(address, &self.config, &self.shared),
+        }
     }
 
     /// The next call opens a new connection.
@@ -72,18 +77,23 @@ impl Connections {
 fn dial(
     address: &Address,
     config: &Arc<ArcSwap<rustls::ClientConfig>>,
-    proxy: &Arc<Proxy>,
+    shared: &Arc<Shared>,
 ) -> Channel {
-    let (address, proxy) = (address.clone(), Arc::clone(proxy));
+    let (address, shared) = (address.clone(), Arc::clone(shared));
     let config = Arc::clone(config);
     let connector = tower::service_fn(move |_: Uri| {
-        let (address, proxy) = (address.clone(), Arc::clone(&proxy));
-        let config = config.load_full();
+        let (address, shared) = (address.clone(), Arc::clone(&shared));
+        let mut config = config.load_full();
+        let protocols = shared.cluster_protocols(&address);
+        Arc::make_mut(&mut config).alpn_protocols.extend(protocols);
         async move {
-            let stream = connect(&address, &proxy).await?;
+            let stream = connect(&address, &shared.proxy).await?;
             stream.set_nodelay(true)?;
             let connector = tokio_rustls::TlsConnector::from(config);
-            let stream = connector.connect(server_name(&address), stream).await?;
+            let stream = connector
+                .connect(server_name(&address), stream)
+                .await
+                .map_err(|error| shared.handshake_error(&address, error))?;
             Ok::<_, std::io::Error>(TokioIo::new(stream))
         }
     });

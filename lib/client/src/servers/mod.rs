@@ -11,6 +11,8 @@ mod address;
 mod backoff;
 mod balancer;
 mod call;
+#[doc(hidden)]
+pub mod cluster;
 mod dial;
 mod locate;
 mod names;
@@ -273,8 +275,8 @@ impl Servers {
 }
 
 impl Shared {
-    fn connections(&self, config: rustls::ClientConfig) -> Connections {
-        Connections::new(config, Arc::clone(&self.proxy))
+    fn connections(self: &Arc<Self>, config: rustls::ClientConfig) -> Connections {
+        Connections::new(config, Arc::clone(self))
     }
 
     fn pick(&self, asked: &[Address]) -> Option<Address> {
@@ -317,8 +319,8 @@ impl Shared {
 
     /// Updates the nodes after a lookup or a change of members.
     fn update_nodes(&self) {
-        let (members, configured) = lock(&self.names).addresses();
-        lock(&self.nodes).set(&members, &configured, Instant::now());
+        let (preferred, fallback) = lock(&self.names).by_preference();
+        lock(&self.nodes).set(&preferred, &fallback, Instant::now());
         self.nodes_updated.notify_one();
     }
 

@@ -13,6 +13,7 @@ use chancery_conditions::catalogue::process::SERVER_NAME_UNRESOLVED;
 use futures::future::join_all;
 
 use super::Address;
+use super::cluster::KnownCluster;
 use crate::proxy::Proxy;
 
 /// Time limit for a lookup.
@@ -27,6 +28,10 @@ pub(super) struct Names {
     pub(super) configured: Vec<String>,
     /// Members of the cluster, as reported by a node.
     pub(super) members: Vec<String>,
+    /// The cluster of `members`; `None` if they were stored without it.
+    pub(super) cluster: Option<KnownCluster>,
+    /// ID of the client's own cluster, if the client is a downstream server.
+    pub(super) excluded_id: String,
     resolved: BTreeMap<String, Vec<SocketAddr>>,
     proxy: Arc<Proxy>,
 }
@@ -36,6 +41,7 @@ impl Names {
         let mut names = Self {
             configured,
             proxy,
+            cluster: Some(KnownCluster::default()),
             ..Self::default()
         };
         names.prune();
@@ -93,13 +99,36 @@ impl Names {
     /// and those are replaced in time. So a name that no member has matters only if no member works.
     pub(super) fn report(&self, failed: &[(String, String)], has_working_member: bool) {
         for (name, error) in failed {
-            if has_working_member && !self.members.contains(name) {
-                tracing::debug!(name, %error, "cannot resolve a configured name that no member has");
+            let is_inner = self.is_outside() && !self.configured.contains(name);
+            if is_inner || has_working_member && !self.members.contains(name) {
+                tracing::debug!(name, %error, "cannot resolve a name that is not needed");
                 SERVER_NAME_UNRESOLVED.clear(name);
             } else {
                 tracing::warn!(name, %error, "cannot resolve the name of a server");
                 SERVER_NAME_UNRESOLVED.note(name, format!("cannot resolve {name}: {error}"));
             }
+        }
+    }
+
+    /// Whether the client is configured with the cluster's external address.
+    pub(super) fn is_outside(&self) -> bool {
+        let external = self
+            .cluster
+            .as_ref()
+            .and_then(|c| c.external_address.as_ref());
+        external.is_some_and(|external| self.configured.contains(external))
+    }
+
+    pub(super) fn is_configured(&self, address: &Address) -> bool {
+        self.find(&self.configured).contains(address)
+    }
+
+    /// The addresses to call, and those to call if they fail.
+    pub(super) fn by_preference(&self) -> (BTreeSet<Address>, BTreeSet<Address>) {
+        let (members, configured) = self.addresses();
+        match self.cluster.is_none() || self.is_outside() {
+            true => (configured, members),
+            false => (members, configured),
         }
     }
 

@@ -21,6 +21,11 @@ kinds! {
         remedy: "Correct the name in DNS. If no server has that name any more, correct `servers`, or join again with a new invitation.",
         runbook: "reference/agent.md#nodes";
 
+    SERVER_OF_OTHER_CLUSTER: "server_of_other_cluster", Warning,
+        meaning: "The address of a server, or of a server of the parent cluster, leads to another cluster. It receives no calls.",
+        remedy: "Correct the address or DNS. If the servers' names work only in their own network, set their `api.external_address` to the address that this client is configured with.",
+        runbook: "reference/agent.md#nodes";
+
     PLUGIN_FAILS: "plugin_fails", Warning,
         meaning: "An external plugin does not run, or refuses its new configuration.",
         remedy: "Read the plugin's lines in the log. It is restarted automatically.",

@@ -265,14 +265,12 @@ impl Departments for DepartmentsService {
                     .check_room_for_ca("a department that is not isolated")
                     .map_err(Status::failed_precondition)?;
             }
-            enrol::prepare(
-                &directory,
-                &bundle,
-                department,
-                request.get_ref(),
-                &random::<32>(),
-            )
-            .map_err(Status::invalid_argument)?
+            let mut asked = request.get_ref().clone();
+            if asked.servers.is_empty() {
+                asked.servers.extend(self.state.external_address());
+            }
+            enrol::prepare(&directory, &bundle, department, &asked, &random::<32>())
+                .map_err(Status::invalid_argument)?
         };
         let warning = command
             .return_within

@@ -183,6 +183,8 @@ impl InvitationsService {
         members.sort_by_key(|member| !answering.contains(&member.node_id));
         members.truncate(InvitationLine::NODES_MAX);
         let cluster = directory.cluster();
+        // A new server is in the members' own network.
+        let is_client = Invited::from_name(&request.kind) != Some(Invited::Server);
         Ok(InvitationLine {
             kind: request.kind.clone(),
             cluster_name: directory
@@ -191,9 +193,10 @@ impl InvitationsService {
                 .map_or(&cluster.trust_domain, |own| &own.name)
                 .clone(),
             cluster_id: cluster.id.chars().take(8).collect(),
-            addresses: match request.addresses.is_empty() {
-                true => members.iter().map(|m| m.api_address.clone()).collect(),
-                false => request.addresses.clone(),
+            addresses: match self.state.external_address() {
+                _ if !request.addresses.is_empty() => request.addresses.clone(),
+                Some(external) if is_client => vec![external],
+                _ => members.iter().map(|m| m.api_address.clone()).collect(),
             },
             keys: members.iter().map(|m| m.spki_sha256.clone()).collect(),
             secret,

@@ -64,7 +64,5 @@ pub(crate) fn unused_name(directory: &Directory, group: &str, agent_path: &str) 
 
 /// The cluster's ID, and its earlier ones.
 pub(crate) fn cluster_ids(directory: &Directory) -> Vec<String> {
-    let cluster = directory.cluster();
-    let past = cluster.past_epochs.iter().map(|epoch| &epoch.cluster_id);
-    past.chain([&cluster.id]).cloned().collect()
+    directory.cluster().ids().cloned().collect()
 }

@@ -35,7 +35,7 @@ pub(crate) struct Enrol {
     /// For how long after its SVID has expired a node may attach again by itself; by default 168h, 0s for never
     #[arg(long = "returnWithin", value_name = "DURATION", value_parser = seconds)]
     return_within: Option<u32>,
-    /// Address at which the department reaches this cluster; may be repeated. By default those of the members
+    /// Address at which the department reaches this cluster; may be repeated. By default api.external_address, or those of the members
     #[arg(
         long = "parentAddress",
         value_name = "HOST:PORT",

@@ -89,9 +89,11 @@ impl Parent {
             trust_domain: trust_domain.clone(),
             roots: Vec::new(),
         };
-        let servers = Servers::new(settings.servers, Some(nobody_yet), proxy);
+        let servers =
+            Servers::new(settings.servers, Some(nobody_yet), proxy).map_err(identity::tls)?;
+        servers.exclude_cluster(local_cluster().member_of);
         let identity = Identity::new(
-            servers.map_err(identity::tls)?,
+            servers,
             settings.identity,
             trust_domain.clone(),
             dir,

@@ -24,6 +24,7 @@ use chancery_admission::gate::CallAuthorization;
 use chancery_admission::pacing::Pacing;
 use chancery_api::chancery::watch::v1 as api;
 use chancery_api::chancery::watch::v1::watch_server::Watch;
+use chancery_client::servers::cluster::KnownCluster;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_common_services::rebalance::Rebalance;
 use chancery_common_services::rebalance::RebalanceTimer;
@@ -144,7 +145,14 @@ impl Watch for WatchService {
             let update = subscription.next().await?;
             Ok(update.map(|update| (update, subscription)))
         });
-        Ok(Response::new(Box::pin(updates)))
+        let mut response = Response::<Self::SubscribeStream>::new(Box::pin(updates));
+        let first_id = state.local().cluster().ids().next().cloned();
+        let cluster = KnownCluster {
+            first_id: first_id.unwrap_or_default(),
+            external_address: state.external_address(),
+        };
+        cluster.write(response.metadata_mut());
+        Ok(response)
     }
 }
 

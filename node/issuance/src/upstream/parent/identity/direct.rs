@@ -102,6 +102,7 @@ impl Direct {
         local_cluster: ReadLocalCluster,
     ) -> Result<Self, UpstreamError> {
         let store = Store::open(dir, Keys::Disk).map_err(unusable)?;
+        keeper.servers.set_cluster(store.cluster());
         let nobody_yet = Some(keeper.trust(Vec::new()));
         Ok(Self {
             servers: Arc::new(keeper.servers.as_nobody(nobody_yet).map_err(tls)?),
@@ -133,6 +134,7 @@ impl Direct {
     pub(super) async fn keep(self) {
         let reports = held::report(
             Arc::clone(&self.servers),
+            self.store.clone(),
             self.held.subscribe(),
             self.members.clone(),
         );

@@ -10,6 +10,7 @@ use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{HeldAuthorities, SubscribeRequest, Update};
 use chancery_base::environment;
 use chancery_client::servers::{Backoff, Servers};
+use chancery_client::state::Store;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -35,6 +36,7 @@ type Opened = (mpsc::Sender<SubscribeRequest>, Streaming<Update>, Update);
 /// node's agent. `members` receives the addresses of the parent's members.
 pub(super) async fn report(
     servers: Arc<Servers>,
+    store: Store,
     mut held: watch::Receiver<Held>,
     members: watch::Sender<Vec<String>>,
 ) {
@@ -44,7 +46,7 @@ pub(super) async fn report(
         identities.mark_unchanged();
         let began = Instant::now();
         let report_and_pause = async {
-            let ended = report_on_stream(&servers, &mut held, &members).await;
+            let ended = report_on_stream(&servers, &store, &mut held, &members).await;
             let why = ended.message();
             tracing::debug!(why, "the stream of reports to the parent has ended");
             if began.elapsed() > STABLE_STREAM {
@@ -67,10 +69,12 @@ pub(super) async fn report(
 /// Keeps one stream, and returns why it ended.
 async fn report_on_stream(
     servers: &Servers,
+    store: &Store,
     held: &mut watch::Receiver<Held>,
     members: &watch::Sender<Vec<String>>,
 ) -> Status {
-    let ((requests, mut updates, first), _) = match servers.open(open).await {
+    let opened = servers.open(|channel| open(channel, servers, store));
+    let ((requests, mut updates, first), _) = match opened.await {
         Ok(opened) => opened,
         Err(status) => return status,
     };
@@ -104,7 +108,7 @@ async fn report_on_stream(
     }
 }
 
-async fn open(channel: Channel) -> Result<Opened, Status> {
+async fn open(channel: Channel, servers: &Servers, store: &Store) -> Result<Opened, Status> {
     let (requests, outgoing) = mpsc::channel(1);
     let first = SubscribeRequest {
         without_bundles: true,
@@ -113,6 +117,7 @@ async fn open(channel: Channel) -> Result<Opened, Status> {
     requests.send(first).await.map_err(|_| ended())?;
     let mut client = WatchClient::new(channel);
     let updates = client.subscribe(ReceiverStream::new(outgoing)).await?;
+    servers.learn_cluster(updates.metadata(), store);
     let mut updates = updates.into_inner();
     let first = updates.message().await?.ok_or_else(ended)?;
     Ok((requests, updates, first))
