@@ -51,6 +51,7 @@ pub fn prepare(
         servers,
         trust_bundle: bundle.to_pem(),
         token: hex::encode(secret),
+        members: Vec::new(),
         nodes: if request.nodes == 0 {
             NODES_DEFAULT
         } else {

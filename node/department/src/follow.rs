@@ -30,6 +30,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use crate::estate::{self, Bundles};
+use crate::succession::yield_to_admitted_voters;
 use crate::{health, locks, returns};
 
 /// How often it checks whether this node leads, and whether there is something to report.
@@ -81,6 +82,7 @@ type Attached = (
 impl Follower {
     /// Follows the parent while this node leads. Never returns.
     pub async fn run(self) {
+        let mut hand_over_at = Instant::now();
         loop {
             self.until_leading(true).await;
             let status = watch::Sender::new(self.members.report(&*self.this));
@@ -91,6 +93,7 @@ impl Follower {
                 }
                 () = self.follow(&status) => {}
                 () = self.survey(&status) => {}
+                () = yield_to_admitted_voters(&self.state, status.subscribe(), &mut hand_over_at) => {}
                 () = self.stay_known(), if self.is_isolated => {}
             }
         }

@@ -6,6 +6,7 @@ use chancery_api::chancery::cluster::v1::{
     ClusterReport, Condition, ReportedMember, StatusResponse,
 };
 use chancery_api::chancery::department::v1::AttachRequest;
+use chancery_conditions::catalogue::authorities::PARENT_LOCKED_OUT;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Child, ChildHealth};
 use prost::Message as _;
@@ -35,7 +36,8 @@ pub fn own(
     now: i64,
 ) -> Vec<ClusterReport> {
     let mut conditions = status.conditions;
-    conditions.sort_by_key(|condition| condition.severity != "critical");
+    // Only the first ones are sent, and the parent must learn of members that it has to admit.
+    conditions.sort_by_key(|c| (c.severity != "critical", c.name != PARENT_LOCKED_OUT.name));
     let ready = status
         .members
         .iter()

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`record`] | validates departments, and converts them between messages and records |
 //! | [`enrol`] | creates the file and the command of an enrolment |
+//! | [`new_members`] | which members of a department's cluster wait for an enrolment |
 //! | [`returns`] | which nodes may return after their SVID has expired |
 //! | [`restored`] | which records belong to a cluster from before a restore |
 //! | [`roots`] | which roots a downstream cluster has confirmed |
@@ -33,6 +34,7 @@ pub mod follow;
 pub mod health;
 pub mod locks;
 pub mod meter;
+pub mod new_members;
 pub mod observe;
 mod reach;
 pub mod record;
@@ -40,6 +42,7 @@ pub mod restored;
 pub mod returns;
 pub mod roots;
 pub mod sight;
+mod succession;
 pub mod warnings;
 
 use chancery_api::chancery::department::v1::{AttachRequest, Department};

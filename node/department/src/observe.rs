@@ -7,7 +7,8 @@ use std::time::Duration;
 use chancery_api::chancery::department::v1 as api;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::departments::{
-    ADMIN_ID_SHARED, DEPARTMENT_FULL, DEPARTMENT_SUSPENDED, DEPARTMENT_UNHEALTHY,
+    ADMIN_ID_SHARED, DEPARTMENT_FULL, DEPARTMENT_MEMBER_WAITING, DEPARTMENT_SUSPENDED,
+    DEPARTMENT_UNHEALTHY,
 };
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::Department;
@@ -137,10 +138,12 @@ impl Observer {
 
     fn children(&mut self, directory: &Directory, now: i64) {
         let mut gone = std::mem::take(&mut self.children);
-        let mut unhealthy = Vec::new();
+        let (mut unhealthy, mut waiting) = (Vec::new(), Vec::new());
         let mut reports = health::all(directory, now);
         reports.sort_by_key(|report| Reverse(health::precedence(report)));
         for report in reports {
+            let cause = crate::new_members::waiting(directory, &report);
+            waiting.extend(cause.map(|cause| (report.cluster_id.clone(), cause)));
             let worst = report.conditions.first();
             if let Some(worst) =
                 worst.filter(|_| report.health == HEALTH[2] && !report.department.is_empty())
@@ -177,5 +180,6 @@ impl Observer {
         }
         gone.iter().for_each(|labels| gauges::child(labels, None));
         DEPARTMENT_UNHEALTHY.replace(unhealthy);
+        DEPARTMENT_MEMBER_WAITING.replace(waiting);
     }
 }

@@ -115,7 +115,7 @@ kinds! {
         runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     PARENT_LOCKED_OUT: "parent_locked_out", Warning,
         meaning: "The parent cluster refuses a node, or the node does not trust the parent's servers. The cluster signs until its CA certificate expires.",
-        remedy: "Run `chancery invite department NAME` at the parent and `chancery join` on this node, one node after the other. If you attached the cluster by hand, put the parent's bundle into `upstream.parent.trust_bundle_path` and a new token into `upstream.parent.join_token_file`.",
+        remedy: "Replace the enrolment file or its Secret with a new one from the parent. Or run `chancery invite department NAME` at the parent and `chancery join` on this node, one node after the other. If you attached the cluster by hand, put the parent's bundle into `upstream.parent.trust_bundle_path` and a new token into `upstream.parent.join_token_file`.",
         runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     PARENT_IDENTITY_NOT_STORED: "parent_identity_not_stored", Warning,
         meaning: "A node cannot store its identity at the parent cluster. After a restart it must attest again.",

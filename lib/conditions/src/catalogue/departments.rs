@@ -33,6 +33,10 @@ kinds! {
         meaning: "The cluster of a department reports a critical condition.",
         remedy: "Run `chancery cluster children` here, and `chancery cluster status` in that cluster.",
         runbook: "reference/departments.md#health-of-departments";
+    DEPARTMENT_MEMBER_WAITING: "department_member_waiting", Warning,
+        meaning: "The cluster of a department reports a member that this cluster has not admitted. That member gets no CA certificate.",
+        remedy: "Ask the department whether the member is theirs. Then run the command, with the `-parentAddress` of the first enrolment if it had one. The department replaces its enrolment file or Secret with the output.",
+        runbook: "reference/departments.md#admitting-a-new-member";
     DEPARTMENT_BUNDLE_REFUSED: "department_bundle_refused", Warning,
         meaning: "The trust bundle of an isolated department was refused, so the estate keeps its earlier one.",
         remedy: "Correct what the cause names in the department's cluster.",

@@ -9,7 +9,7 @@ use chancery_base::environment::random;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_common_services::{notice, propagation, sight, status};
 use chancery_department::meter::Meter;
-use chancery_department::{enrol, health, observe, record, returns, warnings};
+use chancery_department::{enrol, health, new_members, observe, record, returns, warnings};
 use chancery_grpc_service::grpc_service;
 use chancery_inspect::downstream_keys;
 use chancery_issuance::authority::Issuer;
@@ -284,7 +284,8 @@ impl Departments for DepartmentsService {
             trust_domain: enrolment.trust_domain,
             expires_at,
         });
-        Ok(notice::warn(response, warning))
+        let locked = new_members::locked_warning(&self.state.local(), name);
+        Ok(notice::warn(response, locked.into_iter().chain(warning)))
     }
 }
 

@@ -73,10 +73,10 @@ async fn absent(service: &RotationService, seconds: u64) -> Vec<Arc<Agent>> {
         .state
         .local()
         .agents_after(0)
-        .filter(|agent| !agent.is_banned_for_good())
+        .filter(|agent| !agent.is_banned_for_good() && !agent.is_removed_node())
         // Fleets that scale down leave expired records of this kind behind.
         .filter(|agent| !agent.can_reattest || now < agent.expires_at)
-        // A department's removed or lost node cannot return after its SVID has expired.
+        // A department's node from before a restore cannot return after its SVID has expired.
         .filter(|agent| {
             agent.member.as_ref().is_none_or(|node| !node.removed) || now < agent.expires_at
         })

@@ -103,10 +103,12 @@ impl Pass<'_> {
         let (mut paths, mut has_unknown, mut until) = (BTreeSet::new(), false, 0);
         tainted.retain(|authority| {
             let mut holders = survey.holders(&directory, authority, now);
-            // A banned agent cannot renew, and may be the thief's.
-            holders
-                .named
-                .retain(|path, _| !directory.agent(path).is_some_and(|agent| agent.is_banned()));
+            // A banned agent or a department's removed node cannot renew, and may be the thief's.
+            holders.named.retain(|path, _| {
+                !directory
+                    .agent(path)
+                    .is_some_and(|agent| agent.is_banned() || agent.is_removed_node())
+            });
             let is_unused = holders.is_none() && survey.unheard.is_empty();
             has_unknown |= holders.unnamed || holders.others > 0;
             until = holders.until.max(until);

@@ -2,6 +2,7 @@
 
 mod callers;
 mod guards;
+mod new_member;
 mod returns;
 mod revocation;
 

@@ -1,5 +1,6 @@
 //! `department enrol`.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use chancery_admin_client::error::CliError;
@@ -12,7 +13,7 @@ use chancery_base::printable;
 use chancery_cli::is_stdout;
 use chancery_config::HostPort;
 use clap::Args;
-use serde_json::json;
+use serde_json::{Map, json};
 
 use super::client;
 use crate::flags::seconds;
@@ -29,6 +30,14 @@ pub(crate) struct Enrol {
     /// Number of nodes that may use the token; by default 3
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16))]
     nodes: Option<u32>,
+    /// Node ID of a member that waits for admission; may be repeated. The other members ignore the file
+    #[arg(
+        long,
+        value_name = "ID",
+        value_delimiter = ',',
+        conflicts_with = "nodes"
+    )]
+    member: Vec<u64>,
     /// Lifetime of the token; by default 24h
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     ttl: Option<u32>,
@@ -52,9 +61,11 @@ pub(crate) struct Enrol {
 impl Enrol {
     pub(super) async fn run(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
         let ttl = i64::from(self.ttl.unwrap_or(0));
+        let members = BTreeSet::from_iter(&self.member);
+        let count = u32::try_from(members.len()).unwrap_or(u32::MAX);
         let message = EnrolDepartmentRequest {
             name: self.name.clone(),
-            nodes: self.nodes.unwrap_or(0),
+            nodes: self.nodes.unwrap_or(count),
             return_within: self.return_within,
             ttl: ttl.try_into().map_err(|_| CliError::Range {
                 what: "TTL",
@@ -80,9 +91,15 @@ impl Enrol {
         // The server returns the token only once, so the file is created first.
         let part = is_file.then(|| Part::create(&path)).transpose()?;
         let mut client = client(session).await?;
-        let enrolment = session
+        let mut enrolment = session
             .call(client.enrol_department(request(message)))
             .await?;
+        if !members.is_empty() {
+            let mut file: Map<_, _> = serde_json::from_str(&enrolment.file)
+                .map_err(|_| CliError::Message("the server's enrolment is not JSON".into()))?;
+            file.insert("members".to_owned(), json!(members));
+            enrolment.file = format!("{:#}\n", json!(file));
+        }
         let path = if let Some(part) = part {
             part.finish(enrolment.file.as_bytes(), &path)?;
             absolute(&path).display().to_string()

@@ -30,6 +30,9 @@ pub struct Enrolment {
     pub token: String,
     /// Number of join tokens.
     pub nodes: u32,
+    /// If not empty, only the nodes with these IDs use the token. The parent cannot check that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<u64>,
 }
 
 impl Enrolment {
@@ -71,6 +74,11 @@ impl Enrolment {
             return Err(format!("it must have 1 to {} servers", Self::SERVERS_MAX));
         }
         enrolment.roots().map(|_| enrolment)
+    }
+
+    /// Whether the node with this ID should use the token.
+    pub fn is_for(&self, node_id: u64) -> bool {
+        self.members.is_empty() || self.members.contains(&node_id)
     }
 
     /// The contents of the file.

@@ -4,6 +4,7 @@
 //! and gets an X.509-SVID of the entry. The agent's SVID is stored for a restart, because a join
 //! token works only once. The entry's SVID is requested again.
 
+mod enrolled;
 mod keys;
 mod returns;
 
@@ -374,23 +375,6 @@ impl Direct {
         })
     }
 
-    /// Attests. The join tokens of an enrolment are tried in turn, because other nodes use them too.
-    async fn attest(&mut self) -> Result<(), UpstreamError> {
-        let tokens = match &self.proof {
-            Proof::Enrolment(path) => Enrolment::read(path).map_err(unusable)?.nodes,
-            _ => 1,
-        };
-        for _ in 1..tokens {
-            match self.attest_once().await {
-                Err(UpstreamError::Refused(_)) => {
-                    self.token_number = (self.token_number + 1) % tokens
-                }
-                attested => return attested,
-            }
-        }
-        self.attest_once().await
-    }
-
     async fn attest_once(&mut self) -> Result<(), UpstreamError> {
         let servers = self.begin_attestation()?;
         let token;
@@ -609,8 +593,7 @@ fn not_attested(error: &AttestError, proof: &Proof) -> UpstreamError {
             if is_refusal(status) || status.code() == Code::InvalidArgument =>
         {
             UpstreamError::Refused(format!(
-                "{}; the token in {} has expired or other nodes have used it up: run `chancery invite department NAME` \
-                 at the parent and `chancery join` here, or replace the file by one from `chancery department enrol NAME`",
+                "{}; the token in {} has expired or other nodes have used it up",
                 status.message(),
                 path.display()
             ))

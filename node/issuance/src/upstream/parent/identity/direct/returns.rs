@@ -38,18 +38,20 @@ impl Direct {
     }
 
     /// A locked node must not try the spare tokens of its enrolment. Right after an unlock one would work, and
-    /// the node would have a second agent that the next lock misses. A new enrolment is tried.
+    /// the node would have a second agent that the next lock misses. A new enrolment is tried, unless it is for
+    /// other members.
     pub(super) fn waits_for_unlock(&self, refusal: &Status) -> bool {
         let (Proof::Enrolment(path), Some(last)) = (&self.proof, self.last_state()) else {
             return false;
         };
         locks::is_host_locked(refusal)
             && Enrolment::read(path).is_ok_and(|enrolment| {
-                (0..enrolment.nodes).any(|number| {
-                    last.svid
-                        .id
-                        .ends_with(&hidden_token(&enrolment.join_token(number)))
-                })
+                !enrolment.is_for((self.local_cluster)().node_id)
+                    || (0..enrolment.nodes).any(|number| {
+                        last.svid
+                            .id
+                            .ends_with(&hidden_token(&enrolment.join_token(number)))
+                    })
             })
     }
 
