@@ -9,18 +9,23 @@ import sys
 import time
 from datetime import datetime
 
+from agents_only import agents_only
 from attestation import bad_tokens, selectors
 from cluster import CHART, DIR, SERVERS, Api, Json, add_volumes, agent, agent_folder, apply, chancery, documented, entries, failure, get, helm
 from cluster import kubectl, logged, pod_token, process, run, until, until_serving
 from delegation import broker, secret_store
+from department import department
 from from_spire import from_spire
 from invalid_resources import node_registered_again, template_typo
 from load_job import load_job
+from locked_node import locked_node
+from mounted_bundle import mounted_bundle
 from platforms import platform
 from recovery import all_volumes_lost, scheduled_backups, two_volumes_lost
-from rendering import chart, extra_lists, refused_values, same_rendering, usual_values
+from release import Release, examples
+from rendering import chart, external_address, extra_lists, production_settings, refused_values, same_rendering, usual_values, without_servers
 from static_pods import static_pod
-from upgrades import changed_annotation, config_typo, released_chart
+from upgrades import applied_by_kubectl, changed_annotation, config_typo, live_checks, released_chart, reused_values
 
 WEB = "spiffe://example.org/ns/default/sa/default"
 # Connects to itself by mutual TLS twice a second, which fails without a valid SVID.
@@ -61,9 +66,8 @@ def check_workload() -> None:
 
 def install() -> None:
     add_volumes("first", 3)
-    helm({"trustDomain": "example.org"})
+    Release("chancery").shell(examples("guides/kubernetes.md", "sh")[0].replace("registry.example.org", "localhost"))
     members(3)
-    run("helm", "test", "chancery", "-n", "chancery")
     until("deletion of the test's entries", lambda: not entries())
     assert f"/spire/agent/k8s_psat/default/{get('node node1')['metadata']['uid']}" in chancery("agent list")
 
@@ -112,6 +116,22 @@ def custom_resources() -> None:
     until("deletion", lambda: len(entries()) == 1 and "b.test" not in chancery("federation list -status"))
 
 
+def agent_config_typo() -> None:
+    def agents() -> tuple[int, list[str]]:
+        pods = get("-n chancery pods -l app.kubernetes.io/component=agent")["items"]
+        return get("-n chancery daemonset chancery-agent")["metadata"]["generation"], [pod["metadata"]["uid"] for pod in pods]
+
+    before = agents()
+    assert "log_levl" in failure(lambda: helm({"agent": {"config": {"log_levl": "debug"}}}))
+    assert agents() == before
+    kubectl("-n chancery delete job -l app.kubernetes.io/component=validate")
+    # The typo must not reach a pod that starts later either.
+    kubectl("-n chancery delete pod -l app.kubernetes.io/component=agent")
+    until_serving("api")
+    helm({})
+    check_workload()
+
+
 def leader_deleted() -> None:
     before = ids(), entries()
     kubectl(f"-n chancery delete pod {next(pod for pod, member in members(3).items() if member['leads'])}")
@@ -127,7 +147,9 @@ def rollout() -> None:
     run("helm", "package", CHART, "--version", "99.0.0", "--app-version", "99.0.0", "--destination", DIR)
     watch = "kubectl -n chancery get statefulset chancery-server --watch -o jsonpath={.status.availableReplicas}"
     with process(DIR / "ready-replicas", *watch.split()) as log:
-        helm({"agent": {"podSource": "kubelet"}}, DIR / "chancery-99.0.0.tgz")
+        # The new members of later steps need not wait as long as that of `mounted_bundle`.
+        server = {"config": {"kubernetes": {"bundle_sync_time": "5s"}}}
+        helm({"agent": {"podSource": "kubelet"}, "server": server}, DIR / "chancery-99.0.0.tgz")
         assert ids() == before
     assert set(log.read_text()) == {"2", "3"}, log.read_text()
     assert all(pod["spec"]["containers"][0]["image"].endswith(":99.0.0") for pod in get("-n chancery pods")["items"])
@@ -252,9 +274,12 @@ def hsm() -> None:
 
 
 STEPS = [chart, refused_values, same_rendering, install, extra_lists, usual_values, first_pod, idle_agent, custom_resources, template_typo]
-STEPS += [node_registered_again, config_typo, changed_annotation, load_job, leader_deleted, rollout, volume_lost, wrong_pod, scaling]
-STEPS += [bad_tokens, selectors, static_pod, secret_store, broker, api_server_down, pod_deleted, all_stopped]
-STEPS += [scheduled_backups, two_volumes_lost, all_volumes_lost, hsm, released_chart, platform, from_spire, thousand_pods]
+STEPS += [production_settings, without_servers, external_address, reused_values, live_checks, applied_by_kubectl]
+STEPS += [node_registered_again, config_typo, agent_config_typo, changed_annotation, load_job, leader_deleted]
+STEPS += [mounted_bundle, rollout, volume_lost, wrong_pod, scaling]
+STEPS += [bad_tokens, selectors, static_pod, secret_store, broker, api_server_down, pod_deleted, locked_node, all_stopped]
+STEPS += [scheduled_backups, two_volumes_lost, all_volumes_lost, hsm, released_chart, platform, from_spire]
+STEPS += [department, agents_only, thousand_pods]
 
 
 def main() -> None:
