@@ -1,6 +1,7 @@
 //! Tests that need more than one crate, in one program: it links once, and tests that mostly wait
 //! run side by side.
 
+mod addresses;
 mod agent;
 mod agent_commands;
 mod agent_environment;
@@ -62,6 +63,7 @@ mod oidc;
 mod openbao;
 mod own_identity;
 mod pacing;
+mod paths;
 mod planted;
 mod platform;
 mod plugin_host;
