@@ -99,7 +99,7 @@ impl ConfigFlags {
     /// The text of the file, after `-expandEnv`.
     pub(super) fn read(&self) -> Result<String, ConfigError> {
         let text = read_text(&self.config)
-            .and_then(chancery_config::check_digest)
+            .and_then(|text| chancery_config::check_digest("CHANCERY_AGENT_CONFIG_SHA256", text))
             .map_err(|why| self.unreadable(why))?;
         Ok(match self.expand_env {
             Some(true) => expand(&text, |name| std::env::var(name).ok()).text,

@@ -204,7 +204,7 @@ impl Config {
     ) -> Result<Self, ConfigErrors> {
         let origin = path.display().to_string();
         let text = read_text(path)
-            .and_then(chancery_config::check_digest)
+            .and_then(|text| chancery_config::check_digest("CHANCERY_CONFIG_SHA256", text))
             .map_err(|message| ConfigErrors::new(&origin, vec![Problem::new("", message)]))?;
         let text = match variable {
             // Missing variables are empty, as in Go.

@@ -105,11 +105,11 @@ agent_keys() {
     opens_nothing agent-configuration.md "${check[@]}" <"$(dirname "$0")/paths_agent.txt"
 
     local digest
-    digest=CHANCERY_CONFIG_SHA256=$(sha256sum config.toml | cut -c -64)
+    digest=CHANCERY_AGENT_CONFIG_SHA256=$(sha256sum config.toml | cut -c -64)
     env "$digest" "${check[@]}" -config config.toml
     echo 'log_levle = "debug"' >>config.toml
     refuses 'log_levle: unknown key' "${check[@]}" -config config.toml
-    refuses 'not the one in CHANCERY_CONFIG_SHA256' env "$digest" chancery-agent run -config config.toml
+    refuses 'not the one in CHANCERY_AGENT_CONFIG_SHA256' env "$digest" chancery-agent run -config config.toml
 }
 
 "$1"

@@ -19,7 +19,7 @@ const ENVIRONMENT: &[(&str, &str)] = &[
     ),
     (
         "`CHANCERY_CONFIG_SHA256`",
-        "If set, the configuration file of a server or agent must have this SHA-256 digest, in hexadecimal. The Helm chart sets it.",
+        "If set, the server's configuration file must have this SHA-256 digest, in hexadecimal. The Helm chart sets it.",
     ),
     (
         "`SPIFFE_ENDPOINT_SOCKET`",

@@ -13,7 +13,7 @@ would also change for the pods that a rollout has not reached. These templates t
 
 {{/* Many controllers may change a pod's annotations, but its environment is immutable. */}}
 {{- define "chancery.configDigest" -}}
-{name: CHANCERY_CONFIG_SHA256, value: {{ include "chancery.configAnnotation" . | fromYaml | values | first | sha256sum | quote }}}
+{name: CHANCERY{{ if eq (last .) "agent" }}_AGENT{{ end }}_CONFIG_SHA256, value: {{ include "chancery.configAnnotation" . | fromYaml | values | first | sha256sum | quote }}}
 {{- end }}
 
 {{- define "chancery.configSource" -}}
