@@ -1,4 +1,4 @@
-//! A member that joins a department's cluster after the enrolment is used up.
+//! A member that joins a department's cluster without an enrolment of its own.
 
 use chancery_client::state::{self, Kept};
 use chancery_tests::cluster::Node;
@@ -33,13 +33,25 @@ fn agent_id(node: &Node) -> anyhow::Result<String> {
 #[tokio::test]
 async fn replaced_member_votes_and_serves_agents_only_after_admission() -> anyhow::Result<()> {
     let root = root()?;
-    let mut shop = department(&root, "shop", "", 3).await?;
-    shop.signal("3", libc::SIGKILL)?;
-    eventually("a leader", LIMIT, || async {
-        shop.ok("cluster transfer-leader -to 1").map(Some)
-    })
-    .await?;
-    let added = shop.add(&["--replaces", "3", "--timeout", "0"]);
+    let file = root.dir().join("shop.json");
+    let enrol = format!("department enrol shop -write {}", file.display());
+    root.ok("department create shop")?;
+    root.ok(&enrol)?;
+    let mut shop = Cluster::start(&Options {
+        nodes: 3,
+        keys: "disk",
+        // A rotation waits for as long as the lost member could still issue.
+        extra: &format!(
+            "[issuance]\nstale_issuance_limit = '10s'\n[upstream]\nenrolment_file = {file:?}\n"
+        ),
+        ..Options::default()
+    })?;
+    let [first, second, lost] = [0, 1, 2].map(|index| shop.nodes()[index].id.clone());
+    shop.ok(&format!("cluster transfer-leader -to {first}"))?;
+    shop.signal(&lost, libc::SIGKILL)?;
+    // This token is valid, but node 4 must not use it.
+    root.ok(&format!("{enrol} -member 9"))?;
+    let added = shop.add(&["--replaces", &lost, "--timeout", "1"]);
     ensure!(added.is_err_and(|error| error.to_string().contains("does not serve")));
 
     // Only a voter can lead. It hands over, because it cannot follow the parent.
@@ -53,9 +65,9 @@ async fn replaced_member_votes_and_serves_agents_only_after_admission() -> anyho
     until(&shop, "department show shop", "later.test").await?;
     cause(&root, "department_member_waiting", command).await?;
 
-    let locked = agent_id(shop.node("2")?)?;
+    let locked = agent_id(shop.node(&second)?)?;
     root.ok(&format!("lock -host {locked} -reason test"))?;
-    let warning = "node 2 of department shop is locked";
+    let warning = &format!("node {second} of department shop is locked");
     ensure!(
         !cause(&root, "department_member_waiting", warning)
             .await?
@@ -69,24 +81,19 @@ async fn replaced_member_votes_and_serves_agents_only_after_admission() -> anyho
     ensure!(text(&enrolled).contains(warning), "{}", text(&enrolled));
 
     // This also reads the addresses of node 4.
-    shop.restart("2", &[])?;
-    let (new, trust, token) = (
-        shop.node("4")?.clone(),
-        shop.trust()?,
-        shop.join_token("@/shop/host")?,
-    );
+    shop.restart(&second, &[])?;
+    let (new, trust) = (shop.node("4")?.clone(), shop.trust()?);
     ensure!(shop.status(&new)?["ready"] != true);
-    let attest = || Agent::attest(&new.api, &trust, &token, None);
-    ensure!(attest().await.is_err());
+    let connect = || chancery_tests::tls::connect(&new.api, &trust, None, None);
+    ensure!(connect().await.is_err());
 
-    // The locked member reads the new file first, and leaves the token alone.
-    shop.signal("4", libc::SIGKILL)?;
-    std::fs::write(root.dir().join("shop.json"), enrolled.stdout)?;
-    shop.restart("2", &[])?;
-    cause(&shop, "parent_locked_out", "locked").await?;
-    shop.restart("4", &[])?;
-    ensure!(shop.status(&new)?["ready"] == true);
-    assert_eq!(agent_id(shop.node("2")?)?, locked);
+    std::fs::write(&file, enrolled.stdout)?;
+    eventually("the admission", LIMIT, || async {
+        Ok((shop.status(&new)?["ready"] == true).then_some(()))
+    })
+    .await?;
+    connect().await?;
+    assert_eq!(agent_id(shop.node(&second)?)?, locked);
     root.ok(&format!("unlock -host {locked}"))?;
 
     let rotated = root.says("rotate -compromised -kind x509 -wait 60s", "")?;
