@@ -15,6 +15,7 @@ receives() { # a host, the path of a new entry at server 1
     eventually prints "$S/$2" chancery-agent api fetch x509 -socketPath "$1/public/api.sock"
 }
 restart_web() { stop web; : >web.log; run_agent web; }
+web_reports() { eventually refuses "$1" chancery-agent healthcheck -check -socketPath web/public/api.sock; }
 
 other_cluster() {
     set_up 1 init -trustDomain example.org
@@ -36,9 +37,10 @@ other_cluster() {
     stop 1; stop 2; start 2
     restart_web
     eventually refuses "$TWO leads to another cluster" at 2 status -check
-    eventually grep server_of_other_cluster web.log
+    eventually grep 'cannot reach the cluster' web.log
     start 1
     receives web restarted
+    web_reports server_of_other_cluster
 
     # Older agents have stored only the members.
     rm "$KNOWN"
@@ -97,7 +99,7 @@ external() {
     # A host that came another way still needs the members' names.
     sed -i "s/127.0.0.1:/localhost:/" web/agent.toml
     restart_web
-    eventually grep server_name_unresolved web.log
+    web_reports server_name_unresolved
 }
 
 "$1"
