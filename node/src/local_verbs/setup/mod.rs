@@ -209,7 +209,7 @@ async fn redeem(
     }
     if granted.root_wait_seconds > 0 && !machine.wait.is_zero() {
         machine.say(&format!(
-            "This server signs after {} s, when federation partners and kubelets have its root.",
+            "This server signs after {} s, when federation partners have its root.",
             granted.root_wait_seconds
         ))?;
         machine.wait += Duration::from_secs(granted.root_wait_seconds.into());
