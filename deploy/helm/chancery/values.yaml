@@ -1,6 +1,7 @@
 # Required. It cannot be changed later.
 trustDomain: ""
 # Name of this Kubernetes cluster in the IDs of agents and registration entries.
+# A change leaves pods without SVIDs until their agent is replaced, and leaves the entries of the old name behind.
 clusterName: default
 clusterDomain: cluster.local
 # The settings of `chancery init`: CAs last a year, or a week below a parent, and expired hosts may return for 30 days.

@@ -105,12 +105,14 @@ def reused_values() -> None:
 
 
 def live_checks() -> None:
-    """The chart warns of a second release with the same class, and refuses to stop a department's last ready server."""
+    """The chart refuses to detach a department from its parent, and to stop its last ready server."""
     servers = Release("checked")
     servers.helm(without_pods("checked") | DEPARTMENT, "--create-namespace --skip-crds")
-    for class_name in ("checked", "another"):
-        notes = Release("second").helm(without_pods(class_name), "--dry-run=server --skip-crds")
-        assert ("WARNING: the servers checked:chancery-server" in notes) == (class_name == "checked")
+    detached = {"department": {"existingSecret": "", "prefix": ""}}
+    for change in (detached, {"trustDomain": "exmaple.org"}):
+        assert "--cascade=orphan" in failure(lambda values=change: servers.helm(values, "--no-hooks"))
+    rendered = run("helm", *f"template chancery {CHART} -n checked -s templates/server.yaml -f -".split(), stdin=json.dumps(without_pods("checked")))
+    assert "forbidden" in failure(lambda: run("kubectl", "apply", "--dry-run=server", "-f", "-", stdin=rendered))
 
     def make_ready(number: int, total: int) -> None:
         status = '{"status":{"phase":"Running","conditions":[{"type":"Ready","status":"True"}]}}'
@@ -134,7 +136,9 @@ def applied_by_kubectl() -> None:
     script = examples("reference/helm-chart.md", "sh", "## GitOps")[0].replace("values.yaml", "applied.json")
     for level in ("warn", "debug"):
         agent = AGENTS_ONLY["agent"] | NO_NODE | {"config": {"log_level": level}}
-        (DIR / "applied.json").write_text(json.dumps(without_pods("applied") | AGENTS_ONLY | {"agent": agent}))
+        rules = {"clusterSPIFFEIDs": {"removed": {"spiffeIDTemplate": "spiffe://example.org/a"}} if level == "warn" else {}}
+        (DIR / "applied.json").write_text(json.dumps(without_pods("applied") | AGENTS_ONLY | {"agent": agent, "identities": rules}))
         Release("applied").shell(script)
         assert settings(get("-n applied daemonset chancery-agent"), "agent.toml")["log_level"] == level
+        assert ("chancery-removed" in kubectl("get clusterspiffeids -o name")) == (level == "warn")
     kubectl("delete namespace applied --wait=false")

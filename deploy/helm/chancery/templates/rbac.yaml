@@ -31,7 +31,7 @@ subjects: [{{ toJson $subject }}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
-{{ include "chancery.metadataWith" (list (list . "server") (dict "name" (print $prefix "-server") "namespace" "" "annotations" (dict "chancery/registrar-classes" (include "chancery.classes" .)))) }}
+{{ include "chancery.metadataWith" (list (list . "server") (dict "name" (print $prefix "-server") "namespace" "")) }}
 rules:
   # Node attestation.
   - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}

@@ -7,6 +7,12 @@
 {{- if le (mul 2 $values.replicas) (int64 $running) }}
 {{- fail "server.replicas: the remaining servers would be no majority; scale down by two at a time" }}
 {{- end }}
+{{- $departmentOf := .Values.department.existingSecret | empty | ternary "" .Values.trustDomain }}
+{{- range dig "spec" "volumeClaimTemplates" list $set }}
+{{- if ne $departmentOf (dig "metadata" "annotations" "chancery/department-trust-domain" "" .) }}
+{{- fail (printf "this upgrade adds or removes department.existingSecret, or changes a department's trustDomain, so workloads would lose their trust in each other. If that is intended, first run `kubectl -n %s delete statefulset %s --cascade=orphan`" $.Release.Namespace $name) }}
+{{- end }}
+{{- end }}
 {{- /* A rollout ignores the disruption budget, and restarts the highest pod even if the others wait for a CA. */}}
 {{- if and .Values.department.existingSecret (not (.Values.recovery).clusterID) }}
 {{- $ready := 0 }}
@@ -170,7 +176,12 @@ spec:
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
-      metadata: {name: data}
+      metadata:
+        name: data
+        {{- with $departmentOf }}
+        # Kubernetes refuses changes here, so `kubectl apply` and Argo CD cannot detach the department either.
+        annotations: {chancery/department-trust-domain: {{ quote . }}}
+        {{- end }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with $values.storage.className }}
