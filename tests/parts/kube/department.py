@@ -3,7 +3,7 @@
 import json
 import re
 
-from cluster import CHART, documented, failure, get, kubectl, run, until
+from cluster import CHART, DIR, documented, failure, get, kubectl, run, until
 from release import Release, examples, release
 from shapes import MAIN_GUIDE, NODE, Shape, mutual_tls, outside_host
 from upgrades import is_ready
@@ -63,7 +63,6 @@ def admit(members: dict[int, str]) -> None:
     SHOP.follow("-member 4", {"-member 4": f"-member {','.join(members.values())}"})
     for number in members:
         SERVERS.kubectl(f"wait pod/chancery-server-{number} --for condition=Ready --timeout 3m")
-        SERVERS.kubectl(f"exec chancery-server-{number} -- chancery x509 mint -spiffeID spiffe://example.org/shop/minted -ttl 10s")
     SHOP.check_handshakes()
 
 
@@ -98,6 +97,7 @@ def restart_without_parent(parent: Release) -> None:
     """The outside address fails, so the servers and the host try the parent's DNS names, at which the department answers."""
     parent.kubectl("scale statefulset/chancery-server --replicas 0")
     parent.kubectl("wait pod -l app.kubernetes.io/component=server --for delete --timeout 2m")
+    until("refused handshake", lambda: "wrong cluster" in (DIR / "host-shop/log").read_text())
     SERVERS.kubectl("rollout restart statefulset/chancery-server")
     SERVERS.kubectl("rollout status statefulset/chancery-server --timeout 5m")
     SHOP.check_handshakes()

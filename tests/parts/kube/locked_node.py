@@ -26,6 +26,7 @@ def healthcheck() -> str:
 
 
 def locked_node() -> None:
+    """The warning `origin_closed` outlasts the step, so `cluster status -check` fails after it."""
     old = get("node node1")["metadata"]["uid"]
     chancery(f"lock -host {HOST} -reason stolen")
     kubectl("delete node node1")

@@ -277,7 +277,7 @@ STEPS = [chart, refused_values, same_rendering, install, extra_lists, usual_valu
 STEPS += [production_settings, without_servers, external_address, reused_values, live_checks, applied_by_kubectl]
 STEPS += [node_registered_again, config_typo, agent_config_typo, changed_annotation, load_job, leader_deleted]
 STEPS += [mounted_bundle, rollout, volume_lost, wrong_pod, scaling]
-STEPS += [bad_tokens, selectors, static_pod, secret_store, broker, api_server_down, pod_deleted, locked_node, all_stopped]
+STEPS += [bad_tokens, selectors, static_pod, secret_store, broker, api_server_down, pod_deleted, all_stopped, locked_node]
 STEPS += [scheduled_backups, two_volumes_lost, all_volumes_lost, hsm, released_chart, platform, from_spire]
 STEPS += [department, agents_only, thousand_pods]
 
