@@ -486,7 +486,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The parent cluster refuses a node, or the node does not trust the parent's servers. The cluster signs until its CA certificate expires."
-          description: "Run `chancery invite department NAME` at the parent and `chancery join` on this node, one node after the other. If you attached the cluster by hand, put the parent's bundle into `upstream.parent.trust_bundle_path` and a new token into `upstream.parent.join_token_file`."
+          description: "Replace the enrolment file or its Secret with a new one from the parent. Or run `chancery invite department NAME` at the parent and `chancery join` on this node, one node after the other. If you attached the cluster by hand, put the parent's bundle into `upstream.parent.trust_bundle_path` and a new token into `upstream.parent.join_token_file`."
           runbook_url: docs/runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream
       - alert: ChanceryParentIdentityNotStored
         expr: max by (job) (chancery_condition{name="parent_identity_not_stored"}) == 1
@@ -525,7 +525,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A new member, or the first shared authority after a move to an HSM, does not sign until federation partners can have fetched its root."
+          summary: "A new member, or the first shared authority after a move to an HSM, does not sign until federation partners and kubelets can have fetched its root."
           description: "Wait. It signs at once if no other authority can."
           runbook_url: docs/concepts/authorities.md#federation-partners
       - alert: ChancerySwarmPrefixOverlap
@@ -648,6 +648,14 @@ groups:
           summary: "The cluster of a department reports a critical condition."
           description: "Run `chancery cluster children` here, and `chancery cluster status` in that cluster."
           runbook_url: docs/reference/departments.md#health-of-departments
+      - alert: ChanceryDepartmentMemberWaiting
+        expr: max by (job) (chancery_condition{name="department_member_waiting"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster of a department reports a member that this cluster has not admitted. That member gets no CA certificate."
+          description: "Ask the department whether the member is theirs. Then run the command, with the `-parentAddress` of the first enrolment if it had one. The department replaces its enrolment file or Secret with the output."
+          runbook_url: docs/reference/departments.md#admitting-a-new-member
       - alert: ChanceryDepartmentBundleRefused
         expr: max by (job) (chancery_condition{name="department_bundle_refused"}) == 1
         for: 5m
@@ -1000,6 +1008,14 @@ groups:
           summary: "The name of a server, or of a server of the parent cluster, cannot be resolved. A configured name that no member has counts only while no member is available."
           description: "Correct the name in DNS. If no server has that name any more, correct `servers`, or join again with a new invitation."
           runbook_url: docs/reference/agent.md#nodes
+      - alert: ChanceryServerOfOtherCluster
+        expr: max by (job) (chancery_condition{name="server_of_other_cluster"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The address of a server, or of a server of the parent cluster, leads to another cluster. It receives no calls."
+          description: "Correct the address or DNS. If the servers' names work only in their own network, set their `api.external_address` to the address that this client is configured with."
+          runbook_url: docs/reference/agent.md#nodes
       - alert: ChanceryPluginFails
         expr: max by (job) (chancery_condition{name="plugin_fails"}) == 1
         for: 5m
@@ -1200,6 +1216,14 @@ groups:
         annotations:
           summary: "The name of a server, or of a server of the parent cluster, cannot be resolved. A configured name that no member has counts only while no member is available."
           description: "Correct the name in DNS. If no server has that name any more, correct `servers`, or join again with a new invitation."
+          runbook_url: docs/reference/agent.md#nodes
+      - alert: ChanceryAgentServerOfOtherCluster
+        expr: chancery_agent_condition{name="server_of_other_cluster"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The address of a server, or of a server of the parent cluster, leads to another cluster. It receives no calls."
+          description: "Correct the address or DNS. If the servers' names work only in their own network, set their `api.external_address` to the address that this client is configured with."
           runbook_url: docs/reference/agent.md#nodes
       - alert: ChanceryAgentPluginFails
         expr: chancery_agent_condition{name="plugin_fails"} == 1
