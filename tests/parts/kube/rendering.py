@@ -58,6 +58,15 @@ def refused_values() -> None:
         "--set-file": AGENTS_ONLY | {"agent": AGENTS_ONLY["agent"] | {"trustBundle": "bundle.pem"}},
         "admin.enabled needs server.enabled": AGENTS_ONLY | {"admin": {"enabled": True}},
     }
+    rules: dict[str, Json] = {
+        "podSelector has no field app": {"podSelector": {"app": "db"}},
+        "has no field podSelecter": {"podSelecter": {}},
+        "ttl must have the type string": {"ttl": 60},
+        "but must match": {"ttl": "1d"},
+        "needs operator": {"podSelector": {"matchExpressions": [{"key": "a"}]}},
+    }
+    for expected, rule in rules.items():
+        cases[expected] = {"identities": {"clusterSPIFFEIDs": {"db": rule | {"spiffeIDTemplate": "spiffe://example.org/db"}}}}
     for expected, values in cases.items():
         assert expected in failure(lambda values=values: render(values)), expected
 

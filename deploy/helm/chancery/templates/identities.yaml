@@ -1,7 +1,9 @@
 {{- $kinds := dict "clusterSPIFFEIDs" "ClusterSPIFFEID" "clusterStaticEntries" "ClusterStaticEntry" "clusterFederatedTrustDomains" "ClusterFederatedTrustDomain" }}
 {{- range $key, $kind := $kinds }}
+{{- $version := first (printf "crds/%s.yaml" (lower $key) | $.Files.Get | fromYaml).spec.versions }}
 {{- range $name, $spec := get $.Values.identities $key }}
 {{- if $spec }}
+{{- include "chancery.checkSpec" (list $version.schema.openAPIV3Schema.properties.spec $spec (printf "identities.%s.%s" $key $name)) }}
 ---
 apiVersion: spire.spiffe.io/v1alpha1
 kind: {{ $kind }}
