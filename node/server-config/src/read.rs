@@ -195,7 +195,7 @@ fn api(file: &mut ConfigFile, listen: SocketAddr) -> Option<Api> {
         "Address at which agents and other members reach `api.address`. Members and Chancery's agents learn it from the cluster.");
     let advertise = advertised(file, "api", listen, advertise);
     let external_address = file.optional("api.external_address", address(), "none",
-        "Address at which clients in other networks reach the cluster, such as a load balancer that passes TLS through. Invitations and enrolments name it [instead of the members](invitations.md#addresses).");
+        "Address at which clients in other networks reach the cluster, such as a load balancer that passes TLS through. Invitations and enrolments name it [instead of the members](reference/invitations.md#addresses).");
     let admin_socket = file.or("api.admin_socket", path(), "\"/tmp/spire-server/private/api.sock\"",
         "Unix socket for administration (mode 0770). The default is where SPIRE's command line looks. Its directory and all parent directories must belong to root or the server's user. Below a directory that everybody can write to, such as `/tmp`, `chancery` commands accept only a server that runs as root or as the caller.");
     check_socket(file, &admin_socket);
