@@ -40,6 +40,7 @@ def chart() -> None:
 def refused_values() -> None:
     cases: dict[str, Json] = {
         "trustDomain is required": {"trustDomain": ""},
+        "lower-case": {"identities": {"clusterSPIFFEIDs": {"myApp": {"spiffeIDTemplate": "spiffe://example.org/a"}}}},
         "replicas": {"server": {"replicas": 2}},
         "digests": {"image": {"digests": {"server": "abc"}}},
         "oidc.issuer is required": {"oidc": {"enabled": True}},
@@ -62,6 +63,7 @@ def refused_values() -> None:
         "podSelector has no field app": {"podSelector": {"app": "db"}},
         "has no field podSelecter": {"podSelecter": {}},
         "ttl must have the type string": {"ttl": 60},
+        "app has no value": {"podSelector": {"matchLabels": {"app": None}}},
         "but must match": {"ttl": "1d"},
         "needs operator": {"podSelector": {"matchExpressions": [{"key": "a"}]}},
     }

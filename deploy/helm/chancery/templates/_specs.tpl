@@ -7,6 +7,7 @@ Kubernetes drops unknown fields, so a mistyped selector would select all pods. H
 {{- $value := index . 1 }}
 {{- $path := last . }}
 {{- if kindIs "invalid" $value }}
+{{- if regexMatch `\.(pod|namespace)Selector` $path }}{{ fail (printf "%s has no value, so the rule would select more pods; complete or remove it" $path) }}{{ end }}
 {{- else if ne $schema.type (get (dict "map" "object" "slice" "array" "bool" "boolean" "string" "string") (kindOf $value)) }}
 {{- fail (printf "%s must have the type %s" $path $schema.type) }}
 {{- else if eq $schema.type "array" }}
