@@ -21,7 +21,7 @@ files() {
     for format in pretty json; do
         writes at 1 department enrol shop -write - -o "$format"
         grep nodes text
-        printf '%s\n' 'trust_domain = "example.org"' 'data_dir = "shop"' 'api.address = "127.0.0.1:1"' "api.admin_socket = '$PWD/socket'" \
+        printf '%s\n' 'trust_domain = "example.org"' 'data_dir = "shop"' "api.address = '127.0.0.1:$((PORT + 6))'" "api.admin_socket = '$PWD/socket'" \
             'upstream.enrolment_file = "file"' >shop.toml
         chancery validate -config shop.toml
         writes at 1 debug bundle -file - -o "$format"

@@ -267,7 +267,8 @@ async fn agent_start_with_open_permissions_restricts_files() -> anyhow::Result<(
     let log = serve().await?;
     ensure!(!log.contains(WARNING), "{log}");
     mount(&at("volume"))?;
-    ensure!(open_files(&at("volume/data"))?.len() == 4);
+    // The agent saves a fifth file, with its cluster's ID, in the background.
+    ensure!(matches!(open_files(&at("volume/data"))?.len(), 4 | 5));
     let log = serve().await?;
     ensure!(log.matches(WARNING).count() == 1, "{log}");
     ensure!(open_files(&at("volume/data"))?.is_empty());
