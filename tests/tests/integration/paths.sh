@@ -42,7 +42,7 @@ files() {
     writes chancery backup recovery-key -config 1/chancery.toml -replace -file -
     test "$(wc -l <file)" = 2
     lacks AGE-SECRET cat text
-    # A key that nobody has received must not replace that one.
+    # If the new key cannot be written, the current key must stay in use.
     refuses 'No space left' to_full_disk chancery backup recovery-key -config 1/chancery.toml -replace -file - -o json
     chancery backup full -config 1/chancery.toml -directory .
     chancery backup verify -file ./*.age -recoveryKeyFile file

@@ -260,6 +260,9 @@ async fn agent_start_with_open_permissions_restricts_files() -> anyhow::Result<(
         let serves = || async { Ok(connect_admin(&socket).await.ok()) };
         let serves = eventually("the agent", LIMIT, serves).await;
         serves.with_context(|| agent.log())?;
+        // The agent saves this file in the background.
+        let saved = || async { Ok(fs::metadata(at("volume/data/agent.cluster.json")).ok()) };
+        eventually("the cluster's ID", LIMIT, saved).await?;
         let mode = fs::metadata(at("run/public"))?.mode();
         ensure!(mode & 0o7777 == 0o755, "{mode:o}");
         agent.stop()
@@ -267,8 +270,7 @@ async fn agent_start_with_open_permissions_restricts_files() -> anyhow::Result<(
     let log = serve().await?;
     ensure!(!log.contains(WARNING), "{log}");
     mount(&at("volume"))?;
-    // The agent saves a fifth file, with its cluster's ID, in the background.
-    ensure!(matches!(open_files(&at("volume/data"))?.len(), 4 | 5));
+    ensure!(open_files(&at("volume/data"))?.len() == 5);
     let log = serve().await?;
     ensure!(log.matches(WARNING).count() == 1, "{log}");
     ensure!(open_files(&at("volume/data"))?.is_empty());

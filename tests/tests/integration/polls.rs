@@ -252,6 +252,7 @@ async fn poll_at_node_with_silent_peers_is_refused_while_it_signs() -> anyhow::R
     for result in scene.poll(&go).await {
         ensure_reset(result)?;
     }
+    scene.sign(&go).await?;
     // A repeated refusal shows that the agent has no other node, so it may connect again.
     for _ in 0..2 {
         ensure_reset(scene.agent.sync(go.clone()).await)?;
@@ -299,7 +300,7 @@ async fn poll_after_peers_were_silent_and_then_stopped_stays_refused() -> anyhow
         Ok((age > 15.0).then_some(()))
     })
     .await?;
-    // Nobody has polled meanwhile.
+    // The condition stays without further polls.
     reports(&scene.follower, "polls_refused").await?;
     scene.signal_peers(libc::SIGKILL)?;
     eventually("refused polls", LIMIT, || async {
