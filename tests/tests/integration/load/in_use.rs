@@ -158,17 +158,16 @@ async fn load_rotate_on_cluster_in_use_warns_and_asks_at_a_terminal() -> anyhow:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn load_delayed_by_a_rate_limit_names_it() -> anyhow::Result<()> {
-    let rule = "[[ratelimit.rules]]\nmethods = [\"BatchNewX509SVID\"]\ncallers = [\"127.0.0.0/8\"]\nper_second = 200\n";
+    // A rate that even a busy machine exceeds. For X.509-SVIDs, the burst alone would be 500.
+    let rule = "[[ratelimit.rules]]\nmethods = [\"NewJWTSVID\"]\ncallers = [\"127.0.0.0/8\"]\nper_second = 2\n";
     let (cluster, _host) = cluster_in_use(rule).await?;
     let flags = [
         "--set=agents=1",
-        "--set=workloads=20",
-        "--set=batch=20",
         "--set=api=chancery",
-        "--rate=30",
-        "--duration=2s",
+        "--rate=5",
+        "--duration=3s",
     ];
-    let output = text(&run(&cluster, "sign", &flags)?.output()?);
+    let output = text(&run(&cluster, "jwt", &flags)?.output()?);
     ensure!(output.contains("limited by: a rate limit"), "{output}");
     Ok(())
 }
