@@ -38,6 +38,9 @@ image:
   tag: ""
   # Each as sha256:…; a digest takes precedence over the tag.
   digests: {server: "", agent: ""}
+  # The processors for which you have each image, such as [amd64, arm64]. Pods stay off other nodes. The chart of a release
+  # lists those of its images. An empty list allows every processor; servers and jobs then prefer amd64.
+  architectures: {server: [], agent: []}
   pullPolicy: IfNotPresent
   pullSecrets: []
 

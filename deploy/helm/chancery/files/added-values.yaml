@@ -131,6 +131,8 @@
 - marker: ''
   values:
     production: false
+    image:
+      architectures: {server: [], agent: []}
     externalAddress: ''
     department: {existingSecret: '', prefix: '', isolated: false}
     server: {enabled: true}

@@ -36,6 +36,39 @@ tolerations: {{ toJson $values.tolerations }}
 priorityClassName: {{ quote $values.priorityClassName }}
 {{- end }}
 
+{{/* Takes (list $ AFFINITY COMPONENT), and limits that affinity to the nodes that can run the component's image. */}}
+{{- define "chancery.affinity" -}}
+{{- $affinity := index . 1 | default dict | deepCopy -}}
+{{- $nodes := $affinity.nodeAffinity | default dict -}}
+{{- $rules := list (dict "key" "kubernetes.io/os" "operator" "In" "values" (list "linux")) -}}
+{{- $architectures := get (first .).Values.image.architectures (last .) -}}
+{{- $rule := dict "key" "kubernetes.io/arch" "operator" "In" "values" ($architectures | default (list "amd64")) -}}
+{{- if $architectures -}}
+{{- $rules = append $rules $rule -}}
+{{- else if and (eq (last .) "server") (not $nodes) -}}
+{{- $_ := set $nodes "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "preference" (dict "matchExpressions" (list $rule)))) -}}
+{{- end -}}
+{{- /* A node needs to match only one term, so each term gets the rules. */ -}}
+{{- $terms := ($nodes.requiredDuringSchedulingIgnoredDuringExecution).nodeSelectorTerms | default (list dict) -}}
+{{- range $terms -}}
+{{- $_ := set . "matchExpressions" (concat (.matchExpressions | default list) $rules) -}}
+{{- end -}}
+{{- $_ := set $nodes "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" $terms) -}}
+{{ set $affinity "nodeAffinity" $nodes | toJson }}
+{{- end }}
+
+{{- define "chancery.spreadServers" -}}
+podAntiAffinity:
+  preferredDuringSchedulingIgnoredDuringExecution:
+    {{- range $key, $weight := dict "kubernetes.io/hostname" 100 "topology.kubernetes.io/zone" 50 }}
+    - weight: {{ $weight }}
+      podAffinityTerm:
+        topologyKey: {{ $key }}
+        labelSelector:
+          matchLabels: {{- include "chancery.selector" $ | nindent 12 }}
+    {{- end }}
+{{- end }}
+
 {{/* OpenShift chooses the user and the groups. */}}
 {{- define "chancery.serverPodSecurityContext" -}}
 {{- $context := .Values.server.podSecurityContext | default dict -}}
@@ -45,6 +78,7 @@ priorityClassName: {{ quote $values.priorityClassName }}
 {{/* For pods that run one command of the server's image. */}}
 {{- define "chancery.jobPod" -}}
 {{ include "chancery.placement" (list . "server") }}
+affinity: {{ include "chancery.affinity" (list . dict "server") }}
 securityContext: {{ include "chancery.serverPodSecurityContext" . }}
 {{- end }}
 

@@ -40,7 +40,7 @@ spec:
     {{- include "chancery.podMetadata" (list . $annotations "agent") | nindent 4 }}
     spec:
       {{- include "chancery.pod" $agent | nindent 6 }}
-      affinity: {{ toJson $values.affinity }}
+      affinity: {{ include "chancery.affinity" (list . $values.affinity "agent") }}
       # The agent reads the cgroups of the processes that call it.
       hostPID: true
       securityContext: {{ toJson $context }}

@@ -26,7 +26,7 @@ spec:
       automountServiceAccountToken: false
       # It runs on the same nodes as the agent.
       {{- include "chancery.placement" (list . "agent") | nindent 6 }}
-      affinity: {{ toJson .Values.agent.affinity }}
+      affinity: {{ include "chancery.affinity" (list . .Values.agent.affinity "agent") }}
       initContainers: {{ toJson $values.initContainers }}
       containers:
         - name: driver

@@ -79,20 +79,8 @@ spec:
         - {{ merge (deepCopy .) (.labelSelector | empty | ternary (dict "labelSelector" (dict "matchLabels" (include "chancery.selector" $server | fromYaml))) dict) | toJson }}
         {{- end }}
       {{- end }}
-      {{- if $values.affinity }}
-      affinity: {{ toJson $values.affinity }}
-      {{- else }}
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            {{- range $key, $weight := dict "kubernetes.io/hostname" 100 "topology.kubernetes.io/zone" 50 }}
-            - weight: {{ $weight }}
-              podAffinityTerm:
-                topologyKey: {{ $key }}
-                labelSelector:
-                  matchLabels: {{- include "chancery.selector" $server | nindent 20 }}
-            {{- end }}
-      {{- end }}
+      {{- $affinity := $values.affinity | default (include "chancery.spreadServers" $server | fromYaml) }}
+      affinity: {{ include "chancery.affinity" (list . $affinity "server") }}
       initContainers: {{ toJson $values.initContainers }}
       containers:
         - name: server

@@ -41,7 +41,7 @@ kind: Pod
 {{ include "chancery.metadataWith" (list (list . "test-workload" "test") (merge (dict "namespace" $namespace) $pod)) }}
 spec:
   {{- include "chancery.pod" (list . "agent") | nindent 2 }}
-  affinity: {{ toJson .Values.agent.affinity }}
+  affinity: {{ include "chancery.affinity" (list . .Values.agent.affinity "agent") }}
   restartPolicy: Never
   automountServiceAccountToken: false
   containers:
