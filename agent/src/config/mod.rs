@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use chancery_base::printable;
 use chancery_client::attest::x509pop;
+use chancery_client::credentials::WorkloadKeyType;
 use chancery_client::state::Keys;
 use chancery_config::spire::Program;
 use chancery_config::{ConfigFile, Problem, parse_toml, set_key};
@@ -65,6 +66,8 @@ pub(crate) struct Config {
     pub(crate) built_in_attestor: Option<BuiltIn>,
     /// Where the agent's own key is stored.
     pub(crate) keys: Keys,
+    /// Key type of the X.509-SVIDs of workloads.
+    pub(crate) workload_key_type: WorkloadKeyType,
     /// Polling interval for servers that do not push changes.
     pub(crate) sync_interval: Duration,
     /// What to do when no server has a certificate of a trusted CA.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_base::environment::{self, Stopwatch};
+use chancery_client::credentials::WorkloadKeyType;
 use chancery_client::servers::{Backoff, is_of_department};
 use chancery_conditions::catalogue::agent::{SVID_REFUSED, SVID_UNUSABLE};
 use chancery_identity::bundle::X509Authority;
@@ -27,6 +28,8 @@ use crate::telemetry::ServerCall;
 
 /// Largest number of SVIDs in one call; a limit of the servers.
 const BATCH_MAX: usize = 500;
+/// The same with RSA keys. They are slow to generate, and a new workload waits for the current batch.
+const RSA_BATCH_MAX: usize = 4;
 /// Range of the pause after a failed call.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
@@ -143,8 +146,12 @@ impl SvidRenewer {
             // signed.
             self.publish(&registry);
             self.report_issuers(&registry, true);
+            let batch = match self.generate_keys(&plan.sign).await {
+                Ok(batch) => batch,
+                Err(error) => return error.into(),
+            };
             let began = Stopwatch::start();
-            let signed = self.sign(&plan.sign).await;
+            let signed = self.sign(&plan.sign, &batch).await;
             record_call(ServerCall::Sign, &signed, began.elapsed());
             match signed {
                 Ok(()) => {
@@ -193,6 +200,9 @@ impl SvidRenewer {
             let refusal = self.refusals.get(&entry.id);
             refusal.is_some_and(Refusal::is_pausing)
         };
+        if self.agent.config().workload_key_type == WorkloadKeyType::Rsa2048 {
+            self.batch_max = self.batch_max.min(RSA_BATCH_MAX);
+        }
         let bounds = (self.cache_max, self.batch_max);
         plan(now, registry, &self.cached, is_wanted, is_paused, bounds)
     }
@@ -286,12 +296,23 @@ impl SvidRenewer {
         }
     }
 
+    /// Generates keys for these entries, and publishes changes meanwhile.
+    async fn generate_keys(&mut self, entries: &[Arc<Entry>]) -> Result<Batch, rcgen::Error> {
+        let ids = entries.iter().map(|entry| entry.id.clone()).collect();
+        let keys = Batch::generate(ids, self.agent.config().workload_key_type);
+        tokio::pin!(keys);
+        loop {
+            tokio::select! {
+                batch = &mut keys => return batch,
+                Ok(()) = self.registries.changed() => self.publish_latest(),
+            }
+        }
+    }
+
     /// Requests SVIDs for these entries, and publishes changes meanwhile.
-    async fn sign(&mut self, entries: &[Arc<Entry>]) -> Result<(), ClusterError> {
-        let ids = entries.iter().map(|entry| entry.id.as_str());
-        let batch = Batch::generate(ids).map_err(AgentError::from)?;
+    async fn sign(&mut self, entries: &[Arc<Entry>], batch: &Batch) -> Result<(), ClusterError> {
         let (requester, sender) = (Arc::clone(&self.requester), Arc::clone(&self.sender));
-        let ask = |channel, seen| sender.send(channel, &batch, seen);
+        let ask = |channel, seen| sender.send(channel, batch, seen);
         let call = requester.request(entries, ask, |rules, signed| signed.accept(rules));
         tokio::pin!(call);
         let slow = tokio::time::sleep(SLOW_REQUEST);

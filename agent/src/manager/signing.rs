@@ -10,7 +10,7 @@ use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_api::spire::api::types;
 use chancery_base::environment;
-use chancery_client::credentials::{self, Svid};
+use chancery_client::credentials::{self, Svid, WorkloadKeyType};
 use chancery_client::seen::{self, EntryVersion};
 use chancery_client::servers;
 use chancery_identity::pki;
@@ -33,13 +33,16 @@ const CSR_PERIOD: Duration = Duration::from_secs(600);
 pub(super) struct Batch(Vec<(String, Zeroizing<KeyPair>)>);
 
 impl Batch {
-    /// Generates a P-256 key for each entry.
-    pub(super) fn generate<'a>(ids: impl Iterator<Item = &'a str>) -> Result<Self, rcgen::Error> {
-        let generate = |id: &str| {
-            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-            Ok((id.to_owned(), Zeroizing::new(key)))
-        };
-        ids.map(generate).collect::<Result<_, _>>().map(Self)
+    /// Generates a key for each entry, one after the other, so that it uses at most one core.
+    pub(super) async fn generate(
+        ids: Vec<String>,
+        key_type: WorkloadKeyType,
+    ) -> Result<Self, rcgen::Error> {
+        let mut keys = Vec::with_capacity(ids.len());
+        for id in ids {
+            keys.push((id, key_type.generate().await?));
+        }
+        Ok(Self(keys))
     }
 
     /// Pairs the results of a response with their keys.
@@ -169,11 +172,17 @@ mod tests {
     use std::convert::Infallible;
 
     use chancery_identity::csr::Csr;
+    use chancery_identity::key::KeyKind;
     use tonic::body::Body;
     use tonic::transport::server::TcpIncoming;
     use tonic::transport::{Endpoint, Server};
 
     use super::*;
+
+    async fn batch(key_type: WorkloadKeyType) -> Batch {
+        let ids = vec!["a".into(), "b".into()];
+        Batch::generate(ids, key_type).await.unwrap()
+    }
 
     /// A server that answers calls with public keys by `code`, and the methods that it has received.
     fn server(code: Code) -> (Channel, Arc<Mutex<Vec<String>>>) {
@@ -198,7 +207,7 @@ mod tests {
     async fn send_to_a_server_without_the_method_uses_csrs_for_a_period() {
         const KEYS: &str = "BatchSignX509SVID";
         const CSRS: &str = "BatchNewX509SVID";
-        let batch = Batch::generate(["a"].into_iter()).unwrap();
+        let batch = batch(WorkloadKeyType::EcP256).await;
         let (channel, calls) = server(Code::Unimplemented);
         let sender = Sender::default();
         let send = async || sender.send(channel.clone(), &batch, 1).await.err().unwrap();
@@ -211,7 +220,7 @@ mod tests {
 
     #[tokio::test]
     async fn send_after_another_error_sends_no_csrs() {
-        let batch = Batch::generate(["a"].into_iter()).unwrap();
+        let batch = batch(WorkloadKeyType::EcP256).await;
         let (channel, calls) = server(Code::PermissionDenied);
         let error = Sender::default()
             .send(channel, &batch, 1)
@@ -222,16 +231,23 @@ mod tests {
         assert_eq!(calls.lock().unwrap().len(), 1);
     }
 
-    #[test]
-    fn both_requests_have_the_same_keys() {
-        let batch = Batch::generate(["a", "b"].into_iter()).unwrap();
-        let (keys, csrs) = (batch.with_public_keys().keys, batch.with_csrs().unwrap());
-        assert_eq!((keys.len(), csrs.params.len()), (2, 2));
-        for (key, item) in keys.iter().zip(csrs.params) {
-            let csr = Csr::parse(&item.csr).unwrap();
-            csr.verify_signature().unwrap();
-            assert_eq!(csr.public_key().spki_der(), key.public_key);
-            assert_eq!(item.entry_id, key.entry_id);
+    #[tokio::test]
+    async fn generate_each_key_type_both_requests_have_the_same_keys() {
+        for (name, kind) in [
+            ("ec-p256", KeyKind::EcP256),
+            ("EC-P384", KeyKind::EcP384),
+            ("rsa-2048", KeyKind::Rsa { bits: 2048 }),
+        ] {
+            let batch = batch(name.parse().unwrap()).await;
+            let (keys, csrs) = (batch.with_public_keys().keys, batch.with_csrs().unwrap());
+            assert_eq!((keys.len(), csrs.params.len()), (2, 2));
+            for (key, item) in keys.iter().zip(csrs.params) {
+                let csr = Csr::parse(&item.csr).unwrap();
+                csr.verify_signature().unwrap();
+                assert_eq!(csr.public_key().spki_der(), key.public_key);
+                assert_eq!(item.entry_id, key.entry_id);
+                assert_eq!(csr.public_key().kind(), kind);
+            }
         }
     }
 }

@@ -3,6 +3,50 @@
 use chancery_identity::x509_svid::issuer_id;
 use zeroize::Zeroizing;
 
+/// Type of the key of a workload's X.509-SVID, with SPIRE's names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WorkloadKeyType {
+    /// `ec-p256`.
+    EcP256,
+    /// `ec-p384`.
+    EcP384,
+    /// `rsa-2048`.
+    Rsa2048,
+}
+
+impl WorkloadKeyType {
+    /// Generates a key. The slower types use a blocking thread: RSA can take a second.
+    ///
+    /// # Errors
+    /// The system has no random numbers, or the runtime is shutting down.
+    pub async fn generate(self) -> Result<Zeroizing<rcgen::KeyPair>, rcgen::Error> {
+        let generate = |algorithm| rcgen::KeyPair::generate_for(algorithm).map(Zeroizing::new);
+        let algorithm = match self {
+            Self::EcP256 => return generate(&rcgen::PKCS_ECDSA_P256_SHA256),
+            Self::EcP384 => &rcgen::PKCS_ECDSA_P384_SHA384,
+            Self::Rsa2048 => &rcgen::PKCS_RSA_SHA256,
+        };
+        tokio::task::spawn_blocking(move || generate(algorithm))
+            .await
+            .map_err(|_| rcgen::Error::KeyGenerationUnavailable)?
+    }
+}
+
+impl std::str::FromStr for WorkloadKeyType {
+    type Err = String;
+
+    /// Ignores case, as SPIRE does.
+    fn from_str(name: &str) -> Result<Self, String> {
+        match name.to_ascii_lowercase().as_str() {
+            "ec-p256" => Ok(Self::EcP256),
+            "ec-p384" => Ok(Self::EcP384),
+            "rsa-2048" => Ok(Self::Rsa2048),
+            _ => Err("must be \"ec-p256\", \"ec-p384\" or \"rsa-2048\"".into()),
+        }
+    }
+}
+
 /// A new key and its CSR: P-256 without names, as SPIRE's agent sends it.
 #[derive(Clone)]
 pub struct KeyAndCsr {

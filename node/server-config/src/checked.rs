@@ -198,6 +198,8 @@ pub struct Issuance {
     pub authority_scope: Option<AuthorityScope>,
     /// Lifetime of a node's intermediate CA, at most a sixth of `ca_ttl`.
     pub intermediate_ttl: Duration,
+    /// Key type of a node's intermediate CA; never RSA.
+    pub intermediate_key_type: CaKeyType,
     /// Lifetime of agents' SVIDs.
     pub agent_ttl: Duration,
     /// Lifetime of a workload's X.509-SVID if its entry sets none.

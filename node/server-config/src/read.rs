@@ -286,6 +286,8 @@ fn issuance(
         "Time since a quorum last confirmed this node's state after which the node stops issuing. At most `issuance.agent_ttl`. `\"0s\"` is strict: every SVID needs a confirmation made after its request arrived.");
     let ca_key_type = file.or("issuance.ca_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "\"ec-p256\"",
         "Key type of new authorities. For JWT authorities, `issuance.jwt_key_type` can name another one. A change applies from the next authority. Set the same on every node, because the node that creates a key uses its own configuration.");
+    let intermediate_key_type = file.or("issuance.intermediate_key_type", one_of(&["ec-p256", "ec-p384"]), "\"ec-p256\"",
+        "[Key type](reference/key-types.md) of this node's intermediate CA. Set the same on every node.");
     let jwt_key_type = file.optional("issuance.jwt_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "`issuance.ca_key_type`",
         "Key type of new JWT authorities, which decides whether JWT-SVIDs are signed with ES256, ES384 or RS256. Some relying parties, such as Microsoft Entra ID, accept RS256 only. A change applies from the next JWT authority ([change it](reference/oidc.md#key-type)). Set the same on every node.");
     let jwt_issuer: Option<String> = file.optional("issuance.jwt_issuer", text(2_048), "no `iss` claim",
@@ -355,6 +357,7 @@ fn issuance(
             mode,
             authority_scope,
             intermediate_ttl,
+            intermediate_key_type,
             agent_ttl,
             default_x509_svid_ttl,
             default_jwt_svid_ttl,

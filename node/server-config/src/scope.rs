@@ -60,7 +60,7 @@ const TABLE: &[(&str, &str, Scope, Effect)] = &[
     ("federation.federates_with[]", "trust_domain bundle_endpoint_url bundle_endpoint_profile endpoint_spiffe_id", Cluster, Restart),
     ("health", "address live_path ready_path", Node, Restart),
     ("issuance", "mode authority_scope", Node, Restart),
-    ("issuance", "intermediate_ttl ca_ttl stale_issuance_limit always_answer_polls ca_key_type jwt_key_type jwt_issuer disable_jwt_svids enable_wit_svids wit_key_type wit_issuer enable_wags enable_access_tokens", Cluster, Restart),
+    ("issuance", "intermediate_ttl ca_ttl stale_issuance_limit always_answer_polls ca_key_type intermediate_key_type jwt_key_type jwt_issuer disable_jwt_svids enable_wit_svids wit_key_type wit_issuer enable_wags enable_access_tokens", Cluster, Restart),
     ("issuance", "agent_ttl default_x509_svid_ttl default_jwt_svid_ttl server_svid_ttl default_wit_svid_ttl", Cluster, Reload),
     ("issuance", "user_issuer_ca_file", CaFile, Restart),
     ("issuance.ca_subject", "country organization common_name", Cluster, Restart),

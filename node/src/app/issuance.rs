@@ -44,6 +44,7 @@ impl Issuance {
         let intermediates = Intermediates::new(
             trust_domain.clone(),
             seconds(config.issuance.intermediate_ttl),
+            super::key_type(config.issuance.intermediate_key_type),
             cluster.members.clone(),
         );
         let ca_keys = CaKeys::new(Arc::clone(&keys.signer), intermediates);

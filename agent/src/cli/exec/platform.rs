@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, ensure};
 use chancery_api::workload as api;
 use chancery_base::environment;
-use chancery_client::credentials;
+use chancery_client::credentials::{self, WorkloadKeyType};
 use chancery_client::workload::Svid;
 use chancery_http_client::{Client, Request, Roots, Tls};
 use chancery_identity::{bundle, pem};
@@ -45,6 +45,10 @@ pub(super) struct PlatformFlags {
     /// PEM file with the CA certificates of that URL (default: the system's)
     #[arg(long = "caFile", value_name = "FILE", requires = "platform")]
     ca_file: Option<PathBuf>,
+    /// Key type of the X.509-SVID: ec-p256, ec-p384 or rsa-2048
+    #[arg(long = "keyType", value_name = "TYPE", default_value = "ec-p256")]
+    #[arg(requires = "platform", conflicts_with = "socket_path")]
+    key_type: WorkloadKeyType,
     #[command(flatten)]
     token: TokenSource,
 }
@@ -54,6 +58,7 @@ struct Platform {
     client: Client,
     token: TokenSource,
     choice: Choice,
+    key_type: WorkloadKeyType,
     /// The first SPIFFE ID that it has received. A running job keeps its identity.
     first_id: OnceLock<String>,
     formats: Formats,
@@ -102,6 +107,7 @@ impl PlatformFlags {
             client: client.build(),
             token: self.token.clone(),
             choice: choice.clone(),
+            key_type: self.key_type,
             first_id: OnceLock::new(),
             formats: formats.clone(),
         });
@@ -134,13 +140,18 @@ impl Platform {
         let (mut files, mut responses) = (Vec::new(), Vec::new());
         // Only a response with an SVID has the bundles.
         if formats.has_x509() || formats.jwt_files().is_empty() {
-            let new = credentials::generate().context("cannot generate a key")?;
-            let csr = bundle::pem("CERTIFICATE REQUEST", &new.csr);
+            let key = self
+                .key_type
+                .generate()
+                .await
+                .context("cannot generate a key")?;
+            let csr = credentials::csr(&*key).context("cannot create a CSR")?;
+            let csr = bundle::pem("CERTIFICATE REQUEST", &csr);
             let response = self.post(&token, "csr", &[csr]).await?;
             let svid = Svid::read(&api::X509svid {
                 spiffe_id: response.spiffe_id.clone(),
                 x509_svid: certificates(&response.svid)?.concat(),
-                x509_svid_key: new.key.to_vec(),
+                x509_svid_key: key.serialize_der(),
                 bundle: certificates(&response.own.bundle)?.concat(),
                 ..api::X509svid::default()
             })?;

@@ -13,10 +13,11 @@ use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
 use chancery_api::spire::api::server::svid::v1::MintX509svidRequest;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
+use chancery_client::credentials::WorkloadKeyType;
 use chancery_identity::bundle::{pem, pem_certificate};
 use chancery_identity::id::SpiffeId;
 use clap::{Args, Subcommand};
-use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256, SanType};
+use rcgen::{CertificateParams, DistinguishedName, KeyPair, SanType};
 use serde::{Serialize, Serializer};
 use zeroize::Zeroizing;
 
@@ -56,6 +57,9 @@ pub(crate) struct Mint {
     /// A DNS name for the X.509-SVID; may be repeated
     #[arg(long, value_name = "NAME")]
     dns: Vec<String>,
+    /// Key type of the X.509-SVID: ec-p256, ec-p384 or rsa-2048
+    #[arg(long = "keyType", value_name = "TYPE", default_value = "ec-p256")]
+    key_type: WorkloadKeyType,
     /// Folder for svid.pem, key.pem and bundle.pem; by default, or with -, standard output
     #[arg(
         long,
@@ -101,7 +105,10 @@ impl Mint {
         }
         let id = SpiffeId::parse(&self.spiffe_id)?;
         let ttl = ttl_seconds(self.ttl)?;
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+        let key = self
+            .key_type
+            .generate()
+            .await
             .map_err(|error| CliError::Message(format!("unable to generate key: {error}")))?;
         let csr = request_for(&id, &self.dns, &key)
             .map_err(|error| CliError::Message(format!("unable to generate CSR: {error}")))?;
@@ -221,7 +228,7 @@ mod tests {
     #[test]
     fn request_for_includes_id_and_dns_names() {
         let id = SpiffeId::parse("spiffe://example.org/web").unwrap();
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
+        let key = KeyPair::generate().unwrap();
         let dns = ["web.example.org".to_owned(), "*.web.example.org".to_owned()];
         let csr = Csr::parse(&request_for(&id, &dns, &key).unwrap()).unwrap();
         csr.verify_signature().unwrap();

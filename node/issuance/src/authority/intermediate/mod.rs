@@ -119,6 +119,7 @@ pub struct Intermediates {
 struct Inner {
     trust_domain: TrustDomain,
     ttl: i64,
+    key_type: KeyType,
     members: Members,
     state: Mutex<State>,
     /// Only one is certified at a time. Callers that waited use the result.
@@ -141,10 +142,11 @@ impl Intermediates {
     /// Starts without intermediates. Each will be for `trust_domain` and valid for `ttl` seconds,
     /// but not longer than its authority. If this node has no token, a member with one certifies
     /// them.
-    pub fn new(trust_domain: TrustDomain, ttl: i64, members: Members) -> Self {
+    pub fn new(trust_domain: TrustDomain, ttl: i64, key_type: KeyType, members: Members) -> Self {
         let inner = Inner {
             trust_domain,
             ttl,
+            key_type,
             members,
             state: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
@@ -269,7 +271,7 @@ impl Intermediates {
                 id: KeyId::new(random()),
                 label: KEY_LABEL.into(),
             },
-            key_type: KeyType::EcP256,
+            key_type: self.inner.key_type,
         };
         let public = own.generate(&spec).await.map_err(CertifyError::Key)?;
         let public =
@@ -281,7 +283,7 @@ impl Intermediates {
                 state,
                 trust_domain: &self.inner.trust_domain,
                 root: &root,
-                key: &spec.key,
+                spec: &spec,
                 signer: &own,
                 public: &public,
             };

@@ -15,7 +15,7 @@ use chancery_cluster::server::PeerServer;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_cluster::status::Members;
 use chancery_grpc_service::grpc_service;
-use chancery_hsm::{KeyRef, MemorySigner, Signature, SignatureAlgorithm, Signer};
+use chancery_hsm::{KeySpec, MemorySigner, Signature, SignatureAlgorithm, Signer};
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_identity::key::{KeyKind, PublicKey};
 use chancery_identity::x509_svid::{
@@ -31,7 +31,7 @@ use crate::issue::{Draw, X509Authority};
 
 /// Time limit for a member's answer; then the next one is asked.
 const LIMIT: Duration = Duration::from_secs(5);
-/// Largest public key: an EC P-256 key needs less.
+/// Largest public key: an EC P-384 key needs less.
 const KEY_BYTES_MAX: usize = 256;
 const TAG: &[u8] = b"chancery intermediate";
 
@@ -59,7 +59,7 @@ pub(super) struct KeyToCertify<'a> {
     pub(super) state: &'a StateHandle,
     pub(super) trust_domain: &'a TrustDomain,
     pub(super) root: &'a X509Authority,
-    pub(super) key: &'a KeyRef,
+    pub(super) spec: &'a KeySpec,
     pub(super) signer: &'a MemorySigner,
     pub(super) public: &'a PublicKey,
 }
@@ -91,8 +91,11 @@ impl KeyToCertify<'_> {
         let authority_id = self.root.id();
         let cluster_id = consensus.cluster_id();
         let statement = statement(cluster_id, consensus.me(), node, authority_id, spki);
-        let algorithm = SignatureAlgorithm::EcdsaP256Sha256;
-        let proof = self.signer.sign(self.key, algorithm, &statement).await;
+        let algorithm = self.spec.key_type.algorithm();
+        let proof = self
+            .signer
+            .sign(&self.spec.key, algorithm, &statement)
+            .await;
         let proof = proof.map_err(|e| e.to_string())?;
         let request = wire::CertifyRequest {
             target: None,
@@ -154,11 +157,12 @@ fn proved(
         return Err(bad(format!("has more than {KEY_BYTES_MAX} bytes")));
     }
     let key = PublicKey::from_spki_der(spki).map_err(|e| bad(e.to_string()))?;
-    if key.kind() != KeyKind::EcP256 {
-        return Err(bad("is not of EC P-256".to_owned()));
-    }
+    let algorithm = match key.kind() {
+        KeyKind::EcP256 => SignatureAlgorithm::EcdsaP256Sha256,
+        KeyKind::EcP384 => SignatureAlgorithm::EcdsaP384Sha384,
+        _ => return Err(bad("is not an EC P-256 or P-384 key".to_owned())),
+    };
     let statement = statement(cluster_id, from, me, &request.authority_id, spki);
-    let algorithm = SignatureAlgorithm::EcdsaP256Sha256;
     let proof = Signature::from_raw(algorithm, request.proof.clone());
     let proof = proof.map_err(|e| bad(format!("its proof: {e}")))?;
     if !chancery_hsm::verify(spki, algorithm, &statement, &proof) {
@@ -252,7 +256,7 @@ impl CustodyService for Certifier {
 
 #[cfg(test)]
 mod tests {
-    use chancery_hsm::{KeyId, KeySpec, KeyType};
+    use chancery_hsm::{KeyId, KeyRef, KeyType};
     use tonic::Code;
 
     use super::*;
@@ -344,8 +348,12 @@ mod tests {
         assert_eq!(code("c", 4, 1, &other), denied, "for another key");
         let invalid = Some(Code::InvalidArgument);
         let longer = asked(KeyType::EcP384).await;
-        assert_eq!(code("c", 4, 1, &longer), invalid, "of another type");
+        assert_eq!(code("c", 4, 1, &longer), None);
+        assert_eq!(code("c", 5, 1, &longer), denied, "P-384, by another member");
+        let ed25519 = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+        let ed25519 = rcgen::PublicKeyData::subject_public_key_info(&ed25519);
         for (public_key, proof) in [
+            (ed25519, good.proof.clone()),
             (Vec::new(), good.proof.clone()),
             (vec![0; KEY_BYTES_MAX + 1], good.proof.clone()),
             (good.public_key.clone(), Vec::new()),
