@@ -21,15 +21,20 @@ pub(crate) fn own() -> Usage {
     }
 }
 
-/// The machine's memory, or the lowest limit of this process's cgroups (version 2).
+/// The machine's memory, or the lowest limit of this process's cgroups.
 fn memory_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
     let info = read("/proc/meminfo".as_ref());
     let kib = info.strip_prefix("MemTotal:")?.split_whitespace().next()?;
     let groups = read("/proc/self/cgroup".as_ref());
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::/"));
-    Path::new(own.unwrap_or_default())
+    let own = |marker| groups.lines().find_map(|line| line.split_once(marker));
+    // Version 1, the default of RHEL 8, has one hierarchy for each controller.
+    let (own, root, file) = match own(":memory:/") {
+        None => (own("0::/"), "/sys/fs/cgroup", "memory.max"),
+        found => (found, "/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+    };
+    Path::new(own.map_or("", |(_, path)| path))
         .ancestors()
-        .map(|group| Path::new("/sys/fs/cgroup").join(group).join("memory.max"))
+        .map(|group| Path::new(root).join(group).join(file))
         .filter_map(|file| read(&file).trim().parse().ok())
         .chain(kib.parse().map(|kib: u64| kib << 10))
         .min()
@@ -38,6 +43,19 @@ fn memory_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn memory_limit_with_cgroup_v1_reads_the_memory_controller() {
+        let read = |path: &Path| {
+            String::from(match path.to_str().unwrap() {
+                "/proc/meminfo" => "MemTotal:    8 kB\n",
+                "/proc/self/cgroup" => "5:pids:/\n4:memory:/a.slice/b.service\n0::/\n",
+                "/sys/fs/cgroup/memory/a.slice/memory.limit_in_bytes" => "4096\n",
+                _ => "9223372036854771712\n",
+            })
+        };
+        assert_eq!(memory_limit(read), Some(4096));
+    }
 
     #[test]
     fn memory_limit_is_the_lowest_of_machine_and_cgroups() {

@@ -72,7 +72,7 @@ impl Memory {
             ticks.tick().await;
             let Some(bytes) = resident() else {
                 tracing::error!(
-                    "cannot read the size of this process from /proc/self/statm: api.max_memory_mib has no effect"
+                    "cannot read the size of this process from /proc/self/status: api.max_memory_mib has no effect"
                 );
                 return;
             };
@@ -133,11 +133,12 @@ impl Memory {
     }
 }
 
-/// Resident size of this process in bytes (`proc(5)`, `statm`, second field).
+/// Resident size of this process in bytes. `statm` would need `rustix::param::page_size`, which can
+/// panic before Linux 6.4 in a process that has disabled core dumps.
 fn resident() -> Option<u64> {
-    let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = pages.split_whitespace().nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let kib = status.split_once("\nVmRSS:")?.1.split_whitespace().next()?;
+    Some(kib.parse::<u64>().ok()? << 10)
 }
 
 #[cfg(test)]
