@@ -11,13 +11,16 @@ use chancery_base::secrets::service_account_token;
 use chancery_client::attest::x509pop::Holder;
 use chancery_client::proxy::Proxy;
 use chancery_client::state::{Kept, Store};
+use chancery_conditions::catalogue::agent::WORKLOAD_ATTESTOR_FAILING;
 use chancery_kubernetes::ApiServer;
+use chancery_plugin::Kind;
 use rustix::fs::{Access, access};
 
 use crate::attest;
 use crate::config::{Config, ConfigError};
 use crate::folders;
 use crate::svid_store::VaultStore;
+use crate::workload::attest::Caller;
 use crate::workload::check_path;
 
 /// When a configuration is checked.
@@ -35,12 +38,37 @@ pub(crate) enum Occasion {
 /// # Errors
 /// All problems, each with its configuration key.
 pub(crate) fn check(path: &Path, config: &Config, occasion: Occasion) -> Result<(), ConfigError> {
-    let problems = problems(config, occasion);
+    let mut problems = problems(config, occasion);
+    problems.extend(check_callers(config).err());
     let path = path.to_owned();
     match problems.is_empty() {
         true => Ok(()),
         false => Err(ConfigError::Problems { path, problems }),
     }
+}
+
+/// Fails if the agent could identify no caller, and has no other way to deliver SVIDs.
+pub(crate) fn check_callers(config: &Config) -> Result<(), String> {
+    let Err(error) = Caller::identify_self() else {
+        return Ok(());
+    };
+    let cause = format!(
+        "the agent cannot identify workloads, because it cannot identify its own process: {error}; \
+         mount /proc for the agent's PID namespace, and check its seccomp, SELinux or AppArmor policy"
+    );
+    let mut plugins = config.plugins.iter();
+    let may_serve_without_proc = config.stores.file.is_some()
+        || config.stores.k8s_secret.is_some()
+        || config.stores.vault_kv.is_some()
+        || config.broker.is_some()
+        || config.systemd.is_some()
+        || plugins.any(|plugin| matches!(plugin.kind, Kind::SvidStore | Kind::WorkloadAttestor));
+    if !may_serve_without_proc {
+        return Err(cause);
+    }
+    tracing::warn!("{cause}");
+    WORKLOAD_ATTESTOR_FAILING.raise("", cause);
+    Ok(())
 }
 
 fn problems(config: &Config, occasion: Occasion) -> Vec<String> {
@@ -80,6 +108,10 @@ fn problems(config: &Config, occasion: Occasion) -> Vec<String> {
         check_pod_source(config),
         check_stores(config),
         check_log_file(config),
+        match &config.telemetry.tls {
+            Some(tls) => tls.check_files().map_err(|e| format!("metrics.tls: {e}")),
+            None => Ok(()),
+        },
         Proxy::of_process().map(drop).map_err(|e| e.to_string()),
     ];
     let plugins = config.plugins.iter().map(|plugin| plugin.check_files());

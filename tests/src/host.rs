@@ -206,14 +206,27 @@ impl Host {
     /// # Errors
     /// It does not start.
     pub fn run_agent(&mut self, flags: &[&str]) -> anyhow::Result<()> {
+        self.run_agent_under(&[], flags)
+    }
+
+    /// As [`Self::run_agent`], through a command that replaces itself with its further arguments.
+    ///
+    /// # Errors
+    /// It does not start.
+    pub fn run_agent_under(&mut self, wrapper: &[&str], flags: &[&str]) -> anyhow::Result<()> {
         let log = std::fs::OpenOptions::new()
             .append(true)
             .create(true)
             .open(self.dir.path().join("log"))?;
         let program = bin_dir()?.join("chancery-agent");
-        let mut command = match &self.hosts {
-            None => Command::new(program),
-            Some(hosts) => {
+        let mut command = match (wrapper, &self.hosts) {
+            ([], None) => Command::new(program),
+            ([wrapper, arguments @ ..], _) => {
+                let mut command = Command::new(wrapper);
+                command.args(arguments).arg(program);
+                command
+            }
+            ([], Some(hosts)) => {
                 let mut command = Command::new("unshare");
                 let script = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
                 command.args(["--mount", "--map-root-user", "sh", "-c", script]);

@@ -136,6 +136,7 @@ impl Join {
             machine.say("This host has joined already. The invitation was not used.")?;
             return machine.start(&config.socket_path, &[]);
         }
+        crate::checks::check_callers(&config).map_err(anyhow::Error::msg)?;
         let token_file = config.join_token_file.with_context(|| {
             format!(
                 "{shown} needs join_token_file = {:?}; add it, and try again",

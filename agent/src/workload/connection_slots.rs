@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 
 use super::Limits;
 
-/// File descriptors per connection: its socket and the pidfd of the process.
+/// File descriptors per connection: its socket and the handle of the process.
 const CONNECTION_DESCRIPTORS: u64 = 2;
 /// File descriptors left for everything else, if the process may open at least four times as many.
 const RESERVED_DESCRIPTORS: u64 = 64;

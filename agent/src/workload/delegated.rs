@@ -155,6 +155,7 @@ impl DelegatedIdentity {
         let svids = svids.collect();
         // Signing takes a while.
         self.authorize(&delegate)?;
+        subject.process.as_deref().map_or(Ok(()), Workload::check)?;
         Ok(grpc::unary_response(&api::FetchJwtsviDsResponse { svids }))
     }
 }

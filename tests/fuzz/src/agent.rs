@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use chancery_agent::parsers;
 use chancery_agent::workload::attest::container;
-use chancery_agent::workload::attest::status::Ids;
+use chancery_agent::workload::attest::status::{Ids, is_running};
 use chancery_agent::workload::http2_authority::Frames;
 use chancery_agent::workload::proof_tokens::check_audience;
 use chancery_agent::workload::validate::validate;
@@ -122,6 +122,7 @@ pub fn http2_authority(data: &[u8]) {
 /// User and groups of a process come from the named fields of its status file.
 pub fn process_status(data: &[u8]) {
     let Ok(text) = from_utf8(data) else { return };
+    assert!(!is_running(&format!("State:\tZ\nThreads:\t1\n{text}")));
     let Some(ids) = Ids::parse(text) else { return };
     let groups: Vec<_> = ids.groups.iter().map(u32::to_string).collect();
     let (uid, gid) = (ids.uid, ids.gid);

@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use chancery_api::workload::{ValidateJwtsvidRequest, ValidateJwtsvidResponse, X509svidRequest};
-use chancery_tests::cluster::{Cluster, Options, count, eventually};
-use chancery_tests::host::Host;
+use chancery_tests::cluster::{Cluster, Options, bin_dir, count, eventually, text};
+use chancery_tests::host::{Host, Setup};
 use chancery_tests::tls::connect_admin;
 use chancery_tests::workload::{Idler, NOBODY, client, ids, listener, request};
 use futures::{StreamExt as _, stream};
@@ -108,7 +108,41 @@ async fn workload_api_inherited_connection_serves_only_process_that_opened_it() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn workload_api_caller_with_reused_pid_is_refused() -> anyhow::Result<()> {
-    let (_cluster, host) = host().await?;
+    let (_cluster, mut host) = host().await?;
+    check_pid_reuse_before_accept(&host).await?;
+    check_pid_reuse_after_accept(&host).await?;
+    for error in ["ENOSYS", "EPERM"] {
+        host.kill()?;
+        let filter = include_str!("without_pidfds.py");
+        host.run_agent_under(&["python3", "-c", filter, error], &[])?;
+        let served = || async { Ok(fetch(&host).await.ok()) };
+        eventually("an SVID without pidfds", LIMIT, served)
+            .await
+            .with_context(|| host.log())?;
+        // This opens the process by its PID, as for delegates and brokers.
+        let explained = host.run(&["explain", "-pid", &std::process::id().to_string()])?;
+        ensure!(explained.contains("example.org/root"), "{explained}");
+        check_pid_reuse_before_accept(&host).await.context(error)?;
+        check_pid_reuse_after_accept(&host).await.context(error)?;
+    }
+    Ok(())
+}
+
+/// Both processes have the same user and group, so only the agent's handle distinguishes them.
+async fn check_pid_reuse_after_accept(host: &Host) -> anyhow::Result<()> {
+    let mut maker = Idler::start(&host.socket(), 0)?;
+    let mut client = client(maker.inherit()?).await?;
+    client.fetch_x509svid(request(X509svidRequest {})).await?;
+    maker.end()?;
+    let mut heir = spawn_with_pid(maker.id())?;
+    let answer = client.fetch_x509svid(request(X509svidRequest {})).await;
+    heir.kill()?;
+    heir.wait()?;
+    ensure!(answer.is_err(), "answered another process");
+    Ok(())
+}
+
+async fn check_pid_reuse_before_accept(host: &Host) -> anyhow::Result<()> {
     let agent = listener(&host.socket()).await?;
     // The agent reads the connection only after the PID belongs to another process.
     kill_process(agent, Signal::STOP)?;
@@ -128,7 +162,7 @@ async fn workload_api_caller_with_reused_pid_is_refused() -> anyhow::Result<()> 
     heir.kill()?;
     heir.wait()?;
     ensure!(asked.is_err(), "answered another process: {asked:?}");
-    ensure!(fetch(&host).await? == ["spiffe://example.org/root"]);
+    ensure!(fetch(host).await? == ["spiffe://example.org/root"]);
     Ok(())
 }
 
@@ -146,6 +180,63 @@ fn spawn_with_pid(number: u32) -> anyhow::Result<std::process::Child> {
         child.wait()?;
     }
     anyhow::bail!("no process received PID {number}")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn agent_without_usable_proc_stops_before_it_uses_a_token_or_invitation() -> anyhow::Result<()>
+{
+    let script = "mount -t tmpfs none /proc && exec \"$0\" \"$@\"";
+    let no_proc = ["unshare", "--mount", "sh", "-c", script];
+    let other_proc = ["unshare", "--pid", "--kill-child"];
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        ..Options::default()
+    })?;
+    let node = &cluster.nodes()[0];
+    let token = cluster.token(node).await?;
+    let mut host = Host::with(Setup::of(&cluster))?;
+    host.kill()?;
+    for (wrapper, cause) in [
+        (&no_proc[..], "/status: No such file"),
+        (&other_proc[..], "/proc belongs to another PID namespace"),
+    ] {
+        host.run_agent_under(wrapper, &["-joinToken", &token])?;
+        ensure!(!host.ends().await?.success());
+        ensure!(host.log().contains(cause), "{}", host.log());
+    }
+
+    let invitation = host.dir().join("invitation");
+    std::fs::write(
+        &invitation,
+        cluster.cli(node, &["invite", "host", "web"])?.stdout,
+    )?;
+    let join = |wrapper: &[&str], folder| {
+        let output = Command::new("env")
+            .args(wrapper)
+            .arg(bin_dir()?.join("chancery-agent"))
+            .args(["join", "-wait", "0s", "-dir"])
+            .arg(host.dir().join(folder))
+            .stdin(std::fs::File::open(&invitation)?)
+            .output()?;
+        anyhow::Ok(text(&output))
+    };
+    let refused = join(&no_proc, "first")?;
+    ensure!(refused.contains("cannot identify workloads"), "{refused}");
+    let joined = join(&[], "second")?;
+    ensure!(joined.contains("This host is"), "{joined}");
+
+    // The token is still valid, and an SVID store needs no callers.
+    let mut config = std::fs::File::options().append(true).open(host.config())?;
+    let store = host.dir().join("store");
+    writeln!(
+        config,
+        "[svid_store.file]\ndirectory = '{}'",
+        store.display()
+    )?;
+    host.run_agent_under(&no_proc, &["-joinToken", &token])?;
+    host.serves().await?;
+    Ok(())
 }
 
 /// xorshift64: deterministic bytes.

@@ -1,22 +1,21 @@
 //! The process at the other end of a connection.
 //!
 //! A [`Caller`] is the process that connected, never another one with the same number: the kernel
-//! keeps its pidfd with the socket. Kernels before 6.5 do not. There the agent opens the pidfd by
+//! keeps its pidfd with the socket. Kernels before 6.5 do not. There the agent opens the process by
 //! number when it accepts the connection, and can tell a process that got the number in between
 //! only by its user and group.
 
 use std::io;
-use std::os::fd::OwnedFd;
 
 use nix::errno::Errno;
 use nix::sys::socket::{getsockopt, sockopt::PeerPidfd};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use rustix::process::Pid;
 use tokio::net::UnixStream;
 use tokio::sync::Notify;
 
 use super::AttestError;
 use super::proc::ProcError;
+use super::process::ProcessHandle;
 use super::status::Ids;
 
 /// A process that connected.
@@ -26,7 +25,7 @@ pub(crate) struct Caller {
     /// Effective user when it connected.
     uid: u32,
     gid: u32,
-    process: OwnedFd,
+    process: ProcessHandle,
     /// Notified when the process was found to have ended or changed its user.
     invalidation: Notify,
 }
@@ -36,23 +35,40 @@ impl Caller {
     ///
     /// # Errors
     /// The process has ended, or is in a PID namespace that the agent cannot see.
-    pub(crate) fn of(stream: &UnixStream) -> io::Result<Self> {
+    pub(crate) fn of(stream: &UnixStream) -> Result<Self, AttestError> {
         let peer = stream.peer_cred()?;
         let pid = peer.pid().and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| io::Error::other("the caller has no process id here"))?;
         let process = match getsockopt(stream, PeerPidfd) {
-            Ok(process) => process,
-            Err(Errno::ENOPROTOOPT) => pidfd_open(pid, PidfdFlags::empty())?,
-            Err(error) => return Err(error.into()),
+            Ok(pidfd) => ProcessHandle::OfSocket(pidfd),
+            // The kernel lacks the option, or a seccomp filter denies it.
+            Err(Errno::ENOPROTOOPT | Errno::ENOSYS | Errno::EPERM | Errno::EACCES) => {
+                ProcessHandle::open(pid)?
+            }
+            // Other errors can mean that the process has ended, so its PID must not be used.
+            Err(error) => return Err(io::Error::from(error).into()),
         };
-        let caller = Self {
+        Ok(Self {
             pid,
             uid: peer.uid(),
             gid: peer.gid(),
             process,
             invalidation: Notify::new(),
+        })
+    }
+
+    /// Identifies the agent's own process in the same way as a workload.
+    pub(crate) fn identify_self() -> Result<(), AttestError> {
+        // Callers need no socket pair, so this failure says nothing about them.
+        let Ok((stream, _peer)) = UnixStream::pair() else {
+            return Ok(());
         };
-        Ok(caller)
+        let caller = Self::of(&stream)?;
+        let own = std::fs::read_link("/proc/self");
+        if own.is_ok_and(|own| !own.ends_with(caller.pid().to_string())) {
+            return Err(io::Error::other("/proc belongs to another PID namespace").into());
+        }
+        caller.ids().map(drop)
     }
 
     /// The process that has this number now.
@@ -61,15 +77,11 @@ impl Caller {
     /// There is none, or the agent cannot read its user.
     pub(super) fn with_pid(pid: i32) -> Result<Self, AttestError> {
         let pid = Pid::from_raw(pid.max(0)).ok_or(AttestError::Ended)?;
-        let process = match pidfd_open(pid, PidfdFlags::empty()) {
-            Err(rustix::io::Errno::SRCH) => return Err(AttestError::Ended),
-            process => process.map_err(io::Error::from)?,
-        };
         let mut caller = Self {
             pid,
             uid: 0,
             gid: 0,
-            process,
+            process: ProcessHandle::open(pid)?,
             invalidation: Notify::new(),
         };
         let ids = caller.current_ids()?;
@@ -137,17 +149,23 @@ impl Caller {
     /// # Errors
     /// It has ended.
     pub(crate) fn check_alive(&self) -> Result<(), AttestError> {
-        let mut waits = [PollFd::new(&self.process, PollFlags::IN)];
-        let at_once = Timespec {
-            tv_sec: 0,
-            tv_nsec: 0,
-        };
-        match poll(&mut waits, Some(&at_once)).map_err(io::Error::from)? {
-            0 => Ok(()),
-            _ => {
-                self.invalidation.notify_one();
-                Err(AttestError::Ended)
-            }
+        if self.process.is_running()? {
+            return Ok(());
+        }
+        self.invalidation.notify_one();
+        Err(AttestError::Ended)
+    }
+
+    /// Checks that the process still runs. If it was opened by its PID, which may have been reused
+    /// before that, also checks that it has the user and group of the connection.
+    pub(super) fn check_same_process(&self) -> Result<(), AttestError> {
+        if matches!(self.process, ProcessHandle::OfSocket(_)) {
+            return self.check_alive();
+        }
+        match self.ids() {
+            // With a pidfd, the `systemd` attestor also serves processes that `hidepid` hides.
+            Err(AttestError::Proc(error)) if error.is_hidden() => Ok(()),
+            ids => ids.map(drop),
         }
     }
 
@@ -213,6 +231,17 @@ mod tests {
         if let Ok(caller) = Caller::of(&stream) {
             assert!(matches!(caller.ids(), Err(AttestError::Ended)));
         }
+    }
+
+    #[tokio::test]
+    async fn attest_without_unix_attestor_refuses_a_pid_of_another_user() {
+        let attestors = super::super::Attestors::new(Vec::new());
+        let own = || Caller::with_pid(std::process::id().cast_signed()).expect("runs");
+        assert!(attestors.attest(&own().into()).await.is_ok());
+        let mut reused = own();
+        reused.uid += 1;
+        let refused = attestors.attest(&reused.into()).await;
+        assert!(matches!(refused, Err(AttestError::Changed)));
     }
 
     #[tokio::test]

@@ -12,6 +12,7 @@ mod k8s;
 #[cfg(test)]
 mod layout_tests;
 mod proc;
+mod process;
 pub mod status;
 mod systemd;
 mod unix;
@@ -25,7 +26,7 @@ use chancery_identity::selector::{Selector, SelectorSet};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
 use crate::telemetry;
-pub(super) use caller::Caller;
+pub(crate) use caller::Caller;
 pub(crate) use docker::{Docker, DockerSettings};
 pub(crate) use external::External;
 pub(crate) use k8s::{K8s, K8sSettings, PodSource};
@@ -231,7 +232,7 @@ impl Attestors {
             }
         }
         // What was read by process id belongs to the caller only if it is still alive.
-        caller.check_alive()?;
+        caller.check_same_process()?;
         match failed {
             Some(error) if !has_succeeded => Err(error),
             _ => {

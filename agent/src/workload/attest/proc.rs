@@ -1,6 +1,6 @@
 //! Why a file in `/proc` cannot be read.
 
-use std::io;
+use std::io::{self, ErrorKind};
 
 /// A file of another process cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +25,10 @@ impl ProcError {
                 false => "",
             },
         }
+    }
+
+    pub(super) fn is_hidden(&self) -> bool {
+        [ErrorKind::NotFound, ErrorKind::PermissionDenied].contains(&self.error.kind())
     }
 }
 
