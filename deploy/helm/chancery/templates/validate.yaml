@@ -17,7 +17,9 @@ spec:
       labels: {{- include "chancery.jobLabels" $of | nindent 8 }}
       annotations: {{- merge $files .Values.commonAnnotations | toYaml | nindent 8 }}
     spec:
-      {{- include "chancery.jobPod" . | nindent 6 }}
+      {{- include "chancery.placement" (list . "server") | nindent 6 }}
+      affinity: {{ include "chancery.affinity" (list . dict (first $components)) }}
+      securityContext: {{ include "chancery.serverPodSecurityContext" . }}
       restartPolicy: Never
       automountServiceAccountToken: false
       containers:
