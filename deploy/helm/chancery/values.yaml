@@ -194,6 +194,7 @@ agent:
   # Adds the selectors k8s:ns-label.
   namespaceLabels: false
   # Any keys of agent.toml, merged over those of the chart.
+  # Example: {tls: {min_version: "1.3"}, workload_x509_svid_key_type: ec-p384}
   config: {}
   resources:
     requests: {cpu: 20m, memory: 64Mi}
@@ -272,6 +273,8 @@ networkPolicy:
 monitoring:
   # PodMonitors and a PrometheusRule, for servers and agents.
   prometheusOperator: false
+  # The tlsConfig of each PodMonitor, if server.config or agent.config has metrics.tls.
+  tlsConfig: {server: {}, agent: {}}
   # A ConfigMap for Grafana's dashboard sidecar.
   grafanaDashboard: false
   # Labels by which Prometheus selects these objects.

@@ -137,3 +137,5 @@
     department: {existingSecret: '', prefix: '', isolated: false}
     server: {enabled: true}
     agent: {servers: [], trustBundle: ''}
+    monitoring:
+      tlsConfig: {server: {}, agent: {}}

@@ -8,7 +8,9 @@ kind: PodMonitor
 spec:
   selector:
     matchLabels: {{- include "chancery.selector" $server | nindent 6 }}
-  podMetricsEndpoints: [{port: http}]
+  podMetricsEndpoints:
+    - port: http
+      {{- include "chancery.scrapeTLS" $server }}
 {{- end }}
 {{- if .Values.agent.enabled }}
 ---
@@ -20,6 +22,7 @@ spec:
     matchLabels: {{- include "chancery.selector" (list . "agent") | nindent 6 }}
   podMetricsEndpoints:
     - port: metrics
+      {{- include "chancery.scrapeTLS" (list . "agent") }}
       relabelings: [{action: replace, sourceLabels: [__meta_kubernetes_pod_node_name], targetLabel: node}]
 {{- end }}
 ---
@@ -35,4 +38,12 @@ kind: ConfigMap
 {{ include "chancery.metadataWith" (list (list . "dashboard" "server") (dict "labels" (dict "grafana_dashboard" "1"))) }}
 data:
   chancery.json: | {{- .Files.Get "files/dashboard.json" | nindent 4 }}
+{{- end }}
+
+{{- define "chancery.scrapeTLS" }}
+{{- $values := (first .).Values }}
+{{- if index $values (last .) "config" | default dict | dig "metrics" "tls" nil }}
+      scheme: https
+      tlsConfig: {{ dig "tlsConfig" (last .) dict $values.monitoring | toJson }}
+{{- end }}
 {{- end }}
