@@ -9,6 +9,7 @@
 #   hosts_stop                ends them and unmounts their file systems
 #
 # HOSTS_PACKAGES names more Debian packages, separated by commas. HOSTS_BOOTED is the state of systemd that a boot waits for.
+# HOSTS_RELEASE is the code name of the hosts' Debian release, such as bullseye; by default it is this machine's.
 # `network_start NAME...` and `network_stop` are the network alone.
 
 HOSTS_DIR=""
@@ -20,17 +21,18 @@ declare -A HOSTS_PID=() HOSTS_INIT=()
 
 # Prints a Debian root with the named packages; made once, below the home cache.
 debian_root() { # packages, separated by commas
-    local cache="${CHANCERY_CACHE_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/chancery}/roots" mirror root
+    local cache="${CHANCERY_CACHE_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/chancery}/roots" mirror root release
     # shellcheck disable=SC1091
     . /etc/os-release
-    root="$cache/$VERSION_CODENAME-$(printf '%s' "$1" | sha256sum | cut -c1-8)"
+    release=${HOSTS_RELEASE:-$VERSION_CODENAME}
+    root="$cache/$release-$(printf '%s' "$1" | sha256sum | cut -c1-8)"
     mkdir -p "$cache"
     (
         flock 7
         [ -e "$root" ] && exit 0
         mirror=$(apt-get indextargets --format '$(SITE)' "Codename: $VERSION_CODENAME" | head -n 1)
         rm -rf "$root.new"
-        debootstrap --variant=minbase --include="$1" "$VERSION_CODENAME" "$root.new" "$mirror" >"$cache/debootstrap.log" 2>&1 ||
+        debootstrap --variant=minbase --include="$1" "$release" "$root.new" "$mirror" >"$cache/debootstrap.log" 2>&1 ||
             { echo "debootstrap failed; see $cache/debootstrap.log" >&2; exit 1; }
         rm -f "$root.new"/var/cache/apt/archives/*.deb "$root.new/etc/machine-id"
         mv "$root.new" "$root"
@@ -93,6 +95,8 @@ boot_hosts() {
         mount -t overlay "$space" -o "lowerdir=$root,upperdir=$dir/changes,workdir=$dir/work" "$dir/root"
         printf '%s' "$HOSTS_FILE" >"$dir/root/etc/hosts"
         printf '%s.example.org\n' "$name" >"$dir/root/etc/hostname"
+        # The network is configured from outside. Debian 11 would wait two minutes for it.
+        ln -sf /dev/null "$dir/root/etc/systemd/system/systemd-networkd-wait-online.service"
         # systemd-nspawn makes the container's control groups below its own, so each needs one.
         group="/sys/fs/cgroup/systemd/$space"
         [ -d "${group%/*}" ] || group="/sys/fs/cgroup/$space"

@@ -93,7 +93,7 @@ prepare_production() { # the folder of build_packages, shared or per-node, the s
 install_package() { # the folder of build_packages, a host
     local package=chancery
     [[ $2 != host-* ]] || package=chancery-agent
-    cp "$1/packages/$package"_*.deb "$(file_on "$2" /root/package.deb)"
+    cp "$1/packages/$package"_*_"$(dpkg --print-architecture)".deb "$(file_on "$2" /root/package.deb)"
     try_on "$2" 'dpkg -i package.deb && rm package.deb' || fail "$2: $(cat "$dir/output")"
 }
 

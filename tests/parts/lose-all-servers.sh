@@ -21,7 +21,7 @@ do_lose_all() {
 
     # What is not on a server's disk remains: its HSM, and a copy of its audit log.
     cp -a "$(file_on "$source" /var/lib/softhsm/tokens)" "$dir/token-$number"
-    for host in "${members[@]}"; do on "$host" systemctl kill --kill-whom=main -s STOP chancery; done
+    for host in "${members[@]}"; do on "$host" systemctl kill --kill-who=main -s STOP chancery; done
     for host in "${members[@]}"; do cp -a "$(file_on "$host" /var/lib/chancery/audit)" "$copies/lost-$number-$host"; done
     hosts_replace "${members[@]}"
     cp -a "$dir/token-$number/." "$(file_on "$first" /var/lib/softhsm/tokens)"

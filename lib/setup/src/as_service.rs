@@ -23,7 +23,7 @@ impl Machine<'_> {
 
     /// Runs this program in a temporary copy of the service and its drop-ins. Needs [`Self::has_systemd`].
     ///
-    /// `credentials` are the names and contents of further credentials. In `arguments`, `%d` is their folder.
+    /// `credentials` are the names and contents of further credentials. They appear in `/run/credentials/UNIT`.
     ///
     /// # Errors
     /// The unit cannot be created.

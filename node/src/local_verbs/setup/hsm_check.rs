@@ -68,7 +68,7 @@ fn in_unit(machine: &Machine<'_>, draft: &Draft, table: &Table) -> anyhow::Resul
     );
     let retry = if draft.retry_pin { " -retryPin" } else { "" };
     machine.run_as_service(
-        &format!("hsm check -config %d/chancery.toml{retry}"),
+        &format!("hsm check -config {own_credentials}chancery.toml{retry}"),
         &credentials,
     )
 }
