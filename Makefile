@@ -34,7 +34,7 @@ PREFIX ?= $(or $(prefix),$(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.loc
 BUILD_DIST = scripts/progress $(CARGO) build --release $(RELEASE) $(INSTALLED)
 
 # `--version` shows it.
-install build dist bench figure-programs token-rate scaling estate: export CHANCERY_COMMIT = $(shell git rev-parse --short=12 HEAD 2>/dev/null)$(shell git diff --quiet HEAD 2>/dev/null || echo -dirty)
+install build dist portable bench figure-programs token-rate scaling estate: export CHANCERY_COMMIT = $(shell git rev-parse --short=12 HEAD 2>/dev/null)$(shell git diff --quiet HEAD 2>/dev/null || echo -dirty)
 
 ##@ Try it
 
@@ -79,7 +79,7 @@ build: setup-release ## every program, release mode
 servers: setup-demo
 	@scripts/progress $(CARGO) build $(SERVERS)
 
-dist: setup-release ## the programs of `make install` and of the packages; prints their folder
+dist: setup-release ## the programs of `make install` and `make deb`; prints their folder
 	@$(BUILD_DIST)
 	@scripts/bin-dir
 

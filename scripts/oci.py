@@ -90,6 +90,28 @@ def write(archive: Path, name: str, architecture: str, config: dict[str, Any], l
         "manifest.json": json.dumps(docker).encode(),
         "oci-layout": b'{"imageLayoutVersion":"1.0.0"}',
     }
+    write_files(archive, files, seconds)
+
+
+def merge(archive: Path, parts: list[Path]) -> None:
+    """Writes one index over the archives of an image for several processors. Docker's `manifest.json` cannot describe that."""
+    files: dict[str, bytes] = {}
+    manifests = []
+    for part in parts:
+        with tarfile.open(part) as source:
+            files |= {entry.name: content.read() for entry in source if (content := source.extractfile(entry))}
+        manifests += json.loads(files["index.json"])["manifests"]
+    del files["manifest.json"]
+    names = [manifest.pop("annotations") for manifest in manifests]
+    header = {"schemaVersion": 2, "mediaType": f"{MEDIA}.index.v1+json"}
+    index = json.dumps(header | {"manifests": manifests}).encode()
+    described = {"mediaType": header["mediaType"], "digest": digest(index), "size": len(index), "annotations": names[0]}
+    files[f"blobs/{digest(index).replace(':', '/')}"] = index
+    files["index.json"] = json.dumps(header | {"manifests": [described]}).encode()
+    write_files(archive, files, 0)
+
+
+def write_files(archive: Path, files: dict[str, bytes], seconds: int) -> None:
     with tarfile.open(archive, "w") as out:
         for file, data in files.items():
             entry = tarfile.TarInfo(file)

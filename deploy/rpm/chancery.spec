@@ -1,0 +1,51 @@
+# scripts/repack builds each RPM from this file and the files of its Debian package.
+
+# RHEL 8 reads gzip, and in FIPS mode it needs SHA-256 digests.
+%global _binary_payload w6.gzdio
+%global _binary_filedigest_algorithm 8
+# The files stay as they are, and the same files give the same package.
+%global __os_install_post %{nil}
+%global _build_id_links none
+%global _buildhost localhost
+%global use_source_date_epoch_as_buildtime 1
+%global clamp_mtime_to_source_date_epoch 1
+
+Name: %{program}
+Version: %{program_version}
+Release: 1
+Summary: %{title}
+License: Apache-2.0
+%{?units:Requires(post,preun): systemd}
+
+%description
+%include %{_topdir}/description
+
+%install
+cp -a "%{tree}/." "%{buildroot}"
+
+%files -f %{_topdir}/files
+
+# $1 is the number of installed versions after the step: 0 in a removal, 2 and then 1 in an upgrade.
+%if %{defined units}
+%post
+set -e
+systemd-sysusers %{name}.conf
+systemd-tmpfiles --create %{name}.conf || true
+# The service does not start until it has a configuration.
+[ "$1" != 1 ] || systemctl --quiet --no-reload enable %{name}.service || true
+if [ -d /run/systemd/system ]; then
+    systemctl daemon-reload || true
+    if systemctl --quiet is-active %{name}.service; then
+        echo "%{name}: the new version runs after \`systemctl restart %{name}\`, one machine after the other"
+    fi
+fi
+
+%preun
+if [ "$1" = 0 ]; then
+    systemctl --quiet --no-reload disable %{name}.service || true
+    [ ! -d /run/systemd/system ] || systemctl stop %{units} || true
+fi
+
+%postun
+[ ! -d /run/systemd/system ] || systemctl daemon-reload || true
+%endif
