@@ -8,7 +8,6 @@ const COMMIT: Option<&str> =
 
 fn main() -> ExitCode {
     chancery_plugin::process::become_plugin_if_requested();
-    // Fails only if a provider is already installed; nothing ran before.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    chancery_tls::install_default();
     chancery_agent::cli::main(std::env::args_os().collect(), COMMIT)
 }

@@ -7,7 +7,6 @@ const COMMIT: Option<&str> =
     chancery_cli::commit(option_env!("CHANCERY_COMMIT"), env!("CARGO_MANIFEST_DIR"));
 
 fn main() -> ExitCode {
-    // Fails only if a provider is already installed; nothing ran before.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    chancery_tls::install_default();
     chancery_load::cli::main(COMMIT)
 }

@@ -23,6 +23,7 @@ mod issuance;
 mod joining;
 mod kubernetes;
 mod log_file;
+mod metrics_svids;
 mod node;
 mod own_files;
 mod parts;
@@ -127,6 +128,9 @@ pub fn run(
     let metrics = chancery_telemetry::install(config.spire_metric_names)
         .context("cannot install the metrics recorder")?;
     chancery_telemetry::build_info(VERSION, commit);
+    config
+        .tls
+        .install(chancery_telemetry::names::TLS_HANDSHAKES);
     no_core_dumps();
     for warning in warnings {
         tracing::warn!(key = warning.path, "configuration: {warning}");
@@ -269,7 +273,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     plugins.serve(&parts, &mut tasks);
 
     // Agents and administrators: last, because their calls need all of the above.
-    serve_status(&parts, ports.status, &stop_api, &mut tasks);
+    serve_status(&parts, ports.status, &stop_api, &mut tasks).context("metrics.tls")?;
     start_platforms(&parts, &mut tasks)?;
     let api = Api::new(
         &parts,

@@ -18,8 +18,7 @@ const _: () = assert!(
 
 fn main() {
     chancery_plugin::process::become_plugin_if_requested();
-    // This fails only if a provider is installed already, and no code ran before.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    chancery_tls::install_default();
     let code = chancery_commands::main(
         std::env::args_os(),
         COMMIT,

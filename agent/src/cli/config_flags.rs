@@ -138,6 +138,8 @@ impl ConfigFlags {
         }
         let dash = chancery_cli::dash_warning([self.data_dir.as_deref(), self.log_file.as_deref()]);
         loaded.warnings.extend(dash.map(str::to_owned));
+        let of_tls = loaded.config.tls.warnings.iter();
+        loaded.warnings.extend(of_tls.map(ToString::to_string));
         Ok(loaded)
     }
 

@@ -53,6 +53,7 @@ impl Run {
         };
         drop(text);
         let config = &loaded.config;
+        config.tls.install(crate::telemetry::names::TLS_HANDSHAKES);
         let path = config.log_file.as_deref();
         let (levels, file) =
             log::start(config.log_format, path, config.log_level).context("log_file")?;

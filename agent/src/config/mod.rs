@@ -90,6 +90,8 @@ pub(crate) struct Config {
     pub(crate) stores: StoreSettings,
     /// The enabled external plugins.
     pub(crate) plugins: Vec<PluginConfig>,
+    /// What TLS connections may use.
+    pub(crate) tls: chancery_tls::Policy,
     /// Metrics and health checks.
     pub(crate) telemetry: TelemetrySettings,
     /// Whether workloads without an identity receive the bundles of the agent's trust domain.

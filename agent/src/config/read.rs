@@ -86,6 +86,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     let sds = endpoints::sds(file);
     let broker = endpoints::broker(file, socket_path.as_deref(), admin_socket_path.as_deref(), k8s.is_some(), has_plugin(Kind::WorkloadAttestor));
     let stores = stores::stores(file);
+    let tls = chancery_tls::Policy::read(file);
     let telemetry = endpoints::telemetry(file);
     endpoints::check_ports(file, &telemetry, broker.as_ref());
     let allow_unauthenticated_verifiers = file.or("allow_unauthenticated_verifiers", boolean(), "false",
@@ -144,6 +145,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         broker,
         stores,
         plugins,
+        tls,
         telemetry,
         allow_unauthenticated_verifiers,
         allowed_foreign_jwt_claims,

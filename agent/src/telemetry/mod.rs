@@ -6,13 +6,15 @@
 //! | `spire` | records metrics under SPIRE's names |
 //! | `calls` | counts the calls that the agent serves |
 //! | `endpoints` | serves metrics and health over HTTP |
+//! | `svids` | the SVIDs for metrics over TLS |
 //!
 //! Recording never fails or blocks, and does nothing unless `metrics.address` is set.
 
 mod calls;
 mod endpoints;
-mod names;
+pub(crate) mod names;
 mod spire;
+mod svids;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

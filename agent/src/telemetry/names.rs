@@ -10,7 +10,7 @@ pub(super) enum Kind {
 
 macro_rules! declare {
     ($($constant:ident: $kind:ident $name:literal $labels:literal $help:literal;)*) => {
-        $(pub(super) const $constant: &str = concat!("chancery_agent_", $name);)*
+        $(pub(crate) const $constant: &str = concat!("chancery_agent_", $name);)*
         /// Name, type, labels and meaning.
         pub(super) const DECLARED: &[(&str, Kind, &str, &str)] =
             &[$(($constant, Kind::$kind, $labels, $help)),*];
@@ -24,6 +24,7 @@ declare! {
     RPC_SECONDS: Histogram "rpc_seconds" "method" "Time until a response or stream begins.";
     RPC_OPEN: Gauge "rpc_open" "api" "Open calls and streams.";
     RATE_LIMITED: Counter "rate_limited_total" "method" "Calls that a rate limit refused.";
+    TLS_HANDSHAKES: Counter "tls_handshakes_total" "port version group" "TLS handshakes of listeners. The version is none if the client offered nothing that is allowed.";
     SDS_REJECTIONS: Counter "sds_rejections_total" "" "Responses that Envoy rejected (NACK).";
     ATTESTATIONS: Counter "workload_attestations_total" "attestor result" "Calls of each workload attestor.";
     ATTESTATION_SECONDS: Histogram "workload_attestation_seconds" "attestor" "Their time.";

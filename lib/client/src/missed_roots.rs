@@ -191,8 +191,7 @@ mod tests {
                     roots: vec![known.der().to_vec()],
                 },
                 last_renewal: day(renewed),
-                algorithms: rustls::crypto::aws_lc_rs::default_provider()
-                    .signature_verification_algorithms,
+                algorithms: chancery_tls::default_provider().signature_verification_algorithms,
             };
             let now = UnixTime::since_unix_epoch(Duration::from_secs(day(now).unsigned_abs()));
             let name = ServerName::try_from("server").unwrap();

@@ -83,7 +83,7 @@ impl Credential for ClientIdentity {
     fn certified_key(&self) -> Result<Arc<CertifiedKey>, rustls::Error> {
         let chain = self.chain.iter().cloned().map(CertificateDer::from);
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key.clone()));
-        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let provider = chancery_tls::default_provider();
         CertifiedKey::from_der(chain.collect(), key, &provider).map(Arc::new)
     }
 }
@@ -104,7 +104,7 @@ pub(crate) fn config_with_key(
     trust: Option<Trust>,
     key: Option<Arc<CertifiedKey>>,
 ) -> Result<rustls::ClientConfig, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = chancery_tls::client_provider();
     let verifier = ServerIsSpire {
         trust,
         algorithms: provider.signature_verification_algorithms,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use chancery_base::environment::{Clock, SystemClock};
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::time_provider::TimeProvider;
@@ -111,7 +111,7 @@ impl Tls {
     /// # Errors
     /// The key of the client certificate cannot be used.
     pub fn build(self) -> Result<Arc<ClientConfig>, String> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
+        let provider = chancery_tls::default_provider();
         let builder = ClientConfig::builder_with_details(provider, Arc::new(Time(self.clock)))
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
@@ -133,7 +133,7 @@ impl Tls {
         Self::with_verifier(Arc::new(Verifier {
             roots,
             checks_name,
-            algorithms: aws_lc_rs::default_provider().signature_verification_algorithms,
+            algorithms: chancery_tls::default_provider().signature_verification_algorithms,
         }))
     }
 }

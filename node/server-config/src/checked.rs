@@ -41,6 +41,10 @@ pub struct Config {
     pub api: Api,
     /// Peer port.
     pub peer: Peer,
+    /// What TLS connections may use.
+    pub tls: chancery_tls::Policy,
+    /// The same for the public HTTPS endpoints.
+    pub web_tls: chancery_tls::Policy,
     /// Rate limits.
     pub ratelimit: RateLimit,
     /// Queue for signatures.
@@ -77,6 +81,8 @@ pub struct Config {
     pub platforms: Vec<chancery_platform::Platform>,
     /// Address that serves `/metrics`.
     pub metrics: Option<SocketAddr>,
+    /// `[metrics.tls]`.
+    pub metrics_tls: Option<chancery_tls::metrics_settings::MetricsTlsSettings>,
     /// Whether metrics are also served under SPIRE's names.
     pub spire_metric_names: bool,
     /// Address that serves health checks.

@@ -17,6 +17,7 @@ use chancery_config::{
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_issuance::upstream::Settings as Upstream;
 use chancery_raft_store::model::{AuthorityScope, IssuanceMode};
+use chancery_tls::metrics_settings::MetricsTlsSettings;
 use chancery_transport::AgentPortLimits;
 use chancery_web::oidc::Discovery;
 
@@ -69,6 +70,8 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     let api_address = file.or("api.address", bind(), "\"0.0.0.0:8081\"",
         "Address of the agent port. The port is open only while the node has a server SVID.");
     let api = api(file, api_address);
+    let tls = chancery_tls::Policy::read(file);
+    let web_tls = tls.read_web(file);
     let ratelimit = ratelimit::read(file);
     let pacing = Pacing {
         waiting_max: file.or("pacing.waiting_max", integer(1, 1_000_000), "20000",
@@ -124,9 +127,10 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     let issuance = issuance(file, keys.as_ref(), upstream.as_ref());
     let platforms = chancery_platform::Platform::read_all(file, issuance.jwt_issuer.as_deref(), &sign_in);
     let metrics = file.optional("metrics.address", bind(), "no listener",
-        "Address that serves `/metrics` over HTTP. May be the same as `health.address`.");
+        "Address that serves `/metrics` over HTTP, or over HTTPS with `[metrics.tls]`. May be the same as `health.address`.");
     let spire_metric_names = file.or("metrics.spire_names", boolean(), "true",
         "Also serves metrics under SPIRE's names, as far as SPIRE has them ([list](reference/telemetry.md#spires-names)).");
+    let metrics_tls = MetricsTlsSettings::read(file, path, metrics.is_some());
     let health = file.optional("health.address", bind(), "no listener",
         "Address that serves health checks over HTTP. May be the same as `metrics.address`.");
     let health_paths = HealthPaths {
@@ -163,6 +167,8 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
         plugins,
         api: api?,
         peer: Peer { address: peer_address, advertise: peer_advertise? },
+        tls,
+        web_tls,
         ratelimit,
         pacing,
         cluster,
@@ -180,6 +186,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
         sign_in,
         platforms,
         metrics,
+        metrics_tls,
         spire_metric_names,
         health,
         health_paths,

@@ -8,10 +8,10 @@ use chancery_base::errors::chain;
 use chancery_oauth::TokenEndpoint;
 use chancery_platform::PlatformEndpoint;
 use chancery_server_config::{Config, OidcListener, ServingCertificate};
+use chancery_tls::files::FileCertificate;
 use chancery_transport::ListenError;
 use chancery_web::acme::{AcmeStore, Keeper, Members};
 use chancery_web::bundle::{BundleSite, BundleSource};
-use chancery_web::files::FileCertificate;
 use chancery_web::listener::{Endpoint, serve, tls};
 use chancery_web::oidc::{Discovery, OidcSite};
 use chancery_web::{Port, Site};
@@ -116,7 +116,8 @@ pub(super) fn serve_web(
         let certificate = certificate
             .map(|of| resolver(parts, of, tasks))
             .transpose()?;
-        let tls = certificate.map(|of| tls(of, Arc::clone(&parts.host.clock)));
+        let tls =
+            certificate.map(|of| tls(of, Arc::clone(&parts.host.clock), config.web_tls.provider()));
         let endpoint = Endpoint {
             name,
             tls: tls.transpose()?,

@@ -47,11 +47,18 @@ fn checked(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Result<(Config, V
     };
     follow_program_name(&mut config, host);
     warnings.extend(app::check_start(&config).map_err(|problems| errors(&file, problems))?);
-    warnings.extend(config.lifetime_warnings());
-    warnings.extend(config.web.warning());
-    warnings.extend(config.sign_in.warnings());
+    warnings.extend(warnings_of(&config));
     warnings.extend(dash.map(|text| Problem::new("", text)));
     Ok((config, warnings))
+}
+
+fn warnings_of(config: &Config) -> Vec<Problem> {
+    let mut warnings = config.lifetime_warnings();
+    warnings.extend(config.web.warning());
+    warnings.extend(config.sign_in.warnings());
+    warnings.extend_from_slice(&config.tls.warnings);
+    warnings.extend_from_slice(&config.web_tls.warnings);
+    warnings
 }
 
 /// One line for each problem. Of a syntax error it keeps the position and the reason, but not the lines
@@ -125,12 +132,7 @@ pub(super) fn validate(flags: ServerFlags, host: &mut Host<'_>) -> anyhow::Resul
     let mut config = load(flags, host)?;
     follow_program_name(&mut config, host);
     app::check_all(&config).map_err(|problems| errors(&file, problems))?;
-    for warning in config
-        .lifetime_warnings()
-        .into_iter()
-        .chain(config.web.warning())
-        .chain(config.sign_in.warnings())
-    {
+    for warning in warnings_of(&config) {
         host.err(&format!("warning: {warning}\n"))?;
     }
     host.out("Chancery server configuration file is valid.\n")?;

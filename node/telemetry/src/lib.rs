@@ -388,6 +388,7 @@ mod tests {
             [
                 CONNECTIONS,
                 CONNECTIONS_REFUSED,
+                names::TLS_HANDSHAKES,
                 names::PLUGIN_UP,
                 names::PLUGIN_RESTARTS,
             ]

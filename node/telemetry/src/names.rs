@@ -20,6 +20,8 @@ pub const RATE_LIMIT_SECONDS: &str = "chancery_rate_limit_seconds";
 pub const CONNECTIONS: &str = "chancery_connections";
 /// Refused connections.
 pub const CONNECTIONS_REFUSED: &str = "chancery_connections_refused_total";
+/// TLS handshakes of listeners.
+pub const TLS_HANDSHAKES: &str = "chancery_tls_handshakes_total";
 /// Raft commands that this node proposed.
 pub const PROPOSALS: &str = "chancery_proposals_total";
 /// Time until a proposal is applied.
@@ -257,6 +259,11 @@ pub const DECLARED: &[Metric] = &[
         CONNECTIONS_REFUSED,
         &["port", "reason"],
         "Refused connections (reason limit, descriptors, memory, timeout, left, stale, proxy, handshake, protocol or certificate)",
+    ),
+    counter(
+        TLS_HANDSHAKES,
+        &["port", "version", "group"],
+        "TLS handshakes of listeners. The version is none if the client offered nothing that is allowed",
     ),
     counter(
         PROPOSALS,

@@ -109,9 +109,7 @@ impl PortHandler for AgentPort {
         stream: TcpStream,
         from: SocketAddr,
     ) -> Result<(Self::Io, Caller), Refusal> {
-        let stream = self
-            .acceptor
-            .accept(stream)
+        let stream = chancery_tls::accept(Self::NAME, &self.acceptor, stream)
             .await
             .map_err(Refusal::Handshake)?;
         let (_, session) = stream.get_ref();

@@ -13,6 +13,7 @@ use std::time::Duration;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
 use chancery_base::environment::Clock;
+use chancery_tls::{client_provider, provider, report_refusal};
 use hyper_util::rt::TokioIo;
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData,
@@ -32,7 +33,7 @@ use zeroize::Zeroizing;
 
 use super::peer_names::PeerNames;
 use super::scheduler::ClientExecutor;
-use super::tls::{ALPN_HTTP2, ServerIdentity, forbid_resumption, provider};
+use super::tls::{ALPN_HTTP2, ServerIdentity, forbid_resumption};
 use crate::TlsClock;
 
 /// Label of the exported value that binds a proof to one connection (RFC 8446 §7.5).
@@ -279,7 +280,7 @@ impl PeerTls {
 
     fn client(&self, policy: PinPolicy) -> Result<ClientConfig, rustls::Error> {
         let clock = Arc::new(TlsClock::new(self.clock.clone()));
-        let mut config = ClientConfig::builder_with_details(provider(), clock)
+        let mut config = ClientConfig::builder_with_details(client_provider(), clock)
             .with_protocol_versions(&[&version::TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(KeyVerifier::new(policy))
@@ -295,9 +296,8 @@ impl PeerTls {
         &self,
         stream: TcpStream,
     ) -> io::Result<(server::TlsStream<TcpStream>, PeerConnection)> {
-        let stream = TlsAcceptor::from(self.server.clone())
-            .accept(stream)
-            .await?;
+        let acceptor = TlsAcceptor::from(self.server.clone());
+        let stream = chancery_tls::accept("peer", &acceptor, stream).await?;
         let (_, session) = stream.get_ref();
         let exporter = session
             .export_keying_material([0; 32], EXPORTER_LABEL, None)
@@ -402,7 +402,7 @@ impl PeerTls {
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, handshake)
             .await
             .map_err(|_| refused(timed_out()))?
-            .map_err(refused)?;
+            .map_err(|error| refused(report_refusal(address, error)))?;
         let (_, session) = stream.get_ref();
         let exporter = session
             .export_keying_material([0; 32], EXPORTER_LABEL, None)

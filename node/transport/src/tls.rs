@@ -394,14 +394,9 @@ impl ClientCertVerifier for SvidVerifier {
 /// Prefers AES-128 in TLS 1.3, as SPIRE does. Its handshake needs SHA-256, for which most processors
 /// have instructions, instead of SHA-384.
 fn agent_port_provider() -> Arc<CryptoProvider> {
-    let mut provider = provider();
+    let mut provider = chancery_tls::provider();
     Arc::make_mut(&mut provider)
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider
-}
-
-/// The cryptography of both ports.
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(aws_lc_rs::default_provider())
 }

@@ -22,7 +22,7 @@ use http::{HeaderValue, Version};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use rustls::crypto::aws_lc_rs;
+use rustls::crypto::CryptoProvider;
 use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
 use rustls::{ServerConfig, version};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
@@ -137,7 +137,7 @@ impl Port {
     }
 }
 
-/// The TLS of a TCP port: version 1.2 or newer, with the certificate that `certificate` returns at
+/// The TLS of a TCP port: what `provider` allows, with the certificate that `certificate` returns at
 /// each handshake.
 ///
 /// # Errors
@@ -145,8 +145,8 @@ impl Port {
 pub fn tls(
     certificate: Arc<dyn ResolvesServerCert>,
     clock: Arc<dyn Clock>,
+    provider: Arc<CryptoProvider>,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {
-    let provider = Arc::new(aws_lc_rs::default_provider());
     let mut config = ServerConfig::builder_with_details(provider, Arc::new(TlsClock::new(clock)))
         .with_protocol_versions(&[&version::TLS13, &version::TLS12])?
         .with_no_client_auth()
@@ -231,7 +231,7 @@ async fn run(
             let _slot = slot;
             match (stream, acceptor) {
                 (Stream::Tcp(stream), Some(acceptor)) => {
-                    let handshake = acceptor.accept(stream);
+                    let handshake = chancery_tls::accept(name, &acceptor, stream);
                     let Ok(Ok(mut stream)) =
                         tokio::time::timeout(limits.handshake, handshake).await
                     else {
@@ -426,10 +426,15 @@ mod tests {
         let mut roots = RootCertStore::empty();
         roots.add(made.cert.der().clone()).unwrap();
         let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-        let key = aws_lc_rs::sign::any_supported_type(&key.into()).unwrap();
+        let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key.into()).unwrap();
         let certified = CertifiedKey::new(vec![made.cert.der().clone()], key);
         let clock = Arc::new(chancery_base::environment::SystemClock);
-        let tls = tls(Arc::new(SingleCertAndKey::from(certified)), clock).unwrap();
+        let tls = tls(
+            Arc::new(SingleCertAndKey::from(certified)),
+            clock,
+            chancery_tls::provider(),
+        )
+        .unwrap();
         let port = Port::tcp("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let Port::Tcp(listener) = &port else {
             unreachable!("a TCP port was bound");
@@ -457,7 +462,7 @@ mod tests {
     }
 
     async fn connect(server: &Server, protocol: &[u8]) -> io::Result<TlsStream<TcpStream>> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
+        let provider = chancery_tls::default_provider();
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

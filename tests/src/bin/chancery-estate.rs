@@ -41,8 +41,7 @@ struct Args {
 #[allow(clippy::print_stdout, reason = "its result")]
 async fn main() -> anyhow::Result<ExitCode> {
     let args = Args::parse();
-    // Fails only if a provider is already installed.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    chancery_tls::install_default();
     let (departments, agents) = (usize::from(args.departments), usize::try_from(args.agents)?);
     ensure!(
         agents % departments == 0,

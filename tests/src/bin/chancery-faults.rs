@@ -123,8 +123,7 @@ fn list() -> anyhow::Result<ExitCode> {
 }
 
 fn run(args: &Args, dir: &Path) -> anyhow::Result<ExitCode> {
-    // Fails only if a provider is installed already, and nothing ran before this.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    chancery_tls::install_default();
     let fresh = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
     let plan = Plan {
         extent: match &args.counts {

@@ -83,7 +83,7 @@ impl Listener {
         })?;
         let mut roots = RootCertStore::empty();
         roots.add(certified.cert.der().clone())?;
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let provider = chancery_tls::default_provider();
         let tls =
             ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         Ok(Self {

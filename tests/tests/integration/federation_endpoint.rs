@@ -43,7 +43,7 @@ pub(super) fn trusting(pem: &[u8]) -> anyhow::Result<ClientConfig> {
     for root in CertificateDer::pem_slice_iter(pem) {
         roots.add(root?)?;
     }
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = chancery_tls::default_provider();
     let config = ClientConfig::builder_with_provider(provider);
     let config = config.with_safe_default_protocol_versions()?;
     Ok(config.with_root_certificates(roots).with_no_client_auth())

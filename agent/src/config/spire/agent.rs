@@ -1,7 +1,7 @@
 //! The section `agent`.
 
 use chancery_config::spire::Severity::{Error, Info, Warning};
-use chancery_config::spire::{Found, Section, Severity, Work};
+use chancery_config::spire::{Found, Section, Severity, Work, tls};
 use chancery_identity::id::TrustDomain;
 use zeroize::Zeroizing;
 
@@ -38,7 +38,6 @@ const EXPERIMENTAL: &[(&str, Severity, &str)] = &[
     ("admin_named_pipe_name", Error, "not carried over: it is for Windows; use admin_socket_path"),
     ("jwt_svid_cache_hit_timeout", Info, "not needed: the agent returns a valid cached token within 0.2 s"),
     ("named_pipe_name", Error, "not carried over: it is for Windows; use socket_path"),
-    ("require_pq_kem", Error, "not carried over: the agent prefers a post-quantum key exchange, but cannot require it"),
     ("use_sync_authorized_entries", Info, "not needed: the agent uses the best method that the server has"),
 ];
 
@@ -64,14 +63,9 @@ pub(super) fn carry(work: &mut Work, mut section: Section<'_>) -> Option<Zeroizi
     work.text(section, "rebootstrap_delay", "rebootstrap.delay");
     work.integer(section, "x509_svid_cache_max_size", "cache.x509_svids");
     work.integer(section, "jwt_svid_cache_max_size", "cache.jwt_svids");
-    if let Some((found, name)) = work.take_text(section, "workload_x509_svid_key_type")
-        && name != "ec-p256"
-    {
-        work.remark_on(
-            &found,
-            "not carried over: the keys of workloads are always ec-p256",
-        );
-    }
+    let key_type = "workload_x509_svid_key_type";
+    work.text(section, key_type, key_type);
+    tls::config(work, section);
     if let Some(names) = work.section(section, "sds") {
         sds(work, names);
     }
@@ -193,6 +187,7 @@ fn experimental(work: &mut Work, mut section: Section<'_>) {
     if let Some(endpoint) = work.section(&mut section, "broker") {
         broker::endpoint(work, endpoint);
     }
+    tls::require_pq_kem(work, &mut section);
     work.feature_flags(&mut section, "enable_wit_svids");
     work.without_counterpart(&mut section, EXPERIMENTAL);
     work.unknown(&section);

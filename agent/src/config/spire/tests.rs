@@ -148,16 +148,16 @@ fn convert_brokers_merges_both_sections() {
 fn config_with_a_setting_that_cannot_apply_refuses_and_names_it() {
     for (text, expected) in [
         (
-            with_agent("experimental { require_pq_kem = true }"),
-            "line 2: agent.experimental.require_pq_kem: ",
+            with_agent("tls_config { min_tls_version = \"VersionTLS14\" }"),
+            "line 2: agent.tls_config.min_tls_version: ",
         ),
         (
             with_agent("disable_workload_api = true"),
             "agent.disable_workload_api",
         ),
         (
-            with_agent("workload_x509_svid_key_type = \"rsa-2048\""),
-            "always ec-p256",
+            with_agent("workload_x509_svid_key_type = \"rsa-1024\""),
+            "agent.workload_x509_svid_key_type",
         ),
         (with_agent("insecure_bootstrap = true"), "set one of"),
         (
@@ -178,7 +178,7 @@ fn config_with_a_setting_that_cannot_apply_refuses_and_names_it() {
         ),
         (
             with_agent("") + "telemetry { Prometheus { port = 1 tls {} } }",
-            "Prometheus.tls",
+            "metrics.tls",
         ),
         (
             with_plugin("WorkloadAttestor \"k8s\" { plugin_data { sigstore {} } }"),

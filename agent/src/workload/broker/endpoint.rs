@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use chancery_base::environment;
+use chancery_identity::id::SpiffeId;
 use chancery_identity::x509_svid::{Facts, Purpose, read_svid, verify_chain};
-use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::NoServerSessionStorage;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use chancery_tls::client_check::{server_config, verifier};
+use rustls::CertificateError;
+use rustls::pki_types::CertificateDer;
 use rustls::sign::SingleCertAndKey;
-use rustls::{CertificateError, DistinguishedName};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio_rustls::TlsAcceptor;
@@ -135,9 +134,10 @@ impl Connections {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let handshake = tokio::time::timeout(HANDSHAKE_LIMIT, self.acceptor()?.accept(stream));
+        let acceptor = self.acceptor()?;
+        let handshake = async move { chancery_tls::accept("broker", &acceptor, stream).await };
         let stream = tokio::select! {
-            stream = handshake => stream??,
+            stream = tokio::time::timeout(HANDSHAKE_LIMIT, handshake) => stream??,
             () = slot.evicted() => return Ok(()),
         };
         let chain = stream
@@ -172,11 +172,7 @@ impl Connections {
     async fn while_trusted(&self, chain: &[CertificateDer<'_>]) -> anyhow::Result<Infallible> {
         let (mut locks, connected_at) = (self.workloads.locks.subscribe(), environment::now());
         loop {
-            let svid = verify(&self.workloads.index()?.snapshot, chain, connected_at)?;
-            let issued_at = svid.not_before.saturating_add(BACKDATE_SECONDS);
-            locks
-                .borrow_and_update()
-                .check(svid.id.as_str(), issued_at)?;
+            verify_unlocked(&self.workloads, chain, connected_at)?;
             tokio::time::timeout(VERIFY_INTERVAL, locks.changed())
                 .await
                 .unwrap_or(Ok(()))?;
@@ -185,55 +181,35 @@ impl Connections {
 
     /// With the current SVID and bundles.
     fn acceptor(&self) -> anyhow::Result<TlsAcceptor> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let verifier = IsBroker {
-            brokers: Arc::clone(&self.brokers),
-            snapshot: Arc::clone(&self.workloads.index()?.snapshot),
-            algorithms: provider.signature_verification_algorithms,
-        };
+        let brokers = Arc::clone(&self.brokers);
+        let snapshot = Arc::clone(&self.workloads.index()?.snapshot);
+        let is_broker = verifier(Box::new(move |chain| {
+            let id = verify(&snapshot, chain, environment::now())?.id;
+            if !brokers.iter().any(|broker| broker.id == id.as_str()) {
+                let spiffe_id = id.as_str();
+                tracing::warn!(spiffe_id, "refused a client that is not in broker.brokers");
+                return Err(CertificateError::ApplicationVerificationFailure.into());
+            }
+            Ok(())
+        }));
         let key = SingleCertAndKey::from(self.agent.certified_key()?);
-        let mut config = rustls::ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_client_cert_verifier(Arc::new(verifier))
-            .with_cert_resolver(Arc::new(key));
+        let mut config = server_config(Arc::new(key), is_broker)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
-        // Every connection is verified.
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
         Ok(Arc::new(config).into())
     }
 }
 
-/// Accepts the SVIDs of configured brokers, each under the bundle of its own trust domain.
-#[derive(Debug)]
-struct IsBroker {
-    brokers: Arc<[Arc<Broker>]>,
-    snapshot: Arc<Snapshot>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ClientCertVerifier for IsBroker {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        let chain = [std::slice::from_ref(leaf), intermediates].concat();
-        let id = verify(&self.snapshot, &chain, environment::now())?.id;
-        if !self.brokers.iter().any(|broker| broker.id == id.as_str()) {
-            let spiffe_id = id.as_str();
-            tracing::warn!(spiffe_id, "refused a client that is not in broker.brokers");
-            return Err(CertificateError::ApplicationVerificationFailure.into());
-        }
-        Ok(ClientCertVerified::assertion())
-    }
-
-    chancery_base::verify_handshake_signatures!();
+/// The ID of a client whose SVID is valid at `now`, and neither locked nor rekeyed.
+pub(crate) fn verify_unlocked(
+    workloads: &Workloads,
+    chain: &[CertificateDer<'_>],
+    now: i64,
+) -> anyhow::Result<SpiffeId> {
+    let svid = verify(&workloads.index()?.snapshot, chain, now)?;
+    let issued_at = svid.not_before.saturating_add(BACKDATE_SECONDS);
+    let locks = workloads.locks.current();
+    locks.check(svid.id.as_str(), issued_at)?;
+    Ok(svid.id)
 }
 
 /// Verifies a chain with the bundle of its own trust domain.

@@ -232,7 +232,7 @@ impl FakeNode {
             Mode::Hangs => std::future::pending().await,
             _ => {}
         }
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let provider = chancery_tls::default_provider();
         let algorithms = provider.signature_verification_algorithms;
         let mut config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -341,6 +341,6 @@ fn params(uri: &str, name: &str) -> CertificateParams {
 
 fn certified(certificate: Vec<u8>, key: &KeyPair) -> Arc<CertifiedKey> {
     let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
-    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    let provider = chancery_tls::default_provider();
     Arc::new(CertifiedKey::from_der(vec![certificate.into()], key, &provider).unwrap())
 }

@@ -93,6 +93,7 @@ fn dial(
             let stream = connector
                 .connect(server_name(&address), stream)
                 .await
+                .map_err(|error| chancery_tls::report_refusal(&address.to_string(), error))
                 .map_err(|error| shared.handshake_error(&address, error))?;
             Ok::<_, std::io::Error>(TokioIo::new(stream))
         }

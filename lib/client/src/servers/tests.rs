@@ -168,7 +168,7 @@ fn outcome_with_a_retry_delay_is_busy() {
 async fn untrusted_server() -> (String, JoinSet<()>) {
     let made = rcgen::generate_simple_self_signed(["a".to_owned()]).expect("a certificate");
     let key = rustls::pki_types::PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = chancery_tls::default_provider();
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")

@@ -26,6 +26,16 @@ kinds! {
         remedy: "Correct the address or DNS. If the servers' names work only in their own network, set their `api.external_address` to the address that this client is configured with.",
         runbook: "reference/agent.md#nodes";
 
+    TLS_HANDSHAKE_REFUSED: "tls_handshake_refused", Warning,
+        meaning: "A peer, server or parent accepts none of the TLS versions, cipher suites or key exchange groups that this process offers.",
+        remedy: "Make the lists in `[tls]` overlap on both sides, and restart the side that you changed.",
+        runbook: "reference/tls.md#refused-handshakes";
+
+    WEB_CERTIFICATE_FAILING: "web_certificate_failing", Warning,
+        meaning: "The certificate of the bundle endpoint, of OIDC discovery or of the metrics port cannot be renewed or loaded.",
+        remedy: "Correct the cause before the current certificate expires. While `metrics.tls.client_ca_file` is unusable, no client can read metrics.",
+        runbook: "reference/federation.md#the-bundle-endpoint";
+
     PLUGIN_FAILS: "plugin_fails", Warning,
         meaning: "An external plugin does not run, or refuses its new configuration.",
         remedy: "Read the plugin's lines in the log. It is restarted automatically.",

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::Severity::{Error, Info, Warning};
+use super::Severity::{Info, Warning};
 use super::{Found, Section, Severity, Work};
 
 /// Other keys of `telemetry`.
@@ -30,9 +30,17 @@ pub fn telemetry(work: &mut Work, mut section: Section<'_>) {
             let (at, host) = host.unwrap_or((port, "localhost".to_owned()));
             listener(work, &at, "metrics.address", &host, number);
         }
-        let why = "not carried over: /metrics is served without TLS; remove this block, and keep the \
-                   listener on a private address";
-        work.without_counterpart(&mut prometheus, &[("tls", Error, why)]);
+        if let Some(mut tls) = work.section(&mut prometheus, "tls") {
+            // An empty block must be refused, and not mean plain HTTP.
+            work.draft.add_section("metrics.tls");
+            work.path(&mut tls, "cert_file", "metrics.tls.cert_file");
+            work.path(&mut tls, "key_file", "metrics.tls.key_file");
+            work.path(&mut tls, "client_ca_file", "metrics.tls.client_ca_file");
+            work.boolean(&mut tls, "use_spire_svid", "metrics.tls.use_spire_svid");
+            let ids = "metrics.tls.authorized_spiffe_ids";
+            work.texts(&mut tls, "authorized_spiffe_ids", ids);
+            work.refuse_unknown(&tls);
+        }
         work.refuse_unknown(&prometheus);
     }
     work.without_counterpart(&mut section, NOT_PROMETHEUS);

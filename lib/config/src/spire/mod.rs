@@ -18,6 +18,7 @@ pub mod listeners;
 mod output;
 pub mod plugins;
 mod section;
+pub mod tls;
 mod work;
 
 use std::fmt;

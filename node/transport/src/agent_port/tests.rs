@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use chancery_base::environment::SystemClock;
 use chancery_identity::id::TrustDomain;
+use chancery_tls::provider;
 use hyper_util::rt::TokioIo;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -20,7 +21,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::*;
 use crate::testing::{Echo, Held, TestCa, TestLeaf, called, echoed};
-use crate::tls::{ServerIdentity, provider};
+use crate::tls::ServerIdentity;
 
 const SERVER: &str = "spiffe://example.org/spire/server";
 const AGENT: &str = "spiffe://example.org/spire/agent/x";

@@ -12,7 +12,6 @@ use tokio_rustls::TlsConnector;
 use super::*;
 use crate::peer_tls::{ConnectError, PeerKey, PinPolicy};
 use crate::testing::{Echo, echoed};
-use crate::tls::provider;
 use crate::{Role, proof, verify_proof};
 
 const SECRET: &[u8] = b"0123456789abcdef";
@@ -197,7 +196,7 @@ async fn accepts(
     connect(&tls(), server, PinPolicy::AnyForBootstrap)
         .await
         .unwrap();
-    let builder = rustls::ClientConfig::builder_with_provider(provider())
+    let builder = rustls::ClientConfig::builder_with_provider(chancery_tls::provider())
         .with_protocol_versions(&[version])
         .unwrap()
         .dangerous()

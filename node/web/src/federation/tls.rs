@@ -10,7 +10,7 @@ use chancery_identity::pem;
 use chancery_identity::x509_svid::{Purpose, VerifyError, verify_chain};
 use rustls::CertificateError;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::extensions::GeneralName;
 
@@ -31,7 +31,7 @@ pub(super) fn spiffe(id: SpiffeId, roots: Vec<Vec<u8>>) -> Tls {
     Tls::with_verifier(Arc::new(EndpointHasId {
         id,
         roots,
-        algorithms: aws_lc_rs::default_provider().signature_verification_algorithms,
+        algorithms: chancery_tls::default_provider().signature_verification_algorithms,
     }))
 }
 

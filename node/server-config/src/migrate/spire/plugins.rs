@@ -166,12 +166,16 @@ fn parent(work: &mut Work, mut data: Section<'_>) {
     let socket = "upstream.parent.workload_api_socket";
     work.text(&mut data, "workload_api_socket", socket);
     if let Some(mut experimental) = work.section(&mut data, "experimental") {
-        let why = "not carried over: there is no such setting";
-        let keys = ["require_pq_kem", "workload_api_named_pipe_name"];
-        work.without_counterpart(
-            &mut experimental,
-            &keys.map(|key| (key, Severity::Error, why)),
-        );
+        let hybrid = chancery_config::spire::tls::HYBRID_GROUPS.to_vec().into();
+        if work.draft.get("tls.key_exchange_groups") == Some(&hybrid) {
+            experimental.take("require_pq_kem");
+        }
+        #[rustfmt::skip]
+        let keys = [
+            ("require_pq_kem", Severity::Error, "not carried over: it cannot apply to the parent alone; also set server.experimental.require_pq_kem"),
+            ("workload_api_named_pipe_name", Severity::Error, "not carried over: there is no such setting"),
+        ];
+        work.without_counterpart(&mut experimental, &keys);
         work.unknown(&experimental);
     }
     work.unknown(&data);

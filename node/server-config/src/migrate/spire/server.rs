@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use chancery_config::spire::Severity::{Error, Info, Warning};
-use chancery_config::spire::{Found, Section, Severity, Work};
+use chancery_config::spire::{Found, Section, Severity, Work, tls};
 use chancery_identity::id::TrustDomain;
 use toml::Value;
 
@@ -34,7 +34,6 @@ const EXPERIMENTAL: &[(&str, Severity, &str)] = &[
     ("prune_events_older_than", Info, "not needed: there is no table of events"),
     ("event_timeout", Info, "not needed: there is no table of events"),
     ("sql_transaction_timeout", Info, "not needed: there is no database"),
-    ("require_pq_kem", Error, "not carried over: there is no such setting"),
     ("named_pipe_name", Error, "not carried over: it is for Windows"),
 ];
 
@@ -55,6 +54,7 @@ pub(super) fn carry(work: &mut Work, mut section: Section<'_>) {
     pruning(work, section);
     work.boolean(section, "disable_jwt_svids", "issuance.disable_jwt_svids");
     federation::carry(work, section);
+    tls::config(work, section);
     experimental(work, section);
     work.without_counterpart(section, WITHOUT_COUNTERPART);
     work.refuse_unknown(section);
@@ -250,6 +250,7 @@ fn experimental(work: &mut Work, section: &mut Section<'_>) {
         "wit_key_type",
         "issuance.wit_key_type",
     );
+    tls::require_pq_kem(work, &mut experimental);
     work.feature_flags(&mut experimental, "issuance.enable_wit_svids");
     work.without_counterpart(&mut experimental, EXPERIMENTAL);
     work.unknown(&experimental);

@@ -98,9 +98,9 @@ mod tests {
     fn single_node_with_a_protection_that_it_lacks_refuses() {
         for (server, rest, key) in [
             (
-                "experimental { require_pq_kem = true }",
+                "tls_config { max_tls_version = 1 }",
                 "",
-                "line 2: server.experimental.require_pq_kem",
+                "line 2: server.tls_config.max_tls_version",
             ),
             (
                 "experimental { auth_opa_policy_engine { local {} } }",
@@ -136,7 +136,7 @@ mod tests {
             (
                 "",
                 "telemetry { Prometheus { port = 1 tls {} } }",
-                "Prometheus.tls",
+                "metrics.tls",
             ),
         ] {
             let error = node(server, rest).unwrap_err();

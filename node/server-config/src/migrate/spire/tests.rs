@@ -154,6 +154,7 @@ fn translate_large_file_converts_or_reports_every_key() {
         ("issuance.default_jwt_svid_ttl", "10m"),
         ("issuance.jwt_issuer", "https://oidc.prod.example"),
         ("metrics.address", "0.0.0.0:9988"),
+        ("metrics.tls.key_file", "/x.key"),
         ("health.address", "127.0.0.1:8080"),
         ("health.live_path", "/healthz"),
         ("federation.bundle_endpoint.address", "0.0.0.0:8443"),
@@ -225,10 +226,6 @@ fn translate_large_file_converts_or_reports_every_key() {
         (
             "plugins.Gizmo.x",
             "62 plugins.Gizmo.x: unknown type of plugin",
-        ),
-        (
-            "telemetry.Prometheus.tls",
-            "65 telemetry.Prometheus.tls: not carried over",
         ),
         ("telemetry.Statsd", "66 telemetry.Statsd: not carried over"),
         ("extra", "76 extra: unknown key"),

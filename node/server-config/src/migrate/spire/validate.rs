@@ -91,6 +91,7 @@ const SERVER: &[(&str, Type)] = &[
     ("prune_attested_nodes_batch_size", Type::Integer),
     ("prune_tofu_nodes", Type::Boolean),
     ("socket_path", Type::Text),
+    ("tls_config", Type::Any),
     ("trust_domain", Type::TrustDomain),
 ];
 const HEALTH_CHECKS: &[(&str, Type)] = &[

@@ -276,7 +276,7 @@ fn params(path: &str) -> CertificateParams {
 }
 
 fn tls(world: &World) -> Arc<rustls::ServerConfig> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = chancery_tls::default_provider();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(world.ca.der().clone()).unwrap();
     let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(
