@@ -1,13 +1,15 @@
-//! Serves a few pages over plain HTTP, for orchestrators and Prometheus.
+//! Serves a few pages over HTTP, for orchestrators and Prometheus.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use chancery_http2::pages::serve_once;
+use chancery_tls::metrics_port::{self, MetricsTls, NEEDS_TLS};
 use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Method, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
+use hyper::body::Incoming;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -62,9 +64,11 @@ pub(crate) fn parse_path(path: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Serves the page that `page` returns for a path, until the future is dropped.
+/// Serves the page that `page` returns for a path, until the future is dropped. With `tls`,
+/// `/metrics` needs TLS.
 pub(crate) async fn serve(
     listener: TcpListener,
+    tls: Option<MetricsTls>,
     page: impl Fn(&str) -> Option<Page> + Send + Sync + 'static,
 ) {
     let page = Arc::new(page);
@@ -76,8 +80,11 @@ pub(crate) async fn serve(
             continue;
         }
         let page = Arc::clone(&page);
-        let connection = serve_once(stream, CONNECTION_LIMIT, move |request| {
+        let answer = move |request: &Request<Incoming>, may_scrape: bool| {
             let Page(status, content_type, body) = match *request.method() {
+                _ if !may_scrape && request.uri().path() == "/metrics" => {
+                    Page(StatusCode::BAD_REQUEST, "text/plain", NEEDS_TLS.into())
+                }
                 Method::GET | Method::HEAD => page(request.uri().path())
                     .unwrap_or_else(|| Page::refusal(StatusCode::NOT_FOUND)),
                 _ => Page::refusal(StatusCode::METHOD_NOT_ALLOWED),
@@ -87,7 +94,13 @@ pub(crate) async fn serve(
             let content_type = HeaderValue::from_static(content_type);
             response.headers_mut().insert(CONTENT_TYPE, content_type);
             response
-        });
+        };
+        let accepted = metrics_port::accept(tls.clone(), stream);
+        let connection = async move {
+            let (stream, may_scrape) = accepted.await?;
+            let answer = |request: &_| answer(request, may_scrape);
+            serve_once(stream, CONNECTION_LIMIT, answer).await.ok()
+        };
         connections.spawn(tokio::time::timeout(CONNECTION_LIMIT, connection));
     }
 }

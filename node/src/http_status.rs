@@ -1,5 +1,4 @@
-//! Health and metrics over plain HTTP, for orchestrators, load balancers and Prometheus, which have
-//! no SVID.
+//! Health and metrics over HTTP, for orchestrators, load balancers and Prometheus.
 //!
 //! A request starts no work: it is answered from what the [`StatusSource`] knows. At most
 //! [`CONNECTIONS_MAX`] connections are open, each for one request and a bounded time. The answers
@@ -16,6 +15,7 @@ use bytes::Bytes;
 use chancery_http2::pages::serve_once;
 use chancery_server_config::HealthPaths;
 use chancery_telemetry::PrometheusHandle;
+use chancery_tls::metrics_port::{self, MetricsTls, NEEDS_TLS};
 use chancery_transport::{Descriptors, Rank};
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -48,10 +48,12 @@ pub trait StatusSource: Send + Sync + 'static {
 }
 
 /// Pages of a listener. Other paths are 404.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default)]
 pub struct Endpoints {
     /// `/metrics`.
     pub metrics: bool,
+    /// With it, `/metrics` needs TLS.
+    pub tls: Option<MetricsTls>,
     /// The health pages, if this listener has them.
     pub health: Option<HealthPaths>,
 }
@@ -126,7 +128,13 @@ async fn run(
 }
 
 async fn serve_connection(stream: TcpStream, pages: Arc<Pages>, limits: Limits) {
-    let connection = serve_once(stream, limits.head, |request| pages.answer(request));
+    let accepted = metrics_port::accept(pages.endpoints.tls.clone(), stream);
+    let Ok(Some((stream, may_scrape))) = tokio::time::timeout(limits.head, accepted).await else {
+        return;
+    };
+    let connection = serve_once(stream, limits.head, |request| {
+        pages.answer(request, may_scrape)
+    });
     match tokio::time::timeout(limits.connection, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "connection for health or metrics ended"),
@@ -148,7 +156,7 @@ enum Page {
 }
 
 impl Pages {
-    fn answer<B>(&self, request: &Request<B>) -> Response<Full<Bytes>> {
+    fn answer<B>(&self, request: &Request<B>, may_scrape: bool) -> Response<Full<Bytes>> {
         let path = request.uri().path();
         let health = self.endpoints.health.as_ref();
         let page = if path == "/metrics" && self.endpoints.metrics {
@@ -168,6 +176,7 @@ impl Pages {
             return refused;
         }
         match page {
+            Page::Metrics if !may_scrape => refuse(StatusCode::BAD_REQUEST, NEEDS_TLS),
             Page::Metrics => {
                 let page = chancery_telemetry::page(&self.metrics);
                 respond(StatusCode::OK, METRICS, page.into())
@@ -250,6 +259,7 @@ mod tests {
     fn both() -> Endpoints {
         Endpoints {
             metrics: true,
+            tls: None,
             health: health_at("/live", "/ready"),
         }
     }
@@ -367,6 +377,7 @@ mod tests {
         let health = start(
             Endpoints {
                 metrics: false,
+                tls: None,
                 health: health_at("/healthz", "/readyz"),
             },
             LIMITS,
@@ -380,6 +391,7 @@ mod tests {
         let metrics = start(
             Endpoints {
                 metrics: true,
+                tls: None,
                 health: None,
             },
             LIMITS,

@@ -10,6 +10,7 @@ use chancery_config::{
     text, texts,
 };
 use chancery_identity::id::{SPIFFE_ID_BYTES_MAX, SpiffeId, TrustDomain};
+use chancery_tls::metrics_settings::MetricsTlsSettings;
 
 use crate::http_pages::parse_path;
 use crate::telemetry::TelemetrySettings;
@@ -138,11 +139,13 @@ fn check_broker(broker: &Broker, has_plugins: bool) -> Result<(), String> {
 #[rustfmt::skip]
 pub(super) fn telemetry(file: &mut ConfigFile) -> TelemetrySettings {
     let path = || other("path of a URL", |value| Ok(parse_path(&super::read::text(value)?)?));
+    let metrics_address = file.optional("metrics.address", bind(), "no listener",
+        "Address that serves [`/metrics`](guides/agent/monitoring.md) over HTTP, or over HTTPS with `[metrics.tls]`. May be the same as `health.address`.");
     TelemetrySettings {
-        metrics_address: file.optional("metrics.address", bind(), "no listener",
-            "Address that serves [`/metrics`](guides/agent/monitoring.md) over HTTP. May be the same as `health.address`."),
+        metrics_address,
         has_spire_names: file.or("metrics.spire_names", boolean(), "true",
             "Also serves metrics under the names of SPIRE's agent."),
+        tls: MetricsTlsSettings::read(file, absolute_path, metrics_address.is_some()),
         health_address: file.optional("health.address", bind(), "no listener",
             "Address that serves health checks over HTTP."),
         live_path: file.or("health.live_path", path(), "\"/live\"",

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use chancery_base::environment::{self, Stopwatch};
 use chancery_identity::id::TrustDomain;
+use chancery_tls::metrics_settings::MetricsTlsSettings;
 use metrics::{describe_counter, describe_gauge, describe_histogram, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use tokio::net::TcpListener;
@@ -32,6 +33,7 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct TelemetrySettings {
     pub(crate) metrics_address: Option<SocketAddr>,
     pub(crate) has_spire_names: bool,
+    pub(crate) tls: Option<MetricsTlsSettings>,
     pub(crate) health_address: Option<SocketAddr>,
     pub(crate) live_path: String,
     pub(crate) ready_path: String,
@@ -43,12 +45,12 @@ pub(crate) struct Endpoints {
     _tasks: JoinSet<()>,
 }
 
-struct Pages {
+pub(super) struct Pages {
     settings: TelemetrySettings,
     metrics: Option<PrometheusHandle>,
     started: Stopwatch,
     /// Set when the agent serves workloads.
-    running: OnceLock<Running>,
+    pub(super) running: OnceLock<Running>,
 }
 
 impl Endpoints {
@@ -87,8 +89,12 @@ impl Endpoints {
             let listener = TcpListener::bind(address).await;
             let listener =
                 listener.with_context(|| format!("{key}.address: cannot listen on {address}"))?;
+            let tls = match &pages.settings.tls {
+                Some(tls) if key == "metrics" => Some(tls.start(pages.clone(), &mut tasks)?),
+                _ => None,
+            };
             let pages = Arc::clone(&pages);
-            tasks.spawn(http_pages::serve(listener, move |path| {
+            tasks.spawn(http_pages::serve(listener, tls, move |path| {
                 pages.get(address, path)
             }));
         }

@@ -12,7 +12,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 
 /// Limit of a request's head in bytes: the smallest that hyper accepts.
@@ -41,14 +41,14 @@ pub fn for_method(method: &Method, mut response: Response<Full<Bytes>>) -> Respo
     response
 }
 
-/// Serves a connection without TLS, and closes it after its first request, so that idle clients keep
+/// Serves a connection, and closes it after its first request, so that idle clients keep
 /// no connections. The head of that request must arrive within `head_limit`. The caller limits the
 /// whole time.
 ///
 /// # Errors
 /// The client broke the protocol or the connection, or was too slow.
 pub async fn serve_once(
-    stream: TcpStream,
+    stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
     head_limit: Duration,
     answer: impl Fn(&Request<Incoming>) -> Response<Full<Bytes>> + Send + Sync,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {

@@ -289,7 +289,9 @@ pub fn is_administrator(state: &StateHandle, caller: &KeyCaller) -> bool {
     rights.is_some_and(|rights| rights.everywhere(Right::Administer))
 }
 
-fn check_credential(directory: &Directory, caller: &Caller) -> Result<Accepted, Refused> {
+/// # Errors
+/// A lock or a rekey refuses the caller's credential.
+pub fn check_credential(directory: &Directory, caller: &Caller) -> Result<Accepted, Refused> {
     let credential = match caller {
         Caller::Certificate(caller) => Credential::Svid {
             id: caller.id().as_str(),

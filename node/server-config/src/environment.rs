@@ -77,6 +77,10 @@ pub(super) fn check(config: &Config) -> Vec<Finding> {
         let why = "this node serves no platform; set oidc.address or oidc.listen_socket_path";
         report("platforms", Prevents::Nothing, Err(why.into()));
     }
+    if let Some(tls) = &config.metrics_tls {
+        let checked = tls.check_files().map_err(|error| error.to_string());
+        report("metrics.tls", Prevents::Start, checked);
+    }
     let x509pop = config.node_attestors.x509pop.as_ref();
     let mut problems = x509pop.map_or_else(Vec::new, |x509pop| x509pop.check_files());
     let built_in = config.node_attestors.built_in.load(&config.trust_domain);

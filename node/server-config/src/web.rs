@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use chancery_identity::id::{SpiffeId, TrustDomain};
 use chancery_oauth::Limits;
+use chancery_tls::files::{CertificateFiles, is_for_host, untimely};
 use chancery_web::acme::AcmeSettings;
 use chancery_web::federation::relationship::endpoint;
 use chancery_web::federation::{Profile, Relationship, Settings, check_web_roots};
-use chancery_web::files::{CertificateFiles, is_for_host, untimely};
 use chancery_web::oidc::Discovery;
 use serde::Deserialize;
 

@@ -34,6 +34,7 @@ use tower::Layer as _;
 
 use super::admin_port::AdminPort;
 use super::attestors::{AttestorFiles, attestors};
+use super::metrics_svids::MetricsSvids;
 use super::parts::Parts;
 use super::plugins::with_plugin_attestors;
 use super::settings::pacing;
@@ -249,8 +250,16 @@ pub(super) fn serve_status(
     listeners: Vec<(TcpListener, Endpoints)>,
     stop: &CancellationToken,
     tasks: &mut JoinSet<()>,
-) {
-    for (listener, endpoints) in listeners {
+) -> anyhow::Result<()> {
+    for (listener, mut endpoints) in listeners {
+        if let (true, Some(settings)) = (endpoints.metrics, &parts.config.metrics_tls) {
+            let svids = MetricsSvids {
+                state: parts.cluster.state.clone(),
+                issuer: parts.issuance.issuer.clone(),
+                tls: Arc::clone(&parts.issuance.tls),
+            };
+            endpoints.tls = Some(settings.start(Arc::new(svids), tasks)?);
+        }
         tasks.spawn(http_status::serve(
             listener,
             endpoints,
@@ -260,4 +269,5 @@ pub(super) fn serve_status(
             stop.clone(),
         ));
     }
+    Ok(())
 }

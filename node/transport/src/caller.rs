@@ -5,7 +5,8 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
-use chancery_identity::id::SpiffeId;
+use chancery_identity::id::{SpiffeId, TrustDomain};
+use chancery_identity::x509_svid::{Purpose, VerifyError, verify_chain};
 use rustls::pki_types::CertificateDer;
 
 /// The client of a connection, in the extensions of each request. Cheap to clone.
@@ -173,6 +174,23 @@ impl CertificateCaller {
 }
 
 impl Caller {
+    /// For the certificate verifier of another port, whose handshake must prove the key.
+    ///
+    /// # Errors
+    /// The chain is not an X.509-SVID of `domain` below one of `roots`.
+    pub fn verify(
+        from: SocketAddr,
+        chain: &[CertificateDer<'_>],
+        domain: &TrustDomain,
+        roots: &[Vec<u8>],
+        now: i64,
+    ) -> Result<Self, VerifyError> {
+        let svid = verify_chain(chain, domain, roots, Purpose::Client, now)?;
+        let validity = (svid.not_before, svid.not_after);
+        let caller = CertificateCaller::new(from, svid.id, svid.serial.to_string(), validity);
+        Ok(Self::Certificate(Arc::new(caller.with_chain(chain))))
+    }
+
     /// Address of the client; `None` for local callers.
     pub fn address(&self) -> Option<SocketAddr> {
         match self {

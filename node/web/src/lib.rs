@@ -12,19 +12,16 @@
 //! | [`bundle`], [`oidc`] | the two endpoints |
 //! | [`key_set`] | the keys that the OIDC endpoint serves |
 //! | [`swarms`], `introspection` | what the OIDC endpoint serves for swarms |
-//! | [`files`] | a certificate from files, which are read again when they change |
 //! | [`acme`] | one certificate for the cluster, from an ACME server |
 //! | [`federation`] | fetches the bundles of other trust domains |
 
 pub mod acme;
 pub mod bundle;
 pub mod federation;
-pub mod files;
 mod introspection;
 pub mod key_set;
 pub mod listener;
 pub mod oidc;
-mod pem;
 pub mod site;
 pub mod swarms;
 
@@ -34,7 +31,7 @@ pub use site::{Answer, Document, Form, Found, Site};
 /// Parses `bytes` as a certificate with its key, as what a member passes on, and as the answer of a
 /// bundle endpoint, for the fuzz target.
 pub fn read_as_every_input(bytes: &[u8]) {
-    let _ = pem::certified_key(bytes, bytes);
+    let _ = chancery_tls::pem::certified_key(bytes, bytes);
     let _ = introspection::token_of(bytes);
     acme::read_as_state(bytes);
     federation::read_as_answer(bytes);

@@ -66,11 +66,6 @@ kinds! {
         remedy: "Set the same on every node, and restart the nodes that you have changed.",
         runbook: "reference/federation.md#relationships-in-the-configuration";
 
-    WEB_CERTIFICATE_FAILING: "web_certificate_failing", Warning,
-        meaning: "The certificate of the bundle endpoint or of OIDC discovery cannot be renewed or loaded.",
-        remedy: "Correct the cause before the current certificate expires.",
-        runbook: "reference/federation.md#the-bundle-endpoint";
-
     OIDC_KEY_SET_LARGE: "oidc_key_set_large", Warning,
         meaning: "The key set of OIDC discovery has 80 keys or more. AWS and Microsoft Entra ID read at most 100.",
         remedy: "Give each cluster its own issuer and set `oidc.own_keys_only`, or revoke old JWT authorities.",

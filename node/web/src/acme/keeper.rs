@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chancery_conditions::catalogue::server::WEB_CERTIFICATE_FAILING;
+use chancery_conditions::catalogue::process::WEB_CERTIFICATE_FAILING;
 
 use super::AcmeSettings;
 use super::client::AcmeClient;

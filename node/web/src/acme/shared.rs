@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use chancery_api::chancery::web::v1::WebCertificate;
 use chancery_cluster::Consensus;
-use chancery_conditions::catalogue::server::WEB_CERTIFICATE_FAILING;
+use chancery_conditions::catalogue::process::WEB_CERTIFICATE_FAILING;
 
 use super::members::Members;
 use super::store::{AcmeStore, Held};

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arc_swap::ArcSwap;
 use chancery_api::chancery::web::v1::WebCertificate;
 use chancery_base::replace_file;
+use chancery_tls::pem::{self, PemError};
 use prost::Message as _;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
@@ -19,7 +20,6 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::PrivateKeyDer;
 
 use super::{ACME_TLS, AcmeSettings};
-use crate::pem::{self, PemError};
 
 /// Largest state that is read from a disk or a member.
 pub(super) const STATE_BYTES_MAX: usize = 256 << 10;

@@ -29,7 +29,7 @@ const OF_A_REQUEST: &str = "
 
 /// Conditions that other code raises for the same cause.
 const COVERED: &[(&str, &str)] = &[
-    ("authority_unreadable", "lib/client/src/wire.rs node/transport/src/roots_file.rs"),
+    ("authority_unreadable", "lib/client/src/wire.rs lib/tls/src/roots_file.rs"),
     ("clock_wrong", "node/cluster/src/time.rs"),
     (
         "cluster_call_failing",

@@ -10,13 +10,14 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use chancery_base::secret_file::SecretFileError;
 use chancery_base::{environment, secrets};
-use chancery_conditions::catalogue::server::WEB_CERTIFICATE_FAILING;
+use chancery_conditions::catalogue::process::WEB_CERTIFICATE_FAILING;
 use chancery_identity::x509_svid::read_validity;
-use chancery_telemetry::rfc3339;
 use rustls::client::verify_server_name;
+use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls_pki_types::ServerName;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use crate::pem::{self, PemError};
 
@@ -83,16 +84,19 @@ impl CertificateFiles {
 /// Why clients refuse a certificate at this time (Unix seconds), if they do.
 pub fn untimely(certified: &CertifiedKey, now: i64) -> Option<String> {
     let (begin, end) = read_validity(certified.cert.first()?).ok()?;
+    let rfc3339 = |at| {
+        OffsetDateTime::from_unix_timestamp(at)
+            .ok()?
+            .format(&Rfc3339)
+            .ok()
+    };
     if now > end {
-        return Some(format!(
-            "the certificate expired at {}; renew it",
-            rfc3339(end)
-        ));
+        let end = rfc3339(end)?;
+        return Some(format!("the certificate expired at {end}; renew it"));
     }
-    (now < begin).then(|| {
-        let begin = rfc3339(begin);
-        format!("the certificate is not valid before {begin}; check this machine's clock")
-    })
+    let from = rfc3339(begin)?;
+    (now < begin)
+        .then(|| format!("the certificate is not valid before {from}; check this machine's clock"))
 }
 
 /// Whether clients accept a certificate for the host of a URL.

@@ -41,7 +41,7 @@ pub enum RootsFileError {
     NotAFile,
     /// Other users could change the trusted roots.
     #[error(
-        "can be changed by users other than root and the server's user: it belongs to user {owner} and has mode {mode:04o} \
+        "can be changed by users other than root and this program's user: it belongs to user {owner} and has mode {mode:04o} \
          (chmod go-w)"
     )]
     Changeable {

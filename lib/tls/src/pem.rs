@@ -33,7 +33,10 @@ pub enum PemError {
 }
 
 /// The certificate chain in `certificates`, leaf first, with the private key in `key`.
-pub(crate) fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, PemError> {
+///
+/// # Errors
+/// [`PemError`].
+pub fn certified_key(certificates: &[u8], key: &[u8]) -> Result<CertifiedKey, PemError> {
     let certificates = pem::certificates(certificates).map_err(PemError::Certificate)?;
     if certificates.is_empty() {
         return Err(PemError::NoCertificate);
