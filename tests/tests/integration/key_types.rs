@@ -1,5 +1,5 @@
 //! Authorities with every configurable key type, in every backend, and the change from one type to
-//! another.
+//! another. The key types of workloads and intermediates; those steps are in `key_types.sh`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,6 +41,16 @@ fn kind(name: &str) -> KeyKind {
     }
 }
 
+#[test]
+fn workload_key_type_changed_applies_to_all_svids_after_restart() -> anyhow::Result<()> {
+    crate::scenario::run("key_types.sh", "workloads")
+}
+
+#[test]
+fn intermediate_key_type_p384_gives_department_a_p384_chain() -> anyhow::Result<()> {
+    crate::scenario::run("key_types.sh", "intermediates")
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ca_key_type_each_backend_creates_matching_keys() -> anyhow::Result<()> {
     let mut cases = vec![
@@ -69,7 +79,7 @@ async fn ca_key_type_each_backend_creates_matching_keys() -> anyhow::Result<()> 
         let node = &cluster.nodes()[0];
         let signed = kinds(node, 1).await?;
         ensure!(signed == [kind(name); 2], "{keys}, {name}: {signed:?}");
-        // A node's intermediate CA always has a P-256 key, whatever the type of the root's.
+        // A node's intermediate CA works below every type of root.
         let mode = cluster.cli(node, &["issuance", "mode", "intermediate"])?;
         ensure!(mode.status.success(), "{}", text(&mode));
         let signed = kinds(node, 2).await?;

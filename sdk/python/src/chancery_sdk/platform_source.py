@@ -16,7 +16,7 @@ from urllib.parse import quote, urlencode, urlsplit
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from . import _platform_tokens, tls
@@ -47,6 +47,11 @@ _ERRORS: dict[int, tuple[type[CallError], str]] = {
     413: (CallError, "INVALID_ARGUMENT"),
     429: (LimitReachedError, "RESOURCE_EXHAUSTED"),
 }
+_KEY_TYPES: dict[str, Callable[[], ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey]] = {
+    "ec-p256": lambda: ec.generate_private_key(ec.SECP256R1()),
+    "ec-p384": lambda: ec.generate_private_key(ec.SECP384R1()),
+    "rsa-2048": lambda: rsa.generate_private_key(65537, 2048),
+}
 _log = logging.getLogger("chancery_sdk")
 
 
@@ -70,7 +75,10 @@ class PlatformSource(SvidHolder):
         hint: str | None = None,
         ca_file: str | os.PathLike[str] | None = None,
         retry_seconds: float = 20,
+        key_type: str = "ec-p256",
     ) -> None:
+        if key_type not in _KEY_TYPES:
+            raise ConfigurationError(f"`key_type` must be one of {', '.join(_KEY_TYPES)}")
         if not _is_plain_https(url):
             raise ConfigurationError("the cluster's URL must begin with https://, and have no user, query or fragment")
         if sum(option is not None for option in (get_token, token_file, token_audience)) > 1:
@@ -86,6 +94,7 @@ class PlatformSource(SvidHolder):
         self._client = HttpsClient(endpoint, issuer_ca_file(ca_file), _MAX_RESPONSE_BYTES)
         self._spiffe_id, self._hint = spiffe_id, hint
         self._retry_seconds = retry_seconds
+        self._generate_key = _KEY_TYPES[key_type]
         self._x509: Issued[tuple[tls.Svid, bytes]] | None = None
         self._jwts: dict[tuple[str, ...], Issued[str]] = {}
         self._x509_lock, self._jwt_lock = asyncio.Lock(), asyncio.Lock()
@@ -110,7 +119,7 @@ class PlatformSource(SvidHolder):
         async with self._x509_lock:
             if self._x509 and not self._x509.is_due():
                 return
-            key = ec.generate_private_key(ec.SECP256R1())
+            key = await asyncio.to_thread(self._generate_key)
             csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
             form = [("csr", csr.public_bytes(Encoding.PEM).decode())]
             self._x509 = await self._replace(self._x509, form, lambda body: parse_x509(body, key))
@@ -213,7 +222,7 @@ class Issued(Generic[T]):
         self.renew_at = time.time() + self._pause * random.uniform(0.5, 1)
 
 
-def parse_x509(body: bytes, key: ec.EllipticCurvePrivateKey) -> Issued[tuple[tls.Svid, bytes]]:
+def parse_x509(body: bytes, key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey) -> Issued[tuple[tls.Svid, bytes]]:
     """Returns the SVID with the roots of its trust domain."""
     try:
         answer = json.loads(body)

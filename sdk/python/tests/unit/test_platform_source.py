@@ -72,6 +72,19 @@ async def test_refresh_after_half_of_the_lifetime_uses_new_token_and_key(node, t
     assert [(form["token"], form.get("spiffe_id")) for form in node.forms] == [([TOKEN], None), (["new.to.ken"], [JOB])]
 
 
+@pytest.mark.parametrize(("options", "bits"), [({}, 256), ({"key_type": "ec-p384"}, 384), ({"key_type": "rsa-2048"}, 2048)])
+async def test_refresh_with_key_type_generates_such_a_key(node, options, bits):
+    source = PlatformSource("ci", node.url, get_token=lambda: TOKEN, **options)
+    await source.refresh()
+    assert source.svid.key.key_size == bits
+    assert source.client_context(JOB)
+
+
+def test_init_unknown_key_type_is_refused(node):
+    with pytest.raises(ConfigurationError, match="ec-p256, ec-p384, rsa-2048"):
+        PlatformSource("ci", node.url, get_token=lambda: TOKEN, key_type="rsa-1024")
+
+
 async def test_refresh_refused_keeps_the_svid_until_it_expires(node, caplog):
     await node.source.refresh()
     first, node.statuses = node.source.svid, [403] * 3

@@ -458,9 +458,12 @@ async fn exec_with_a_platform_writes_and_renews_the_files() -> anyhow::Result<()
         )?;
         anyhow::Ok(head)
     });
-    let script = "openssl verify -CAfile $SVID_BUNDLE -untrusted $SVID_CERT $SVID_CERT && test -s $SVID_JWT && grep -q kid $SVID_JWKS";
+    let script = "openssl verify -CAfile $SVID_BUNDLE -untrusted $SVID_CERT $SVID_CERT && openssl rsa -in $SVID_KEY -noout && test -s $SVID_JWT && grep -q kid $SVID_JWKS";
     let output = (scene
-        .exec("github", "-jwtFile jwt=db -jwksFile jwks -- sh -c")?
+        .exec(
+            "github",
+            "-keyType rsa-2048 -jwtFile jwt=db -jwksFile jwks -- sh -c",
+        )?
         .arg(script))
     .env(
         "ACTIONS_ID_TOKEN_REQUEST_URL",

@@ -231,7 +231,10 @@ async fn bootstrap_per_node_scope_with_token_signs() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_without_token_signs_with_certified_intermediate() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&Options::default())?;
+    let mut cluster = Cluster::start(&Options {
+        extra: "\n[issuance]\nintermediate_key_type = \"ec-p384\"\n",
+        ..Options::default()
+    })?;
     let id = cluster.add(&["--learner"])?;
     let learner = cluster.node(&id)?.clone();
     set_keys(&learner, "pin_file", "[keys]\nbackend = \"memory\"\n")?;
@@ -240,6 +243,8 @@ async fn learner_without_token_signs_with_certified_intermediate() -> anyhow::Re
     let svid = issue(&agent, &learner, &entry).await?;
     ensure!(svid.chain.len() == 2, "{}", svid.chain.len());
     check_intermediate(&svid.chain[1])?;
+    let (_, intermediate) = x509_parser::parse_x509_certificate(&svid.chain[1])?;
+    ensure!(intermediate.public_key().parsed()?.key_size() == 384);
     ensure!(
         issue(&agent, &cluster.nodes()[0], &entry)
             .await?
