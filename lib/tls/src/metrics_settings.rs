@@ -33,8 +33,8 @@ impl MetricsTlsSettings {
         let uses_svid = file.or("metrics.tls.use_spire_svid", boolean(), "false",
             "Presents this program's own X.509-SVID instead of `cert_file`. There are no metrics while it has none.");
         let ids_key = "metrics.tls.authorized_spiffe_ids";
-        let ids: Vec<String> = file.or(ids_key, texts(100), "[]",
-            "Only clients with an X.509-SVID for one of these IDs can read metrics. Without IDs and without `client_ca_file`, every client can.");
+        let ids: Option<Vec<String>> = file.optional(ids_key, texts(100), "none",
+            "Only clients with an X.509-SVID for one of these IDs can read metrics. Without this key and without `client_ca_file`, every client can.");
         if !file.has_section("metrics.tls") {
             return None;
         }
@@ -46,6 +46,10 @@ impl MetricsTlsSettings {
                 file.report(name, "cannot be combined with use_spire_svid; remove one of them");
             }
         }
+        if client_ca_file.is_none() && ids.as_ref().is_some_and(Vec::is_empty) {
+            file.report(ids_key, "is empty; add an ID, or remove the key to let every client read metrics");
+        }
+        let ids = ids.unwrap_or_default();
         if client_ca_file.is_some() && !ids.is_empty() {
             file.report(ids_key, "cannot be combined with client_ca_file; remove one of them");
         }

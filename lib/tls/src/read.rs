@@ -12,6 +12,10 @@ use crate::{Policy, default_provider};
 #[rustfmt::skip]
 pub(crate) const GROUPS: [NamedGroup; 5] = [X25519MLKEM768, secp256r1MLKEM768, X25519, secp256r1, secp384r1];
 
+/// How the names of real groups begin that a list cannot allow.
+#[rustfmt::skip]
+const OTHER_GROUPS: [&str; 10] = ["secp384r1mlkem1024", "secp521r1", "p-521", "p521", "curvep521", "x448", "x25519kyber", "mlkem", "ffdhe", "brainpool"];
+
 #[rustfmt::skip]
 impl Policy {
     /// Reads `[tls]`.
@@ -60,7 +64,12 @@ impl Policy {
         if let Some(names) = groups {
             let path = format!("{table}.key_exchange_groups");
             let groups = self.select(&path, &names, &GROUPS);
-            if groups.is_empty() {
+            if let Some(name) = names.iter().find(|name| !is_group(name)) {
+                file.report(
+                    path,
+                    format!("{name:?} is not a known group; use one of {GROUPS:?}"),
+                );
+            } else if groups.is_empty() {
                 let why = format!("has no supported group; add one of {GROUPS:?}");
                 file.report(path, why);
             } else if groups.iter().all(|group| *group == secp256r1MLKEM768) {
@@ -86,6 +95,15 @@ impl Policy {
         }
         names.iter().filter_map(find).collect()
     }
+}
+
+/// A typo must not be skipped, because it could leave only groups that are not post-quantum.
+fn is_group(name: &str) -> bool {
+    let name = normalized(name);
+    GROUPS
+        .iter()
+        .any(|group| normalized(&format!("{group:?}")) == name)
+        || OTHER_GROUPS.iter().any(|start| name.starts_with(start))
 }
 
 /// One spelling for the names of IANA, Go and rustls.

@@ -56,3 +56,17 @@ fn read_web_overrides_only_its_own_keys() {
     assert_eq!(policy.provider().cipher_suites.len(), 1);
     assert_eq!(web.provider().cipher_suites.len(), 2);
 }
+
+#[test]
+fn read_mistyped_group_beside_a_valid_one_refuses() {
+    let (_, _, errors) = read("key_exchange_groups = ['X25519MLKEM786', 'X25519']");
+    assert!(matches!(&errors[..], [one] if one.message.contains("X25519MLKEM786")));
+}
+
+#[test]
+fn read_metrics_with_an_empty_list_of_ids_refuses() {
+    let text = "[metrics.tls]\nuse_spire_svid = true\nauthorized_spiffe_ids = []";
+    let mut file = ConfigFile::new(text.parse().unwrap());
+    metrics_settings::MetricsTlsSettings::read(&mut file, chancery_config::path, true);
+    assert!(matches!(&file.finish()[..], [one] if one.message.contains("every client")));
+}

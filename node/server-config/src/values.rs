@@ -19,6 +19,9 @@ const CA_FILE_BYTES_MAX: u64 = 2 << 20;
 /// The sections of the public listeners. Their addresses belong to the node, but every member should have them.
 pub const LISTENERS: [&str; 2] = ["oidc", "federation.bundle_endpoint"];
 
+/// A node serves metrics over TLS if it sets one of these keys.
+pub const METRICS_TLS_KEYS: [&str; 2] = ["metrics.tls.cert_file", "metrics.tls.use_spire_svid"];
+
 /// The key that is among a node's values, even without a value, exactly if the node has this listener.
 pub fn listener_key(section: &str) -> String {
     format!("{section}.address")
@@ -94,9 +97,11 @@ impl Values {
 
     /// A short digest of the cluster's keys that do not have their default, and of which listeners there are.
     pub fn digest(&self) -> Vec<u8> {
+        let is_set = |key: &&str| self.0.get(*key).is_some_and(|value| !value.is_default);
         let listeners = LISTENERS
             .into_iter()
-            .filter(|section| self.0.contains_key(&listener_key(section)));
+            .filter(|section| self.0.contains_key(&listener_key(section)))
+            .chain(METRICS_TLS_KEYS.iter().any(is_set).then_some("metrics.tls"));
         let set = self
             .iter()
             .filter(|(_, s)| !s.is_default)

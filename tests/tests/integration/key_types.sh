@@ -60,6 +60,10 @@ intermediates() {
     eventually mints 2 '384 384 384' -keyType ec-p384
     # Level 4 asks for 192 bits of security from each key and signature.
     openssl verify -auth_level 4 -CAfile <(at 1 bundle show) -untrusted svid/svid.pem svid/svid.pem
+
+    sed -i s/ec-p384/ec-p256/ 1/chancery.toml
+    at 1 config reload
+    prints 'ca_key_type has changed, but the old value' at 1 rotate -dryRun
 }
 
 "$1"

@@ -34,7 +34,7 @@ kinds! {
     WEB_CERTIFICATE_FAILING: "web_certificate_failing", Warning,
         meaning: "The certificate of the bundle endpoint, of OIDC discovery or of the metrics port cannot be renewed or loaded.",
         remedy: "Correct the cause before the current certificate expires. While `metrics.tls.client_ca_file` is unusable, no client can read metrics.",
-        runbook: "reference/federation.md#the-bundle-endpoint";
+        runbook: "reference/tls.md#certificates-of-listeners";
 
     PLUGIN_FAILS: "plugin_fails", Warning,
         meaning: "An external plugin does not run, or refuses its new configuration.",

@@ -119,7 +119,7 @@ kinds! {
         remedy: "Restart the reporting nodes one after the other, with `systemctl restart chancery`. Or undo the change, and run `chancery config reload`.",
         runbook: "guides/settings.md";
     LISTENER_MISSING: "listener_missing", Warning,
-        meaning: "A member lacks the OIDC listener or the bundle endpoint that other members have, or has platforms but no OIDC listener.",
+        meaning: "A member lacks the OIDC listener, the bundle endpoint or the TLS for metrics that other members have, or has platforms but no OIDC listener.",
         remedy: "Add the section that the cause names to that node's configuration, with its own address and certificate, and restart it. `chancery config show -changed` shows the values of the others.",
         runbook: "guides/settings.md#listeners";
     KEYS_EXPOSED: "keys_exposed", Warning,

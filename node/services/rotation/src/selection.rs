@@ -4,6 +4,7 @@
 //! and its ID has the last insertion sequence, by which a later run selects the same ones.
 
 use chancery_api::chancery::rotation::v1 as api;
+use chancery_conditions::catalogue::server::RESTART_NEEDED;
 use chancery_issuance::authority::kubelets::sync_seconds;
 use chancery_issuance::authority::{has_file_key, rotation_id};
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Cluster};
@@ -81,6 +82,11 @@ pub(crate) fn plan(
         plan.warnings = effect::warnings(&directory, request);
         plan.disrupted = effect::disrupted(&directory, request, now);
     }
+    let pending_key_types = chancery_conditions::current().into_iter().filter(|found| {
+        found.kind.name == RESTART_NEEDED.name && found.subject.ends_with("_key_type")
+    });
+    plan.warnings
+        .extend(pending_key_types.map(|found| found.cause));
     Ok(plan)
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use chancery_api::chancery::settings::v1::{OwnSettings, OwnValue, Setting};
-use chancery_server_config::values::{LISTENERS, listener_key};
+use chancery_server_config::values::{LISTENERS, METRICS_TLS_KEYS, listener_key};
 
 /// One item for each value of each key. A member that lacks a key, such as an older one, has no opinion on
 /// it. Defaults never differ: they can follow from a node's own keys or from its version.
@@ -66,7 +66,7 @@ pub(crate) fn differences(settings: &[Setting]) -> Vec<(String, String)> {
 
 /// Subjects and causes of `listener_missing`.
 pub(crate) fn missing_listeners(nodes: &BTreeMap<u64, OwnSettings>) -> Vec<(String, String)> {
-    let mut missing = Vec::new();
+    let mut missing = plain_metrics(nodes);
     for section in LISTENERS {
         let key = listener_key(section);
         let (with, without): (Vec<_>, Vec<_>) = nodes
@@ -91,6 +91,23 @@ pub(crate) fn missing_listeners(nodes: &BTreeMap<u64, OwnSettings>) -> Vec<(Stri
     missing
 }
 
+/// The members that serve metrics in clear text, if another one uses TLS.
+fn plain_metrics(nodes: &BTreeMap<u64, OwnSettings>) -> Vec<(String, String)> {
+    let sets =
+        |own: &OwnSettings, key: &str| own.values.get(key).is_some_and(|value| !value.is_default);
+    let (with, without): (Vec<_>, Vec<_>) = nodes
+        .iter()
+        .filter(|(_, own)| sets(own, "metrics.address"))
+        .partition(|(_, own)| METRICS_TLS_KEYS.iter().any(|key| sets(own, key)));
+    let problem = |(node, _): (&u64, _)| {
+        let (other, _) = with.first()?;
+        let cause =
+            format!("node {node} serves metrics in clear text, but node {other} has [metrics.tls]");
+        Some((format!("metrics.tls of node {node}"), cause))
+    };
+    without.into_iter().filter_map(problem).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -113,6 +130,24 @@ mod tests {
             .into_iter()
             .map(|(_, cause)| cause)
             .collect()
+    }
+
+    #[test]
+    fn missing_listeners_plain_metrics_beside_tls_names_that_node() {
+        let node = |keys: &[&str]| OwnSettings {
+            values: keys
+                .iter()
+                .map(|key| ((*key).to_owned(), OwnValue::default()))
+                .collect(),
+        };
+        let mut nodes = BTreeMap::from([(1, node(&["metrics.address"])), (2, node(&[]))]);
+        assert!(missing_listeners(&nodes).is_empty());
+        for key in METRICS_TLS_KEYS {
+            nodes.insert(3, node(&["metrics.address", key]));
+            assert!(
+                matches!(&missing_listeners(&nodes)[..], [(subject, _)] if subject == "metrics.tls of node 1")
+            );
+        }
     }
 
     #[test]
