@@ -35,6 +35,10 @@ systemd-tmpfiles --create %{name}.conf || true
 [ "$1" != 1 ] || systemctl --quiet --no-reload enable %{name}.service || true
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload || true
+    # A removal stops the timer and leaves it enabled, so that backups continue after a reinstallation.
+    if [ "$1" = 1 ] && systemctl --quiet is-enabled %{name}-backup.timer 2>/dev/null; then
+        systemctl start %{name}-backup.timer || true
+    fi
     if systemctl --quiet is-active %{name}.service; then
         echo "%{name}: the new version runs after \`systemctl restart %{name}\`, one machine after the other"
     fi

@@ -356,6 +356,9 @@ impl fmt::Display for SecretFileError {
         let path = self.path.display();
         write!(f, "{path}: ")?;
         match self.problem {
+            SecretFileProblem::Missing if self.path.starts_with("/run/credentials") => f.write_str(
+                "not found; systemd copies it from /etc/credstore when the service starts, so save the secret there, mode 0600",
+            ),
             SecretFileProblem::Missing => {
                 f.write_str("not found; write the secret into it, mode 0600")
             }
