@@ -12,7 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from pages import DOCS, SUMMARY, headings, is_forwarding, links, read
+from pages import DOCS, MOVED, SUMMARY, links, moves, read
 
 REDIRECT = """<!DOCTYPE html>
 <html lang="en">
@@ -34,7 +34,9 @@ def main(mdbook: str, out: Path) -> None:
         subprocess.run([mdbook, "build", book, "--dest-dir", out.resolve()], check=True)
     for page in DOCS.rglob("*.md"):
         if page != SUMMARY:
-            write_redirect(page, out)
+            write_redirect(page, {"": (page, "")}, out)
+    for page, anchors in moves(read(MOVED)).items():
+        write_redirect(page, {f"#{old}" if old else "": (new.path, new.anchor) for old, new in anchors.items()}, out)
     print(out / "index.html")
 
 
@@ -65,15 +67,9 @@ def copy_pages(source: Path) -> None:
         summary.write(more_chapters)
 
 
-def write_redirect(page: Path, out: Path) -> None:
+def write_redirect(page: Path, targets: dict[str, tuple[Path, str]], out: Path) -> None:
     """Alerts link to `PAGE.md#anchor`. A folder of that name leads to the HTML page on any static web server."""
     folder = page.relative_to(DOCS)
-    text = read(page)
-    targets = {"": (page, "")}
-    if is_forwarding(text):
-        # Each heading is followed by one link. That of the title is the default.
-        for (anchor, offset), link in zip(headings(text).items(), links(page, text), strict=True):
-            targets[f"#{anchor}" if offset else ""] = (link.path, link.anchor)
     addresses = {old: address(folder, place(path).with_suffix(".html"), anchor) for old, (path, anchor) in targets.items()}
     redirect = REDIRECT.format(targets=json.dumps(addresses), default=html.escape(addresses[""]))
     (out / folder).mkdir(parents=True, exist_ok=True)

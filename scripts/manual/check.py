@@ -1,4 +1,4 @@
-"""Checks the links and the table of contents of the manual, as docs/contributing/manual.md describes."""
+"""Checks the links, the table of contents and the runbooks of the manual, as docs/contributing/manual.md describes."""
 
 import re
 import subprocess
@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from pages import DOCS, SUMMARY, Link, headings, is_forwarding, links, read, resolve
+from pages import DOCS, MOVED, SUMMARY, Link, headings, links, moves, read, resolve
 
 RELEASED = Path(".config/released-doc-paths.txt")
 # Stored data, other projects' text, and the broken links that test this program.
@@ -15,6 +15,7 @@ UNCHECKED = ("tests/fuzz/corpus/", "tests/samples/", "raft-store/tests/samples/"
 PAGE = r"([\w/.-]+\.(?:md|json)\b(?:#[\w-]+)?)"
 # A path below `docs`: written out, in a condition, or in the chart. Addresses of other sites match too, without the group.
 NAMED = re.compile(rf"https?://\S+|(?:\bdocs/|runbook: \"(?!docs/)|docsUrl }}}}/){PAGE}")
+RUNBOOK = re.compile(r"when-to-use-it what-you-need .+ check-that-it-worked( exceptions)?")
 
 
 def main() -> int:
@@ -22,7 +23,7 @@ def main() -> int:
     files = [Path(name) for name in listed if name.endswith(".md") or not name.startswith(UNCHECKED)]
     texts = {file: read(file) for file in files if file.is_file()}
     manual = {file: text for file, text in texts.items() if file.is_relative_to(DOCS) and file.suffix == ".md"}
-    problems = [*broken_links(texts), *unlisted_pages(manual, texts[RELEASED])]
+    problems = [*broken_links(texts), *unlisted_pages(manual), *misshapen_runbooks(manual)]
     for problem in problems:
         print(problem, file=sys.stderr)
     print(f"manual: {len(manual)} pages, {len(problems)} problems")
@@ -31,13 +32,18 @@ def main() -> int:
 
 def broken_links(texts: dict[Path, str]) -> Iterator[str]:
     anchors = {file: headings(text) for file, text in texts.items() if file.suffix == ".md"}
+    moved = moves(texts[MOVED])
     for file, text in texts.items():
         found = [*named_paths(text), *(links(file, text) if file.suffix == ".md" else [])]
         for link in {link.end: link for link in found}.values():
-            if not link.path.exists():
+            if link.path in moved and file != RELEASED:
+                problem = f"has moved; link to the page that {MOVED} names"
+            elif link.path in moved:
+                if {"", link.anchor} <= moved[link.path].keys():
+                    continue
+                problem = f"needs rows in {MOVED} for the page and for #{link.anchor}; add them"
+            elif not link.path.exists():
                 problem = "does not exist; correct the link"
-            elif file != RELEASED and is_forwarding(texts.get(link.path, "")):
-                problem = "has moved; link to the page that it names"
             elif link.anchor and link.path in anchors and link.anchor not in anchors[link.path]:
                 problem = f"has no heading #{link.anchor}; correct the link or restore the heading"
             else:
@@ -50,15 +56,16 @@ def named_paths(text: str) -> Iterator[Link]:
     return (resolve(DOCS, match[1], match.span(1)) for match in NAMED.finditer(text) if match[1])
 
 
-def unlisted_pages(manual: dict[Path, str], released: str) -> Iterator[str]:
+def unlisted_pages(manual: dict[Path, str]) -> Iterator[str]:
     chapters = {SUMMARY, *(link.path for link in links(SUMMARY, manual[SUMMARY]))}
-    printed = {link.path for link in named_paths(released)}
+    return (f"{page}: the page is missing from {SUMMARY}; add it there" for page in manual if page not in chapters)
+
+
+def misshapen_runbooks(manual: dict[Path, str]) -> Iterator[str]:
     for page, text in manual.items():
-        if is_forwarding(text):
-            if page not in printed:
-                yield f"{page}: this forwarding page is not in {RELEASED}; delete it, or list it if a release prints its path"
-        elif page not in chapters:
-            yield f"{page}: the page is missing from {SUMMARY}; add it there"
+        sections = " ".join(anchor for anchor, offset in headings(text).items() if text.startswith("## ", offset))
+        if page.parent == DOCS / "runbooks" and not RUNBOOK.fullmatch(sections):
+            yield f"{page}: the sections must be When to use it, What you need, the steps, Check that it worked, and then any Exceptions"
 
 
 if __name__ == "__main__":

@@ -9,11 +9,12 @@ from pathlib import Path
 
 VALID = {
     ".config/released-doc-paths.txt": "docs/old.md#keys\n",
-    "docs/SUMMARY.md": "[A](a.md)\n[B](b.md)\n[C](contributing/c.md)\n",
+    "docs/SUMMARY.md": "[A](a.md)\n[B](b.md)\n[C](contributing/c.md)\n[M](moved.md)\n[R](runbooks/r.md)\n",
     "docs/a.md": "# A\n## The `CA`'s keys\n## A\n[1](#a-1) `[2](no.md)` [3](https://example.org/docs/no.md)\n```sh\n# comment\n[4](no.md)\n```\n",
     "docs/b.md": "",
     "docs/contributing/c.md": "",
-    "docs/old.md": "# This page has moved\n[A](a.md)\n## Keys\n[Keys](a.md#the-cas-keys)\n",
+    "docs/moved.md": "| `old.md` | [A](a.md) |\n| `old.md#keys` | [Keys](a.md#the-cas-keys) |\n",
+    "docs/runbooks/r.md": "# R\n## When to use it\n## What you need\n## Steps\n## Check that it worked\n## Exceptions\n### One\n",
 }
 
 
@@ -42,8 +43,9 @@ class CheckTest(unittest.TestCase):
             ("main.rs", '"see docs/no.md."', "main.rs:1: docs/no.md does not exist"),
             ("main.rs", 'runbook: "a.md#no";', "main.rs:1: docs/a.md has no heading #no"),
             ("chart.yaml", "{{ .docsUrl }}/old.md", "chart.yaml:1: docs/old.md has moved"),
-            ("docs/old.md", "# This page has moved\n", "paths.txt:1: docs/old.md has no heading #keys"),
-            ("docs/new.md", "# This page has moved\n", "docs/new.md: this forwarding page is not in"),
+            ("docs/moved.md", "| `old.md` | [A](a.md) |\n", "paths.txt:1: docs/old.md needs rows in docs/moved.md"),
+            ("docs/moved.md", "| `old.md` | [A](a.md#no) |\n", "docs/moved.md:1: docs/a.md has no heading #no"),
+            ("docs/runbooks/r.md", VALID["docs/runbooks/r.md"] + "## More steps\n", "docs/runbooks/r.md: the sections must be"),
             ("docs/new.md", "# New\n", "docs/new.md: the page is missing from"),
         ]:
             with self.subTest(expected):
