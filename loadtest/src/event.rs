@@ -62,7 +62,7 @@ impl Event {
 }
 
 /// Environment variables for commands: `NODE_1_PID` and so on in the order of the servers,
-/// `LEADER_PID`, and `FOLLOWER_PID` for the first other node. They show the state before the
+/// `LEADER_PID`, and `FOLLOWER_PID` for the first other server. They show the state before the
 /// measurement.
 pub async fn environment(target: &Target) -> Vec<(String, String)> {
     let leader = leader(target).await;

@@ -27,9 +27,9 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
     let trust_domain = file.required("trust_domain", other("string", trust_domain),
         "Trust domain of the cluster.");
     let servers = file.required("servers", other("`host:port`, or a list of 1 to 64", servers),
-        "Nodes of the cluster. A name stands for all its addresses.");
-    let region = file.optional("region", chancery_config::text(63), "none: the agent prefers nodes that are clearly nearer",
-        "The agent prefers the nodes with this [`region`](guides/regions.md#how-agents-select-nodes) while one of them is healthy.");
+        "Servers of the cluster. A name stands for all its addresses.");
+    let region = file.optional("region", chancery_config::text(63), "none: the agent prefers servers that are clearly nearer",
+        "The agent prefers the servers with this [`region`](guides/regions.md#how-agents-select-nodes) while one of them is healthy.");
     let bootstrap = bootstrap(file, overrides);
     let data_dir = file.required("data_dir", absolute_path(),
         "Where the agent stores its SVID, key and trust bundle (mode 0700, files 0600). Each agent needs its own folder.");

@@ -22,11 +22,11 @@ pub struct Dev {
     /// Keeps the cluster in this folder and continues with it next time; by default a temporary folder
     #[arg(long, value_name = "DIR", value_parser = chancery_cli::not_stdout())]
     pub dir: Option<PathBuf>,
-    /// Number of nodes in each cluster; by default 3
+    /// Number of servers in each cluster; by default 3
     #[arg(long, value_name = "N",
           value_parser = PossibleValuesParser::new(["1", "3", "5", "7"]).try_map(|n| n.parse::<u8>()))]
     pub nodes: Option<u8>,
-    /// Adds this many nested clusters, each with an agent; at most 8
+    /// Adds this many downstream clusters, each with an agent; at most 8
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..=i64::from(Dev::DEPARTMENTS_MAX)))]
     pub departments: Option<u8>,
     /// Turns on what swarms use: WIT-SVIDs, proof tokens, WAGs, access tokens and revocations
@@ -41,10 +41,10 @@ pub struct Dev {
     /// Path of libsofthsm2.so, if it is not in a system folder
     #[arg(long = "softhsmModule", value_name = "FILE")]
     pub softhsm_module: Option<PathBuf>,
-    /// Time until a node or agent that has ended starts again; with 0s it waits for SIGUSR1
+    /// Time until a server or agent that has ended starts again; with 0s it waits for SIGUSR1
     #[arg(long = "restartAfter", value_name = "DURATION", default_value = "1m", value_parser = chancery_cli::duration)]
     pub restart_after: Duration,
-    /// Level of the log files of nodes and agents
+    /// Level of the log files of servers and agents
     #[arg(long = "logLevel", value_name = "LEVEL", default_value = "info",
           value_parser = ["error", "warn", "info", "debug", "trace"])]
     pub log_level: String,

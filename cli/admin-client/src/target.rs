@@ -36,10 +36,10 @@ pub struct TargetFlags {
     /// Calls the cluster of this context, instead of the current one or the admin socket
     #[arg(long, value_name = "NAME", help_heading = CONNECTION_FLAGS)]
     pub context: Option<String>,
-    /// Calls a cluster over the network: the API addresses of some of its nodes, separated by commas
+    /// Calls a cluster over the network: the API addresses of some of its servers, separated by commas
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', help_heading = CONNECTION_FLAGS)]
     server: Vec<HostPort>,
-    /// PEM file with the trust bundle that verifies the server, if no context has the keys of its nodes
+    /// PEM file with the trust bundle that verifies the servers, if no context has their keys
     #[arg(long = "trustBundle", value_name = "FILE", help_heading = CONNECTION_FLAGS)]
     trust_bundle: Option<PathBuf>,
     /// Trust domain of the server; by default that of the trust bundle or of the SVID

@@ -143,7 +143,7 @@ enum Noun {
         `chancery cluster status` is the long form."
     )]
     Status(cluster::Status),
-    /// The settings of all nodes
+    /// The settings of all servers
     #[command(subcommand, after_help = "Example:\n  chancery config show -changed")]
     Config(verbs::config::Verb),
     /// Runs the server, or checks its configuration
@@ -228,7 +228,7 @@ enum Noun {
             chancery swarm revoke research -task survey"
     )]
     Swarm(swarm::Verb),
-    /// Departments: parts of the estate that teams manage themselves
+    /// Departments: path prefixes or trust domains that teams manage themselves
     #[command(
         subcommand,
         after_help = "Examples:\n  \
@@ -272,9 +272,9 @@ enum Noun {
     Unlock(verbs::lock::Unlock),
     /// Replaces the leaked key of a SPIFFE ID, and refuses its earlier credentials
     Rekey(verbs::lock::Rekey),
-    /// Replaces the authorities of all nodes, also after their keys were stolen
+    /// Replaces the authorities of all servers, also after their keys were stolen
     Rotate(verbs::rotate::Rotate),
-    /// The authorities that sign for this trust domain
+    /// The authorities that sign for this trust domain; `rotate` replaces them
     #[command(
         subcommand,
         after_help = "Example:\n  chancery localauthority x509 show"
@@ -297,10 +297,10 @@ enum Noun {
     Debug(debug::Verb),
     /// Asks the server whether it is healthy
     Healthcheck(healthcheck::Healthcheck),
-    /// The cluster and its members
+    /// The cluster and its servers
     #[command(subcommand, after_help = "Example:\n  chancery cluster status")]
     Cluster(cluster::Verb),
-    /// The nodes of the cluster; `cluster` changes them
+    /// The servers of the cluster; `cluster` changes them
     #[command(subcommand, after_help = "Example:\n  chancery member list")]
     Member(cluster::lists::MemberVerb),
     /// Which keys sign X.509-SVIDs

@@ -133,7 +133,7 @@ pub struct ClusterInit {
 #[command(after_help = "Example:\n  \
     chancery cluster remove 3                      # on a member that runs\n  \
     chancery cluster rejoin -config /etc/chancery/chancery.toml -yes   # on node 3, stopped\n  \
-    chancery server run -config /etc/chancery/chancery.toml            # joins as another node")]
+    chancery server run -config /etc/chancery/chancery.toml            # joins as another server")]
 pub struct ClusterRejoin {
     /// Configuration file
     #[arg(long, value_name = "FILE", default_value = PACKAGE_CONFIG)]
@@ -152,7 +152,7 @@ pub struct ClusterRejoin {
     chancery cluster recover -config /etc/chancery/chancery.toml\n  \
     chancery cluster recover -config /etc/chancery/chancery.toml -yes")]
 pub struct ClusterRecover {
-    /// Configuration file of the node
+    /// Configuration file of the server
     #[arg(long, value_name = "FILE", default_value = PACKAGE_CONFIG)]
     pub config: PathBuf,
     /// Recovers; without -yes the command only prints what it would do
@@ -188,7 +188,7 @@ pub struct BackupFile {
 #[command(after_help = "Example:\n  \
         chancery backup restore -config /etc/chancery/chancery.toml -file /var/backups/chancery.backup")]
 pub struct BackupRestore {
-    /// Configuration file of the node
+    /// Configuration file of the server
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
     /// Replaces $NAME and ${NAME} in the configuration file by environment variables

@@ -90,7 +90,7 @@ const PEOPLE_KEYS: &[Key] = &[
     key("name", Type::Text { bytes_max: NAME_BYTES_MAX }, Required, "Name of the provider in subjects such as `user:NAME:alice`: lower-case letters, digits and hyphens."),
     key("issuer", Type::Text { bytes_max: 1_024 }, Required, "URL of the issuer, exactly as in the `iss` claim. It must begin with `https://`, unless its host is a loopback address."),
     key("client_id", Type::Text { bytes_max: 256 }, Required, "ID of a public OAuth client that only Chancery uses."),
-    key("client_secret", Type::Text { bytes_max: 256 }, Absent("none"), "Secret of a desktop client at Google. The node gives it to anybody who asks, so never set that of a confidential client."),
+    key("client_secret", Type::Text { bytes_max: 256 }, Absent("none"), "Secret of a desktop client at Google. The server gives it to anybody who asks, so never set that of a confidential client."),
     key("discovery_url", Type::Text { bytes_max: 1_024 }, Absent("below `issuer`"), "URL of the discovery document, on the issuer's host."),
     key("redirect_to_localhost", Type::Bool, Absent("`false`"), "`chancery login` has `localhost` in its redirect URI, in place of `127.0.0.1`."),
     key("ca_file", Type::Path, Absent("the system's CAs"), "PEM file with the CA certificates of the provider's HTTPS server. Read when the server starts."),
@@ -159,9 +159,9 @@ impl Settings {
         let max_ttl = file.or("sign_in.max_ttl", duration(SECOND, DAY), "\"12h\"",
             "Longest lifetime of a sign-in. A person keeps the groups of the ID token for this long at most.");
         let people: Vec<RawPeople> = file.or(PEOPLE, tables(16, PEOPLE_KEYS), "[]",
-            "OpenID Connect providers with which people sign in, each in a table `[[sign_in.people]]`. Must be the same on every node.");
+            "OpenID Connect providers with which people sign in, each in a table `[[sign_in.people]]`. Must be the same on every server.");
         let jobs: Vec<RawJobs> = file.or(JOBS, tables(256, JOBS_KEYS), "[]",
-            "CI jobs that may sign in with their platform's token, each in a table `[[sign_in.jobs]]`. Must be the same on every node.");
+            "CI jobs that may sign in with their platform's token, each in a table `[[sign_in.jobs]]`. Must be the same on every server.");
 
         let default_ttl = default_ttl.unwrap_or(HOUR.min(max_ttl));
         let providers = people.into_iter().map(Provider::from).chain(jobs.into_iter().map(Provider::from));

@@ -305,7 +305,7 @@ mod tests {
             (
                 "`NODE_1_PID`, `NODE_2_PID`, …, `LEADER_PID`, `FOLLOWER_PID`",
                 "Set for the commands of `--exec`: the process IDs of the servers on this machine, of the leader, and of \
-             the first other node, as they were before the measurement.",
+             the first other server, as they were before the measurement.",
             ),
             (
                 "`JOB_COMPLETION_INDEX`",

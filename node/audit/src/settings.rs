@@ -46,9 +46,9 @@ impl Settings {
     pub fn read(file: &mut ConfigFile, data_dir: Option<&Path>, store_min_free: u64) -> Self {
         let data_dir = data_dir.unwrap_or(Path::new("")).to_owned();
         let directory = file.optional("audit.directory", path(), "`audit` in `data_dir`",
-            "Directory of this node's [audit log](guides/audit.md). Created with mode 0700. Each node needs its own.");
+            "Directory of this server's [audit log](guides/audit.md). Created with mode 0700. Each server needs its own.");
         let on_failure = file.or("audit.on_failure", one_of(&["continue", "refuse"]), "\"continue\"",
-            "What the node does while it [cannot write events](reference/audit.md#if-events-cannot-be-written). `continue`: it counts them, and records the gap later. `refuse`: it answers `Unavailable` and is not ready.");
+            "What the server does while it [cannot write events](reference/audit.md#if-events-cannot-be-written). `continue`: it counts them, and records the gap later. `refuse`: it answers `Unavailable` and is not ready.");
         let to_log = file.or("audit.to_log", boolean(), "true",
             "Also writes each event to the ordinary log, subject to `log_level`.");
         let (mib, age) = (|| integer::<u64>(1, 1 << 20), || duration(MINUTE, 36_500 * DAY));
@@ -59,7 +59,7 @@ impl Settings {
              file.or("audit.issuance.max_age", age(), "\"2160h\"", "Age after which they are deleted.")),
             (file.or("audit.refusals.max_size_mib", mib(), "128", "Most disk space, in MiB, for refused calls and attestations."),
              file.or("audit.refusals.max_age", age(), "\"2160h\"", "Age after which they are deleted.")),
-            (file.or("audit.checkpoints.max_size_mib", mib(), "256", "Most disk space, in MiB, for the checkpoints of all nodes and of downstream clusters."),
+            (file.or("audit.checkpoints.max_size_mib", mib(), "256", "Most disk space, in MiB, for the checkpoints of all servers and of downstream clusters."),
              file.or("audit.checkpoints.max_age", age(), "\"9600h\"", "Age after which they are deleted.")),
         ];
         if directory.as_ref() == Some(&data_dir) {

@@ -153,7 +153,7 @@ pub(super) fn read(file: &mut ConfigFile, data_dir: Option<&Path>, plugins: &[Pl
     let disk = disk(file, &backend, data_dir);
     let token = token(file, &backend, disk.as_ref());
     let shared = file.or("keys.plugin.shared", boolean(), "false",
-        "Declares that the KeyManager plugins of all nodes have the [same keys](reference/plugins.md#shared-keys), so that nodes can share authorities.");
+        "Declares that the KeyManager plugins of all servers have the [same keys](reference/plugins.md#shared-keys), so that servers can share authorities.");
     let concurrency = file.or("keys.plugin.concurrency", integer(1, 64), "8",
         "Number of SVIDs that the plugin signs in parallel.");
     backend.refuse_unused_except(file, (backend.choice == "pkcs11").then_some("disk"));
@@ -210,7 +210,7 @@ fn token(file: &mut ConfigFile, backend: &Switch, old_files: Option<&DiskKeys>) 
     let ignore_cka_local = file.or("keys.pkcs11.ignore_cka_local", boolean(), "false",
         "Accepts [keys whose `CKA_LOCAL` is false](reference/keys.md#keys-in-the-token), for tokens that report this for keys that they generated. All other checks of a key stay.");
     let wrappable_keys = file.or("keys.pkcs11.wrappable_keys", boolean(), "false",
-        "Creates and accepts keys that may leave the HSM under a wrapping key, for [backups](reference/keys.md#backups-of-the-hsm). Must be the same on every node.");
+        "Creates and accepts keys that may leave the HSM under a wrapping key, for [backups](reference/keys.md#backups-of-the-hsm). Must be the same on every server.");
     let sessions = file.or("keys.pkcs11.sessions", integer(1, 64), "4",
         "Number of PKCS#11 sessions that sign in parallel, each on its own thread.");
     let deadline = file.or("keys.pkcs11.deadline", duration(Duration::from_millis(100), MINUTE), "\"5s\"",

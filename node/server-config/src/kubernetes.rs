@@ -81,9 +81,9 @@ const ATTESTED_KEYS: &[Key] = &[
     key("service_account_allow_list", TEXTS, Required, "Service accounts of agents, each as `NAMESPACE:NAME`."),
     key("audience", TEXTS, Absent("`[\"spire-server\"]`"), "A token needs one of these audiences. Empty: that of the API server."),
     KUBECONFIG,
-    key("allowed_node_label_keys", TEXTS, Absent("none"), "Labels of the node that become selectors."),
+    key("allowed_node_label_keys", TEXTS, Absent("none"), "Labels of the Kubernetes node that become selectors."),
     key("allowed_pod_label_keys", TEXTS, Absent("none"), "Labels of the agent's pod that become selectors."),
-    key("use_pod_uid_for_agent_id", Kind::Bool, Absent("`false`"), "The agent's SPIFFE ID ends with `pod/POD_UID` instead of the node's UID."),
+    key("use_pod_uid_for_agent_id", Kind::Bool, Absent("`false`"), "The agent's SPIFFE ID ends with `pod/POD_UID` instead of the Kubernetes node's UID."),
 ];
 
 #[rustfmt::skip]
@@ -95,7 +95,7 @@ const REGISTRAR_KEYS: &[Key] = &[
     key("enforce_departments", Kind::Bool, Absent("`false`"), "Writes no entry that breaks the [limits of its department](reference/registrar.md#departments). Otherwise such an entry only causes a warning."),
     key("watch_classless", Kind::Bool, Absent("`false`"), "Resources without a `className` apply too."),
     key("ignore_namespaces", TEXTS, Absent("`kube-system`, `kube-public`, `spire-system`"), "Pods get no entries if one of these regular expressions matches a part of the name of their namespace."),
-    key("parent_id_template", Kind::Text { bytes_max: 4_096 }, Absent("the `k8s_psat` agent of the pod's node"), "Template of the parent ID of a pod's entries."),
+    key("parent_id_template", Kind::Text { bytes_max: 4_096 }, Absent("the `k8s_psat` agent of the pod's Kubernetes node"), "Template of the parent ID of a pod's entries."),
 ];
 
 #[rustfmt::skip]
@@ -139,7 +139,7 @@ pub(super) fn read(file: &mut ConfigFile, trust_domain: Option<&TrustDomain>, ow
     file.check(ATTESTED, attested_clusters.iter().try_for_each(check_accounts));
 
     let registrars = file.or(REGISTRARS, tables(CLUSTERS_MAX, REGISTRAR_KEYS), "[]",
-        "Kubernetes clusters whose pods get [entries from custom resources](reference/registrar.md). Must be the same on every node, because the leader runs the registrars.");
+        "Kubernetes clusters whose pods get [entries from custom resources](reference/registrar.md). Must be the same on every server, because the leader runs the registrars.");
     let registrars = registrars.into_iter().filter_map(|raw| file.check(REGISTRARS, Settings::new(raw, trust_domain?)));
     let registrars: Vec<_> = registrars.collect();
     file.check(REGISTRARS, check_names(registrars.iter().map(|registrar| &registrar.name)));
@@ -156,7 +156,7 @@ pub(super) fn read(file: &mut ConfigFile, trust_domain: Option<&TrustDomain>, ow
     let bundle_sync_seconds = if bundle_config_maps.is_empty() { 0 } else { u32::try_from(sync_time.as_secs()).unwrap_or(SYNC_SECONDS_MAX) };
 
     let name = file.optional(STATEFUL_SET, text(320), "none",
-        "`NAMESPACE/NAME` of the StatefulSet that runs the servers. [Its pods become the members](reference/helm-chart.md#members-and-volumes), without tokens.");
+        "`NAMESPACE/NAME` of the StatefulSet that runs the servers. [Its pods join the cluster](reference/helm-chart.md#members-and-volumes), without tokens.");
     let kubeconfig = file.optional("kubernetes.stateful_set.kube_config_file", path(), "the pod's service account", KUBECONFIG.meaning);
     let stateful_set = name.and_then(|name| file.check(STATEFUL_SET, stateful_set(&name, kubeconfig, own?, cluster)));
     Kubernetes { attested_clusters, registrars, bundle_config_maps, bundle_sync_seconds, stateful_set }

@@ -77,9 +77,9 @@ pub(super) fn read(file: &mut ConfigFile) -> NodeAttestors {
 #[rustfmt::skip]
 fn x509pop(file: &mut ConfigFile) -> Option<X509PopConfig> {
     let mode = file.optional("node_attestors.x509pop.mode", one_of(&["external_pki", "spiffe"]), "`\"external_pki\"`; without the section, `x509pop` is disabled",
-        "`external_pki`: the nodes' certificates must chain to a root in `ca_bundle_path`. `spiffe`: nodes exchange X.509-SVIDs of this trust domain, signed by this cluster, for agent SVIDs.");
+        "`external_pki`: the hosts' certificates must chain to a root in `ca_bundle_path`. `spiffe`: hosts exchange X.509-SVIDs of this trust domain, signed by this cluster, for agent SVIDs.");
     let ca_bundle_path = file.optional("node_attestors.x509pop.ca_bundle_path", path(), "this or `ca_bundle_paths` is required in mode `external_pki`",
-        "PEM file with the roots of the nodes' certificates. Read when the server starts.");
+        "PEM file with the roots of the hosts' certificates. Read when the server starts.");
     let ca_bundle_paths = file.optional("node_attestors.x509pop.ca_bundle_paths", texts(64), "none",
         "Several such files, instead of `ca_bundle_path`.");
     let spiffe_prefix = file.optional("node_attestors.x509pop.spiffe_prefix", text(1_024), "`\"/spire-exchange/\"`",
@@ -87,11 +87,11 @@ fn x509pop(file: &mut ConfigFile) -> Option<X509PopConfig> {
     let agent_path_template = file.optional("node_attestors.x509pop.agent_path_template", text(4_096), "`/{{ .PluginName }}/{{ .Fingerprint }}`, or `/{{ .PluginName }}/{{ .SVIDPathTrimmed }}` in mode `spiffe`",
         "Template of the agent's path below `/spire/agent`; see [path templates](reference/configuration.md#path-templates).");
     let max_intermediates = file.optional("node_attestors.x509pop.max_intermediates", integer(1, 32), "`4`",
-        "Most intermediate certificates that a node may send.");
+        "Most intermediate certificates that a host may send.");
     let max_rsa_key_size = file.optional("node_attestors.x509pop.max_rsa_key_size", integer(1, 8_192), "`8192`",
-        "Largest RSA key, in bits, in the certificates that a node sends.");
+        "Largest RSA key, in bits, in the certificates that a host sends.");
     let verify_client_ip = file.optional("node_attestors.x509pop.verify_client_ip", boolean(), "`false`",
-        "Requires that the node's IP address is a subject alternative name of its certificate.");
+        "Requires that the host's IP address is a subject alternative name of its certificate.");
     if !file.has_section(SECTION) {
         return None;
     }

@@ -47,12 +47,12 @@ const INTERMEDIATE_DIVISOR: u32 = 6;
 #[rustfmt::skip]
 pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Option<Config> {
     let trust_domain = file.required("trust_domain", text(255),
-        "Name of the trust domain, without `spiffe://`. Must be the same on every node, and cannot be changed later.");
+        "Name of the trust domain, without `spiffe://`. Must be the same on every server, and cannot be changed later.");
     let trust_domain = trust_domain.and_then(|name| file.check("trust_domain", TrustDomain::parse(&name)));
     let data_dir = file.required("data_dir", path(),
-        "Directory of this node's state. Created with mode 0700, with its parents. Only one process can use it at a time.");
+        "Directory of this server's state. Created with mode 0700, with its parents. Only one process can use it at a time.");
     let region = file.optional("region", text(63), "none",
-        "Name of the [region](guides/regions.md) that this node is in. Agents with the same `region` prefer it.");
+        "Name of the [region](guides/regions.md) that this server is in. Agents with the same `region` prefer it.");
     let log_level = file.or("log_level", one_of(&["panic", "fatal", "error", "warn", "info", "debug", "trace"]), "\"info\"",
         "Lowest severity that is logged. Nothing is logged as `panic` or `fatal`, so these two silence the log.");
     let log_format = file.or("log_format", one_of(&["text", "json"]), "\"text\"",
@@ -68,7 +68,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     }).collect();
     let plugins = chancery_plugin::read_config(file, chancery_plugin::Program::Server);
     let api_address = file.or("api.address", bind(), "\"0.0.0.0:8081\"",
-        "Address of the agent port. The port is open only while the node has a server SVID.");
+        "Address of the agent port. The port is open only while the server has a valid SVID of its own.");
     let api = api(file, api_address);
     let tls = chancery_tls::Policy::read(file);
     let web_tls = tls.read_web(file);
@@ -78,29 +78,29 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
             "Most SVIDs that may wait to be signed, for each of: renewals of agents, SVIDs of workloads, attestations. Further calls are refused, with the time after which to retry ([overload](reference/pacing.md))."),
         renewal_window: RenewalWindow {
             share_percent: file.or("pacing.renewal_share", integer(1, 100), "25",
-                "Percentage of this node's signing capacity that agents may use to replace the SVIDs of a tainted authority."),
+                "Percentage of this server's signing capacity that agents may use to replace the SVIDs of a tainted authority."),
             window_max: file.or("pacing.renewal_window_max", duration(Duration::ZERO, DAY), "\"2m\"",
                 "Longest time over which agents spread these replacements. `\"0s\"`: all at once."),
         },
     };
     let peer_address = file.or("peer.address", bind(), "\"127.0.0.1:8082\"",
-        "Address of the peer port, where the other nodes of the cluster connect.");
+        "Address of the peer port, where the other servers of the cluster connect.");
     let peer_advertise = file.optional("peer.advertise", address(), "`peer.address`; required if that is a wildcard",
-        "Address at which the other nodes reach `peer.address`.");
+        "Address at which the other servers reach `peer.address`.");
     let peer_advertise = advertised(file, "peer", peer_address, peer_advertise);
     let cluster = cluster(file);
     let raft = Raft {
         profile: file.or("raft.profile", one_of(&["lan", "wan"]), "\"lan\"",
-            "Raft timers. `lan`: the leader sends a heartbeat every 250 ms, and the others elect a new leader 750 to 900 ms after the last one. `wan`: ten times as long. `lan` also suits [voters in several regions](guides/regions.md#latency-and-bandwidth). Must be the same on every node."),
+            "Raft timers. `lan`: the leader sends a heartbeat every 250 ms, and the others elect a new leader 750 to 900 ms after the last one. `wan`: ten times as long. `lan` also suits [voters in several regions](guides/regions.md#latency-and-bandwidth). Must be the same on every server."),
         snapshot_after_entries: file.or("raft.snapshot_after_entries", integer(100, 10_000_000), "20000",
             "Number of log entries after which the next snapshot is taken."),
         entries_kept_after_snapshot: file.or("raft.entries_kept_after_snapshot", integer(0, 10_000_000), "5000",
-            "Log entries kept after a snapshot, so that a node that was down briefly does not need the snapshot."),
+            "Log entries kept after a snapshot, so that a server that was down briefly does not need the snapshot."),
     };
     let mib = |mib: u64| mib << 20;
     let storage = Storage {
         min_free: mib(file.or("storage.min_free_mib", integer(16, 1_048_576), "256",
-            "Free disk space for `data_dir`, in MiB, below which this node refuses writes with `ResourceExhausted`. It still signs. Below a quarter of this value (at most 64 MiB) nothing is written at all: the Raft log waits for space. While the reserve file is missing, its size counts as used.")),
+            "Free disk space for `data_dir`, in MiB, below which this server refuses writes with `ResourceExhausted`. It still signs. Below a quarter of this value (at most 64 MiB) nothing is written at all: the Raft log waits for space. While the reserve file is missing, its size counts as used.")),
         reserve: mib(file.or("storage.reserve_mib", integer(0, 1_048_576), "192",
             "Size in MiB of the file `reserve` in `data_dir`. The server deletes it at a start with less free space than this, and creates it again when there is space. Opening the store can need as much space as its write-ahead log, a little over 128 MiB at most. 0: no reserve.")),
     };
@@ -108,10 +108,10 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
     let issuance = issuance(file);
     let agents = Agents {
         return_within: file.optional("agents.return_within", duration(Duration::ZERO, 365 * DAY), "agents cannot return",
-            "For this long after its SVID has expired, `chancery-agent` may [return](guides/agent/return.md) with the key of that SVID, without a new join token. Set the same on every node.")
+            "For this long after its SVID has expired, `chancery-agent` may [return](guides/agent/return.md) with the key of that SVID, without a new join token. Set the same value on every server.")
             .map_or(0, |window| u32::try_from(window.as_secs()).unwrap_or(u32::MAX)),
         prune_expired_for: file.optional("agents.prune_expired_for", duration(SECOND, 3_653 * DAY), "agents are not pruned",
-            "Evicts agents whose SVID expired this long ago; checked every hour. Banned agents stay. Must be the same on every node, because the leader evicts. SPIRE: `prune_attested_nodes_expired_for`."),
+            "Evicts agents whose SVID expired this long ago; checked every hour. Banned agents stay. Must be the same on every server, because the leader evicts. SPIRE: `prune_attested_nodes_expired_for`."),
         prune_batch_size: file.or("agents.prune_batch_size", integer(1, 100_000), "1000",
             "Most agents that are evicted at a time. SPIRE: `prune_attested_nodes_batch_size`."),
         prune_tofu: file.or("agents.prune_tofu", boolean(), "false",
@@ -137,7 +137,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
         live: file.or("health.live_path", text(256), "\"/live\"",
             "Path of the liveness check: whether the process responds."),
         ready: file.or("health.ready_path", text(256), "\"/ready\"",
-            "Path of the readiness check: whether this node can issue SVIDs."),
+            "Path of the readiness check: whether this server can issue SVIDs."),
     };
     check_health_paths(file, &health_paths);
     check_listeners(file, api_address, peer_address, metrics, health);
@@ -199,10 +199,10 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &crate::Overrides) -> Opt
 #[rustfmt::skip]
 fn api(file: &mut ConfigFile, listen: SocketAddr) -> Option<Api> {
     let advertise = file.optional("api.advertise", address(), "`api.address`; required if that is a wildcard",
-        "Address at which agents and other members reach `api.address`. Members and Chancery's agents learn it from the cluster.");
+        "Address at which agents and other servers reach `api.address`. Servers and Chancery's agents learn it from the cluster.");
     let advertise = advertised(file, "api", listen, advertise);
     let external_address = file.optional("api.external_address", address(), "none",
-        "Address at which clients in other networks reach the cluster, such as a load balancer that passes TLS through. Invitations and enrolments name it [instead of the members](reference/invitations.md#addresses).");
+        "Address at which clients in other networks reach the cluster, such as a load balancer that passes TLS through. Invitations and enrolments name it [instead of the servers](reference/invitations.md#addresses).");
     let admin_socket = file.or("api.admin_socket", path(), "\"/tmp/spire-server/private/api.sock\"",
         "Unix socket for administration (mode 0770). The default is where SPIRE's command line looks. Its directory and all parent directories must belong to root or the server's user. Below a directory that everybody can write to, such as `/tmp`, `chancery` commands accept only a server that runs as root or as the caller.");
     check_socket(file, &admin_socket);
@@ -240,13 +240,13 @@ fn api(file: &mut ConfigFile, listen: SocketAddr) -> Option<Api> {
 fn cluster(file: &mut ConfigFile) -> Cluster {
     let cluster = Cluster {
         peers: file.or("cluster.peers", addresses(7), "[]",
-            "`peer.advertise` of every node that forms the new cluster, including this one; an odd number, and the same list on each node. Empty: the node waits for `chancery cluster init` or joins with a token."),
-        secret_file: file.optional("cluster.secret_file", path(), "required if `cluster.peers` has more than one node",
-            "File with the shared secret (at least 16 bytes) by which the listed nodes authenticate each other when they form the cluster."),
-        join_token_file: file.optional("cluster.join_token_file", path(), "none: the node forms a cluster by `cluster.peers` or `chancery cluster init`",
-            "File with a token from `chancery cluster token`. Read only while this node belongs to no cluster."),
+            "`peer.advertise` of every server that forms the new cluster, including this one; an odd number, and the same list on each server. Empty: the server waits for `chancery cluster init` or joins with a token."),
+        secret_file: file.optional("cluster.secret_file", path(), "required if `cluster.peers` has more than one server",
+            "File with the shared secret (at least 16 bytes) by which the listed servers authenticate each other when they form the cluster."),
+        join_token_file: file.optional("cluster.join_token_file", path(), "none: the server forms a cluster by `cluster.peers` or `chancery cluster init`",
+            "File with a token from `chancery cluster token`. Read only while this server belongs to no cluster."),
         auto_promote: file.or("cluster.auto_promote", boolean(), "true",
-            "Promotes this node to a voter after it has joined and caught up, as soon as that gives an odd number of voters. `false`: it stays a learner until `chancery cluster promote`."),
+            "Promotes this server to a voter after it has joined and caught up, as soon as that gives an odd number of voters. `false`: it stays a learner until `chancery cluster promote`."),
         leader_region: file.optional("cluster.leader_region", text(63), "none: any voter may lead",
             "[Keeps the leader](guides/regions.md#keep-the-leader-in-a-region) among the voters with this `region`, while one of them is healthy. Must be the same on every voter."),
     };
@@ -274,11 +274,11 @@ fn issuance(
     file: &mut ConfigFile,
 ) -> impl FnOnce(&mut ConfigFile, Option<&Keys>, Option<&Upstream>) -> Issuance + use<> {
     let mode: Option<String> = file.optional("issuance.mode", one_of(&["direct", "intermediate"]), "`\"direct\"`",
-        "Which key signs X.509-SVIDs. `direct`: the authority's key. `intermediate`: a short-lived CA key in each node's memory, so that nodes can sign X.509-SVIDs while the HSM is unavailable ([issuance modes](concepts/authorities.md#issuance-modes)). Used when the cluster is created; later change it with `chancery issuance mode`.");
+        "Which key signs X.509-SVIDs. `direct`: the authority's key. `intermediate`: a short-lived CA key in each server's memory, so that servers can sign X.509-SVIDs while the HSM is unavailable ([issuance modes](concepts/authorities.md#issuance-modes)). Used when the cluster is created; later change it with `chancery issuance mode`.");
     let authority_scope: Option<String> = file.optional("issuance.authority_scope", one_of(&["shared", "per-node"]), "`\"shared\"` with keys in an HSM or with `keys.plugin.shared`, otherwise `\"per-node\"`",
-        "`shared`: all nodes use the same authorities, with keys in an HSM or a plugin that each node can reach. `per-node`: each node has its own ([authority scope](concepts/authorities.md#authority-scope)). Used when the cluster is created; later change it with `chancery localauthority migrate`.");
+        "`shared`: all servers use the same authorities, with keys in an HSM or a plugin that each server can reach. `per-node`: each server has its own ([authority scope](concepts/authorities.md#authority-scope)). Used when the cluster is created; later change it with `chancery localauthority migrate`.");
     let intermediate_ttl = file.optional("issuance.intermediate_ttl", duration(5 * SECOND, 7 * DAY), "`\"24h\"`, or a sixth of `issuance.ca_ttl` if that is shorter",
-        "Lifetime of a node's intermediate CA, which is renewed after 40 to 50 % of it. At most 168h and a sixth of `issuance.ca_ttl`.");
+        "Lifetime of a server's intermediate CA, which is renewed after 40 to 50 % of it. At most 168h and a sixth of `issuance.ca_ttl`.");
     let agent_ttl = file.or("issuance.agent_ttl", duration(5 * SECOND, 30 * DAY), "\"1h\"",
         "Lifetime of an agent's SVID.");
     let default_x509_svid_ttl = file.or("issuance.default_x509_svid_ttl", duration(5 * SECOND, 365 * DAY), "\"1h\"",
@@ -286,35 +286,35 @@ fn issuance(
     let default_jwt_svid_ttl = file.or("issuance.default_jwt_svid_ttl", duration(5 * SECOND, DAY), "\"5m\"",
         "Lifetime of a JWT-SVID if its entry sets none.");
     let server_svid_ttl = file.or("issuance.server_svid_ttl", duration(5 * SECOND, 30 * DAY), "\"24h\"",
-        "Lifetime of this node's server SVID, which is renewed after half of it.");
+        "Lifetime of this server's own SVID, which is renewed after half of it.");
     let ca_ttl = file.optional("issuance.ca_ttl", duration(30 * SECOND, 3_653 * DAY), "`\"24h\"` with keys in memory, on disk or in a plugin; `\"8760h\"` with keys in an HSM, or `\"168h\"` if a parent cluster signs them",
         "Lifetime of a new authority. An SVID expires no later than the authority that signed it.");
     let stale_issuance_limit = file.optional("issuance.stale_issuance_limit", duration(Duration::ZERO, 30 * DAY), "`\"10m\"`, or `issuance.agent_ttl` if that is shorter",
-        "Time since a quorum last confirmed this node's state after which the node stops issuing. At most `issuance.agent_ttl`. `\"0s\"` is strict: every SVID needs a confirmation made after its request arrived.");
+        "Time since a quorum last confirmed this server's state after which the server stops issuing. At most `issuance.agent_ttl`. `\"0s\"` is strict: every SVID needs a confirmation made after its request arrived.");
     let ca_key_type = file.or("issuance.ca_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "\"ec-p256\"",
-        "Key type of new authorities. For JWT authorities, `issuance.jwt_key_type` can name another one. A change applies from the next authority. Set the same on every node, because the node that creates a key uses its own configuration.");
+        "Key type of new authorities. For JWT authorities, `issuance.jwt_key_type` can name another one. A change applies from the next authority. Set the same value on every server, because the server that creates a key uses its own configuration.");
     let intermediate_key_type = file.or("issuance.intermediate_key_type", one_of(&["ec-p256", "ec-p384"]), "\"ec-p256\"",
-        "[Key type](reference/key-types.md) of this node's intermediate CA. Set the same on every node.");
+        "[Key type](reference/key-types.md) of this server's intermediate CA. Set the same value on every server.");
     let jwt_key_type = file.optional("issuance.jwt_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "`issuance.ca_key_type`",
-        "Key type of new JWT authorities, which decides whether JWT-SVIDs are signed with ES256, ES384 or RS256. Some relying parties, such as Microsoft Entra ID, accept RS256 only. A change applies from the next JWT authority ([change it](reference/oidc.md#key-type)). Set the same on every node.");
+        "Key type of new JWT authorities, which decides whether JWT-SVIDs are signed with ES256, ES384 or RS256. Some relying parties, such as Microsoft Entra ID, accept RS256 only. A change applies from the next JWT authority ([change it](reference/oidc.md#key-type)). Set the same value on every server.");
     let jwt_issuer: Option<String> = file.optional("issuance.jwt_issuer", text(2_048), "no `iss` claim",
         "`iss` claim of JWT-SVIDs; for OIDC discovery, the provider's URL.");
     let always_answer_polls = file.or("issuance.always_answer_polls", boolean(), "false",
-        "Whether a node without a quorum answers the polls of SPIRE's agents even if a majority may run elsewhere. They then keep renewing X.509-SVIDs, but a node that is cut off can give them deleted entries and revoked keys again.");
+        "Whether a server without a quorum answers the polls of SPIRE's agents even if a majority may run elsewhere. They then keep renewing X.509-SVIDs, but a server that is cut off can give them deleted entries and revoked keys again.");
     let disable_jwt_svids = file.or("issuance.disable_jwt_svids", boolean(), "false",
-        "Disables JWT-SVIDs: requests for them are refused, and no JWT authority is created. Must be the same on every node.");
+        "Disables JWT-SVIDs: requests for them are refused, and no JWT authority is created. Must be the same on every server.");
     let enable_wit_svids = file.or("issuance.enable_wit_svids", boolean(), "false",
-        "Issues [WIT-SVIDs](reference/wit.md), with authorities of their own. Experimental: the standard may change. Must be the same on every node.");
+        "Issues [WIT-SVIDs](reference/wit.md), with authorities of their own. Experimental: the standard may change. Must be the same on every server.");
     let default_wit_svid_ttl = file.or("issuance.default_wit_svid_ttl", duration(5 * SECOND, 30 * DAY), "\"1h\"",
         "Lifetime of a WIT-SVID if its entry sets none.");
     let wit_key_type = file.optional("issuance.wit_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048", "rsa-4096"]), "`issuance.ca_key_type`",
-        "Key type of new WIT authorities. A change applies from the next one. Set the same on every node.");
+        "Key type of new WIT authorities. A change applies from the next one. Set the same value on every server.");
     let wit_issuer = file.optional("issuance.wit_issuer", text(2_048), "no `iss` claim",
         "`iss` claim of WIT-SVIDs. Those of a swarm have the swarm's issuer.");
     let enable_wags = file.or("issuance.enable_wags", boolean(), "false",
-        "Issues Workload Authorization Grants for [swarms](reference/swarms.md), with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Experimental: the draft may change. Must be the same on every node.");
+        "Issues Workload Authorization Grants for [swarms](reference/swarms.md), with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Experimental: the draft may change. Must be the same on every server.");
     let enable_access_tokens = file.or("issuance.enable_access_tokens", boolean(), "false",
-        "Issues [OAuth access tokens](reference/access-tokens.md) for swarms, with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Must be the same on every node.");
+        "Issues [OAuth access tokens](reference/access-tokens.md) for swarms, with authorities of their own and keys of `issuance.jwt_key_type`. Needs `issuance.jwt_issuer`. Must be the same on every server.");
     let user_issuer_ca_file = file.optional("issuance.user_issuer_ca_file", path(), "the system's CAs",
         "PEM file with the CA certificates of the [identity providers of swarms](reference/access-tokens.md#the-identity-provider). Restart the server after a change.");
     let ca_subject = ca_subject(file);

@@ -31,15 +31,15 @@ pub struct Recovery {
 #[rustfmt::skip]
 pub(super) fn read(file: &mut ConfigFile, cluster: &Cluster) -> Option<Recovery> {
     let cluster_id = file.optional(CLUSTER_ID, text(64), "no recovery",
-        "ID of a cluster that its servers [replace when they start](runbooks/recovery-on-kubernetes.md#how-it-works). Has no effect on a node of any other cluster.");
+        "ID of a cluster that its servers [replace when they start](runbooks/recovery-on-kubernetes.md#how-it-works). Has no effect on a server of any other cluster.");
     let node = file.optional(NODE, address(), "required with `recovery.cluster_id`",
-        "The address in `cluster.peers` of the node that recovers or restores. The others set their data aside and join it.");
-    let backup_file = file.optional("recovery.backup_file", path(), "the node recovers from its own data",
-        "Backup that this node restores. It waits until the file exists.");
+        "The address in `cluster.peers` of the server that recovers or restores. The others set their data aside and join it.");
+    let backup_file = file.optional("recovery.backup_file", path(), "the server recovers from its own data",
+        "Backup that this server restores. It waits until the file exists.");
     let short_store = file.or("recovery.short_store", boolean(), "false",
         "Recovers from a store that has lost data, as `cluster recover -shortStore` does.");
-    let audit_archive = file.optional("recovery.audit_archive", path(), "only the node's own audit log",
-        "Folder with an archive or with copies of audit logs, from which the node also applies later locks, bans, suspensions and revocations.");
+    let audit_archive = file.optional("recovery.audit_archive", path(), "only the server's own audit log",
+        "Folder with an archive or with copies of audit logs, from which the server also applies later locks, bans, suspensions and revocations.");
     let skip_replay = file.or("recovery.skip_replay", boolean(), "false",
         "Does not apply later locks, bans, suspensions and revocations, as `backup restore -skipReplay`.");
     let other_peers = file.or("recovery.other_peers", addresses(64), "[]",

@@ -18,7 +18,7 @@ use super::{Keys, Problem, Switch};
 #[rustfmt::skip]
 pub(super) fn read(file: &mut ConfigFile, keys: Option<&Keys>, plugins: &[PluginConfig]) -> Option<Settings> {
     let authority = file.or("upstream.authority", one_of(&["self", "disk", "pkcs11", "parent", "vault", "plugin", "manual"]), "\"self\"",
-        "Upstream CA that signs this cluster's authorities ([upstream CAs](reference/upstream.md)). `self`: none, each authority is a root. `disk`, `pkcs11`: an existing CA, with its key in a file or in the token of `keys.pkcs11`. `manual`: an [offline CA](reference/upstream.md#an-offline-ca). `parent`: a parent cluster, Chancery or SPIRE. `vault`: Vault or OpenBao. `plugin`: an [UpstreamAuthority plugin](reference/plugins.md#upstreamauthority). Must be the same on every node.");
+        "Upstream CA that signs this cluster's authorities ([upstream CAs](reference/upstream.md)). `self`: none, each authority is a root. `disk`, `pkcs11`: an existing CA, with its key in a file or in the token of `keys.pkcs11`. `manual`: an [offline CA](reference/upstream.md#an-offline-ca). `parent`: a parent cluster, Chancery or SPIRE. `vault`: Vault or OpenBao. `plugin`: an [UpstreamAuthority plugin](reference/plugins.md#upstreamauthority). Must be the same on every server.");
     let authority = Switch::new("upstream.authority", authority);
     let disk = disk(file, &authority);
     let token = token(file, &authority, keys);
@@ -88,9 +88,9 @@ fn parent(file: &mut ConfigFile, authority: &Switch) -> Option<ParentSettings> {
     let name = file.optional("upstream.parent.name", text(64), "none",
         "Name of this cluster in the parent's list of downstream clusters.");
     let socket = file.optional("upstream.parent.workload_api_socket", path(), "this or `trust_bundle_path` is required with `upstream.authority = \"parent\"`",
-        "Workload API socket of a local agent of the parent, which gives this node the X.509-SVID of a downstream entry.");
-    let trust_bundle = file.optional("upstream.parent.trust_bundle_path", path(), "none: the node uses a local agent's SVID",
-        "PEM file with the parent's root certificates, used to verify the first connection. With this key the node attests to the parent directly and needs no agent; the parent needs a downstream entry with the node's SPIFFE ID as parent ID.");
+        "Workload API socket of a local agent of the parent, which gives this server the X.509-SVID of a downstream entry.");
+    let trust_bundle = file.optional("upstream.parent.trust_bundle_path", path(), "none: the server uses a local agent's SVID",
+        "PEM file with the parent's root certificates, used to verify the first connection. With this key the server attests to the parent directly and needs no agent; the parent needs a downstream entry with the server's SPIFFE ID as parent ID.");
     let join_token = file.optional("upstream.parent.join_token_file", path(), "this or `x509pop` is required with `trust_bundle_path`",
         "File with a join token of the parent. Used once; you can delete it afterwards.");
     let x509pop = x509pop(file);
@@ -135,11 +135,11 @@ fn parent(file: &mut ConfigFile, authority: &Switch) -> Option<ParentSettings> {
 fn x509pop(file: &mut ConfigFile) -> Option<[Option<PathBuf>; 3]> {
     let files = [
         file.optional("upstream.parent.x509pop.private_key_path", path(), "required if the section is set",
-            "PEM file with the private key of the certificate with which this node attests to the parent."),
+            "PEM file with the private key of the certificate with which this server attests to the parent."),
         file.optional("upstream.parent.x509pop.certificate_path", path(), "required if the section is set",
             "PEM file with that certificate."),
         file.optional("upstream.parent.x509pop.intermediates_path", path(), "none",
-            "PEM file with the intermediate certificates between it and a root that the parent accepts for nodes."),
+            "PEM file with the intermediate certificates between it and a root that the parent accepts for node attestation."),
     ];
     file.has_section("upstream.parent.x509pop").then_some(files)
 }

@@ -52,7 +52,7 @@ pub(super) fn read(file: &mut ConfigFile, authority: &Switch) -> Option<VaultSet
 #[rustfmt::skip]
 fn token(file: &mut ConfigFile) -> Option<VaultAuth> {
     let token = file.optional("upstream.vault.token_auth.token_file", path(), "one auth method is required with `upstream.authority = \"vault\"`",
-        "File with a Vault token. The node renews the token if it is renewable. All files of `upstream.vault` are read at each use.");
+        "File with a Vault token. The server renews the token if it is renewable. All files of `upstream.vault` are read at each use.");
     token.map(VaultAuth::Token)
 }
 

@@ -99,7 +99,7 @@ pub(super) const DECLARED: &[(&str, &str, &str, &str)] = &[
         CA_PREPARE,
         "counter",
         "`status`",
-        "X.509 authorities created on this node.",
+        "X.509 authorities created on this server.",
     ),
     (
         CA_PREPARE_TIME,
@@ -111,7 +111,7 @@ pub(super) const DECLARED: &[(&str, &str, &str, &str)] = &[
         KEY_PREPARE,
         "counter",
         "`status`",
-        "JWT authorities created on this node.",
+        "JWT authorities created on this server.",
     ),
     (
         KEY_PREPARE_TIME,
@@ -123,19 +123,19 @@ pub(super) const DECLARED: &[(&str, &str, &str, &str)] = &[
         CA_ACTIVATE,
         "counter",
         "",
-        "X.509 authorities that this node activated.",
+        "X.509 authorities that this server activated.",
     ),
     (
         KEY_ACTIVATE,
         "counter",
         "",
-        "JWT authorities that this node activated.",
+        "JWT authorities that this server activated.",
     ),
     (
         PRUNED,
         "counter",
         "",
-        "Expired authorities that this node removed from the bundle.",
+        "Expired authorities that this server removed from the bundle.",
     ),
     (
         FETCH,

@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
     chancery audit archive /srv/audit -follow\n  \
     chancery audit search -dir /srv/audit -spiffeID spiffe://example.org/web\n  \
     chancery audit verify /srv/audit\n\n\
-    The exit code is 1 if a node did not answer, or if events were lost since the last run.")]
+    The exit code is 1 if a server did not answer, or if events were lost since the last run.")]
 pub struct Flags {
     /// The folder of the archive; it is created if it is missing
     #[arg(value_name = "DIR", value_parser = chancery_cli::not_stdout())]

@@ -43,7 +43,7 @@ pub struct Tail {
 #[command(after_help = "Examples:\n  \
     chancery audit export -since 2026-01-01 -until 2026-01-31 > january.jsonl\n  \
     chancery audit export -cursor /var/lib/siem/chancery.cursor >> /var/log/siem/chancery.jsonl\n\n\
-    Without -log it prints all logs, with the checkpoints. The exit code is 1 if a node did not answer; the next \
+    Without -log it prints all logs, with the checkpoints. The exit code is 1 if a server did not answer; the next \
     run with the same cursor gets its events.")]
 pub struct Export {
     /// Earliest time: 2026-01-31T12:00:00Z, a day in UTC like 2026-01-31, or an age like 90m or 7d

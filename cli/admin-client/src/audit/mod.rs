@@ -28,15 +28,15 @@ use crate::session::Session;
 /// The verbs of `audit`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Finds events in the logs of all nodes
+    /// Finds events in the logs of all servers
     Search(search::Search),
     /// Shows who received a certificate or token, and who allowed that
     Trace(trace::Trace),
-    /// Prints the last events of all nodes as JSON Lines
+    /// Prints the last events of all servers as JSON Lines
     Tail(export::Tail),
-    /// Prints the events of all nodes as JSON Lines, for a SIEM
+    /// Prints the events of all servers as JSON Lines, for a SIEM
     Export(export::Export),
-    /// Copies the signed logs of all nodes into a folder, or adds their new events to it
+    /// Copies the signed logs of all servers into a folder, or adds their new events to it
     Archive(archive::Flags),
     /// Prints the latest signed checkpoints, to keep them elsewhere
     Checkpoints(checkpoints::Checkpoints),

@@ -33,7 +33,7 @@ const DEPARTMENT_FIELDS: [&str; 4] = ["department", "id", "spiffe_id", "prefix"]
     chancery audit search -entry 5fee2e4a-1fe3-4bf3-b4f0-55eaf268c12a -log admin\n  \
     chancery audit search -actor uid:1000 -since 7d -output json\n\n\
     An event must meet all flags. With a flag that names an identity, a credential or an entry, -since also \
-    finds SVIDs that were issued earlier and were still valid then. The exit code is 1 if a node did not answer.")]
+    finds SVIDs that were issued earlier and were still valid then. The exit code is 1 if a server did not answer.")]
 #[command(mut_arg("all_contexts", |flag| flag.conflicts_with("dirs")))]
 pub struct Search {
     /// SPIFFE ID that was issued, registered or attested

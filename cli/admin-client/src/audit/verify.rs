@@ -21,17 +21,17 @@ use crate::{output, text};
 #[command(after_help = "Examples:\n  \
     chancery audit verify copy/ -checkpoints checkpoints.txt\n  \
     chancery audit verify /var/lib/chancery/audit -partial\n\n\
-    The exit code is 1 if there is a problem. A user with a node's data directory can sign a changed log again; \
+    The exit code is 1 if there is a problem. A user with a server's data directory can sign a changed log again; \
     only checkpoints that were kept elsewhere show that.")]
 pub struct Verify {
-    /// Copies of the audit directories of all nodes, or folders that contain them
+    /// Copies of the audit directories of all servers, or folders that contain them
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<PathBuf>,
     /// Output of `audit checkpoints` or `audit export` that was saved before the copy was made; - reads
     /// standard input; may be repeated
     #[arg(long = "checkpoints", value_name = "FILE")]
     checkpoints: Vec<String>,
-    /// Accepts that the logs of some nodes are missing
+    /// Accepts that the logs of some servers are missing
     #[arg(long)]
     partial: bool,
     /// Output format

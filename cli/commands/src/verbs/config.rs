@@ -13,7 +13,7 @@ use clap::Subcommand;
 /// The verbs of `config`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Shows the values in force on all nodes
+    /// Shows the values in force on all servers
     #[command(after_help = "Examples:\n  chancery config show\n  chancery config show -changed")]
     Show {
         /// Only the keys that do not have their default
@@ -22,9 +22,9 @@ pub(crate) enum Verb {
         #[command(flatten)]
         common: Common,
     },
-    /// Checks the file of every node, and applies what needs no restart
+    /// Checks the file of every server, and applies what needs no restart
     #[command(after_help = "Example:\n  chancery config reload\n\n\
-        It applies administrators, sign-in providers, rate limits and lifetimes of SVIDs. It fails if it misses a node.")]
+        It applies administrators, sign-in providers, rate limits and lifetimes of SVIDs. It fails if it cannot reach every server.")]
     Reload {
         /// Only checks the files, and prints what would change
         #[arg(long = "dryRun")]

@@ -23,7 +23,7 @@ use crate::view::View;
 /// The verbs of `context`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Calls a cluster, and stores the addresses and keys of its nodes under a name
+    /// Calls a cluster, and stores the addresses and keys of its servers under a name
     Add(Box<Add>),
     /// Adds a context for the cluster of each department of a parent
     AddDepartments(Box<departments::AddDepartments>),
@@ -52,7 +52,7 @@ pub(crate) enum Verb {
     chancery context add prod -server chancery.example.org:8081 -trustBundle bundle.pem -use\n  \
     chancery context add prod -server 10.0.0.1:8081,10.0.0.2:8081 -workloadSocket /run/chancery-agent/public/api.sock\n\n\
     `chancery bundle show` on a server prints the trust bundle. It verifies only this first connection; later \
-    commands verify the keys of the nodes.")]
+    commands verify the keys of the servers.")]
 pub(crate) struct Add {
     /// Name of the context
     #[arg(value_name = "NAME")]

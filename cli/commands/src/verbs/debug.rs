@@ -18,7 +18,7 @@ pub(crate) enum Verb {
     /// Prints the server's uptime, its numbers of agents, entries and bundles, and its SVID
     #[command(after_help = "Example:\n  chancery debug getinfo -output json")]
     Getinfo(GetInfo),
-    /// Writes one archive for a bug report: status, settings, versions, metrics and recent log lines of all nodes
+    /// Writes one archive for a bug report: status, settings, versions, metrics and recent log lines of all servers
     Bundle(bundle::Flags),
 }
 

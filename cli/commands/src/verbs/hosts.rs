@@ -58,7 +58,7 @@ pub(crate) struct List {
     /// Only hosts of this department
     #[arg(long, value_name = "NAME")]
     department: Option<String>,
-    /// Only hosts that have not called a node for a minute
+    /// Only hosts that have not called a server for a minute
     #[arg(long)]
     offline: bool,
     /// Only hosts whose chancery-agent is older than the server

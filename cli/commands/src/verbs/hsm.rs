@@ -21,7 +21,7 @@ pub(crate) enum Verb {
     /// Initialises the configured token, unless it exists already
     ///
     /// The first uninitialised token of keys.pkcs11.module gets the label keys.pkcs11.token_label and
-    /// the user PIN of keys.pkcs11.pin_file. Run it on one node; run again, it changes nothing.
+    /// the user PIN of keys.pkcs11.pin_file. Run it on one server; run again, it changes nothing.
     Init(HsmInit),
     /// Makes the server try its PIN again, after the token refused one
     ///

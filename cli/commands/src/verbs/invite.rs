@@ -27,7 +27,7 @@ pub(crate) enum Verb {
         /// Number of servers
         #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
         count: u32,
-        /// ID of the member that the server replaces
+        /// Node ID of the server that the new one replaces
         #[arg(long, value_name = "ID", conflicts_with = "count")]
         replaces: Option<u64>,
         #[command(flatten)]
@@ -104,7 +104,7 @@ pub(crate) struct New {
     /// Lifetime of the invitation, at most 7d
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = lifetime)]
     ttl: u32,
-    /// Addresses at which the joiner reaches this cluster, separated by commas; by default api.external_address (not for servers), or those of the members
+    /// Addresses at which the invited machine or person reaches this cluster, separated by commas; by default api.external_address (except when you invite a server), or the servers' own addresses
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     address: Vec<HostPort>,
     #[command(flatten)]

@@ -13,9 +13,9 @@ use clap::{Args, Subcommand};
 pub(crate) enum Verb {
     /// Shows or sets which keys sign X.509-SVIDs, for the whole cluster
     ///
-    /// direct: the authority's own key signs every SVID. intermediate: each node has its own CA, in
+    /// direct: the authority's own key signs every SVID. intermediate: each server has its own CA, in
     /// memory and for a day at most, so that it can issue X.509-SVIDs while the token is
-    /// unavailable. A change is recorded in the audit log and applies to every node at once.
+    /// unavailable. A change is recorded in the audit log and applies to every server at once.
     Mode(Mode),
 }
 

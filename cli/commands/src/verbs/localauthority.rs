@@ -24,7 +24,7 @@ use crate::view::{Named, View};
 /// The subcommands of `localauthority`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Kind {
-    /// Lists the authorities of all kinds and nodes
+    /// Lists the authorities of all kinds and servers
     #[command(after_help = "Example:\n  chancery localauthority list")]
     List(Common),
     /// Shows an authority
@@ -65,10 +65,10 @@ pub(crate) enum Kind {
         after_help = "Example:\n  chancery localauthority access show"
     )]
     Access(Verb),
-    /// Shows or sets whether nodes share authorities or have their own
+    /// Shows or sets whether servers share authorities or have their own
     ///
-    /// shared: all nodes sign with the same keys, in a token that each of them can use. per-node:
-    /// each node has its own keys, in the backend that its [keys] names. The old authorities sign
+    /// shared: all servers sign with the same keys, in a token that each of them can use. per-node:
+    /// each server has its own keys, in the backend that its [keys] names. The old authorities sign
     /// until the new ones have taken over, so no identity is lost, and the change can be reverted
     /// at any time. The command waits and reports progress; the change also continues without it.
     Migrate(Migrate),

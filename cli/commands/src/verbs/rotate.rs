@@ -36,22 +36,22 @@ const FORCED_TIME: Duration = Duration::from_secs(60);
     It prepares new authorities, waits until agents, departments and partners can have them, and activates them. \
     The exit code is 1 if it has not finished; it then prints the command that continues.")]
 pub(crate) struct Rotate {
-    /// The keys may be stolen: also taints the old authorities, waits for their holders, and revokes them
+    /// The keys may be stolen: also taints the old authorities, waits until their SVIDs are replaced, and revokes them
     #[arg(long)]
     compromised: bool,
     /// Also revokes the JWT and WIT keys that the downstream server with this SPIFFE ID has published; may be repeated
     #[arg(long = "downstream", value_name = "ID", requires = "compromised")]
     downstream_ids: Vec<String>,
-    /// Ends a move to an HSM: taints the authorities whose keys were in files, waits for their holders, and revokes them
+    /// Ends a move to an HSM: taints the authorities whose keys were in files, waits until their SVIDs are replaced, and revokes them
     #[arg(long = "revokeFileKeys", conflicts_with = "compromised")]
     revoke_file_keys: bool,
     /// Rotates only this kind; may be repeated
     #[arg(long = "kind", value_name = "KIND", value_parser = ["x509", "jwt", "wit", "wag", "access"])]
     kinds: Vec<String>,
-    /// Time for all waits together; by default 2m, and without -compromised also the time for partners and kubelets
+    /// Longest total time to wait; by default 2m. Without -compromised, the default adds the time that federation partners and kubelets need to fetch the bundle
     #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
     wait: Option<Duration>,
-    /// Activates without departments, partners and nodes that are missing, and revokes after -wait in spite of holders
+    /// Activates even if departments, federation partners or servers are missing, and revokes after -wait even if old SVIDs are still in use
     #[arg(long)]
     force: bool,
     /// Continues the rotation with this ID, and keeps the authorities that it has created

@@ -15,7 +15,7 @@ use crate::view::{Named, View};
 /// The verbs of `token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Generates a join token
+    /// Generates a join token for an agent that you configure by hand; see also `invite host`
     Generate(Generate),
     /// Lists the unused join tokens, without their secrets; `invite revoke` revokes one
     #[command(after_help = "Example:\n  chancery token list")]

@@ -12,8 +12,8 @@ kinds! {
         runbook: "reference/agent.md#outages";
 
     REGION_UNAVAILABLE: "region_unavailable", Warning,
-        meaning: "No node of the agent's `region` is available, so the agent calls other nodes.",
-        remedy: "Run `chancery cluster status` on a server. Start the nodes of this region, or correct `region`.",
+        meaning: "No server of the agent's `region` is available, so the agent calls other servers.",
+        remedy: "Run `chancery cluster status` on a server. Start the servers of this region, or correct `region`.",
         runbook: "guides/regions.md#how-agents-select-nodes";
 
     SVID_REFUSED: "svid_refused", Warning,
@@ -50,7 +50,7 @@ kinds! {
         runbook: "reference/agent.md#stored-state";
 
     AGENT_REFUSED: "agent_refused", Critical,
-        meaning: "The agent cannot use its own SVID, and the cluster does not let it return. The agent keeps its key and retries.",
+        meaning: "The agent's own SVID is no longer usable, and the cluster refuses to give it a new one. The agent keeps its key and retries.",
         remedy: "Do what the cause says, or invite the host again.",
         runbook: "reference/agent.md#if-the-cluster-refuses-the-agent";
 

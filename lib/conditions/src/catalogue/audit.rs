@@ -2,8 +2,8 @@
 
 kinds! {
     AUDIT_FAILING: "audit_failing", Critical,
-        meaning: "Audit events cannot be written. They are lost, or with `audit.on_failure = \"refuse\"` the node refuses calls.",
-        remedy: "Free disk space for `audit.directory`, or correct its permissions. The node tries again every second.",
+        meaning: "Audit events cannot be written. They are lost, or with `audit.on_failure = \"refuse\"` the server refuses calls.",
+        remedy: "Free disk space for `audit.directory`, or correct its permissions. The server tries again every second.",
         runbook: "reference/audit.md#if-events-cannot-be-written";
     AUDIT_CHECKPOINTS_FAILING: "audit_checkpoints_failing", Warning,
         meaning: "Audit events are not synced, signed or deleted in time, or their checkpoints do not reach the Raft log.",
@@ -11,7 +11,7 @@ kinds! {
         runbook: "reference/audit.md#if-events-cannot-be-written";
     AUDIT_CHECKPOINTS_REFUSED: "audit_checkpoints_refused", Warning,
         meaning: "A downstream server reports checkpoints with unknown keys for a cluster that attached with another SPIFFE ID. They are not kept.",
-        remedy: "If both IDs belong to one cluster, give all its nodes the same ID and delete the entries of the other. Otherwise treat that server as compromised.",
+        remedy: "If both IDs belong to one cluster, give all its servers the same ID and delete the entries of the other. Otherwise treat that server as compromised.",
         runbook: "reference/audit.md#checkpoints-of-downstream-clusters";
     AUDIT_RETENTION_CUT: "audit_retention_cut", Warning,
         meaning: "Audit events were deleted before their time within the last hour, to leave room for the store on the same disk.",
@@ -31,6 +31,6 @@ kinds! {
         runbook: "reference/audit.md#retention";
     AUDIT_DAMAGED: "audit_damaged", Critical,
         meaning: "Files of the audit log were changed or deleted by something other than the server. The condition ends after a day or a restart.",
-        remedy: "Copy the audit directory, and run `chancery audit verify COPY -partial`. The node continues in a new segment.",
+        remedy: "Copy the audit directory, and run `chancery audit verify COPY -partial`. The server continues in a new segment.",
         runbook: "guides/audit.md#verify-a-copy";
 }

@@ -2,63 +2,63 @@
 
 kinds! {
     SIGNING_STOPPED: "signing_stopped", Critical,
-        meaning: "A node cannot sign a kind of credential: it has no valid authority for it, or cannot use that authority's key.",
-        remedy: "Resolve the node's other conditions first. If the key is lost, run `chancery localauthority KIND prepare`, then `chancery localauthority KIND activate -authorityID ID`.",
+        meaning: "A server cannot sign a kind of credential: it has no valid authority for it, or cannot use that authority's key.",
+        remedy: "Resolve the server's other conditions first. If the key is lost, run `chancery localauthority KIND prepare`, then `chancery localauthority KIND activate -authorityID ID`.",
         runbook: "runbooks/hsm.md#if-signing-stops";
     ISSUANCE_FAILING: "issuance_failing", Warning,
         meaning: "A request for an SVID failed in the last 15 seconds because of the key backend, a CredentialComposer plugin or an internal error.",
-        remedy: "Check the part that the cause names. The node's log has every failure.",
+        remedy: "Check the part that the cause names. The server's log has every failure.",
         runbook: "runbooks/hsm.md#if-signing-stops";
     SERVER_SVID_RENEWAL_FAILING: "server_svid_renewal_failing", Warning,
-        meaning: "A node cannot renew its server SVID. Its agent port closes when the current one expires.",
-        remedy: "Check the node's access to its keys, and its CredentialComposer plugins.",
+        meaning: "A server cannot renew its own SVID. Its agent port closes when the current one expires.",
+        remedy: "Check the server's access to its keys, and its CredentialComposer plugins.",
         runbook: "runbooks/hsm.md#if-signing-stops";
     SERVER_SVID_NOT_STORED: "server_svid_not_stored", Warning,
-        meaning: "A node cannot write or read the server SVIDs that it retains. Hosts that miss a new root may be unable to return through this node.",
-        remedy: "Check the free space and the permissions of the node's data directory. If the named file is damaged, delete it.",
+        meaning: "A server cannot write or read its earlier SVIDs. A host that was offline while the root CA changed needs one of them to verify this server, so it may be unable to connect again.",
+        remedy: "Check the free space and the permissions of the server's data directory. If the named file is damaged, delete it.",
         runbook: "guides/agent/return.md#if-a-host-misses-a-root";
     INTERMEDIATE_RENEWAL_FAILING: "intermediate_renewal_failing", Warning,
-        meaning: "A node cannot get a new intermediate CA. It signs X.509-SVIDs until the current one expires.",
-        remedy: "Restore access to the HSM. Do not restart the node until then, because it would lose its intermediate CA.",
+        meaning: "A server cannot get a new intermediate CA. It signs X.509-SVIDs until the current one expires.",
+        remedy: "Restore access to the HSM. Do not restart the server until then, because it would lose its intermediate CA.",
         runbook: "runbooks/hsm.md#if-the-hsm-is-unavailable";
     KEYS_UNUSABLE: "keys_unusable", Critical,
-        meaning: "A node's HSM or KeyManager plugin fails, does not answer, has rejected the PIN, or has lost the key of an active authority.",
-        remedy: "Check the HSM or the plugin, and the connection to it. After a rejected PIN, correct it, restart the service if the PIN is in /etc/credstore, and run `chancery hsm retry`. If a call hangs for good, restart the node.",
+        meaning: "A server's HSM or KeyManager plugin fails, does not answer, has rejected the PIN, or has lost the key of an active authority.",
+        remedy: "Check the HSM or the plugin, and the connection to it. After a rejected PIN, correct it, restart the service if the PIN is in /etc/credstore, and run `chancery hsm retry`. If a call hangs for good, restart the server.",
         runbook: "runbooks/hsm.md#if-the-hsm-is-unavailable";
     HSM_CALL_HANGING: "hsm_call_hanging", Warning,
-        meaning: "A call to the HSM has passed its time limit and still holds a session. The node stops signing when all sessions hang.",
-        remedy: "Check the HSM and the network to it. If the call does not return, restart the node.",
+        meaning: "A call to the HSM has passed its time limit and still holds a session. The server stops signing when all sessions hang.",
+        remedy: "Check the HSM and the network to it. If the call does not return, restart the server.",
         runbook: "runbooks/hsm.md#if-the-hsm-is-unavailable";
     KEYS_OF_ANOTHER_CLUSTER: "keys_of_another_cluster", Critical,
         meaning: "A single server has keys on disk that its data does not know. It has probably started on an empty data directory, with a new CA that no agent trusts.",
         remedy: "Stop the server, and mount its volume or restore a backup. If the data is the right one, move the other cluster's key files away.",
         runbook: "runbooks/hsm.md#keys-of-another-cluster";
     KEY_LIMIT_NEAR: "key_limit_near", Warning,
-        meaning: "A node's key backend holds three quarters of the keys that it can hold or list.",
-        remedy: "Run `chancery hsm keys` on the node. Delete orphans with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first.",
+        meaning: "A server's key backend holds three quarters of the keys that it can hold or list.",
+        remedy: "Run `chancery hsm keys` on the server. Delete unused keys (orphans) with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first.",
         runbook: "reference/keys.md#list-and-delete-keys";
     KEY_LIMIT_REACHED: "key_limit_reached", Critical,
-        meaning: "A node cannot create another key. It stops signing when its authorities expire.",
-        remedy: "Run `chancery hsm keys` on the node. Delete orphans with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first.",
+        meaning: "A server cannot create another key. It stops signing when its authorities expire.",
+        remedy: "Run `chancery hsm keys` on the server. Delete unused keys (orphans) with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first.",
         runbook: "reference/keys.md#list-and-delete-keys";
     KEY_DELETION_FAILING: "key_deletion_failing", Warning,
-        meaning: "A node cannot delete a key that no authority uses.",
-        remedy: "Check that the node may delete keys in its directory or HSM, then run `chancery hsm keys -sweep -yes`.",
+        meaning: "A server cannot delete a key that no authority uses.",
+        remedy: "Check that the server may delete keys in its directory or HSM, then run `chancery hsm keys -sweep -yes`.",
         runbook: "reference/keys.md#expired-keys";
     ROTATION_FAILING: "rotation_failing", Warning,
-        meaning: "A node keeps failing to create a new authority, or to use its key.",
-        remedy: "Check the key backend or the upstream CA that the cause names. The node retries by itself.",
+        meaning: "A server keeps failing to create a new authority, or to use its key.",
+        remedy: "Check the key backend or the upstream CA that the cause names. The server retries by itself.",
         runbook: "runbooks/hsm.md#if-a-rotation-fails-or-stalls";
     ROTATION_OVERDUE: "rotation_overdue", Warning,
-        meaning: "The next authority is due, but it does not exist or a member cannot use it. Signing stops when the active authority expires.",
-        remedy: "Check the named node's access to the HSM. With `chancery cluster transfer-leader`, another node creates a shared key.",
+        meaning: "The next authority is due, but it does not exist or a server cannot use it. Signing stops when the active authority expires.",
+        remedy: "Check the named server's access to the HSM. The leader creates shared keys; if it cannot, run `chancery cluster transfer-leader`.",
         runbook: "runbooks/hsm.md#if-a-rotation-fails-or-stalls";
     AUTHORITY_COMPROMISED: "authority_compromised", Critical,
         meaning: "`chancery rotate -compromised` has begun but not finished, so keys that may be stolen are still trusted.",
         remedy: "Unless the rotation is still running, continue it with the command in the cause.",
         runbook: "runbooks/a-stolen-ca-key.md#if-it-does-not-finish";
     FILE_KEYS_TRUSTED: "file_keys_trusted", Warning,
-        meaning: "The node uses an HSM, but authorities whose keys were in files are still trusted. Anyone with a copy of those files and their passphrase can sign.",
+        meaning: "The server uses an HSM, but authorities whose keys were in files are still trusted. Anyone with a copy of those files and their passphrase can sign.",
         remedy: "Finish the move to the HSM as the cause says. Keep `[keys.disk]` in the configuration until then.",
         runbook: "runbooks/move-to-an-hsm.md";
     AUTHORITIES_EXPIRED: "authorities_expired", Warning,
@@ -67,15 +67,15 @@ kinds! {
         runbook: "runbooks/cold-start.md";
     AUTHORITY_UNREADABLE: "authority_unreadable", Warning,
         meaning: "A recorded certificate or key cannot be parsed, so the trust bundle lacks it.",
-        remedy: "Run the same version on all nodes. If it is an authority of this cluster, rotate it.",
+        remedy: "Run the same version on all servers. If it is an authority of this cluster, run `chancery rotate`.",
         runbook: "runbooks/rotate-an-authority.md";
     PARTNERS_LEARN_LATE: "partners_learn_late", Warning,
         meaning: "Federation partners may fetch a new authority only after it has begun to sign. Until then they reject its SVIDs.",
-        remedy: "Lower `federation.bundle_endpoint.refresh_hint` or raise `issuance.ca_ttl`, and restart the nodes. If the authority signs already, ask partners to fetch the bundle now.",
+        remedy: "Lower `federation.bundle_endpoint.refresh_hint` or raise `issuance.ca_ttl`, and restart the servers. If the authority signs already, ask partners to fetch the bundle now.",
         runbook: "concepts/authorities.md#federation-partners";
     LEDGER_FAILING: "ledger_failing", Warning,
-        meaning: "A node cannot record who holds its SVIDs. If it also loses the quorum, it stops issuing SVIDs.",
-        remedy: "Check the free space and the permissions of the node's data directory.",
+        meaning: "A server cannot record who holds its SVIDs. If it also loses the quorum, it stops issuing SVIDs.",
+        remedy: "Check the free space and the permissions of the server's data directory.",
         runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md";
     PRUNING_FAILING: "pruning_failing", Warning,
         meaning: "The leader could not remove expired records.",
@@ -110,16 +110,16 @@ kinds! {
         remedy: "Have the CA sign the output of `chancery localauthority x509 request`, then run `chancery localauthority x509 certify -chain FILE`.",
         runbook: "runbooks/key-ceremony.md#8-a-certificate-from-an-offline-ca";
     PARENT_UNREACHABLE: "parent_unreachable", Warning,
-        meaning: "A node reaches no server of the parent cluster. The cluster signs until its CA certificate expires.",
+        meaning: "A server cannot reach the parent cluster. This cluster keeps signing until its CA certificate expires.",
         remedy: "Check the parent cluster and the network. If all its addresses have changed, enrol the department again, or correct `upstream.parent.servers` if you have set that.",
         runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     PARENT_LOCKED_OUT: "parent_locked_out", Warning,
-        meaning: "The parent cluster refuses a node, or the node does not trust the parent's servers. The cluster signs until its CA certificate expires.",
-        remedy: "Replace the enrolment file or its Secret with a new one from the parent. Or run `chancery invite department NAME` at the parent and `chancery join` on this node, one node after the other. If you attached the cluster by hand, put the parent's bundle into `upstream.parent.trust_bundle_path` and a new token into `upstream.parent.join_token_file`.",
+        meaning: "The parent cluster refuses a server of this cluster, or that server does not trust the parent. This cluster keeps signing until its CA certificate expires.",
+        remedy: "Run `chancery invite department NAME` in the parent cluster, then `chancery join` on this server; repeat that for each affected server. If you use an enrolment file or its Secret, replace it with a new one from the parent instead. If you attached the cluster by hand, put the parent's bundle into `upstream.parent.trust_bundle_path` and a new token into `upstream.parent.join_token_file`.",
         runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
     PARENT_IDENTITY_NOT_STORED: "parent_identity_not_stored", Warning,
-        meaning: "A node cannot store its identity at the parent cluster. After a restart it must attest again.",
-        remedy: "Check the free space and the permissions of the node's data directory.",
+        meaning: "A server cannot store its identity at the parent cluster. After a restart it must attest again.",
+        remedy: "Check the free space and the permissions of the server's data directory.",
         runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md";
     DOWNSTREAM_DETACHED: "downstream_detached", Warning,
         meaning: "A downstream cluster is not attached: it is down, cut off or locked out.",
@@ -131,10 +131,10 @@ kinds! {
         runbook: "runbooks/downstream-clusters.md#retiring-a-department";
     DOWNSTREAM_KEY_LIMIT_NEAR: "downstream_key_limit_near", Warning,
         meaning: "Downstream servers have published nine tenths of the keys that they may publish. At the limit their JWT authorities cannot rotate.",
-        remedy: "Retire downstream clusters that are gone. In the others, raise `issuance.ca_ttl` or let the nodes share authorities.",
+        remedy: "Retire downstream clusters that are gone. In the others, raise `issuance.ca_ttl` or let the servers share authorities.",
         runbook: "reference/nested.md#jwt-keys-of-downstream-servers";
     ROOT_WAITS_FOR_PARTNERS: "root_waits_for_partners", Warning,
-        meaning: "A new member, or the first shared authority after a move to an HSM, does not sign until federation partners and kubelets can have fetched its root.",
-        remedy: "Wait. It signs at once if no other authority can.",
+        meaning: "A new server, or the first shared authority after a move to an HSM, does not sign until federation partners and kubelets can have fetched its root.",
+        remedy: "Wait; nothing needs repair. If no other authority can sign, the new one starts signing at once.",
         runbook: "concepts/authorities.md#federation-partners";
 }

@@ -2,41 +2,41 @@
 
 kinds! {
     LOG_DIVERGED: "log_diverged", Critical,
-        meaning: "A node has confirmed writes that the other nodes have lost. It keeps its data and has stopped taking part.",
-        remedy: "Do not delete its data. Stop all nodes, and run `chancery cluster recover` on the node whose writes you want to keep.",
+        meaning: "A server has confirmed writes that the other servers have lost. It keeps its data and has stopped taking part.",
+        remedy: "Do not delete its data. Stop all servers, and run `chancery cluster recover` on the server whose writes you want to keep.",
         runbook: "runbooks/recover-from-one-survivor.md#the-logs-have-diverged";
     DATA_DIR_OUTDATED: "data_dir_outdated", Warning,
-        meaning: "The data directory of a node is an older copy. The node neither votes nor issues until it has copied the state of another node.",
-        remedy: "Start the nodes that are down. If the other voters can never be a majority, run `chancery cluster recover` on the node with the newest data.",
+        meaning: "The data directory of a server is an older copy. The server neither votes nor issues until it has copied the state of another server.",
+        remedy: "Start the servers that are down. If the other voters can never be a majority, run `chancery cluster recover` on the server with the newest data.",
         runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-data-directory-is-an-older-copy";
     TOO_MANY_OUTDATED: "too_many_outdated_nodes", Critical,
         meaning: "So many voters have an older copy of their data directory that the others do not form a majority. The cluster does not recover by itself.",
-        remedy: "Stop all nodes, and run `chancery cluster recover` on the node with the newest data.",
+        remedy: "Stop all servers, and run `chancery cluster recover` on the server with the newest data.",
         runbook: "runbooks/recover-from-one-survivor.md#recover";
     CLUSTER_SET_BACK: "cluster_set_back", Warning,
         meaning: "An agent had received a later state than the cluster has: the cluster has lost confirmed writes. The agent has fetched the whole state again.",
         remedy: "Check whether the disks of a majority were restored. Repeat lost changes from the audit log, bans and revocations first.",
         runbook: "runbooks/back-up-and-restore.md#if-the-disks-of-all-nodes-were-restored";
     STATE_BEHIND: "state_behind", Warning,
-        meaning: "The node has a quorum, but applies changes too late. It refuses agents that may have seen newer entries, and they use other nodes. On a follower, `/ready` fails too.",
-        remedy: "Check the node's disk, its processor load, and its link to the leader.",
+        meaning: "The server has a quorum, but applies changes too late. It refuses agents that may have seen newer entries, and they use other servers. On a follower, `/ready` fails too.",
+        remedy: "Check the server's disk, its processor load, and its link to the leader.",
         runbook: "concepts/guarantees.md#identities-of-workloads";
 
     POLLS_REFUSED: "polls_refused", Warning,
-        meaning: "The node has no quorum, and other nodes may have newer state, so it refuses the polls of SPIRE's agents. An agent that reaches no other node cannot start or renew X.509-SVIDs.",
+        meaning: "The server has no quorum, and other servers may have newer state, so it refuses the polls of SPIRE's agents. An agent that reaches no other server cannot start or renew X.509-SVIDs.",
         remedy: "Repair the network between the servers, or start the other voters. If they are lost for good, run `chancery cluster recover`.",
         runbook: "concepts/guarantees.md#without-a-quorum";
 
     LEFT_BEHIND: "left_behind", Critical,
-        meaning: "The cluster was restored or recovered without this node.",
-        remedy: "Stop the node, and run `chancery cluster rejoin -yes`. Then run `chancery invite server` on a member and `chancery join` here; a node in `cluster.peers` only needs a start.",
+        meaning: "The cluster was restored or recovered without this server.",
+        remedy: "Stop the server, and run `chancery cluster rejoin -yes`. Then run `chancery invite server` on a running server, and `chancery join` here. If this server is listed in `cluster.peers`, it needs no invitation: just start it.",
         runbook: "runbooks/back-up-and-restore.md#if-a-node-of-the-old-cluster-starts-again";
     DISK_STALLED: "disk_stalled", Warning,
-        meaning: "A write to the disk of a node takes longer than twice the election timeout. The node leaves leadership to voters with faster disks.",
+        meaning: "A write to the disk of a server takes longer than twice the election timeout. The server leaves leadership to voters with faster disks.",
         remedy: "Check the disk of the data directory.",
         runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-does-not-answer";
     DISK_CHECK_FAILING: "disk_check_failing", Warning,
-        meaning: "A node cannot measure the free space of its disk, or cannot create its reserve file.",
+        meaning: "A server cannot measure the free space of its disk, or cannot create its reserve file.",
         remedy: "Check the file system and the permissions of the data directory.",
         runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-is-full";
     FULL_BACKUP_MISSING: "full_backup_missing", Warning,
@@ -44,7 +44,7 @@ kinds! {
         remedy: "On that server, correct the cause and run `systemctl start chancery-backup.timer chancery-full-backup`.",
         runbook: "runbooks/back-up-and-restore.md#back-up";
     BACKUP_FAILED: "backup_failed", Warning,
-        meaning: "A node could not finish a backup, or could not record its time, within the last minute.",
-        remedy: "Check the node's log. Then run `systemctl start chancery-backup`, or `chancery backup save -file FILE`.",
+        meaning: "A server could not finish a backup, or could not record its time, within the last minute.",
+        remedy: "Check the server's log. Then run `systemctl start chancery-backup`, or `chancery backup save -file FILE`.",
         runbook: "runbooks/back-up-and-restore.md#back-up";
 }

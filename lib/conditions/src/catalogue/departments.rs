@@ -10,20 +10,20 @@ kinds! {
         remedy: "Delete what the department no longer needs, or raise the quota with `chancery department update NAME -maxEntries N -maxAgents N`.",
         runbook: "reference/departments.md#limits";
     DEPARTMENT_THROTTLED: "department_throttled", Warning,
-        meaning: "A node refused SVIDs in the last 15 seconds because a department reached its quota of signatures.",
+        meaning: "A server refused SVIDs in the last 15 seconds because a department reached its quota of signatures.",
         remedy: "Find the cause of the load, or raise the quota with `chancery department update NAME -maxSignatures N`.",
         runbook: "reference/departments.md#limits";
     DEPARTMENT_CHANGES_LIMITED: "department_changes_limited", Warning,
-        meaning: "A node refused changes in the last minute because a department reached its quota of changes.",
+        meaning: "A server refused changes in the last minute because a department reached its quota of changes.",
         remedy: "Find who writes with `chancery audit search -department NAME`, or raise the quota with `chancery department update NAME -maxChanges N`.",
         runbook: "reference/departments.md#limits";
     ADMIN_ID_SHARED: "admin_id_shared", Warning,
-        meaning: "A SPIFFE ID of a department has `admin` or `downstream` by one entry. Other entries give the same ID, and so these rights, to other processes.",
+        meaning: "An entry gives `admin` or `downstream` rights to a SPIFFE ID of a department. Other entries give the same ID to other processes, so those processes have the rights too.",
         remedy: "Delete the other entries, or give the rights to an ID outside all departments.",
         runbook: "reference/departments.md#roles";
     ENTRY_REACHES_OTHER_HOSTS: "entry_reaches_other_hosts", Warning,
         meaning: "An entry's parent is an ID of its department. Through that ID, it reaches hosts that the department may not use, or shared hosts without a required selector. Other teams' processes may receive its SVID.",
-        remedy: "As an administrator of the cluster, delete the entry or give it another parent. If the department should use these hosts, run `chancery department update NAME -allowParent PATH -requireSelector SELECTOR`.",
+        remedy: "As a cluster administrator, delete the entry or give it another parent. If the department should use these hosts, run `chancery department update NAME -allowParent PATH -requireSelector SELECTOR`.",
         runbook: "reference/departments.md#indirect-parents";
     REGISTRAR_EXCEEDS_LIMITS: "registrar_exceeds_limits", Warning,
         meaning: "Resources in Kubernetes declare entries that break the limits of their department.",
@@ -34,11 +34,11 @@ kinds! {
         remedy: "Run `chancery cluster children` here, and `chancery cluster status` in that cluster.",
         runbook: "reference/departments.md#health-of-departments";
     DEPARTMENT_MEMBER_WAITING: "department_member_waiting", Warning,
-        meaning: "The cluster of a department reports a member that this cluster has not admitted. That member gets no CA certificate.",
-        remedy: "Ask the department whether the member is theirs. Then run the command, with the `-parentAddress` of the first enrolment if it had one. The department replaces its enrolment file or Secret with the output.",
+        meaning: "The cluster of a department reports a server that this cluster has not admitted. That server gets no CA certificate.",
+        remedy: "Ask the department whether the server is theirs. If it is, run the command that the cause shows, with the `-parentAddress` of the first enrolment if it had one. The department replaces its enrolment file or Secret with the output.",
         runbook: "reference/departments.md#admitting-a-new-member";
     DEPARTMENT_BUNDLE_REFUSED: "department_bundle_refused", Warning,
-        meaning: "The trust bundle of an isolated department was refused, so the estate keeps its earlier one.",
+        meaning: "The trust bundle of an isolated department was refused, so the other clusters keep using its previous bundle.",
         remedy: "Correct what the cause names in the department's cluster.",
         runbook: "reference/departments.md#isolated-departments";
     ESTATE_OUTDATED: "estate_outdated", Warning,
@@ -50,11 +50,11 @@ kinds! {
         remedy: "Upgrade all servers of this cluster. It enforces locks ten minutes later.",
         runbook: "reference/locks.md#nested-clusters";
     SIGN_IN_PROVIDER_FAILING: "sign_in_provider_failing", Warning,
-        meaning: "A node cannot fetch the keys of an identity provider, so sign-ins may fail.",
+        meaning: "A server cannot fetch the keys of an identity provider, so sign-ins may fail.",
         remedy: "Check the provider and its `issuer` and `ca_file` in the configuration, and run `chancery config reload` after a change. The admin socket works without it.",
         runbook: "guides/sign-in.md";
     PLATFORM_FAILING: "platform_failing", Warning,
-        meaning: "A node cannot fetch the keys of a platform. An hour after the last success, that platform's jobs get no SVIDs from it.",
+        meaning: "A server cannot fetch the keys of a platform. An hour after the last success, that platform's jobs get no SVIDs from it.",
         remedy: "Check the platform's `issuer`, `ca_file` or `keys_file`, and the network path to it. Run `chancery config reload` after a change.",
         runbook: "guides/platforms.md#if-the-job-gets-no-svid";
 }

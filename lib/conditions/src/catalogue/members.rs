@@ -4,7 +4,7 @@ kinds! {
     QUORUM_LOST: "quorum_lost", Critical,
         meaning: "Fewer than a majority of the voters answer. Nothing can be written, and issuance will stop.",
         remedy: "Start the voters that are down. If they are lost for good, run `chancery cluster recover` on a \
-        surviving node.",
+        surviving server.",
         runbook: "runbooks/recover-from-one-survivor.md#what-works-without-a-majority";
 
     NO_LEADER: "no_leader", Critical,
@@ -13,42 +13,42 @@ kinds! {
         runbook: "runbooks/recover-from-one-survivor.md#what-works-without-a-majority";
 
     STATE_STALE: "state_stale", Critical,
-        meaning: "There is a leader, but no quorum confirms a node's state. Writes fail there, and its issuance will stop.",
+        meaning: "There is a leader, but no quorum confirms a server's state. Writes fail there, and its issuance will stop.",
         remedy: "Check the network between the voters, and their disks and load.",
         runbook: "runbooks/recover-from-one-survivor.md#what-works-without-a-majority";
 
     NOT_ISSUING: "not_issuing", Critical,
-        meaning: "A node cannot issue X.509-SVIDs; its `/ready` fails.",
-        remedy: "Correct the cause. Until then, agents use the other nodes that they know.",
+        meaning: "A server cannot issue X.509-SVIDs; its `/ready` fails.",
+        remedy: "Correct the cause. Until then, agents use the other servers that they know.",
         runbook: "reference/telemetry.md#health";
 
     SIGNING_LIMITED: "signing_limited", Critical,
-        meaning: "A node issues X.509-SVIDs, but cannot sign something else, such as JWT-SVIDs.",
-        remedy: "Correct the cause; `chancery localauthority jwt show` shows the node's JWT authorities.",
+        meaning: "A server issues X.509-SVIDs, but cannot sign something else, such as JWT-SVIDs.",
+        remedy: "Correct the cause; `chancery localauthority jwt show` shows the server's JWT authorities.",
         runbook: "runbooks/hsm.md#if-signing-stops";
 
     DISK_FULL: "disk_full", Critical,
-        meaning: "A node refuses writes because its disk is nearly full.",
-        remedy: "Free disk space. The node continues by itself.",
+        meaning: "A server refuses writes because its disk is nearly full.",
+        remedy: "Free disk space. The server continues by itself.",
         runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#writes-are-refused-because-of-low-disk-space";
 
     MEMBER_DOWN: "member_down", Warning,
-        meaning: "A member does not answer within a second.",
+        meaning: "A server does not answer within a second.",
         remedy: "Check that it runs and that its peer port is reachable. If it moved, run `chancery cluster update ID -peerAddress HOST:PORT`; if it is lost, run `chancery invite server -replaces ID`.",
         runbook: "runbooks/change-members.md#replace-a-lost-node";
 
     RETURNS_PAUSED: "returns_paused", Warning,
-        meaning: "Agents and enrolled nodes with an expired SVID cannot return, because a restore or a recovery may have lost bans.",
-        remedy: "Repeat the bans and evictions since the backup, then run `chancery agent allow-returns`.",
+        meaning: "Agents and servers of downstream clusters cannot connect again with an expired SVID. A restore or a recovery may have lost the locks and bans that keep stolen hosts out.",
+        remedy: "Repeat the locks, bans and evictions since the backup, then run `chancery agent allow-returns`.",
         runbook: "guides/agent/return.md";
     PEER_NAME_UNRESOLVED: "peer_name_unresolved", Warning,
-        meaning: "A node could not resolve the name of a peer within the last minute. It uses the last address, which it forgets when it restarts.",
-        remedy: "Repair DNS, and restart no node until then. If the peer moved, run `chancery cluster update ID -peerAddress HOST:PORT`.",
+        meaning: "A server could not resolve the name of a peer within the last minute. It uses the last address, which it forgets when it restarts.",
+        remedy: "Repair DNS, and restart no server until then. If the peer moved, run `chancery cluster update ID -peerAddress HOST:PORT`.",
         runbook: "runbooks/change-members.md#errors";
 
     MEMBER_SLOW: "member_slow", Warning,
-        meaning: "A member answers much more slowly than usual.",
-        remedy: "Check the network between the nodes for delays and lost packets, and the load of both.",
+        meaning: "A server answers much more slowly than usual.",
+        remedy: "Check the network between the servers for delays and lost packets, and the load of both.",
         runbook: "guides/capacity.md";
 
     VOTER_MISSING: "voter_missing", Warning,
@@ -57,8 +57,8 @@ kinds! {
         runbook: "runbooks/change-members.md#create-a-cluster";
 
     MEMBERSHIP_CHANGING: "membership_changing", Warning,
-        meaning: "A change of members is recorded, but not complete.",
-        remedy: "Wait until the member has caught up, and make sure that the voters answer.",
+        meaning: "The cluster has begun to add, remove, promote or demote a server, and has not finished.",
+        remedy: "Wait until the server has caught up, and make sure that the voters answer.",
         runbook: "runbooks/change-members.md#errors";
 
     LEADER_OUTSIDE_REGION: "leader_outside_region", Warning,
@@ -67,17 +67,17 @@ kinds! {
         runbook: "guides/regions.md#keep-the-leader-in-a-region";
 
     LEADER_REGION_DIFFERS: "leader_region_differs", Warning,
-        meaning: "Members have different values of `cluster.leader_region`, so the leader may stay in another region.",
+        meaning: "Servers have different values of `cluster.leader_region`, so the leader may stay in another region.",
         remedy: "Set the same value on every voter, and restart them one after the other.",
         runbook: "guides/regions.md#keep-the-leader-in-a-region";
 
     CLOCK_WRONG: "clock_wrong", Warning,
-        meaning: "A node's clock differs from the clocks of the majority by more than a second.",
-        remedy: "Correct its time source. A node gives up leadership at a difference of 5 s, and stops signing at 10 s.",
+        meaning: "A server's clock differs from the clocks of the majority by more than a second.",
+        remedy: "Correct its time source. A server gives up leadership at a difference of 5 s, and stops signing at 10 s.",
         runbook: "runbooks/clocks.md";
 
     CLOCKS_TIED: "clocks_tied", Critical,
-        meaning: "Half of the voters that answer have another time than the others, and either half could be right. Nothing is rotated or pruned.",
+        meaning: "The voters that answer disagree about the time, half against half, so the cluster cannot tell which clocks are right. Nothing is rotated or pruned.",
         remedy: "Correct the wrong clocks, or start another voter.",
         runbook: "runbooks/clocks.md#a-tie-that-cannot-be-decided";
 
@@ -87,7 +87,7 @@ kinds! {
         runbook: "runbooks/clocks.md#all-clocks-are-ahead";
 
     CLUSTER_CLOCK_AHEAD: "cluster_clock_ahead", Warning,
-        meaning: "The cluster's time is ahead of its members' clocks. Either they are behind now, or they were ahead for more than a day.",
-        remedy: "Check the date on the servers, and correct it. Only if it is right, run `chancery cluster clock set -yes`.",
+        meaning: "The cluster's time is ahead of its servers' clocks. Either they are behind now, or they were ahead for more than a day.",
+        remedy: "Check the date on the servers, and correct it. If the date is right and the condition stays, run `chancery cluster clock set -yes`.",
         runbook: "runbooks/clocks.md#set-the-clusters-time";
 }

@@ -17,7 +17,7 @@ kinds! {
         runbook: "reference/pacing.md#refused-calls";
 
     SERVER_NAME_UNRESOLVED: "server_name_unresolved", Warning,
-        meaning: "The name of a server, or of a server of the parent cluster, cannot be resolved. A configured name that no member has counts only while no member is available.",
+        meaning: "The name of a server, or of a server of the parent cluster, cannot be resolved. If a configured name belongs to no current server, this is reported only while no server is available.",
         remedy: "Correct the name in DNS. If no server has that name any more, correct `servers`, or join again with a new invitation.",
         runbook: "reference/agent.md#nodes";
 

@@ -8,7 +8,7 @@ kinds! {
 
     AGENT_CLONED: "agent_cloned", Warning,
         meaning: "Two hosts have attested as the same agent within the last 15 minutes. Each attestation locks the other host out.",
-        remedy: "Give each host its own key and certificate. If you do not know one of the addresses, ban the agent.",
+        remedy: "Give each host its own key and certificate. If you do not know one of the addresses, the key may be stolen: run `chancery lock -host NAME -reason cloned`.",
         runbook: "reference/node-attestation.md#cloned-hosts";
 
     HOSTS_REFUSED: "hosts_refused", Warning,
@@ -18,7 +18,7 @@ kinds! {
 
     ORIGIN_CLOSED: "origin_closed", Warning,
         meaning: "In the last ten minutes, a new host was refused because it used the invitation, enrolment, key or Kubernetes node name of a locked or banned host.",
-        remedy: "If the new host is yours, give it a new invitation, enrolment, key or node name. Otherwise the stolen host is trying to join again, so keep the lock or ban.",
+        remedy: "If the new host is yours, give it a new invitation, enrolment, key or Kubernetes node name. Otherwise the stolen host is trying to join again, so keep the lock or ban.",
         runbook: "reference/node-attestation.md#origins";
 
     HOSTS_VANISHED: "hosts_vanished", Warning,
@@ -32,18 +32,18 @@ kinds! {
         runbook: "runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-does-not-answer";
 
     OVERLOADED: "overloaded", Warning,
-        meaning: "A node refuses calls because too many SVIDs wait to be signed.",
-        remedy: "Add nodes or a faster HSM, or run `chancery issuance mode intermediate`.",
+        meaning: "A server refuses calls because too many SVIDs wait to be signed.",
+        remedy: "Add servers or a faster HSM, or run `chancery issuance mode intermediate`.",
         runbook: "reference/pacing.md#signing-order";
 
     OPEN_FILES_LOW: "open_files_low", Critical,
-        meaning: "A node is close to its limit of open files and refuses agents.",
+        meaning: "A server is close to its limit of open files and refuses agents.",
         remedy: "Raise the limit, for example with `LimitNOFILE`.",
         runbook: "reference/pacing.md#memory";
 
     MEMORY_LIMIT_REACHED: "memory_limit_reached", Warning,
-        meaning: "A node has reached `api.max_memory_mib` and refuses more agents.",
-        remedy: "Raise the limit, or add nodes.",
+        meaning: "A server has reached `api.max_memory_mib` and refuses more agents.",
+        remedy: "Raise the limit, or add servers.",
         runbook: "reference/pacing.md#memory";
 
     ADMIN_SOCKET_EXPOSED: "admin_socket_exposed", Warning,
@@ -62,8 +62,8 @@ kinds! {
         runbook: "guides/federation.md#fetch-the-bundles-of-other-trust-domains";
 
     FEDERATION_CONFIG_DIFFERS: "federation_config_differs", Warning,
-        meaning: "A member's `federation.federates_with` differs from the leader's.",
-        remedy: "Set the same on every node, and restart the nodes that you have changed.",
+        meaning: "A server's `federation.federates_with` differs from the leader's.",
+        remedy: "Set the same value on every server, and restart the servers that you have changed.",
         runbook: "reference/federation.md#relationships-in-the-configuration";
 
     OIDC_KEY_SET_LARGE: "oidc_key_set_large", Warning,
@@ -87,7 +87,7 @@ kinds! {
         runbook: "reference/node-attestation.md#quotas-of-clouds";
 
     AWS_ACCOUNTS_NOT_LISTED: "aws_accounts_not_listed", Warning,
-        meaning: "`aws_iid` cannot list the accounts of the organization. After `org_account_map_ttl`, no instance attests at this node.",
+        meaning: "`aws_iid` cannot list the accounts of the organization. After `org_account_map_ttl`, no instance attests at this server.",
         remedy: "Check the server's credentials, and that `assume_org_role` may call `organizations:ListAccounts`.",
         runbook: "reference/node-attestation.md#accounts-of-an-organization";
 
@@ -107,20 +107,20 @@ kinds! {
         runbook: "reference/registrar.md#status";
 
     REPLICAS_NOT_FOLLOWED: "replicas_not_followed", Warning,
-        meaning: "The members cannot follow `spec.replicas` of the StatefulSet.",
+        meaning: "The cluster cannot adjust its number of servers to `spec.replicas` of the StatefulSet.",
         remedy: "Check the API server and the server's role there.",
         runbook: "reference/helm-chart.md#members-and-volumes";
     SETTINGS_DIFFER: "settings_differ", Warning,
-        meaning: "Members have different values for a setting of the cluster.",
+        meaning: "Servers have different values for a setting of the cluster.",
         remedy: "Compare them with `chancery config show -changed`, correct the files, and run `chancery config reload`.",
         runbook: "guides/settings.md";
     RESTART_NEEDED: "restart_needed", Warning,
-        meaning: "The last reload found a changed setting that takes effect only at a restart. The node still uses the old value.",
-        remedy: "Restart the reporting nodes one after the other, with `systemctl restart chancery`. Or undo the change, and run `chancery config reload`.",
+        meaning: "The last reload found a changed setting that takes effect only at a restart. The server still uses the old value.",
+        remedy: "Restart the reporting servers one after the other, with `systemctl restart chancery`. Or undo the change, and run `chancery config reload`.",
         runbook: "guides/settings.md";
     LISTENER_MISSING: "listener_missing", Warning,
-        meaning: "A member lacks the OIDC listener, the bundle endpoint or the TLS for metrics that other members have, or has platforms but no OIDC listener.",
-        remedy: "Add the section that the cause names to that node's configuration, with its own address and certificate, and restart it. `chancery config show -changed` shows the values of the others.",
+        meaning: "A server lacks the OIDC listener, the bundle endpoint or the TLS for metrics that other servers have, or has platforms but no OIDC listener.",
+        remedy: "Add the section that the cause names to that server's configuration, with its own address and certificate, and restart it. `chancery config show -changed` shows the values of the others.",
         runbook: "guides/settings.md#listeners";
     KEYS_EXPOSED: "keys_exposed", Warning,
         meaning: "Other users of the machine can read a private key, or replace the folder with it.",

@@ -11,19 +11,19 @@ kinds! {
         runbook: "reference/swarms.md#withdraw-a-revocation";
     REVOCATION_LIMIT_NEAR: "revocation_limit_near", Warning,
         meaning: "The cluster, a department or a minter has used 80 % of its limit of revocations.",
-        remedy: "Revoke tasks instead of single agents, and shorten the swarm's `-lifetime`. Remove a minter that revokes without cause.",
+        remedy: "Revoke tasks instead of single AI agents, and shorten the swarm's `-lifetime`. Remove a minter that revokes without cause.",
         runbook: "reference/swarms.md#limits-of-revocations";
     REVOCATION_LIMIT_REACHED: "revocation_limit_reached", Critical,
-        meaning: "The cluster, a department or a minter has reached its limit of revocations, and cannot revoke more tasks or agents.",
+        meaning: "The cluster, a department or a minter has reached its limit of revocations, and cannot revoke more tasks or AI agents.",
         remedy: "Withdraw revocations that are not needed with `chancery swarm unrevoke -id ID`, or wait until some end. `chancery swarm revoke NAME -all -yes` always works.",
         runbook: "reference/swarms.md#limits-of-revocations";
     LOCKED_USER_NOT_REVOKED: "locked_user_not_revoked", Critical,
-        meaning: "A person is locked, but the leader cannot revoke the agents of a swarm that act for this person. It keeps trying.",
+        meaning: "A person is locked, but the leader cannot revoke the AI agents of a swarm that act for this person. It keeps trying.",
         remedy: "If the cluster has too many revocations, withdraw some with `chancery swarm unrevoke -id ID`. `chancery swarm revoke NAME -all -yes` always works.",
         runbook: "reference/locks.md#people";
     USER_ISSUER_FAILING: "user_issuer_failing", Warning,
-        meaning: "This node cannot fetch the keys of a swarm's identity provider. An hour after the last success it mints nothing for that provider's users.",
-        remedy: "Check the swarm's `-userIssuer`, the network path to it, and `issuance.user_issuer_ca_file`. Restart the node after you change that file.",
+        meaning: "This server cannot fetch the keys of a swarm's identity provider. An hour after the last success it mints nothing for that provider's users.",
+        remedy: "Check the swarm's `-userIssuer`, the network path to it, and `issuance.user_issuer_ca_file`. Restart the server after you change that file.",
         runbook: "reference/access-tokens.md#the-identity-provider";
     TOKEN_REQUESTS_LIMITED: "token_requests_limited", Warning,
         meaning: "The token endpoint or a platform's endpoint has refused requests at a rate limit in the last minute.",

@@ -48,7 +48,7 @@ pub(crate) enum Verb {
     #[command(after_help = "Example:\n  \
         chancery agent show -spiffeID spiffe://example.org/spire/agent/join_token/1f0d")]
     Show(One),
-    /// Bans an agent: the cluster refuses its calls, and it cannot attest again
+    /// Bans an agent: the cluster refuses its calls, and it cannot attest again; see also `lock -host`
     #[command(after_help = "Example:\n  \
         chancery agent ban -spiffeID spiffe://example.org/spire/agent/join_token/1f0d")]
     Ban(Ban),

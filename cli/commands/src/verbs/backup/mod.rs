@@ -48,10 +48,10 @@ pub(crate) enum Verb {
     /// For a full backup it also verifies the signature, signs with the CA key, and restores the state
     /// in a temporary folder. It needs no server, and changes none.
     Verify(BackupVerify),
-    /// Creates a node from a backup, in an empty data directory
+    /// Creates a server from a backup, in an empty data directory
     ///
-    /// The node starts a new cluster with the state of the backup. Nodes of the former cluster
-    /// cannot join it with their data. The other nodes of the configuration's peer list join with
+    /// The server starts a new cluster with the state of the backup. Servers of the former cluster
+    /// cannot join it with their data. The other servers of the configuration's peer list join with
     /// empty data directories.
     Restore(BackupRestore),
 }

@@ -27,7 +27,7 @@ const PROGRESS_BYTES: u64 = 4 << 20;
 pub(crate) struct Save {
     #[command(flatten)]
     destination: Destination,
-    /// Accepts the node's state without a quorum, and prints how old it may be
+    /// Accepts the server's state without a quorum, and prints how old it may be
     #[arg(long = "staleOK")]
     stale_ok: bool,
     #[command(flatten)]

@@ -59,9 +59,9 @@ pub(crate) struct Demote {
 #[command(after_help = "Examples:\n  \
     chancery cluster remove 4 5\n  \
     chancery cluster remove -allowEven 3\n\n\
-    A removed node that is running stops. Its ID is never used again.")]
+    A removed server that is running stops. Its ID is never used again.")]
 pub(crate) struct Remove {
-    /// IDs of members
+    /// Node IDs of the servers, as `chancery status` shows them
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
     /// Allows an even number of voters
@@ -75,9 +75,9 @@ pub(crate) struct Remove {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  \
     chancery cluster replace 3 6\n\n\
-    To replace a member by a new node, start that node with a token of `chancery cluster token -replaces 3`.")]
+    To replace a server by one that has not joined yet, run `chancery invite server -replaces 3`.")]
 pub(crate) struct Replace {
-    /// Member to remove
+    /// Node ID of the server to remove
     #[arg(value_name = "OLD")]
     old: String,
     /// Learner that takes over its role

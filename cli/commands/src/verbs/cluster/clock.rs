@@ -12,7 +12,7 @@ use super::{client, get_status};
 /// The verbs of `cluster clock`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Shows the cluster clock, and how far this node's clock differs from those of the other voters
+    /// Shows the cluster clock, and how far this server's clock differs from those of the other voters
     Show(Show),
     /// Sets the cluster clock forward or back, and records that in the audit log
     Set(Set),
@@ -34,7 +34,7 @@ pub(crate) struct Show {
     Use it after you have corrected clocks that were ahead for more than a day; a shorter jump is undone automatically. \
     Records then expire by the new time.")]
 pub(crate) struct Set {
-    /// New time, in seconds since 1970; by default the node's clock
+    /// New time, in seconds since 1970; by default the server's clock
     #[arg(
         long,
         value_name = "UNIX-TIME",

@@ -12,10 +12,10 @@ use crate::view::{Named, View};
 /// The verbs of `member`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberVerb {
-    /// Lists the members
+    /// Lists the servers
     #[command(after_help = "Example:\n  chancery member list")]
     List(Common),
-    /// Shows a member
+    /// Shows a server
     #[command(after_help = "Example:\n  chancery member show 2")]
     Show(Named),
 }

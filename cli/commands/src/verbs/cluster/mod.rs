@@ -32,26 +32,26 @@ use crate::local_verb::{ClusterInit, ClusterRecover, ClusterRejoin, LocalVerb, R
 /// The verbs of `cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Shows the state of every member and any problems; works with or without a quorum
+    /// Shows the state of every server and any problems; works with or without a quorum
     Status(Status),
-    /// Lists the members with their current and planned roles
+    /// Lists the servers with their current and planned roles
     Members(Members),
-    /// Creates a cluster with this node as its only member; run it before the first start
+    /// Creates a cluster of this server alone; run it before the first start
     Init(ClusterInit),
-    /// Creates a token with which one node can join
+    /// Creates a token for a server that you configure by hand; see also `invite server`
     Token(Token),
     /// Promotes learners to voters
     Promote(change::Promote),
     /// Demotes voters to learners
     Demote(change::Demote),
-    /// Removes members from the cluster, running or not
+    /// Removes servers from the cluster, running or not
     Remove(change::Remove),
-    /// Replaces one member by another, in one change
+    /// Replaces one server by another, in one change
     Replace(change::Replace),
-    /// Sets the new peer address of a member that the others cannot find
+    /// Sets the new peer address of a server that the others cannot find
     ///
-    /// A member that starts with a new peer.advertise is found automatically as long as it reaches
-    /// one other member. Use this command if it reaches none, because too many addresses changed at
+    /// A server that starts with a new peer.advertise is found automatically as long as it reaches
+    /// one other server. Use this command if it reaches none, because too many addresses changed at
     /// once. It works without a quorum.
     Update(Update),
     /// Transfers leadership to another voter
@@ -63,13 +63,13 @@ pub(crate) enum Verb {
     /// The cluster's replicated clock
     #[command(subcommand, after_help = "Example:\n  chancery cluster clock show")]
     Clock(clock::Verb),
-    /// Moves a stopped node's data aside, so that it joins again under a new ID
+    /// Moves a stopped server's data aside, so that it joins again under a new ID
     Rejoin(ClusterRejoin),
-    /// Recovers from one surviving node, when the majority is lost for good
+    /// Recovers from one surviving server, when the majority is lost for good
     ///
-    /// Run it on the surviving node, while its server is stopped. It creates a new cluster of this
-    /// node alone, with the state that the node has. Writes that this node did not receive are
-    /// lost, and the other nodes cannot return with their data. Without -yes it prints what it
+    /// Stop the surviving server, and run this on its machine. It creates a new cluster of this
+    /// server alone, with the state that the server has. Writes that this server did not receive are
+    /// lost, and the other servers cannot return with their data. Without -yes it prints what it
     /// would do, and changes nothing.
     Recover(ClusterRecover),
 }
@@ -81,7 +81,7 @@ pub(crate) enum Verb {
     chancery cluster status -output json\n  \
     chancery cluster status -check")]
 pub(crate) struct Status {
-    /// Fails if something is wrong: the node cannot issue, no leader is known, or a member has a condition
+    /// Fails if something is wrong: this server cannot issue, no leader is known, or any server has a condition
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -104,16 +104,16 @@ pub(crate) struct Members {
     chancery cluster token > /etc/chancery/join-token\n  \
     chancery cluster token -ttl 10m -learner\n  \
     chancery cluster token -replaces 3\n\n\
-    Save the token in a file that only its owner can read, and set [cluster] join_token_file of the new node to that \
+    Save the token in a file that only its owner can read, and set [cluster] join_token_file of the new server to that \
     file.")]
 pub(crate) struct Token {
     /// Lifetime, in seconds or such as 10m
     #[arg(long, value_name = "DURATION", value_parser = chancery_cli::seconds_or_number::<i64>, default_value_t = 3_600)]
     ttl: i64,
-    /// The node stays a learner until it is promoted
+    /// The new server stays a learner until it is promoted
     #[arg(long)]
     learner: bool,
-    /// Member that the node replaces once it has caught up
+    /// Node ID of the server that the new one replaces once it has caught up
     #[arg(
         long,
         value_name = "NODE",
@@ -130,7 +130,7 @@ pub(crate) struct Token {
 #[command(after_help = "Example:\n  \
     chancery cluster update 3 -peerAddress node-3.example.org:8082")]
 pub(crate) struct Update {
-    /// ID of the member whose address changed
+    /// Node ID of the server whose address changed
     #[arg(value_name = "NODE")]
     node: String,
     /// Its new peer address: peer.advertise in its configuration

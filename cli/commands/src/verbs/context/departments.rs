@@ -16,7 +16,7 @@ use clap::Args;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Example:\n  chancery context add-departments -context prod\n\n\
-    The contexts are named like prod.payments. They pin the node keys that each cluster has reported to the parent."
+    The contexts are named like prod.payments. They pin the server keys that each cluster has reported to the parent."
 )]
 pub(crate) struct AddDepartments {
     /// Replaces contexts that exist

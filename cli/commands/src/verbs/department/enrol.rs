@@ -27,10 +27,10 @@ pub(crate) struct Enrol {
     /// Name of the department
     #[arg(value_name = "NAME")]
     name: String,
-    /// Number of nodes that may use the token; by default 3
+    /// Number of servers that may use the token; by default 3
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16))]
     nodes: Option<u32>,
-    /// Node ID of a member that waits for admission; may be repeated. The other members ignore the file
+    /// Node ID of a server that waits for admission; may be repeated. The other servers ignore the file
     #[arg(
         long,
         value_name = "ID",
@@ -41,10 +41,10 @@ pub(crate) struct Enrol {
     /// Lifetime of the token; by default 24h
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     ttl: Option<u32>,
-    /// For how long after its SVID has expired a node may attach again by itself; by default 168h, 0s for never
+    /// For how long after its SVID has expired a server may attach again by itself; by default 168h, 0s for never
     #[arg(long = "returnWithin", value_name = "DURATION", value_parser = seconds)]
     return_within: Option<u32>,
-    /// Address at which the department reaches this cluster; may be repeated. By default api.external_address, or those of the members
+    /// Address at which the department reaches this cluster; may be repeated. By default api.external_address, or those of the servers
     #[arg(
         long = "parentAddress",
         value_name = "HOST:PORT",

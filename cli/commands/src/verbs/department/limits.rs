@@ -58,7 +58,7 @@ pub(crate) struct Update {
     /// Name of the department
     #[arg(value_name = "NAME")]
     name: String,
-    /// For how long after its SVID has expired an enrolled node may attach again by itself; 0s for never
+    /// For how long after its SVID has expired an enrolled server may attach again by itself; 0s for never
     #[arg(long = "returnWithin", value_name = "DURATION", value_parser = seconds)]
     return_within: Option<u32>,
     #[command(flatten)]
@@ -90,7 +90,7 @@ struct LimitFlags {
     /// Maximum number of agents and unused join tokens together; 1000 for a new department
     #[arg(long = "maxAgents", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_agents: Option<u32>,
-    /// Maximum number of signatures per second on each node; 1000 for a new department
+    /// Maximum number of signatures per second on each server; 1000 for a new department
     #[arg(long = "maxSignatures", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_signatures: Option<u32>,
     /// Entries below an allowed parent need one of these selectors, such as k8s:ns:payments; with PATH= only below that parent; may be repeated
@@ -102,7 +102,7 @@ struct LimitFlags {
     /// Longest lifetime of a join token; 0s for no limit, as in a new department
     #[arg(long = "maxTokenTTL", value_name = "DURATION", value_parser = seconds)]
     max_token_ttl: Option<u32>,
-    /// Maximum number of changes per hour on each node; by default twice -maxEntries, and at least 20000
+    /// Maximum number of changes per hour on each server; by default twice -maxEntries, and at least 20000
     #[arg(long = "maxChanges", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_changes: Option<u32>,
     /// Allows its own cluster to add downstream servers, whose CAs can sign any SPIFFE ID; =false turns it off

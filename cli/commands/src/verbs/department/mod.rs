@@ -35,7 +35,7 @@ pub(crate) enum Verb {
     List(List),
     /// Changes the limits of a department
     Update(limits::Update),
-    /// Stops the issuance of a department, and names the nodes that have not confirmed it
+    /// Stops the issuance of a department, and names the servers that have not confirmed it
     #[command(after_help = "Example:\n  chancery department suspend payments")]
     Suspend(Named),
     /// Ends the suspension of a department

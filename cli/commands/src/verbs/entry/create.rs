@@ -24,7 +24,7 @@ use crate::spool::Spool;
 pub(crate) struct Create {
     #[command(flatten)]
     fields: Fields,
-    /// Creates a node entry: its selectors match agents instead of workloads
+    /// Creates a node alias: its selectors match agents instead of workloads
     #[arg(long)]
     node: bool,
     /// Agents fetch the X.509-SVID on demand only

@@ -18,7 +18,7 @@ pub(super) struct Fields {
         hide_default_value = true
     )]
     pub(super) entry_id: String,
-    /// SPIFFE ID of the entry's parent; required, except with -data or for a node entry
+    /// SPIFFE ID of the entry's parent; required, except with -data or for a node alias
     #[arg(
         long = "parentID",
         value_name = "ID",

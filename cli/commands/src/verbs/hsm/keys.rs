@@ -39,7 +39,7 @@ pub(crate) struct Keys {
 #[command(after_help = "Examples:\n  \
         chancery hsm adopt\n  \
         chancery hsm adopt -yes\n\n\
-    Run it after a restore or recovery, when no node of the former cluster runs any more. Otherwise `hsm keys \
+    Run it after a restore or recovery, when no server of the former cluster runs any more. Otherwise `hsm keys \
     -sweep -yes` could destroy keys that the former cluster still uses.")]
 pub(crate) struct Adopt {
     /// Adopts the keys; without -yes the command only compares them

@@ -43,7 +43,7 @@ pub(crate) struct Mint {
     /// Task of the identities: a name of your choice, by which they can be revoked together
     #[arg(long, value_name = "TASK", group = "origin")]
     task: Option<String>,
-    /// Folder of an agent with a WIT-SVID; the identities become its children
+    /// Folder of an AI agent with a WIT-SVID; the identities become its children
     #[arg(long, value_name = "DIR", group = "origin")]
     parent: Option<PathBuf>,
     /// Number of identities

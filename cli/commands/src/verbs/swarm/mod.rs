@@ -38,13 +38,13 @@ pub(crate) enum Verb {
     Update(template::Update),
     /// Revokes all identities of a swarm and deletes it
     Delete(revoke::Delete),
-    /// Mints identities for a task, or children of an agent
+    /// Mints identities for a task, or children of an AI agent
     Mint(mint::Mint),
     /// Renews the credentials in folders that `swarm mint` wrote
     Renew(renew::Renew),
     /// Shows the live identities, and who created them
     Tree(tree::Tree),
-    /// Revokes an agent with its children, a task, a user's agents, or the whole swarm
+    /// Revokes an AI agent with its children, a task, a user's AI agents, or the whole swarm
     Revoke(revoke::Revoke),
     /// Withdraws a revocation
     Unrevoke(unrevoke::Unrevoke),

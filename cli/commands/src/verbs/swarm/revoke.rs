@@ -26,19 +26,19 @@ use super::{Name, client, get_swarm, pretty, template_of};
     chancery swarm revoke research -agent \"$(cat agent/id)\"\n  \
     chancery swarm revoke -user alice\n  \
     chancery swarm revoke research -all -yes\n\n\
-    When the command returns, no node mints or renews for these identities. A verifier that checks only signatures \
+    When the command returns, no server mints or renews for these identities. A verifier that checks only signatures \
     accepts their credentials until they expire. `swarm unrevoke` withdraws a revocation."
 )]
 pub(crate) struct Revoke {
     #[command(flatten)]
     name: Name,
-    /// Revokes this task with all its agents
+    /// Revokes this task with all its AI agents
     #[arg(long, value_name = "TASK", group = "target")]
     task: Option<String>,
-    /// Revokes an agent with its children: its SPIFFE ID, or the last segment as `swarm tree` shows it
+    /// Revokes an AI agent with its children: its SPIFFE ID, or the last segment as `swarm tree` shows it
     #[arg(long, value_name = "ID", group = "target")]
     agent: Option<String>,
-    /// Revokes all agents that act for the user with this sub claim; without NAME, in every swarm that has an
+    /// Revokes all AI agents that act for the user with this sub claim; without NAME, in every swarm that has an
     /// identity provider
     #[arg(long, value_name = "SUB", group = "target")]
     user: Option<String>,

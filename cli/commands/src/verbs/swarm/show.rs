@@ -20,7 +20,7 @@ pub(crate) struct List {
 /// `swarm show`.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  chancery swarm show research\n\n\
-    A node's quota is its part of the limit of live identities: those that it has minted, and a reserve.")]
+    A server's quota is its part of the limit of live identities: those that it has minted, and a reserve.")]
 pub(crate) struct Show {
     #[command(flatten)]
     name: Name,

@@ -72,7 +72,7 @@ struct Fields {
     /// Maximum number of identities minted or renewed per second in the cluster; 1000 for a new swarm
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Maximum number of generations of agents; 1 for a new swarm, so that agents have no children
+    /// Maximum number of generations of AI agents; 1 for a new swarm, so that AI agents have no children
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     depth: Option<u32>,
     /// An allowed audience of JWT-SVIDs and WAGs; may be repeated
@@ -84,7 +84,7 @@ struct Fields {
     /// Allowed OAuth scopes, separated by spaces; may be repeated
     #[arg(long, value_name = "SCOPES")]
     scope: Vec<String>,
-    /// URL of the identity provider whose users its agents can act for; "" removes it
+    /// URL of the identity provider whose users its AI agents can act for; "" removes it
     #[arg(long = "userIssuer", value_name = "URL")]
     user_issuer: Option<String>,
     /// The audience that the tokens of users must have; required with -userIssuer

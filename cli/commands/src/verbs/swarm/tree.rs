@@ -29,18 +29,18 @@ use crate::long_list;
     chancery swarm tree research -auditLog /var/lib/chancery/audit\n\n\
     An agent's SPIFFE ID is that of its task, followed by the segments down to its own. -output json lists all \
     identities with their full IDs, whatever -depth and -limit are.\n\n\
-    A node remembers only the identities that it has minted since its start. The others come from its audit \
-    log. -auditLog adds those of nodes that do not answer, also if no server does.")]
+    A server remembers only the identities that it has minted since its start. The others come from its audit \
+    log. -auditLog adds those of servers that do not answer, also if no server does.")]
 pub(crate) struct Tree {
     #[command(flatten)]
     name: Name,
     /// Shows only this task
     #[arg(long, value_name = "TASK")]
     task: Option<String>,
-    /// Maximum number of generations of agents to show; 0 shows only tasks
+    /// Maximum number of generations of AI agents to show; 0 shows only tasks
     #[arg(long, value_name = "N")]
     depth: Option<usize>,
-    /// Maximum number of tasks or agents to show directly below a line; 0 shows all
+    /// Maximum number of tasks or AI agents to show directly below a line; 0 shows all
     #[arg(long, value_name = "N", default_value_t = 20)]
     limit: usize,
     /// Adds the identities in an audit directory, in the output of `audit export`, or in a server's log as

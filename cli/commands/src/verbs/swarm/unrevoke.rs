@@ -27,7 +27,7 @@ pub(crate) struct Unrevoke {
     /// Withdraws the revocation of this task
     #[arg(long, value_name = "TASK", group = "target")]
     task: Option<String>,
-    /// Withdraws the revocation of an agent: its SPIFFE ID, or the last segment as `swarm tree` shows it
+    /// Withdraws the revocation of an AI agent: its SPIFFE ID, or the last segment as `swarm tree` shows it
     #[arg(long, value_name = "ID", group = "target")]
     agent: Option<String>,
     /// Withdraws the revocation of the user with this sub claim
