@@ -15,6 +15,8 @@ pub struct Block {
     pub line: usize,
     /// Its text, without the indentation of a list.
     pub text: String,
+    /// Whether its language is `text`: it shows output, and has nothing to run.
+    pub is_output: bool,
 }
 
 /// The code blocks of some pages. [`Self::finish`] fails if one was not used.
@@ -77,13 +79,14 @@ impl Pages {
         Ok(text)
     }
 
-    /// Checks that every block was used.
+    /// Checks that every block was used, except those that show output.
     ///
     /// # Errors
     /// The blocks that were not.
     pub fn finish(self) -> anyhow::Result<()> {
         let unused = self.blocks.iter().filter(|(_, is_used)| !is_used);
         let unused: Vec<_> = unused
+            .filter(|(block, _)| !block.is_output)
             .map(|(block, _)| format!("{}:{}\n{}", block.page, block.line, block.text))
             .collect();
         ensure!(
@@ -108,6 +111,7 @@ fn blocks_of(page: &str, text: &str) -> anyhow::Result<Vec<Block>> {
                     page: page.to_owned(),
                     line: at + 2,
                     text: String::new(),
+                    is_output: content == "```text",
                 };
                 open = Some((block, line.len() - content.len()));
             }
