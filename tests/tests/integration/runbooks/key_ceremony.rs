@@ -80,6 +80,8 @@ impl Ceremony {
 
     /// Sections 1 and 2, and the user PIN on the other servers.
     fn create_token(&mut self) -> anyhow::Result<()> {
+        let describe = "cp /etc/chancery/chancery.toml /root/token.toml";
+        self.servers.server(1).run(describe)?;
         self.run(PINS)?;
         let made = self.run(TOKEN)?;
         ensure!(
