@@ -8,6 +8,7 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use chancery_base::environment::{Clock as _, SystemClock};
+use rustix::termios::tcgetwinsize;
 
 use crate::error::{CliError, without_rpc_prefix};
 use crate::progress::Bar;
@@ -106,11 +107,19 @@ impl Host<'_> {
             stderr_is_terminal: io::stderr().is_terminal(),
             bar_width: 0,
             has_plain_errors: false,
-            variable: &|name| std::env::var(name).ok(),
+            variable: &variable,
             now_unix_s: SystemClock.now_unix_ms().div_euclid(1_000),
             commit,
             is_spire_server: false,
         };
         body(&mut host)
+    }
+}
+
+/// Shells do not export `COLUMNS`, so its default is the width that the terminal reports.
+fn variable(name: &str) -> Option<String> {
+    match std::env::var(name) {
+        Err(_) if name == "COLUMNS" => Some(tcgetwinsize(io::stdout()).ok()?.ws_col.to_string()),
+        value => value.ok(),
     }
 }

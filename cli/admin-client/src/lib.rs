@@ -9,7 +9,9 @@
 
 pub mod all_contexts;
 pub mod audit;
+pub mod backups;
 pub mod channel;
+pub mod columns;
 pub mod connect;
 mod connection;
 pub mod console;

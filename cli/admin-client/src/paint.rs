@@ -4,13 +4,20 @@
 
 use crate::host::Host;
 
-/// Whether text gets colours.
+/// Whether text gets colours, and how wide a table may be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Paint {
     /// No colours: a pipe, a file, or a user who turned them off.
     Plain,
-    /// A terminal.
+    /// A terminal of unknown width.
     Colours,
+    /// A terminal of known width.
+    Fitted {
+        /// Characters in a line.
+        width: usize,
+        /// False if the user turned colours off.
+        has_colours: bool,
+    },
 }
 
 /// The role of a piece of text.
@@ -34,16 +41,27 @@ impl Paint {
     pub fn of(host: &Host<'_>) -> Self {
         let unwanted = (host.variable)("NO_COLOR").is_some_and(|value| !value.is_empty());
         let dumb = (host.variable)("TERM").is_some_and(|name| name == "dumb");
-        if host.stdout_is_terminal && !unwanted && !dumb {
-            Paint::Colours
-        } else {
-            Paint::Plain
+        let has_colours = !unwanted && !dumb;
+        match (host.variable)("COLUMNS").and_then(|text| text.parse::<usize>().ok()) {
+            _ if !host.stdout_is_terminal => Paint::Plain,
+            Some(width @ 1..) => Paint::Fitted { width, has_colours },
+            _ if has_colours => Paint::Colours,
+            _ => Paint::Plain,
+        }
+    }
+
+    /// The width of the terminal; `None` for a pipe or a file.
+    pub fn width(self) -> Option<usize> {
+        match self {
+            Paint::Fitted { width, .. } => Some(width),
+            _ => None,
         }
     }
 
     /// `text` in the colour of `tone`.
     pub fn apply(self, tone: Tone, text: &str) -> String {
-        if self == Paint::Plain || text.is_empty() {
+        let is_off = matches!(self, Paint::Fitted { has_colours, .. } if !has_colours);
+        if self == Paint::Plain || is_off || text.is_empty() {
             return text.to_owned();
         }
         let code = match tone {
@@ -109,6 +127,13 @@ mod tests {
         assert_eq!(of(true, &[("NO_COLOR", "1")]), Paint::Plain);
         assert_eq!(of(true, &[("TERM", "dumb")]), Paint::Plain);
         assert_eq!(of(false, &[]), Paint::Plain);
+    }
+
+    #[test]
+    fn width_in_a_pipe_or_with_invalid_columns_is_unknown() {
+        assert_eq!(of(false, &[("COLUMNS", "80")]), Paint::Plain);
+        let widths = ["80", "0", "wide"].map(|text| of(true, &[("COLUMNS", text)]).width());
+        assert_eq!(widths, [Some(80), None, None]);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use chancery_api::spire::api::types::{Selector, Spiffeid};
 use chancery_base::printable;
 use time::OffsetDateTime;
 
+use crate::columns::Columns;
 use crate::paint::{Paint, Tone};
 
 /// Go's name of a gRPC status code, as in SPIRE's messages.
@@ -164,7 +165,7 @@ pub fn headed_table(
 ) -> String {
     let headings = headings.iter().map(|heading| (*heading).to_owned());
     let rows: Vec<_> = [headings.collect()].into_iter().chain(rows).collect();
-    painted_table(&rows, |row, _, cell| match row {
+    painted_table(&rows, paint, |row, _, cell| match row {
         0 => paint.apply(Tone::Strong, cell),
         _ => cell.to_owned(),
     })
@@ -173,30 +174,27 @@ pub fn headed_table(
 /// A table: columns as wide as their widest cell, with two spaces between them. Control characters
 /// in cells are escaped.
 pub fn table(rows: &[Vec<String>]) -> String {
-    painted_table(rows, |_, _, cell| cell.to_owned())
+    painted_table(rows, Paint::Plain, |_, _, cell| cell.to_owned())
 }
 
-/// [`table`] with colours: `paint` gets the row and the column, both from 0, and the cell.
-pub fn painted_table(rows: &[Vec<String>], paint: impl Fn(usize, usize, &str) -> String) -> String {
-    let rows: Vec<Vec<_>> = rows
-        .iter()
-        .map(|row| row.iter().map(|cell| printable(cell)).collect())
-        .collect();
+/// A [`table`] that fits the terminal. `colour` gets the row and the column, both from 0, and the cell.
+pub fn painted_table(
+    rows: &[Vec<String>],
+    paint: Paint,
+    colour: impl Fn(usize, usize, &str) -> String,
+) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
-        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+        let lengths = cells.map(|cell| printable(cell).chars().count());
+        lengths.max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
+    let columns = Columns::new(rows.first().map_or(&[][..], Vec::as_slice), &widths, paint);
     let mut text = String::new();
     for (at, row) in rows.iter().enumerate() {
-        let mut line = String::new();
-        for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
-            let missing = width - cell.chars().count();
-            line.push_str(&paint(at, column, cell));
-            line.extend(std::iter::repeat_n(' ', missing + 2));
-        }
-        text.push_str(line.trim_end());
+        let cells = if at == 0 { columns.headings() } else { row };
+        text.push_str(&columns.painted_row(cells, |column, cell| colour(at, column, cell)));
         text.push('\n');
     }
     text

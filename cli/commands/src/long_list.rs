@@ -1,5 +1,6 @@
 //! Prints a list piece by piece, so that its text is never in memory as a whole.
 
+use chancery_admin_client::columns::Columns;
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::output::ListJson;
 use chancery_admin_client::paint::Tone;
@@ -50,23 +51,11 @@ pub(crate) fn table<M, I: Iterator<Item = Result<M, CliError>>, const N: usize>(
         }
         count += 1;
     }
-    let line = |cells: [String; N]| {
-        let padded = cells
-            .iter()
-            .zip(widths)
-            .map(|(cell, width)| format!("{:<width$}", printable(cell)));
-        Vec::from_iter(padded).join("  ").trim_end().to_owned()
-    };
-    let head = session
-        .paint()
-        .apply(Tone::Strong, &line(headings.map(str::to_owned)))
-        + "\n";
-    text(
-        session,
-        &head,
-        count,
-        items()?.map(|item| Ok(line(row(item?)) + "\n")),
-    )
+    let (headings, paint) = (headings.map(str::to_owned), session.paint());
+    let columns = Columns::new(&headings, &widths, paint);
+    let head = paint.apply(Tone::Strong, &columns.row(columns.headings())) + "\n";
+    let lines = items()?.map(|item| Ok(columns.row(&row(item?)) + "\n"));
+    text(session, &head, count, lines)
 }
 
 /// Prints `head`, and the texts of `count` items.

@@ -21,6 +21,8 @@ const CALLER_LIFETIME: Duration = Duration::from_secs(10);
 pub(crate) struct Cluster {
     pub(crate) connection: Connection,
     caller: RefCell<Option<(Stopwatch, Caller)>>,
+    /// The first page's figures about hosts, invitations and backups, with their age.
+    pub(crate) upkeep: RefCell<Option<(Stopwatch, maud::Markup)>>,
 }
 
 /// The user, as one cluster knows them.
@@ -59,6 +61,7 @@ impl Cluster {
         Self {
             connection,
             caller: RefCell::default(),
+            upkeep: RefCell::default(),
         }
     }
 

@@ -167,6 +167,14 @@ pub(crate) fn duration(seconds: impl TryInto<u64>) -> String {
     text::duration(seconds.try_into().unwrap_or(0))
 }
 
+/// In whole minutes unless it is short, because changing seconds look like a countdown.
+pub(crate) fn outage_budget(seconds: i64) -> String {
+    match seconds {
+        ..120 => duration(seconds),
+        _ => format!("about {}", duration(seconds.saturating_add(30) / 60 * 60)),
+    }
+}
+
 /// `in 3 h`, with the date as its title; a dash for 0.
 pub(crate) fn moment(unix_s: i64, now: i64) -> Markup {
     if unix_s == 0 {
@@ -204,7 +212,7 @@ pub(crate) fn search(
             @if !filters.is_empty() {
                 input.short name="department" value=(context.query.get("department")) aria-label="Department" placeholder="Department" spellcheck="false";
                 select name="only" aria-label="Filter" {
-                    option value="" { "All" }
+                    option value="" { @if page == Page::Identities { "Workloads" } @else { "All" } }
                     @for (value, label) in filters { option value=(value) selected[*value == context.query.get("only")] { (label) } }
                 }
             }
@@ -234,6 +242,14 @@ pub(crate) fn branch(depth: usize, label: impl Render) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn outage_budget_is_rounded_unless_it_is_short() {
+        assert_eq!(
+            [-1, 45, 599, 600].map(outage_budget),
+            ["0 s", "45 s", "about 10 min", "about 10 min"]
+        );
+    }
 
     #[test]
     fn number_groups_thousands() {

@@ -93,7 +93,7 @@ fn notices(context: &Context<'_>, result: &Result<Content, Problem>) -> Markup {
         Err(problem) => notice(Tone::Warning, problem.text()),
         Ok(_) if context.is_stale() => notice(
             Tone::Warning,
-            "The node that answers has no quorum, so this data may be old.",
+            "The server that answers has no quorum, so this data may be old.",
         ),
         Ok(_) => html! {},
     }

@@ -1,4 +1,4 @@
-//! Colours: only in a terminal, never in a pipe, a file or JSON.
+//! Colours and fitted tables: only in a terminal, never in a pipe, a file or JSON.
 
 use chancery_admin_client::paint::strip;
 use chancery_api::spire::api::server::agent::v1::ListAgentsResponse;
@@ -70,4 +70,42 @@ fn agent_list_and_show_have_colours_only_in_a_terminal() {
 fn cluster_status_has_colours_only_in_a_terminal() {
     let path = "/chancery.cluster.v1.Cluster/Status";
     assert_colours_only_in_a_terminal("cluster status", path, &cluster_status());
+}
+
+#[test]
+fn entry_list_fits_a_terminal_and_stays_whole_in_a_pipe() {
+    let agent = format!("/spire/agent/join_token/{}", "a".repeat(64));
+    let entries = vec![Entry {
+        id: "e".repeat(36),
+        spiffe_id: id("/web-1"),
+        parent_id: id(&agent),
+        selectors: vec![selector(
+            "spiffe_id",
+            &format!("spiffe://example.org{agent}"),
+        )],
+        ..Entry::default()
+    }];
+    let listed = ListEntriesResponse {
+        entries,
+        next_page_token: String::new(),
+    };
+    let path = "/spire.api.server.entry.v1.Entry/ListEntries";
+    let server = FakeServer::start((0..2).map(|_| Answer::ok(path, &listed)));
+    let line = "entry list -output table";
+
+    let piped = server.run(line).out;
+    let seen = strip(&server.run_at_terminal(line, &[("COLUMNS", "80")]).out);
+
+    assert_eq!(
+        (piped.lines().count(), piped.matches(&agent).count()),
+        (2, 2)
+    );
+    assert!(
+        seen.lines().all(|line| line.chars().count() <= 80),
+        "{seen}"
+    );
+    assert!(
+        seen.contains(&listed.entries[0].id) && seen.contains("/aaaaaaaa…"),
+        "{seen}"
+    );
 }

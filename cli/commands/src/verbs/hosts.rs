@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use chancery_admin_client::columns::Columns;
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::host::Host;
 use chancery_admin_client::pages::Pages;
@@ -129,21 +130,11 @@ impl List {
                 *width = cell.chars().count().max(*width);
             }
         }
-        let line = |cells: [String; 8]| {
-            let padded: String = cells
-                .iter()
-                .zip(widths)
-                .map(|(cell, width)| format!("{cell:width$}  "))
-                .collect();
-            format!("{}\n", padded.trim_end())
-        };
-        let lines = hosts.iter().map(|host| Ok(line(cells(&host?, now))));
-        long_list::text(
-            session,
-            &line(HEADINGS.map(str::to_owned)),
-            hosts.count(),
-            lines,
-        )
+        let headings = HEADINGS.map(str::to_owned);
+        let columns = Columns::new(&headings, &widths, session.paint());
+        let line = |cells: &[String]| columns.row(cells) + "\n";
+        let lines = hosts.iter().map(|host| Ok(line(&cells(&host?, now))));
+        long_list::text(session, &line(columns.headings()), hosts.count(), lines)
     }
 
     async fn fetch(&self, session: &mut Session<'_, '_>) -> Result<Spool<api::Host>, CliError> {

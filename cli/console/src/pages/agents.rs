@@ -22,7 +22,7 @@ const FILTERS: [(&str, &str, &str); 4] = [
         "Locked out within a day",
         " -lockedOutWithin 24h",
     ),
-    ("banned", "Banned", " -banned"),
+    ("banned", "Locked or banned", " -banned"),
 ];
 
 pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
@@ -31,17 +31,17 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
         .call(async |channel| InspectClient::new(channel).list_agents(request).await)
         .await?;
     let if_empty = match found.total {
-        0 => "No agent has attested yet. `chancery token generate` creates a join token for one.",
-        _ if identities::filter(context).is_some() => "No agent matches the text and the filters.",
-        _ => "No agent contains this text in its ID, name or selectors.",
+        0 => "No host has joined yet. `chancery invite host NAME` invites one.",
+        _ if identities::filter(context).is_some() => "No host matches the text and the filters.",
+        _ => "No host contains this text in its ID, name or selectors.",
     };
     let body = html! {
-        (html::search(context, Page::Agents, "Agent ID, name, IP address or selector", &FILTERS.map(|(name, label, _)| (name, label))))
+        (html::search(context, Page::Agents, "Name, agent ID, IP address or selector", &FILTERS.map(|(name, label, _)| (name, label))))
         (identities::unfiltered(context, found.is_filtered))
         section { (table(context, &found.agents, if_empty)) }
         (html::pager(context, Page::Agents, &found.next_page_token))
     };
-    let summary = counted(found.total, "attested agent", "attested agents");
+    let summary = counted(found.total, "host", "hosts");
     let flag = FILTERS
         .iter()
         .find(|filter| filter.0 == context.query.get("only"))
@@ -71,13 +71,13 @@ pub(super) async fn one(context: &Context<'_>) -> Result<Content, Problem> {
         },
     ) = found.agents.first()
     else {
-        return Err(Problem::Invalid("There is no such agent.".to_owned()));
+        return Err(Problem::Invalid("There is no such host.".to_owned()));
     };
     let id = text::id(agent.id.as_ref());
     let selectors: Vec<_> = context.query.all("selector").collect();
     let explained = match selectors.is_empty() {
         true => Ok(html::empty(
-            "Enter the selectors of a process to see which identities it gets, and why not others. On the agent's host, `chancery-agent explain -pid N` finds them.",
+            "Enter the selectors of a process to see which identities it gets, and why not others. On the host, `chancery-agent explain -pid N` finds them.",
         )),
         false => explain(context, &id, &selectors).await,
     };
@@ -103,12 +103,12 @@ pub(super) async fn one(context: &Context<'_>) -> Result<Content, Problem> {
         section { (facts) }
         (html::section("Explain", html! { (form(context, &id, &selectors)) (html::or_notice(explained)) }))
         (html::section("Entries", html! {
-            (identities::table(context, &found.entries, "No entry names this agent or one of its aliases as parent, so its workloads get no identity."))
+            (identities::table(context, &found.entries, "No entry names this host or one of its aliases as parent, so its workloads get no identity."))
             (identities::left_out(found.entries.len(), found.entry_count))
         }))
     };
 
-    let mut commands = vec![context.command("agent show", &[("spiffeID", &id)])];
+    let mut commands = vec![context.command("host show", &[("", name(details, &id))])];
     if !selectors.is_empty() {
         let mut flags = vec![
             ("agent", id.as_str()),
@@ -151,7 +151,7 @@ pub(super) fn table(context: &Context<'_>, agents: &[AgentDetails], if_empty: &s
     };
     html::table(
         [
-            "Agent",
+            "Host",
             "Last contact",
             "Version",
             "Selectors",
@@ -169,28 +169,24 @@ pub(super) fn link(context: &Context<'_>, id: &str, name: &str) -> Markup {
 
 fn name<'a>(details: &'a AgentDetails, id: &'a str) -> &'a str {
     match &details.host {
-        Some(host) if host.host_name.contains('@') => &host.host_name,
+        Some(host) if !host.host_name.is_empty() => &host.host_name,
         _ if details.name.is_empty() => id,
         _ => &details.name,
     }
 }
 
 fn contact(details: &AgentDetails, agent: &Agent, now: i64) -> Markup {
+    let status = details.host.as_ref().map_or("", |host| &host.status);
     match &details.contact {
-        _ if details
-            .host
-            .as_ref()
-            .is_some_and(|host| host.status == "locked") =>
-        {
-            badge(Tone::Bad, "locked")
-        }
+        _ if status == "locked" => badge(Tone::Bad, status),
         _ if agent.banned => badge(Tone::Bad, "banned"),
         _ if agent.x509svid_expires_at <= now => badge(Tone::Warning, "expired"),
         Some(contact) => html! { span.whole {
+            @if status == "offline" { (badge(Tone::Warning, status)) " " }
             @if contact.is_connected { (badge(Tone::Good, "connected")) } @else { (html::duration(contact.age_seconds)) " ago" }
             (muted(format!(" node {}", contact.node_id)))
         } },
-        None => muted("none since the nodes started"),
+        None => muted("none since the servers started"),
     }
 }
 

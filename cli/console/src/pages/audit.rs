@@ -56,7 +56,7 @@ pub(super) async fn search(context: &Context<'_>, caller: &Caller) -> Content {
     };
     Content {
         heading: None,
-        summary: format!("The newest {EVENTS_MAX} events of all nodes. Times are in UTC."),
+        summary: format!("The newest {EVENTS_MAX} events of all servers. Times are in UTC."),
         body,
         commands: vec![
             context.command("audit search", &flags),
@@ -86,7 +86,7 @@ pub(super) async fn trace(context: &Context<'_>) -> Content {
     };
     Content {
         heading: Some("Trace".to_owned()),
-        summary: "From a credential back to its agent, its entry and the authority that signed it."
+        summary: "From a credential back to its host, its entry and the authority that signed it."
             .to_owned(),
         body: html! { section { (trace_form(context)) (steps) } },
         commands: vec![context.command("audit trace", &[("", "CERT-OR-TOKEN")])],
@@ -149,8 +149,8 @@ async fn checks(context: &Context<'_>) -> Result<Markup, Problem> {
         ]
     };
     Ok(html! {
-        (html::table(["Log of", "Result", "#Events", "#Verified"], nodes.iter().map(row), "No node answers."))
-        (html::empty("Each node verifies its own log. For a proof that does not trust the nodes, run `chancery audit verify` on a copy."))
+        (html::table(["Log of", "Result", "#Events", "#Verified"], nodes.iter().map(row), "No server answers."))
+        (html::empty("Each server verifies its own log. For a proof that does not trust the servers, run `chancery audit verify` on a copy."))
     })
 }
 

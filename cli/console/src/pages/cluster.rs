@@ -30,7 +30,7 @@ pub(super) async fn nodes(context: &Context<'_>) -> Result<Content, Problem> {
         div { @if !status.conditions.is_empty() {
             (html::section("Conditions", health::conditions(status.conditions.iter().map(|found| ("", found)), context.now)))
         } }
-        (html::section("Nodes", table))
+        (html::section("Servers", table))
         (html::section("Activity", html::or_notice(charts)))
     };
     Ok(Content {
@@ -77,16 +77,16 @@ fn figures(status: &StatusResponse, now: i64) -> Markup {
             "Health",
             html! { span.capital.(Tone::of(health).class()) { (health) } },
             format!(
-                "{} of {} nodes ready",
+                "{} of {} servers ready",
                 health::ready_nodes(status),
                 status.members.len()
             ),
         ),
         ("Leader", leader, format!("term {}", status.term)),
         (
-            "Outage budget",
-            plain(html::duration(status.outage_budget_seconds)),
-            limit.to_owned(),
+            "Without a quorum, can issue for",
+            plain(html::outage_budget(status.outage_budget_seconds)),
+            format!("outage budget, {limit}"),
         ),
         (
             "Next expiry of an authority",
@@ -137,12 +137,12 @@ fn members(status: &StatusResponse, reports: &[NodeReport]) -> Markup {
         ]
     };
     let headings = [
-        "Node",
+        "Server",
         "State",
         "Role",
         "Address",
         "#Replication lag",
-        "#Agent streams",
+        "#Connected hosts",
         "#Clock skew",
         "Keys",
         "Version",
@@ -150,6 +150,6 @@ fn members(status: &StatusResponse, reports: &[NodeReport]) -> Markup {
     html::table(
         headings,
         status.members.iter().map(row),
-        "This node has not joined a cluster yet.",
+        "This server has not joined a cluster yet.",
     )
 }

@@ -13,7 +13,7 @@ use crate::context::{Context, Problem};
 use crate::html::{self, Tone, badge, chips, counted, meter, muted, plain};
 
 const BINDINGS_MAX: usize = 200;
-const USES: [&str; 3] = ["Entries", "Agents and join tokens", "Signatures a second"];
+const USES: [&str; 3] = ["Entries", "Hosts and join tokens", "Signatures a second"];
 
 pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
     let (all, roles) = tokio::join!(all(context), roles(context, ""));
@@ -69,10 +69,10 @@ pub(super) async fn one(context: &Context<'_>) -> Result<Content, Problem> {
             ("State", state(&department), String::new()),
             (USES[0], entries, String::new()),
             (USES[1], agents, String::new()),
-            (USES[2], signatures, "on the node that answers".to_owned()),
+            (USES[2], signatures, "on the server that answers".to_owned()),
         ]))
         (html::section("Limits", limits(&department)))
-        (html::section("Clusters", estate::table(&clusters, context.now, "It has no cluster of its own. `chancery department enrol` lets one attach.")))
+        (html::section("Clusters", estate::table(&clusters, context.now, "It has no cluster of its own. `chancery invite department` invites one.")))
         (html::section("Roles", html::or_notice(roles(context, name).await)))
     };
     Ok(Content {

@@ -6,7 +6,7 @@ use chancery_api::chancery::cluster::v1::{Child, ClusterReport, ListChildrenRequ
 use futures::future::join_all;
 use maud::{Markup, html};
 
-use super::{Content, Page, departments, health};
+use super::{Content, Page, departments, health, upkeep};
 use crate::context::{Context, Problem};
 use crate::html::{self, Tone, badge, counted, moment, muted, number, or_dash, plain, remark};
 
@@ -34,7 +34,9 @@ struct Answer {
 
 pub(super) async fn tree(context: &Context<'_>) -> Content {
     let contexts: Vec<_> = context.all().collect();
-    let rows = joined(join_all(contexts.iter().map(answer)).await);
+    let answers = join_all(contexts.iter().map(answer));
+    let (answers, upkeep) = tokio::join!(answers, upkeep::figures(context));
+    let rows = joined(answers);
 
     let reports = || rows.iter().map(|row| &row.report);
     let conditions: Vec<_> = reports()
@@ -46,26 +48,28 @@ pub(super) async fn tree(context: &Context<'_>) -> Content {
         .collect();
     let body = html! {
         div { @if !rows.is_empty() { (totals(&rows, context.now)) } }
+        div { @if let Some(figures) = &upkeep { h2.caption { "In cluster " (context.connection().name()) } (figures) } }
         div { @for (name, problem) in &problems {
             @let verb = if matches!(problem, Problem::Unavailable(_)) { " does not answer" } else { "" };
             (html::notice(Tone::Bad, &format!("Cluster {name}{verb}: {}", problem.text())))
         } }
-        (html::section("Clusters", table(&rows, context.now, "None of your departments has a cluster of its own. Their entries and agents are on the other pages.")))
+        (html::section("Clusters", table(&rows, context.now, "None of your departments has a cluster of its own. Their entries and hosts are on the other pages.")))
         (html::section("Conditions", html! {
             @if conditions.is_empty() { (html::empty("No cluster reports a condition.")) }
             (health::conditions(conditions.iter().copied(), context.now))
         }))
     };
-    let commands = match context.cluster().known_caller() {
+    let mut commands = match context.cluster().known_caller() {
         Some(caller) if !caller.views_all => vec![context.command("department list", &[])],
         _ => vec![
-            context.command("cluster status", &[]),
+            context.command("status", &[]),
             context.command("cluster children", &[]),
         ],
     };
+    commands.extend(["host list -offline", "invite list"].map(|verb| context.command(verb, &[])));
     Content {
         heading: None,
-        summary: "Every cluster that you may see, below the one that certifies it.".to_owned(),
+        summary: "Your clusters, with each downstream cluster under its parent.".to_owned(),
         body,
         commands,
     }
@@ -109,7 +113,7 @@ pub(super) fn table(rows: &[Row], now: i64, if_empty: &str) -> Markup {
             },
             known(report.entries),
             known(report.agents),
-            html! { span.whole { (or_dash(&report.outage_budget_seconds.map(html::duration).unwrap_or_default())) } },
+            html! { span.whole { (or_dash(&report.outage_budget_seconds.map(html::outage_budget).unwrap_or_default())) } },
             moment(report.next_expiry, now),
             match (&row.link, report.nodes) {
                 (_, 0) => or_dash(""),
@@ -122,11 +126,11 @@ pub(super) fn table(rows: &[Row], now: i64, if_empty: &str) -> Markup {
         "Cluster",
         "Health",
         "Department",
-        "#Ready nodes",
+        "#Ready servers",
         "#Entries",
-        "#Agents",
+        "#Hosts",
         "#Outage budget",
-        "#Next expiry",
+        "#Authority expires",
         "#Reported",
     ];
     html::table(headings, rows.iter().map(row), if_empty)
@@ -295,7 +299,7 @@ fn totals(rows: &[Row], now: i64) -> Markup {
         }
     };
     let budget = reports()
-        .filter_map(|report| Some((report.outage_budget_seconds?, name(report))))
+        .filter_map(|report| report.outage_budget_seconds)
         .min();
     let expiry = reports()
         .map(|report| (report.next_expiry, name(report)))
@@ -305,7 +309,7 @@ fn totals(rows: &[Row], now: i64) -> Markup {
     let nodes = nodes(rows);
     html::figures([
         (
-            "Estate",
+            "Health",
             state,
             format!(
                 "{}, {nodes}",
@@ -317,17 +321,13 @@ fn totals(rows: &[Row], now: i64) -> Markup {
             plain(number(sum(|report| report.entries))),
             format!(
                 "on {}",
-                counted(sum(|report| report.agents), "agent", "agents")
+                counted(sum(|report| report.agents), "host", "hosts")
             ),
         ),
         (
-            "Shortest outage budget",
-            or_dash(
-                &budget
-                    .map(|budget| html::duration(budget.0))
-                    .unwrap_or_default(),
-            ),
-            budget.unwrap_or_default().1.to_owned(),
+            "Without a quorum, can issue for",
+            or_dash(&budget.map(html::outage_budget).unwrap_or_default()),
+            "the shortest outage budget".to_owned(),
         ),
         (
             "Next expiry of an authority",
@@ -347,7 +347,7 @@ fn nodes(rows: &[Row]) -> String {
     let sum = |count: fn(&ClusterReport) -> u32| number(known().map(count).map(u64::from).sum());
     match rows.len() - known().count() {
         0 => format!(
-            "{} of {} nodes ready",
+            "{} of {} servers ready",
             sum(|r| r.ready_nodes),
             sum(|r| r.nodes)
         ),

@@ -3,7 +3,7 @@
 use chancery_admin_client::text;
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use chancery_api::chancery::inspect::v1::{
-    EntryDetails, Filter, GetIdentityRequest, SearchRequest,
+    EntryDetails, Filter, GetIdentityRequest, ListEntriesResponse, SearchRequest,
 };
 use chancery_api::spire::api::types::Entry;
 use maud::{Markup, html};
@@ -12,25 +12,50 @@ use super::{Content, Page, agents, audit};
 use crate::context::{Caller, Context, Problem};
 use crate::html::{self, Tone, badge, chips, counted, moment, or_dash, plain};
 
+/// Servers cannot filter for workloads, so the console reads up to this many of their pages for one of its own.
+const CALLS_MAX: usize = 40;
+/// With this many rows, it reads no further page.
+const ROWS_MIN: usize = 25;
+
 pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
-    let request = search_request(context);
-    let found = context
-        .call(async |channel| InspectClient::new(channel).list_entries(request).await)
-        .await?;
     let wanted = context.query.get("q");
+    let hides_hosts = wanted.is_empty() && context.query.get("only").is_empty();
+    let (mut next, mut entries) = (search_request(context), Vec::new());
+    let (mut found, mut read) = (ListEntriesResponse::default(), 0);
+    for _ in 0..CALLS_MAX {
+        let call = async |channel| InspectClient::new(channel).list_entries(next.clone()).await;
+        found = context.call(call).await?;
+        read += found.entries.len();
+        entries.append(&mut found.entries);
+        entries.retain(|details| !(hides_hosts && names_host(details)));
+        next.page_token.clone_from(&found.next_page_token);
+        if next.page_token.is_empty() || entries.len() >= ROWS_MIN {
+            break;
+        }
+    }
+    entries.sort_by_key(names_host);
+    let hidden = (read - entries.len()) as u64;
+    let [department, page] = ["department", "page"].map(|name| (name, context.query.get(name)));
     let if_empty = match found.total {
         0 => {
             "There are no entries yet. Create one with `chancery entry create`, or many with `chancery apply`."
         }
+        _ if hidden > 0 => "This page has no entry for a workload.",
         _ if filter(context).is_some() => "No entry matches the text and the filters.",
         _ => {
             "No entry contains this text in its ID, SPIFFE ID, parent, selectors, DNS names or hint."
         }
     };
     let body = html! {
-        (html::search(context, Page::Identities, "SPIFFE ID, parent, selector, DNS name or hint", &[("admin", "Administrators"), ("downstream", "Downstream servers")]))
+        (html::search(context, Page::Identities, "SPIFFE ID, parent, selector, DNS name or hint", &[("all", "All entries"), ("admin", "Administrators"), ("downstream", "Downstream servers")]))
         (unfiltered(context, found.is_filtered))
-        section { (table(context, &found.entries, if_empty)) }
+        section {
+            (table(context, &entries, if_empty))
+            @if hidden > 0 { p.empty {
+                "Hidden: " (counted(hidden, "entry that only names", "entries that only name")) " a host or a downstream server. "
+                a.inline href=(context.link(Page::Identities, &[("only", "all"), department, page])) { "Show all entries" }
+            } }
+        }
         (html::pager(context, Page::Identities, &found.next_page_token))
     };
     let prefix = if wanted.starts_with("spiffe://") {
@@ -72,8 +97,8 @@ pub(super) async fn one(context: &Context<'_>, caller: &Caller) -> Result<Conten
             @for details in &found.entries { @if let Some(entry) = &details.entry { (facts(context, details, entry)) } }
             (left_out(found.entries.len(), found.entry_count))
         }))
-        (html::section("Agents that may request it", html! {
-            (agents::table(context, &found.agents, "No agent matches the parents of these entries, so no workload gets this identity."))
+        (html::section("Hosts that may request it", html! {
+            (agents::table(context, &found.agents, "No host matches the parents of these entries, so no workload gets this identity."))
             (left_out(found.agents.len(), found.agent_count))
         }))
         (html::section("History", history))
@@ -84,7 +109,7 @@ pub(super) async fn one(context: &Context<'_>, caller: &Caller) -> Result<Conten
         summary: format!(
             "{}, {}",
             counted(found.entry_count, "entry", "entries"),
-            counted(found.agent_count, "agent", "agents")
+            counted(found.agent_count, "host", "hosts")
         ),
         body,
         commands: vec![
@@ -104,9 +129,12 @@ pub(super) fn search_request(context: &Context<'_>) -> SearchRequest {
 
 /// `None` if the user has chosen none.
 pub(super) fn filter(context: &Context<'_>) -> Option<Filter> {
-    let only = context.query.get("only");
+    filter_of(context.query.get("only"), context.query.get("department"))
+}
+
+pub(super) fn filter_of(only: &str, department: &str) -> Option<Filter> {
     let filter = Filter {
-        department: context.query.get("department").to_owned(),
+        department: department.to_owned(),
         offline: only == "offline",
         outdated: only == "outdated",
         locked_out_within: (only == "expiring").then_some(24 * 3_600),
@@ -147,6 +175,18 @@ pub(super) fn link(context: &Context<'_>, id: &str) -> Markup {
 /// Says so if a list is only the beginning.
 pub(super) fn left_out(shown: usize, all: u64) -> Markup {
     html! { @if all > shown as u64 { (html::empty(&format!("These are the first {shown} of {}.", html::number(all)))) } }
+}
+
+/// Whether it is a node alias, or what an invitation creates for a host or for a department's server.
+fn names_host(details: &EntryDetails) -> bool {
+    details.entry.as_ref().is_some_and(|entry| {
+        let [path, parent] =
+            [&entry.spiffe_id, &entry.parent_id].map(|id| id.as_ref().map_or("", |id| &id.path));
+        let of_parent = format!("spiffe_id:{}", text::id(entry.parent_id.as_ref()));
+        let is_alias =
+            parent == "/spire/server" || entry.selectors.iter().map(text::selector).eq([of_parent]);
+        path.starts_with("/chancery/departments/") || is_alias && !entry.admin && !entry.downstream
+    })
 }
 
 fn parent(context: &Context<'_>, entry: &Entry) -> Markup {

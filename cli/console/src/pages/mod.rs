@@ -12,6 +12,7 @@ mod health;
 mod identities;
 mod locks;
 mod swarms;
+mod upkeep;
 
 use maud::Markup;
 
@@ -104,20 +105,20 @@ impl Page {
             .find(|page| page.name() == name)
     }
 
-    /// Its part of an address.
+    /// Its part of an address: the name of the variant, which stays when a title changes.
     pub(crate) fn name(self) -> String {
-        self.title().to_lowercase()
+        format!("{self:?}").to_lowercase()
     }
 
     pub(crate) fn title(self) -> &'static str {
         match self {
-            Self::Estate => "Estate",
+            Self::Estate => "Overview",
             Self::Cluster => "Cluster",
             Self::Authorities => "Authorities",
             Self::Identities => "Identities",
             Self::Identity => "Identity",
-            Self::Agents => "Agents",
-            Self::Agent => "Agent",
+            Self::Agents => "Hosts",
+            Self::Agent => "Host",
             Self::Locks => "Locks",
             Self::Departments => "Departments",
             Self::Department => "Department",

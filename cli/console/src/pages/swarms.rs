@@ -231,7 +231,7 @@ fn tree(template: &Template, identities: &[LiveIdentity], now: i64) -> Markup {
         ]
     };
     html! {
-        (html::table(["Agent", "State", "Minter", "#Minted", "#Ends"], identities.iter().take(ROWS_MAX).map(row), "This task has no live identity."))
+        (html::table(["AI agent", "State", "Minter", "#Minted", "#Ends"], identities.iter().take(ROWS_MAX).map(row), "This task has no live identity."))
         (identities::left_out(ROWS_MAX, identities.len() as u64))
     }
 }

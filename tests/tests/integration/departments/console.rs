@@ -241,7 +241,7 @@ fn console_of_administrator_hides_unused_join_tokens() -> anyhow::Result<()> {
     let console = Console::start(cluster.command()?)?;
 
     for page in [
-        "identities",
+        "identities?only=all",
         "identities?q=join_token",
         "identity?id=/next-host&full=1",
         "audit?full=1",
@@ -251,6 +251,42 @@ fn console_of_administrator_hides_unused_join_tokens() -> anyhow::Result<()> {
             response.contains("next-host") && !response.contains(&token),
             "{page}: {response}"
         );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn console_many_host_names_shows_workloads_locked_hosts_and_invitations() -> anyhow::Result<()>
+{
+    let cluster = Cluster::start(&Options {
+        nodes: 1,
+        keys: "memory",
+        ..Options::default()
+    })?;
+    let token = cluster.join_token("@/stolen")?;
+    Agent::attest(&cluster.nodes()[0].api, &cluster.trust()?, &token, None).await?;
+    cluster.ok("lock -host stolen -reason test")?;
+    // These fill the server's first page of entries.
+    for number in 0..50 {
+        cluster.join_token(&format!("@/spare-{number}"))?;
+    }
+    cluster.register("-parentID @/host -spiffeID @/billing -selector unix:uid:1")?;
+    let console = Console::start(cluster.command()?)?;
+    let get = |page: &str| console.request(&format!("GET /TOKEN/1/{page}"), "localhost");
+
+    let (workloads, all, first) = (
+        get("identities")?,
+        get("identities?only=all")?,
+        get("estate")?,
+    );
+
+    ensure!(
+        workloads.contains("/billing") && !workloads.contains("/spare-"),
+        "{workloads}"
+    );
+    ensure!(all.contains("/spare-0"), "{all}");
+    for text in ["only=banned", ">stolen<", ">50<", "no recovery key"] {
+        ensure!(first.contains(text), "{text}: {first}");
     }
     Ok(())
 }

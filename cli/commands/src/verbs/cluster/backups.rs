@@ -1,8 +1,7 @@
-//! The line of `status` about backups.
+//! Backups in the JSON of `status`.
 
-use chancery_admin_client::text;
-use chancery_api::chancery::cluster::v1::{BackupStatus, StatusResponse};
-use chancery_base::printable;
+use chancery_admin_client::{backups, text};
+use chancery_api::chancery::cluster::v1::BackupStatus;
 use serde::Serialize;
 
 /// The JSON object of a member.
@@ -20,51 +19,7 @@ impl<'a> From<&'a BackupStatus> for BackupReport<'a> {
             recovery_key_id: Some(&*status.key_id).filter(|id| !id.is_empty()),
             state_saved_at: status.state_saved_at.map(text::rfc3339),
             full_written_at: status.full_written_at.map(text::rfc3339),
-            lacks: lacks(status),
+            lacks: backups::lacks(status),
         }
     }
-}
-
-/// The age of the best backup, and what it lacks. `None` for servers of older versions.
-pub(super) fn line(status: &StatusResponse, now_unix_s: i64) -> Option<String> {
-    let (best, node) = status
-        .members
-        .iter()
-        .filter_map(|member| Some((member.backup.as_ref()?, &member.id)))
-        .max_by_key(|(of, _)| (of.full_written_at, of.state_saved_at, of.key_generation))?;
-    let mut parts = Vec::new();
-    match best.full_written_at.or(best.state_saved_at) {
-        Some(at) => {
-            parts.push(format!(
-                "{} on node {node}",
-                text::relative(at.min(now_unix_s), now_unix_s)
-            ));
-            parts.push(match &lacks(best)[..] {
-                [] => "complete".to_owned(),
-                lacks => format!("lacks {}", lacks.join(", ")),
-            });
-        }
-        None => parts.push("none".to_owned()),
-    }
-    if best.key_id.is_empty() {
-        parts.push("no recovery key (chancery backup recovery-key)".to_owned());
-    } else if best.full_written_at.is_some() {
-        parts.push(format!("recovery key {}", best.full_key_id));
-    }
-    Some(printable(&parts.join("; ")).to_string())
-}
-
-fn lacks(status: &BackupStatus) -> Vec<&str> {
-    if status.full_written_at.is_none() {
-        return vec!["the CA keys and the settings"];
-    }
-    let changes = status
-        .is_outdated
-        .then_some("the latest authorities or locks");
-    status
-        .lacks
-        .iter()
-        .map(String::as_str)
-        .chain(changes)
-        .collect()
 }

@@ -240,7 +240,7 @@ pub(super) fn painted(
     paint: Paint,
     tone: impl Fn(usize, usize) -> Option<Tone>,
 ) -> String {
-    text::painted_table(rows, |row, column, cell| {
+    text::painted_table(rows, paint, |row, column, cell| {
         let tone = match row.checked_sub(1) {
             None => Some(Tone::Strong),
             Some(row) => tone(row, column),

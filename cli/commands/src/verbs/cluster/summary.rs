@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use chancery_admin_client::session::{Session, request};
-use chancery_admin_client::{CliError, Host, all_contexts, output, text};
+use chancery_admin_client::{CliError, Host, all_contexts, backups, output, text};
 use chancery_api::chancery::cluster::v1::StatusResponse;
 use chancery_api::spire::api::server::agent::v1::CountAgentsRequest;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
@@ -113,9 +113,7 @@ fn page(
 ) -> String {
     let (now, paint) = (session.now_unix_s(), session.paint());
     let mut fields = status.map(|status| facts(status, now)).unwrap_or_default();
-    fields.extend(
-        status.and_then(|status| Some(("Last backup", super::backups::line(status, now)?))),
-    );
+    fields.extend(status.and_then(|status| Some(("Last backup", backups::line(status, now)?))));
     if let Some((hosts, entries)) = counts {
         fields.extend([
             ("Hosts", hosts.to_string()),

@@ -274,6 +274,14 @@ impl Show {
         }
         if as_table {
             let headings = ["ENTRY ID", "SPIFFE ID", "PARENT ID", "SELECTORS"];
+            // `entry show` and pipes have the whole ID of an invited host's agent.
+            let is_fitted = session.paint().width().is_some();
+            let short = |id: String| match id.split_once("/spire/agent/join_token/") {
+                Some((_, hash)) if is_fitted && hash.len() == 64 => {
+                    id.replace(hash, &format!("{hash:.8}…"))
+                }
+                _ => id,
+            };
             return long_list::table(
                 session,
                 headings,
@@ -282,8 +290,9 @@ impl Show {
                     [
                         entry.id,
                         text::id(entry.spiffe_id.as_ref()),
-                        text::id(entry.parent_id.as_ref()),
-                        Vec::from_iter(entry.selectors.iter().map(text::selector)).join(","),
+                        short(text::id(entry.parent_id.as_ref())),
+                        Vec::from_iter(entry.selectors.iter().map(text::selector).map(short))
+                            .join(","),
                     ]
                 },
             );

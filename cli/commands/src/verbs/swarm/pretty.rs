@@ -16,7 +16,7 @@ use super::{Kind, template_of};
 const REVOCATIONS_NAMED: usize = 5;
 
 /// The output of `swarm list`.
-pub(super) fn list(swarms: &[Swarm]) -> Result<String, CliError> {
+pub(super) fn list(swarms: &[Swarm], paint: Paint) -> Result<String, CliError> {
     let found = format!("Found {}\n", text::count(swarms.len(), "swarm", "swarms"));
     if swarms.is_empty() {
         return Ok(found);
@@ -38,7 +38,8 @@ pub(super) fn list(swarms: &[Swarm]) -> Result<String, CliError> {
             if swarm.revoked { "revoked" } else { "active" }.to_owned(),
         ]);
     }
-    Ok(format!("{found}\n{}", text::table(&rows)))
+    let table = text::painted_table(&rows, paint, |_, _, cell| cell.to_owned());
+    Ok(format!("{found}\n{table}"))
 }
 
 /// A swarm and its template.

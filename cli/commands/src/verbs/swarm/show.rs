@@ -32,8 +32,9 @@ pub(super) async fn list(session: &mut Session<'_, '_>) -> Result<(), CliError> 
     let mut client = client(session).await?;
     let call = client.list_swarms(request(ListSwarmsRequest {}));
     let listed = session.call(call).await?;
+    let paint = session.paint();
     session.print("chancery.swarm.v1.ListSwarmsResponse", &listed, || {
-        pretty::list(&listed.swarms)
+        pretty::list(&listed.swarms, paint)
     })
 }
 

@@ -1,0 +1,51 @@
+//! Describes the last backup, for `status` and the console.
+
+use chancery_api::chancery::cluster::v1::{BackupStatus, StatusResponse};
+use chancery_base::printable;
+
+use crate::text;
+
+/// The age of the best backup, and what it lacks. `None` for servers of older versions.
+pub fn line(status: &StatusResponse, now_unix_s: i64) -> Option<String> {
+    let (best, node) = status
+        .members
+        .iter()
+        .filter_map(|member| Some((member.backup.as_ref()?, &member.id)))
+        .max_by_key(|(of, _)| (of.full_written_at, of.state_saved_at, of.key_generation))?;
+    let mut parts = Vec::new();
+    match best.full_written_at.or(best.state_saved_at) {
+        Some(at) => {
+            parts.push(format!(
+                "{} on node {node}",
+                text::relative(at.min(now_unix_s), now_unix_s)
+            ));
+            parts.push(match &lacks(best)[..] {
+                [] => "complete".to_owned(),
+                lacks => format!("lacks {}", lacks.join(", ")),
+            });
+        }
+        None => parts.push("none".to_owned()),
+    }
+    if best.key_id.is_empty() {
+        parts.push("no recovery key (chancery backup recovery-key)".to_owned());
+    } else if best.full_written_at.is_some() {
+        parts.push(format!("recovery key {}", best.full_key_id));
+    }
+    Some(printable(&parts.join("; ")).to_string())
+}
+
+/// What a restore of this backup needs from elsewhere.
+pub fn lacks(status: &BackupStatus) -> Vec<&str> {
+    if status.full_written_at.is_none() {
+        return vec!["the CA keys and the settings"];
+    }
+    let changes = status
+        .is_outdated
+        .then_some("the latest authorities or locks");
+    status
+        .lacks
+        .iter()
+        .map(String::as_str)
+        .chain(changes)
+        .collect()
+}
