@@ -74,7 +74,7 @@ fn cluster_status_has_colours_only_in_a_terminal() {
 
 #[test]
 fn entry_list_fits_a_terminal_and_stays_whole_in_a_pipe() {
-    let agent = format!("/spire/agent/join_token/{}", "a".repeat(64));
+    let agent = format!("/spire/agent/join_token/enrolled-{}", "a".repeat(64));
     let entries = vec![Entry {
         id: "e".repeat(36),
         spiffe_id: id("/web-1"),
@@ -105,7 +105,7 @@ fn entry_list_fits_a_terminal_and_stays_whole_in_a_pipe() {
         "{seen}"
     );
     assert!(
-        seen.contains(&listed.entries[0].id) && seen.contains("/aaaaaaaa…"),
+        seen.contains(&listed.entries[0].id) && seen.contains("-aaaaaaaa…"),
         "{seen}"
     );
 }

@@ -80,6 +80,7 @@ async fn backup(context: &Context<'_>) -> Figure {
     }
     let line = backups::line(&health::status(context).await?, context.now);
     let line = line.ok_or_else(|| Problem::Invalid(TOO_OLD.to_owned()))?;
+    let line = line.replacen(" on node", "; on node", 1);
     let (age, remark) = line.split_once("; ").unwrap_or((&line, ""));
     let value = html! { span.warning[age == "none"] { (age) } };
     Ok((value, remark.to_owned()))

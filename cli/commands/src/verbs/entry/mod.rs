@@ -276,10 +276,8 @@ impl Show {
             let headings = ["ENTRY ID", "SPIFFE ID", "PARENT ID", "SELECTORS"];
             // `entry show` and pipes have the whole ID of an invited host's agent.
             let is_fitted = session.paint().width().is_some();
-            let short = |id: String| match id.split_once("/spire/agent/join_token/") {
-                Some((_, hash)) if is_fitted && hash.len() == 64 => {
-                    id.replace(hash, &format!("{hash:.8}…"))
-                }
+            let short = |id: String| match id.split_once("/spire/agent/join_token/enrolled-") {
+                Some((start, hash)) if is_fitted => format!("{start}/…/enrolled-{hash:.8}…"),
                 _ => id,
             };
             return long_list::table(
