@@ -5,9 +5,9 @@
 
 # Runs the commands of one section of a runbook at server 1.
 # shellcheck disable=SC2016 # The backticks are Markdown.
-follow() { # the page, a heading (by default the title), a sed script that replaces names
+follow() { # the page, a heading (by default "Steps"), a sed script that replaces names
     local commands
-    commands=$(awk -v wanted="${2:-}" '/^## / { heading = substr($0, 4) } heading == wanted' "$(dirname "$0")/../../../docs/runbooks/$1.md" |
+    commands=$(awk -v wanted="${2:-Steps}" '/^## / { heading = substr($0, 4) } heading == wanted' "$(dirname "$0")/../../../docs/runbooks/$1.md" |
         sed -n '/^ *```sh/,/^ *```$/{/```/!p}' | sed "${3:-}")
     [ -n "$commands" ] && SPIRE_SERVER_PRIVATE_SOCKET="$PWD/1/admin.sock" bash -ec "$commands"
 }

@@ -83,7 +83,7 @@ hosts() {
     agent_ids >known
     for name in web-1 db-1; do copy_svid "$name" "$S/deploy" "$name/deploy"; administers "$name/deploy"; crash "$name"; done
 
-    for id in $victims; do follow a-stolen-host '' "s|web-1|$id|"; done >printed
+    for id in $victims; do follow a-stolen-host 'A host' "s|web-1|$id|"; done >printed
     hosts_stay_out is_rekeyed
     grep "Other hosts.*@$(grep -vF "$victims" known | sed -nE 's/.*enrolled-(.{8}).*/\1/p')" printed
     grep 'Withdraw it at its CA' printed
