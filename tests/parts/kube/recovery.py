@@ -35,7 +35,7 @@ def runbook(*texts: str, first: str = "") -> str:
     """Runs, in one shell, the first block of the page that contains each text."""
     blocks = re.findall(r"```sh\n(.*?)```", Path("docs", PAGE).read_text(), re.DOTALL)
     script = "".join(textwrap.dedent(next(block for block in blocks if text in block)) for text in texts)
-    return run("bash", "-euc", f"cd {DIR}\n{first}\n{script.replace(CHART, str(Path(CHART).resolve()))}")
+    return run("bash", "-euc", f"cd {DIR}\n{first}\n{script.replace('chancery-chart-VERSION.tgz', str(Path(CHART).resolve()))}")
 
 
 def import_kubectl_image() -> str:

@@ -92,7 +92,9 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     let changes = "change-members.md";
     one.configure("", "")?;
     one.run(&pages.block(changes, "chancery cluster init")?)?;
-    one.run(&pages.block(changes, "export SPIRE_SERVER")?)?;
+    // Commands find the socket of a real package by themselves.
+    one.run("export SPIRE_SERVER_PRIVATE_SOCKET=/run/chancery/api.sock")?;
+    one.run(&pages.block(changes, "chancery cluster members")?)?;
     let token = pages.block(changes, "(umask 077; chancery cluster token >")?;
     let setting = pages.block(changes, "[cluster]")?;
     let setting = setting.replace("[cluster]\n", "");
@@ -126,7 +128,7 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     client.append_bundle(published).await?;
     let revoke = pages.block(rotation, "chancery localauthority jwt taint")?;
     one.run(&revoke.replace("KEY_ID", "downstream"))?;
-    for start in ["export SPIRE_SERVER", "chancery bundle", "chancery token"] {
+    for start in ["chancery status", "chancery bundle", "chancery token"] {
         one.run(&pages.block("cold-start.md", start)?)?;
     }
 
@@ -140,7 +142,8 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     one.run(&pages.block(changes, "chancery cluster demote 4 5")?)?;
     members(&one, 3, 0).await?;
 
-    one.run(&pages.block("clocks.md", "export SPIRE_SERVER")?)?;
+    one.run(&pages.block("clocks.md", "chancery cluster clock show")?)?;
+    one.run(&pages.block("clocks.md", "chancery cluster clock set")?)?;
 
     // Of the upgrade, only the installation is missing: this host has no packages.
     // `tests/parts/packages` upgrades servers with them.
@@ -152,9 +155,10 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
         server.run(&restart)?;
     }
     let disks = "a-node-with-a-damaged-or-full-disk.md";
-    one.run(&pages.block(disks, "export SPIRE_SERVER")?)?;
+    one.run(&pages.block(disks, "chancery cluster remove")?)?;
     let join_again = pages.block(disks, "systemctl stop chancery")?;
     three.run(&join_again)?;
+    three.run("systemctl start chancery")?;
     let ids = members(&one, 3, 0).await?;
 
     // Each server keeps its address, and the others may receive it by command.
@@ -179,7 +183,7 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     // A server is lost, and a new one gets its name and address.
     let lost = ids.last().context("an ID")?;
     three.run("systemctl stop chancery; rm -r /var/lib/chancery/* /var/lib/chancery-keys/*")?;
-    let replace = pages.block(changes, "chancery cluster members\n(umask 077;")?;
+    let replace = pages.block(changes, "(umask 077; chancery cluster token -replaces")?;
     one.run(&replace.replace("-replaces 3", &format!("-replaces {lost}")))?;
     join_by_token(&one, &three, &setting)?;
     eventually("the replacement", LIMIT, || async {
@@ -193,10 +197,7 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     let full_backups = "back-up-and-restore.md";
     ensure!(last_backup(&one)? == 0.0);
     one.run("chancery entry create -parentID spiffe://example.org/host -spiffeID spiffe://example.org/web -selector unix:uid:1")?;
-    one.run(&pages.block(
-        backups,
-        "export SPIRE_SERVER_PRIVATE_SOCKET=/run/chancery/api.sock\nchancery backup save",
-    )?)?;
+    one.run(&pages.block(backups, "chancery backup save")?)?;
     let saved = last_backup(&one)?;
     ensure!(saved > 1_600_000_000.0, "{saved}");
     one.run("systemctl restart chancery")?;
@@ -225,8 +226,10 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
         "chancery cluster recover -config /etc/chancery/chancery.toml -yes",
     )?)?;
     let others = pages.block(recovery, "systemctl stop chancery")?;
-    two.run(&others)?;
-    three.run(&others)?;
+    for server in [&two, &three] {
+        server.run(&others)?;
+        server.run("systemctl start chancery")?;
+    }
     members(&one, 3, 0).await?;
 
     // A message of the server, not a command.
@@ -236,12 +239,12 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
         server.run(&aside)?;
     }
     one.run(&pages.block(backups, "FILE=")?)?;
+    one.run(&pages.block(backups, "chancery backup restore")?)?;
+    one.run(&pages.block(backups, "systemctl start chancery")?)?;
     two.run("systemctl start chancery")?;
     three.run("systemctl start chancery")?;
-    let checked = one.run(&pages.block(
-        backups,
-        "export SPIRE_SERVER_PRIVATE_SOCKET=/run/chancery/api.sock\nchancery entry count",
-    )?)?;
+    one.run(&pages.block(backups, "chancery agent allow-returns")?)?;
+    let checked = one.run(&pages.block(backups, "chancery entry count")?)?;
     // One of them is the alias of the join token in the cold start.
     ensure!(checked.contains("2 registration entries"), "{checked}");
 
@@ -257,6 +260,7 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     // `tests/parts/runbooks` also uses the invitations, and replaces a node.
     one.run(&pages.block(changes, "chancery invite server  ")?)?;
     one.run(&pages.block(backups, "chancery invite server")?)?;
+    one.run(&pages.block("cold-start.md", "chancery invite host")?)?;
     pages.block(changes, "chancery invite server -replaces")?;
     one.run(&pages.block(full_backups, "chancery agent allow-returns")?)?;
     // These need the units and new machines: `tests/parts/packages` and `tests/parts/runbooks` run them.
