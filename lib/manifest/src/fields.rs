@@ -111,7 +111,7 @@ const SWARM: &[Field] = &[
     optional("resources", List(Any), "Allowed resources."),
     optional("scopes", List(Any), "Allowed scopes."),
     optional("require_bound_proofs", Flag, "Agents must bind their proof tokens to the request."),
-    optional("user_issuer", Text(Any), "URL of the identity provider whose users its agents can act for."),
+    optional("user_issuer", Text(Any), "URL of the identity provider whose users its AI agents can act for."),
     optional("user_audience", Text(Any), "The aud claim that the tokens of users must have."),
     optional("user_claim", Text(Any), "The claim that names a user. Default: sub."),
     optional("user_scopes", List(Any), "Scopes that only identities with a user's token get."),

@@ -77,7 +77,7 @@ pub enum Rule {
     Changes = 24,
     /// A department's cluster adds downstream servers only with the parent's permission.
     Downstream = 25,
-    /// Only the platform bans and evicts shared hosts.
+    /// Only cluster administrators ban and evict shared hosts.
     SharedHost = 26,
     /// A locked SPIFFE ID gets no credentials, and a locked person no sign-in.
     Locked = 27,
@@ -184,7 +184,7 @@ impl fmt::Display for Breach {
                 format!("the parent cluster has locked {value}; run `chancery unlock` in the cluster that has set the lock")
             }
             Rule::LockOwner => {
-                format!("the platform has locked {value}; ask an administrator or a responder of the whole cluster")
+                format!("the cluster administrators have locked {value}; ask an administrator or a responder of the whole cluster")
             }
             Rule::Size => format!("an entry of department {name} may have at most {limit} bytes; use fewer selectors or DNS names"),
             Rule::Swarms => format!("department {name} has reached its limit of {limit} swarms"),

@@ -272,7 +272,7 @@ owners() {
     as rita unlock -host shop/till
     as rita lock -spiffeID "$S/shop/db" -reason own
     at 1 lock -spiffeID "$S/shop/db" -reason platform
-    refuses 'platform has locked' as rita unlock -spiffeID "$S/shop/db"
+    refuses 'cluster administrators have locked' as rita unlock -spiffeID "$S/shop/db"
     at 1 lock -spiffeID "$S/web" -reason hidden -for 2s
     lacks hidden as rita lock list
     eventually lacks hidden at 1 lock list
