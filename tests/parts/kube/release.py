@@ -10,6 +10,8 @@ from pathlib import Path
 
 from cluster import CHART, DIR, Json, add_volumes, apply, get, kubectl, run, until
 
+CHART_FILE = "chancery-chart-VERSION.tgz"
+
 CSI_DRIVER = {"image": "localhost/spiffe-csi-driver:1", "registrarImage": "localhost/registrar:1", "kubeletDir": f"{DIR}/kubelet"}
 
 
@@ -40,6 +42,8 @@ class Release:
 
     def shell(self, script: str) -> str:
         """Runs commands of the docs for this release."""
+        if CHART_FILE in script:
+            run("tar", "-C", Path(CHART).parent, "-czf", DIR / CHART_FILE, "chancery")
         script = re.sub(r"(-n|--namespace) chancery\b", rf"\1 {self.namespace}", script).replace(CHART, str(Path(CHART).resolve()))
         return run("bash", "-euo", "pipefail", "-c", f"cd {DIR}\n{script}")
 
