@@ -4,12 +4,15 @@ import os
 import re
 import signal
 import subprocess
+import sys
 from contextlib import suppress
+from pathlib import Path
 
 from harness import ROOT, blocks, free_port, shows, started
 
 
-def test_guide_commands_print_what_the_page_shows(cluster):
+def test_guide_commands_print_what_the_page_shows(cluster, monkeypatch):
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=":")
     page = (ROOT / "docs/guides/swarms.md").read_text()
     ports = {port: str(free_port()) for port in ("8000", "8443")}
     page = re.sub(rf"\b({'|'.join(ports)})\b", lambda match: ports[match[1]], page)
