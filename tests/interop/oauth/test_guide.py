@@ -23,6 +23,7 @@ def test_commands_print_what_the_page_shows(cluster: Cluster, tmp_path: Path) ->
     script = with_free_ports("".join(block for block in guide.blocks("sh") if "npm install" not in block))
     script = script.replace("examples/typescript", os.environ["TYPESCRIPT_EXAMPLE"]).replace("examples/envoy/access-tokens.yaml", str(config))
     start = f"set -eu; cd '{ROOT}'; trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT\n"
+    start += f'PATH="{Path(os.environ["EXAMPLES_PYTHON"]).parent}:$PATH"\n'
     printed = output(["bash", "-c", start + script], cluster.env | {"TMPDIR": str(tmp_path)})
     for block in guide.blocks("text"):
         assert block.strip() in printed
