@@ -17,7 +17,7 @@ use crate::target::{Target, TargetConfig, TargetError};
 #[command(group = ArgGroup::new("subject").required(true).multiple(true))]
 #[command(group = ArgGroup::new("rights"))]
 pub(super) struct ServerArgs {
-    /// Cluster on this machine, as described by deploy/local/up; repeat for each cluster
+    /// For developers: the cluster.json that a checkout's deploy/local/up writes; repeat for each cluster
     #[arg(long, value_name = "CLUSTER_JSON", group = "subject", conflicts_with_all = ["server", "bundle", "rights", "server_version"])]
     cluster: Vec<PathBuf>,
     /// Cluster of a context of the `chancery` command line, with its sign-in or SVID; repeat for each cluster

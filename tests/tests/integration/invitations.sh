@@ -15,6 +15,10 @@ estate() {
     at 1 bundle show | openssl x509 -noout -checkend $((360 * 86400))
     prints Keeping set_up 1 init -trustDomain example.org
     refuses 'for the trust domain' set_up 1 init -trustDomain other.org
+    printf '%s\n' 'upstream.authority = "manual"' "upstream.manual.bundle_file_path = '$PWD/offline.pem'" >offline
+    at 1 bundle show >offline.pem
+    refuses 'add -hsm' chancery init -trustDomain other.org -dir other -address 127.0.0.1 -extraConfig offline
+    [ ! -e other/chancery.toml ]
     refuses 'cannot listen' chancery init -trustDomain other.org -dir other -address 127.0.0.1 -port $((PORT + 3))
     two_more
     grep -q boss 2/chancery.toml

@@ -89,5 +89,5 @@ kinds! {
     CLUSTER_CLOCK_AHEAD: "cluster_clock_ahead", Warning,
         meaning: "The cluster's time is ahead of its servers' clocks. Either they are behind now, or they were ahead for more than a day.",
         remedy: "Check the date on the servers, and correct it. If the date is right and the condition stays, run `chancery cluster clock set -yes`.",
-        runbook: "runbooks/clocks.md#set-the-clusters-time";
+        runbook: "runbooks/clocks.md";
 }

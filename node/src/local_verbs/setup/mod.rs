@@ -58,6 +58,10 @@ pub(super) fn init(verb: &Init, host: &mut Host<'_>) -> anyhow::Result<()> {
         ))?;
     } else {
         checks::is_unused(machine, &draft.config)?;
+        anyhow::ensure!(
+            !has_offline_ca(&draft.config) || draft.config.keys.can_share(),
+            "an offline CA certifies one key for all servers, so that key must be in an HSM; add -hsm (docs/guides/company-pki.md)"
+        );
         checks::clock(machine, host.now_unix_s)?;
         checks::all(machine, &draft, &offer)?;
     }
