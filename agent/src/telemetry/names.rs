@@ -33,7 +33,7 @@ declare! {
     OWN_EXPIRY: Gauge "svid_expiry_timestamp_seconds" "" "Expiry of the agent's own SVID.";
     ENTRIES: Gauge "entries" "" "Registration entries of this agent.";
     SVIDS: Gauge "cached_svids" "type" "Cached SVIDs: x509, jwt, wit, or store for those of SVID stores.";
-    MISSING: Gauge "missing_svids" "" "Identities of workloads without a valid SVID that no server signs now.";
+    MISSING: Gauge "missing_svids" "" "Identities of workloads that have no valid SVID, because no server signs one.";
     REVOCATIONS: Gauge "revocations" "" "Known revocations of swarms that have not ended. Only with watch_revocations.";
     REVOCATIONS_UP: Gauge "revocations_stream_up" "" "Whether a node sends revocations now. Only with watch_revocations.";
     STORE_OPERATIONS: Counter "svid_store_operations_total" "store operation result" "Writes to and deletions from SVID stores.";

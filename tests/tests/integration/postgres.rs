@@ -239,6 +239,7 @@ impl Setup {
         let mut pages = Pages::read(&[PAGE.into()])?;
         let block = self.block(&mut pages, "# As www-data")?;
         let block = block
+            .replace("\nchancery-agent", "\nexec chancery-agent")
             .replace(
                 "spiffe://example.org/web",
                 &format!("spiffe://example.org/{id}"),

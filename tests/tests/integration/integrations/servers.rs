@@ -21,7 +21,7 @@ async fn serves_after_a_rotation(page: &str, configuration: &str) -> anyhow::Res
         std::fs::write(example.path("etc/nginx/nginx.conf"), main)?;
     }
     let (server, client) = (example.block("# The server")?, example.block("# A client")?);
-    let server = example.spawn(&server)?;
+    let server = example.spawn(&server.replace("\nchancery-agent", "\nexec chancery-agent"))?;
     ensure!(example.until(&client).await?.starts_with("hello"));
     if page != "redis" {
         let other = client.replace("org/shop", "org/web");

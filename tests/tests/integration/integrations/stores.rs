@@ -13,7 +13,9 @@ async fn svid_stores_write_renew_and_delete_with_the_entry() -> anyhow::Result<(
         "chancery entry create -parentID spiffe://example.org/host -spiffeID spiffe://example.org";
     // Before Vault runs: the agent tries again.
     for name in ["billing", "printer", "ingress"] {
-        example.run_block(&format!("{create}/{name}"))?;
+        let command = example.block(&format!("{create}/{name}"))?;
+        example
+            .run(&command.replace("mode:0640", "mode:0640 -selector file:owner:root:www-data"))?;
     }
     let _server = example.spawn(&format!(
         "{bao}exec bao server -dev -dev-listen-address={address} -dev-root-token-id=root -dev-no-store-token"
