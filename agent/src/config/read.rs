@@ -43,7 +43,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         "File with a join token, as `chancery token generate` prints it or the token alone. The flag `-joinTokenFile` overrides it, and also reads a pipe such as `/dev/stdin`. The agent attests again with [a new token](reference/agent.md#new-trust-bundle-or-join-token).");
     let keys: String = file.or("keys", one_of(&["disk", "memory"]), "\"disk\"",
         "Where the agent's key is. `memory`: the agent never writes it, and attests again at each start.");
-    let workload_key_type = file.or("workload_x509_svid_key_type", other("\"ec-p256\", \"ec-p384\" or \"rsa-2048\"", |value| value.as_str().unwrap_or_default().parse()), "\"ec-p256\"",
+    let workload_key_type: String = file.or("workload_x509_svid_key_type", one_of(&["ec-p256", "ec-p384", "rsa-2048"]), "\"ec-p256\"",
         "[Key type](reference/key-types.md) of the X.509-SVIDs of workloads. RSA keys are slow to generate.");
     let sync_interval = file.or("sync_interval", duration(SECOND, HOUR), "\"5s\"",
         "How often the agent asks for changes if the server does not send them.");
@@ -133,7 +133,7 @@ pub(super) fn config(file: &mut ConfigFile, overrides: &Overrides) -> Option<Con
         k8s_psat,
         built_in_attestor,
         keys: if keys == "memory" { Keys::Memory } else { Keys::Disk },
-        workload_key_type,
+        workload_key_type: workload_key_type.parse().ok()?,
         sync_interval,
         rebootstrap,
         unix: has_unix.then_some(unix),

@@ -12,6 +12,7 @@ pub fn line(status: &StatusResponse, now_unix_s: i64) -> Option<String> {
         .iter()
         .filter_map(|member| Some((member.backup.as_ref()?, &member.id)))
         .max_by_key(|(of, _)| (of.full_written_at, of.state_saved_at, of.key_generation))?;
+    let has_silent = status.members.iter().any(|member| !member.reachable);
     let mut parts = Vec::new();
     match best.full_written_at.or(best.state_saved_at) {
         Some(at) => {
@@ -24,7 +25,11 @@ pub fn line(status: &StatusResponse, now_unix_s: i64) -> Option<String> {
                 lacks => format!("lacks {}", lacks.join(", ")),
             });
         }
+        None if has_silent => parts.push("unknown".to_owned()),
         None => parts.push("none".to_owned()),
+    }
+    if has_silent {
+        parts.push("the backups of servers that do not answer are not counted".to_owned());
     }
     if best.key_id.is_empty() {
         parts.push("no recovery key (chancery backup recovery-key)".to_owned());
@@ -48,4 +53,24 @@ pub fn lacks(status: &BackupStatus) -> Vec<&str> {
         .map(String::as_str)
         .chain(changes)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use chancery_api::chancery::cluster::v1::Member;
+
+    use super::*;
+
+    #[test]
+    fn line_with_a_silent_server_does_not_claim_that_there_is_none() {
+        let mut status = StatusResponse::default();
+        status.members.push(Member {
+            reachable: true,
+            backup: Some(BackupStatus::default()),
+            ..Member::default()
+        });
+        assert!(line(&status, 0).unwrap().starts_with("none;"));
+        status.members.push(Member::default());
+        assert!(line(&status, 0).unwrap().starts_with("unknown;"));
+    }
 }

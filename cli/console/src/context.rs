@@ -13,8 +13,8 @@ use tonic::{Code, Response, Status};
 use crate::pages::Page;
 use crate::route::Query;
 
-/// Longer than the second for which a node waits for other members.
-const CALL_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// Longer than the two seconds for which a server without a quorum waits for the others.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The server checks each call itself, so old rights only change what the console tries.
 const CALLER_LIFETIME: Duration = Duration::from_secs(10);
 

@@ -30,8 +30,8 @@ impl MetricsTlsSettings {
             "PEM file with the private key of `cert_file`.");
         let client_ca_file = file.optional("metrics.tls.client_ca_file", path(), "none",
             "PEM file with CA certificates. Only clients with a certificate from one of them can read metrics.");
-        let uses_svid = file.or("metrics.tls.use_spire_svid", boolean(), "false",
-            "Presents this program's own X.509-SVID instead of `cert_file`. There are no metrics while it has none.");
+        let uses_svid = file.optional("metrics.tls.use_spire_svid", boolean(), "`false`",
+            "Presents this program's own X.509-SVID instead of `cert_file`. There are no metrics while it has none.").unwrap_or(false);
         let ids_key = "metrics.tls.authorized_spiffe_ids";
         let ids: Option<Vec<String>> = file.optional(ids_key, texts(100), "none",
             "Only clients with an X.509-SVID for one of these IDs can read metrics. Without this key and without `client_ca_file`, every client can.");

@@ -46,6 +46,15 @@ pub(super) async fn tree(context: &Context<'_>) -> Content {
         .iter()
         .filter_map(|row| Some((name(&row.report), row.problem.as_ref()?)))
         .collect();
+    let no_conditions = match context.cluster().known_caller() {
+        _ if !problems.is_empty() => {
+            "The conditions of a cluster that does not answer are unknown."
+        }
+        Some(caller) if !caller.views_all => {
+            "No cluster of your departments reports a condition. Your role does not show those of other clusters."
+        }
+        _ => "No cluster reports a condition.",
+    };
     let body = html! {
         div { @if !rows.is_empty() { (totals(&rows, context.now)) } }
         div { @if let Some(figures) = &upkeep { h2.caption { "In cluster " (context.connection().name()) } (figures) } }
@@ -55,7 +64,7 @@ pub(super) async fn tree(context: &Context<'_>) -> Content {
         } }
         (html::section("Clusters", table(&rows, context.now, "None of your departments has a cluster of its own. Their entries and hosts are on the other pages.")))
         (html::section("Conditions", html! {
-            @if conditions.is_empty() { (html::empty("No cluster reports a condition.")) }
+            @if conditions.is_empty() { (html::empty(no_conditions)) }
             (health::conditions(conditions.iter().copied(), context.now))
         }))
     };
@@ -66,7 +75,10 @@ pub(super) async fn tree(context: &Context<'_>) -> Content {
             context.command("cluster children", &[]),
         ],
     };
-    commands.extend(["host list -offline", "invite list"].map(|verb| context.command(verb, &[])));
+    commands.extend(
+        ["host list -offline", "host list -banned", "invite list"]
+            .map(|verb| context.command(verb, &[])),
+    );
     Content {
         heading: None,
         summary: "Your clusters, with each downstream cluster under its parent.".to_owned(),
@@ -316,14 +328,17 @@ fn totals(rows: &[Row], now: i64) -> Markup {
                 counted(rows.len() as u64, "cluster", "clusters")
             ),
         ),
-        (
-            "Entries",
-            plain(number(sum(|report| report.entries))),
-            format!(
-                "on {}",
-                counted(sum(|report| report.agents), "host", "hosts")
+        match rows.iter().any(|row| row.has_counts) {
+            true => (
+                "Entries",
+                plain(number(sum(|report| report.entries))),
+                format!(
+                    "on {}",
+                    counted(sum(|report| report.agents), "host", "hosts")
+                ),
             ),
-        ),
+            false => ("Entries", or_dash(""), "unknown".to_owned()),
+        },
         (
             "Without a quorum, can issue for",
             or_dash(&budget.map(html::outage_budget).unwrap_or_default()),

@@ -182,10 +182,14 @@ fn names_host(details: &EntryDetails) -> bool {
     details.entry.as_ref().is_some_and(|entry| {
         let [path, parent] =
             [&entry.spiffe_id, &entry.parent_id].map(|id| id.as_ref().map_or("", |id| &id.path));
+        // With any other selectors, a process could receive the identity.
+        let has_only = |selector: &str| entry.selectors.iter().map(text::selector).eq([selector]);
         let of_parent = format!("spiffe_id:{}", text::id(entry.parent_id.as_ref()));
-        let is_alias =
-            parent == "/spire/server" || entry.selectors.iter().map(text::selector).eq([of_parent]);
-        path.starts_with("/chancery/departments/") || is_alias && !entry.admin && !entry.downstream
+        let is_alias = !entry.downstream && (parent == "/spire/server" || has_only(&of_parent));
+        let is_server = path.starts_with("/chancery/departments/")
+            && parent.starts_with("/spire/agent/join_token/")
+            && has_only("chancery:node");
+        !entry.admin && (is_alias || is_server)
     })
 }
 

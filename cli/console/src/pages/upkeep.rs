@@ -41,7 +41,8 @@ pub(super) async fn figures(context: &Context<'_>) -> Option<Markup> {
         Ok((value, remark)) => (name, value, remark),
         Err(problem) => (name, or_dash(""), problem.text().to_owned()),
     }));
-    cache.replace(Some((Stopwatch::start(), figures.clone())));
+    // Figures from the cache would lack the page's warning that there is no quorum.
+    cache.replace((!context.is_stale()).then(|| (Stopwatch::start(), figures.clone())));
     Some(figures)
 }
 
@@ -57,7 +58,13 @@ async fn hosts(context: &Context<'_>, only: &str) -> Figure {
     }
     let hosts = found.agents.iter().flat_map(|details| &details.host);
     let names = hosts.map(|host| text::or(&host.host_name, &host.id));
-    let (count, names) = summary(names.collect(), &found.next_page_token);
+    let (count, mut names) = summary(names.collect(), &found.next_page_token);
+    if only == "offline" && !names.is_empty() && context.caller().await?.views_all {
+        let status = health::status(context).await;
+        if status.is_ok_and(|status| status.members.iter().any(|member| !member.reachable)) {
+            names += "; they may be using a server that does not answer";
+        }
+    }
     let link = context.link(Page::Agents, &[("only", only)]);
     let value = html! { @if found.agents.is_empty() { (count) } @else { a.inline href=(link) { span.warning { (count) } } } };
     Ok((value, names))

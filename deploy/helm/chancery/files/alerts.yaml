@@ -30,7 +30,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Fewer than a majority of the voters answer. Nothing can be written, and issuance will stop."
-          description: "Start the voters that are down. If they are lost for good, run `chancery cluster recover` on a surviving node."
+          description: "Start the voters that are down. If they are lost for good, run `chancery cluster recover` on a surviving server."
           runbook_url: docs/runbooks/recover-from-one-survivor.md#what-works-without-a-majority
       - alert: ChanceryNoLeader
         expr: max by (job) (chancery_condition{name="no_leader"}) == 1
@@ -45,7 +45,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "There is a leader, but no quorum confirms a node's state. Writes fail there, and its issuance will stop."
+          summary: "There is a leader, but no quorum confirms a server's state. Writes fail there, and its issuance will stop."
           description: "Check the network between the voters, and their disks and load."
           runbook_url: docs/runbooks/recover-from-one-survivor.md#what-works-without-a-majority
       - alert: ChanceryNotIssuing
@@ -53,31 +53,31 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "A node cannot issue X.509-SVIDs; its `/ready` fails."
-          description: "Correct the cause. Until then, agents use the other nodes that they know."
+          summary: "A server cannot issue X.509-SVIDs; its `/ready` fails."
+          description: "Correct the cause. Until then, agents use the other servers that they know."
           runbook_url: docs/reference/telemetry.md#health
       - alert: ChancerySigningLimited
         expr: max by (job) (chancery_condition{name="signing_limited"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "A node issues X.509-SVIDs, but cannot sign something else, such as JWT-SVIDs."
-          description: "Correct the cause; `chancery localauthority jwt show` shows the node's JWT authorities."
+          summary: "A server issues X.509-SVIDs, but cannot sign something else, such as JWT-SVIDs."
+          description: "Correct the cause; `chancery localauthority jwt show` shows the server's JWT authorities."
           runbook_url: docs/runbooks/hsm.md#if-signing-stops
       - alert: ChanceryDiskFull
         expr: max by (job) (chancery_condition{name="disk_full"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "A node refuses writes because its disk is nearly full."
-          description: "Free disk space. The node continues by itself."
+          summary: "A server refuses writes because its disk is nearly full."
+          description: "Free disk space. The server continues by itself."
           runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md#writes-are-refused-because-of-low-disk-space
       - alert: ChanceryMemberDown
         expr: max by (job) (chancery_condition{name="member_down"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A member does not answer within a second."
+          summary: "A server does not answer within a second."
           description: "Check that it runs and that its peer port is reachable. If it moved, run `chancery cluster update ID -peerAddress HOST:PORT`; if it is lost, run `chancery invite server -replaces ID`."
           runbook_url: docs/runbooks/change-members.md#replace-a-lost-node
       - alert: ChanceryReturnsPaused
@@ -85,24 +85,24 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Agents and enrolled nodes with an expired SVID cannot return, because a restore or a recovery may have lost bans."
-          description: "Repeat the bans and evictions since the backup, then run `chancery agent allow-returns`."
+          summary: "Agents and servers of downstream clusters cannot connect again with an expired SVID. A restore or a recovery may have lost the locks and bans that keep stolen hosts out."
+          description: "Repeat the locks, bans and evictions since the backup, then run `chancery agent allow-returns`."
           runbook_url: docs/guides/agent/return.md
       - alert: ChanceryPeerNameUnresolved
         expr: max by (job) (chancery_condition{name="peer_name_unresolved"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node could not resolve the name of a peer within the last minute. It uses the last address, which it forgets when it restarts."
-          description: "Repair DNS, and restart no node until then. If the peer moved, run `chancery cluster update ID -peerAddress HOST:PORT`."
+          summary: "A server could not resolve the name of a peer within the last minute. It uses the last address, which it forgets when it restarts."
+          description: "Repair DNS, and restart no server until then. If the peer moved, run `chancery cluster update ID -peerAddress HOST:PORT`."
           runbook_url: docs/runbooks/change-members.md#errors
       - alert: ChanceryMemberSlow
         expr: max by (job) (chancery_condition{name="member_slow"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A member answers much more slowly than usual."
-          description: "Check the network between the nodes for delays and lost packets, and the load of both."
+          summary: "A server answers much more slowly than usual."
+          description: "Check the network between the servers for delays and lost packets, and the load of both."
           runbook_url: docs/guides/capacity.md
       - alert: ChanceryVoterMissing
         expr: max by (job) (chancery_condition{name="voter_missing"}) == 1
@@ -117,8 +117,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A change of members is recorded, but not complete."
-          description: "Wait until the member has caught up, and make sure that the voters answer."
+          summary: "The cluster has begun to add, remove, promote or demote a server, and has not finished."
+          description: "Wait until the server has caught up, and make sure that the voters answer."
           runbook_url: docs/runbooks/change-members.md#errors
       - alert: ChanceryLeaderOutsideRegion
         expr: max by (job) (chancery_condition{name="leader_outside_region"}) == 1
@@ -133,7 +133,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Members have different values of `cluster.leader_region`, so the leader may stay in another region."
+          summary: "Servers have different values of `cluster.leader_region`, so the leader may stay in another region."
           description: "Set the same value on every voter, and restart them one after the other."
           runbook_url: docs/guides/regions.md#keep-the-leader-in-a-region
       - alert: ChanceryClockWrong
@@ -141,15 +141,15 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node's clock differs from the clocks of the majority by more than a second."
-          description: "Correct its time source. A node gives up leadership at a difference of 5 s, and stops signing at 10 s."
+          summary: "A server's clock differs from the clocks of the majority by more than a second."
+          description: "Correct its time source. A server gives up leadership at a difference of 5 s, and stops signing at 10 s."
           runbook_url: docs/runbooks/clocks.md
       - alert: ChanceryClocksTied
         expr: max by (job) (chancery_condition{name="clocks_tied"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Half of the voters that answer have another time than the others, and either half could be right. Nothing is rotated or pruned."
+          summary: "The voters that answer disagree about the time, half against half, so the cluster cannot tell which clocks are right. Nothing is rotated or pruned."
           description: "Correct the wrong clocks, or start another voter."
           runbook_url: docs/runbooks/clocks.md#a-tie-that-cannot-be-decided
       - alert: ChanceryClocksJumped
@@ -165,24 +165,24 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The cluster's time is ahead of its members' clocks. Either they are behind now, or they were ahead for more than a day."
-          description: "Check the date on the servers, and correct it. Only if it is right, run `chancery cluster clock set -yes`."
-          runbook_url: docs/runbooks/clocks.md#set-the-clusters-time
+          summary: "The cluster's time is ahead of its servers' clocks. Either they are behind now, or they were ahead for more than a day."
+          description: "Check the date on the servers, and correct it. If the date is right and the condition stays, run `chancery cluster clock set -yes`."
+          runbook_url: docs/runbooks/clocks.md
       - alert: ChanceryLogDiverged
         expr: max by (job) (chancery_condition{name="log_diverged"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "A node has confirmed writes that the other nodes have lost. It keeps its data and has stopped taking part."
-          description: "Do not delete its data. Stop all nodes, and run `chancery cluster recover` on the node whose writes you want to keep."
+          summary: "A server has confirmed writes that the other servers have lost. It keeps its data and has stopped taking part."
+          description: "Do not delete its data. Stop all servers, and run `chancery cluster recover` on the server whose writes you want to keep."
           runbook_url: docs/runbooks/recover-from-one-survivor.md#the-logs-have-diverged
       - alert: ChanceryDataDirOutdated
         expr: max by (job) (chancery_condition{name="data_dir_outdated"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The data directory of a node is an older copy. The node neither votes nor issues until it has copied the state of another node."
-          description: "Start the nodes that are down. If the other voters can never be a majority, run `chancery cluster recover` on the node with the newest data."
+          summary: "The data directory of a server is an older copy. The server neither votes nor issues until it has copied the state of another server."
+          description: "Start the servers that are down. If the other voters can never be a majority, run `chancery cluster recover` on the server with the newest data."
           runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md#the-data-directory-is-an-older-copy
       - alert: ChanceryTooManyOutdatedNodes
         expr: max by (job) (chancery_condition{name="too_many_outdated_nodes"}) == 1
@@ -190,7 +190,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "So many voters have an older copy of their data directory that the others do not form a majority. The cluster does not recover by itself."
-          description: "Stop all nodes, and run `chancery cluster recover` on the node with the newest data."
+          description: "Stop all servers, and run `chancery cluster recover` on the server with the newest data."
           runbook_url: docs/runbooks/recover-from-one-survivor.md#recover
       - alert: ChanceryClusterSetBack
         expr: max by (job) (chancery_condition{name="cluster_set_back"}) == 1
@@ -205,15 +205,15 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The node has a quorum, but applies changes too late. It refuses agents that may have seen newer entries, and they use other nodes. On a follower, `/ready` fails too."
-          description: "Check the node's disk, its processor load, and its link to the leader."
+          summary: "The server has a quorum, but applies changes too late. It refuses agents that may have seen newer entries, and they use other servers. On a follower, `/ready` fails too."
+          description: "Check the server's disk, its processor load, and its link to the leader."
           runbook_url: docs/concepts/guarantees.md#identities-of-workloads
       - alert: ChanceryPollsRefused
         expr: max by (job) (chancery_condition{name="polls_refused"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The node has no quorum, and other nodes may have newer state, so it refuses the polls of SPIRE's agents. An agent that reaches no other node cannot start or renew X.509-SVIDs."
+          summary: "The server has no quorum, and other servers may have newer state, so it refuses the polls of SPIRE's agents. An agent that reaches no other server cannot start or renew X.509-SVIDs."
           description: "Repair the network between the servers, or start the other voters. If they are lost for good, run `chancery cluster recover`."
           runbook_url: docs/concepts/guarantees.md#without-a-quorum
       - alert: ChanceryLeftBehind
@@ -221,15 +221,15 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The cluster was restored or recovered without this node."
-          description: "Stop the node, and run `chancery cluster rejoin -yes`. Then run `chancery invite server` on a member and `chancery join` here; a node in `cluster.peers` only needs a start."
+          summary: "The cluster was restored or recovered without this server."
+          description: "Stop the server, and run `chancery cluster rejoin -yes`. Then run `chancery invite server` on a running server, and `chancery join` here. If this server is listed in `cluster.peers`, it needs no invitation: just start it."
           runbook_url: docs/runbooks/back-up-and-restore.md#if-a-node-of-the-old-cluster-starts-again
       - alert: ChanceryDiskStalled
         expr: max by (job) (chancery_condition{name="disk_stalled"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A write to the disk of a node takes longer than twice the election timeout. The node leaves leadership to voters with faster disks."
+          summary: "A write to the disk of a server takes longer than twice the election timeout. The server leaves leadership to voters with faster disks."
           description: "Check the disk of the data directory."
           runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-does-not-answer
       - alert: ChanceryDiskCheckFailing
@@ -237,7 +237,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node cannot measure the free space of its disk, or cannot create its reserve file."
+          summary: "A server cannot measure the free space of its disk, or cannot create its reserve file."
           description: "Check the file system and the permissions of the data directory."
           runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md#the-disk-is-full
       - alert: ChanceryFullBackupMissing
@@ -253,16 +253,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node could not finish a backup, or could not record its time, within the last minute."
-          description: "Check the node's log. Then run `systemctl start chancery-backup`, or `chancery backup save -file FILE`."
+          summary: "A server could not finish a backup, or could not record its time, within the last minute."
+          description: "Check the server's log. Then run `systemctl start chancery-backup`, or `chancery backup save -file FILE`."
           runbook_url: docs/runbooks/back-up-and-restore.md#back-up
       - alert: ChancerySigningStopped
         expr: max by (job) (chancery_condition{name="signing_stopped"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "A node cannot sign a kind of credential: it has no valid authority for it, or cannot use that authority's key."
-          description: "Resolve the node's other conditions first. If the key is lost, run `chancery localauthority KIND prepare`, then `chancery localauthority KIND activate -authorityID ID`."
+          summary: "A server cannot sign a kind of credential: it has no valid authority for it, or cannot use that authority's key."
+          description: "Resolve the server's other conditions first. If the key is lost, run `chancery localauthority KIND prepare`, then `chancery localauthority KIND activate -authorityID ID`."
           runbook_url: docs/runbooks/hsm.md#if-signing-stops
       - alert: ChanceryIssuanceFailing
         expr: max by (job) (chancery_condition{name="issuance_failing"}) == 1
@@ -270,47 +270,47 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A request for an SVID failed in the last 15 seconds because of the key backend, a CredentialComposer plugin or an internal error."
-          description: "Check the part that the cause names. The node's log has every failure."
+          description: "Check the part that the cause names. The server's log has every failure."
           runbook_url: docs/runbooks/hsm.md#if-signing-stops
       - alert: ChanceryServerSvidRenewalFailing
         expr: max by (job) (chancery_condition{name="server_svid_renewal_failing"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node cannot renew its server SVID. Its agent port closes when the current one expires."
-          description: "Check the node's access to its keys, and its CredentialComposer plugins."
+          summary: "A server cannot renew its own SVID. Its agent port closes when the current one expires."
+          description: "Check the server's access to its keys, and its CredentialComposer plugins."
           runbook_url: docs/runbooks/hsm.md#if-signing-stops
       - alert: ChanceryServerSvidNotStored
         expr: max by (job) (chancery_condition{name="server_svid_not_stored"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node cannot write or read the server SVIDs that it retains. Hosts that miss a new root may be unable to return through this node."
-          description: "Check the free space and the permissions of the node's data directory. If the named file is damaged, delete it."
+          summary: "A server cannot write or read its earlier SVIDs. A host that was offline while the root CA changed needs one of them to verify this server, so it may be unable to connect again."
+          description: "Check the free space and the permissions of the server's data directory. If the named file is damaged, delete it."
           runbook_url: docs/guides/agent/return.md#if-a-host-misses-a-root
       - alert: ChanceryIntermediateRenewalFailing
         expr: max by (job) (chancery_condition{name="intermediate_renewal_failing"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node cannot get a new intermediate CA. It signs X.509-SVIDs until the current one expires."
-          description: "Restore access to the HSM. Do not restart the node until then, because it would lose its intermediate CA."
+          summary: "A server cannot get a new intermediate CA. It signs X.509-SVIDs until the current one expires."
+          description: "Restore access to the HSM. Do not restart the server until then, because it would lose its intermediate CA."
           runbook_url: docs/runbooks/hsm.md#if-the-hsm-is-unavailable
       - alert: ChanceryKeysUnusable
         expr: max by (job) (chancery_condition{name="keys_unusable"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "A node's HSM or KeyManager plugin fails, does not answer, has rejected the PIN, or has lost the key of an active authority."
-          description: "Check the HSM or the plugin, and the connection to it. After a rejected PIN, correct it, restart the service if the PIN is in /etc/credstore, and run `chancery hsm retry`. If a call hangs for good, restart the node."
+          summary: "A server's HSM or KeyManager plugin fails, does not answer, has rejected the PIN, or has lost the key of an active authority."
+          description: "Check the HSM or the plugin, and the connection to it. After a rejected PIN, correct it, restart the service if the PIN is in /etc/credstore, and run `chancery hsm retry`. If a call hangs for good, restart the server."
           runbook_url: docs/runbooks/hsm.md#if-the-hsm-is-unavailable
       - alert: ChanceryHsmCallHanging
         expr: max by (job) (chancery_condition{name="hsm_call_hanging"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A call to the HSM has passed its time limit and still holds a session. The node stops signing when all sessions hang."
-          description: "Check the HSM and the network to it. If the call does not return, restart the node."
+          summary: "A call to the HSM has passed its time limit and still holds a session. The server stops signing when all sessions hang."
+          description: "Check the HSM and the network to it. If the call does not return, restart the server."
           runbook_url: docs/runbooks/hsm.md#if-the-hsm-is-unavailable
       - alert: ChanceryKeysOfAnotherCluster
         expr: max by (job) (chancery_condition{name="keys_of_another_cluster"}) == 1
@@ -325,40 +325,40 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node's key backend holds three quarters of the keys that it can hold or list."
-          description: "Run `chancery hsm keys` on the node. Delete orphans with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first."
+          summary: "A server's key backend holds three quarters of the keys that it can hold or list."
+          description: "Run `chancery hsm keys` on the server. Delete unused keys (orphans) with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first."
           runbook_url: docs/reference/keys.md#list-and-delete-keys
       - alert: ChanceryKeyLimitReached
         expr: max by (job) (chancery_condition{name="key_limit_reached"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "A node cannot create another key. It stops signing when its authorities expire."
-          description: "Run `chancery hsm keys` on the node. Delete orphans with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first."
+          summary: "A server cannot create another key. It stops signing when its authorities expire."
+          description: "Run `chancery hsm keys` on the server. Delete unused keys (orphans) with `-sweep -yes`; after a restore, run `chancery hsm adopt -yes` first."
           runbook_url: docs/reference/keys.md#list-and-delete-keys
       - alert: ChanceryKeyDeletionFailing
         expr: max by (job) (chancery_condition{name="key_deletion_failing"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node cannot delete a key that no authority uses."
-          description: "Check that the node may delete keys in its directory or HSM, then run `chancery hsm keys -sweep -yes`."
+          summary: "A server cannot delete a key that no authority uses."
+          description: "Check that the server may delete keys in its directory or HSM, then run `chancery hsm keys -sweep -yes`."
           runbook_url: docs/reference/keys.md#expired-keys
       - alert: ChanceryRotationFailing
         expr: max by (job) (chancery_condition{name="rotation_failing"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node keeps failing to create a new authority, or to use its key."
-          description: "Check the key backend or the upstream CA that the cause names. The node retries by itself."
+          summary: "A server keeps failing to create a new authority, or to use its key."
+          description: "Check the key backend or the upstream CA that the cause names. The server retries by itself."
           runbook_url: docs/runbooks/hsm.md#if-a-rotation-fails-or-stalls
       - alert: ChanceryRotationOverdue
         expr: max by (job) (chancery_condition{name="rotation_overdue"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The next authority is due, but it does not exist or a member cannot use it. Signing stops when the active authority expires."
-          description: "Check the named node's access to the HSM. With `chancery cluster transfer-leader`, another node creates a shared key."
+          summary: "The next authority is due, but it does not exist or a server cannot use it. Signing stops when the active authority expires."
+          description: "Check the named server's access to the HSM. The leader creates shared keys; if it cannot, run `chancery cluster transfer-leader`."
           runbook_url: docs/runbooks/hsm.md#if-a-rotation-fails-or-stalls
       - alert: ChanceryAuthorityCompromised
         expr: max by (job) (chancery_condition{name="authority_compromised"}) == 1
@@ -373,7 +373,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The node uses an HSM, but authorities whose keys were in files are still trusted. Anyone with a copy of those files and their passphrase can sign."
+          summary: "The server uses an HSM, but authorities whose keys were in files are still trusted. Anyone with a copy of those files and their passphrase can sign."
           description: "Finish the move to the HSM as the cause says. Keep `[keys.disk]` in the configuration until then."
           runbook_url: docs/runbooks/move-to-an-hsm.md
       - alert: ChanceryAuthoritiesExpired
@@ -390,7 +390,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A recorded certificate or key cannot be parsed, so the trust bundle lacks it."
-          description: "Run the same version on all nodes. If it is an authority of this cluster, rotate it."
+          description: "Run the same version on all servers. If it is an authority of this cluster, run `chancery rotate`."
           runbook_url: docs/runbooks/rotate-an-authority.md
       - alert: ChanceryPartnersLearnLate
         expr: max by (job) (chancery_condition{name="partners_learn_late"}) == 1
@@ -398,15 +398,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Federation partners may fetch a new authority only after it has begun to sign. Until then they reject its SVIDs."
-          description: "Lower `federation.bundle_endpoint.refresh_hint` or raise `issuance.ca_ttl`, and restart the nodes. If the authority signs already, ask partners to fetch the bundle now."
+          description: "Lower `federation.bundle_endpoint.refresh_hint` or raise `issuance.ca_ttl`, and restart the servers. If the authority signs already, ask partners to fetch the bundle now."
           runbook_url: docs/concepts/authorities.md#federation-partners
       - alert: ChanceryLedgerFailing
         expr: max by (job) (chancery_condition{name="ledger_failing"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node cannot record who holds its SVIDs. If it also loses the quorum, it stops issuing SVIDs."
-          description: "Check the free space and the permissions of the node's data directory."
+          summary: "A server cannot record who holds its SVIDs. If it also loses the quorum, it stops issuing SVIDs."
+          description: "Check the free space and the permissions of the server's data directory."
           runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md
       - alert: ChanceryPruningFailing
         expr: max by (job) (chancery_condition{name="pruning_failing"}) == 1
@@ -477,7 +477,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node reaches no server of the parent cluster. The cluster signs until its CA certificate expires."
+          summary: "A server cannot reach the parent cluster. This cluster keeps signing until its CA certificate expires."
           description: "Check the parent cluster and the network. If all its addresses have changed, enrol the department again, or correct `upstream.parent.servers` if you have set that."
           runbook_url: docs/runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream
       - alert: ChanceryParentLockedOut
@@ -485,16 +485,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The parent cluster refuses a node, or the node does not trust the parent's servers. The cluster signs until its CA certificate expires."
-          description: "Replace the enrolment file or its Secret with a new one from the parent. Or run `chancery invite department NAME` at the parent and `chancery join` on this node, one node after the other. If you attached the cluster by hand, put the parent's bundle into `upstream.parent.trust_bundle_path` and a new token into `upstream.parent.join_token_file`."
+          summary: "The parent cluster refuses a server of this cluster, or that server does not trust the parent. This cluster keeps signing until its CA certificate expires."
+          description: "Run `chancery invite department NAME` in the parent cluster, then `chancery join` on this server; repeat that for each affected server. If you use an enrolment file or its Secret, replace it with a new one from the parent instead. If you attached the cluster by hand, put the parent's bundle into `upstream.parent.trust_bundle_path` and a new token into `upstream.parent.join_token_file`."
           runbook_url: docs/runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream
       - alert: ChanceryParentIdentityNotStored
         expr: max by (job) (chancery_condition{name="parent_identity_not_stored"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node cannot store its identity at the parent cluster. After a restart it must attest again."
-          description: "Check the free space and the permissions of the node's data directory."
+          summary: "A server cannot store its identity at the parent cluster. After a restart it must attest again."
+          description: "Check the free space and the permissions of the server's data directory."
           runbook_url: docs/runbooks/a-node-with-a-damaged-or-full-disk.md
       - alert: ChanceryDownstreamDetached
         expr: max by (job) (chancery_condition{name="downstream_detached"}) == 1
@@ -518,15 +518,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Downstream servers have published nine tenths of the keys that they may publish. At the limit their JWT authorities cannot rotate."
-          description: "Retire downstream clusters that are gone. In the others, raise `issuance.ca_ttl` or let the nodes share authorities."
+          description: "Retire downstream clusters that are gone. In the others, raise `issuance.ca_ttl` or let the servers share authorities."
           runbook_url: docs/reference/nested.md#jwt-keys-of-downstream-servers
       - alert: ChanceryRootWaitsForPartners
         expr: max by (job) (chancery_condition{name="root_waits_for_partners"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A new member, or the first shared authority after a move to an HSM, does not sign until federation partners and kubelets can have fetched its root."
-          description: "Wait. It signs at once if no other authority can."
+          summary: "A new server, or the first shared authority after a move to an HSM, does not sign until federation partners and kubelets can have fetched its root."
+          description: "Wait; nothing needs repair. If no other authority can sign, the new one starts signing at once."
           runbook_url: docs/concepts/authorities.md#federation-partners
       - alert: ChancerySwarmPrefixOverlap
         expr: max by (job) (chancery_condition{name="swarm_prefix_overlap"}) == 1
@@ -550,14 +550,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The cluster, a department or a minter has used 80 % of its limit of revocations."
-          description: "Revoke tasks instead of single agents, and shorten the swarm's `-lifetime`. Remove a minter that revokes without cause."
+          description: "Revoke tasks instead of single AI agents, and shorten the swarm's `-lifetime`. Remove a minter that revokes without cause."
           runbook_url: docs/reference/swarms.md#limits-of-revocations
       - alert: ChanceryRevocationLimitReached
         expr: max by (job) (chancery_condition{name="revocation_limit_reached"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The cluster, a department or a minter has reached its limit of revocations, and cannot revoke more tasks or agents."
+          summary: "The cluster, a department or a minter has reached its limit of revocations, and cannot revoke more tasks or AI agents."
           description: "Withdraw revocations that are not needed with `chancery swarm unrevoke -id ID`, or wait until some end. `chancery swarm revoke NAME -all -yes` always works."
           runbook_url: docs/reference/swarms.md#limits-of-revocations
       - alert: ChanceryLockedUserNotRevoked
@@ -565,7 +565,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "A person is locked, but the leader cannot revoke the agents of a swarm that act for this person. It keeps trying."
+          summary: "A person is locked, but the leader cannot revoke the AI agents of a swarm that act for this person. It keeps trying."
           description: "If the cluster has too many revocations, withdraw some with `chancery swarm unrevoke -id ID`. `chancery swarm revoke NAME -all -yes` always works."
           runbook_url: docs/reference/locks.md#people
       - alert: ChanceryUserIssuerFailing
@@ -573,8 +573,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "This node cannot fetch the keys of a swarm's identity provider. An hour after the last success it mints nothing for that provider's users."
-          description: "Check the swarm's `-userIssuer`, the network path to it, and `issuance.user_issuer_ca_file`. Restart the node after you change that file."
+          summary: "This server cannot fetch the keys of a swarm's identity provider. An hour after the last success it mints nothing for that provider's users."
+          description: "Check the swarm's `-userIssuer`, the network path to it, and `issuance.user_issuer_ca_file`. Restart the server after you change that file."
           runbook_url: docs/reference/access-tokens.md#the-identity-provider
       - alert: ChanceryTokenRequestsLimited
         expr: max by (job) (chancery_condition{name="token_requests_limited"}) == 1
@@ -605,7 +605,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node refused SVIDs in the last 15 seconds because a department reached its quota of signatures."
+          summary: "A server refused SVIDs in the last 15 seconds because a department reached its quota of signatures."
           description: "Find the cause of the load, or raise the quota with `chancery department update NAME -maxSignatures N`."
           runbook_url: docs/reference/departments.md#limits
       - alert: ChanceryDepartmentChangesLimited
@@ -613,7 +613,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node refused changes in the last minute because a department reached its quota of changes."
+          summary: "A server refused changes in the last minute because a department reached its quota of changes."
           description: "Find who writes with `chancery audit search -department NAME`, or raise the quota with `chancery department update NAME -maxChanges N`."
           runbook_url: docs/reference/departments.md#limits
       - alert: ChanceryAdminIdShared
@@ -621,7 +621,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A SPIFFE ID of a department has `admin` or `downstream` by one entry. Other entries give the same ID, and so these rights, to other processes."
+          summary: "An entry gives `admin` or `downstream` rights to a SPIFFE ID of a department. Other entries give the same ID to other processes, so those processes have the rights too."
           description: "Delete the other entries, or give the rights to an ID outside all departments."
           runbook_url: docs/reference/departments.md#roles
       - alert: ChanceryEntryReachesOtherHosts
@@ -630,7 +630,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "An entry's parent is an ID of its department. Through that ID, it reaches hosts that the department may not use, or shared hosts without a required selector. Other teams' processes may receive its SVID."
-          description: "As an administrator of the cluster, delete the entry or give it another parent. If the department should use these hosts, run `chancery department update NAME -allowParent PATH -requireSelector SELECTOR`."
+          description: "As a cluster administrator, delete the entry or give it another parent. If the department should use these hosts, run `chancery department update NAME -allowParent PATH -requireSelector SELECTOR`."
           runbook_url: docs/reference/departments.md#indirect-parents
       - alert: ChanceryRegistrarExceedsLimits
         expr: max by (job) (chancery_condition{name="registrar_exceeds_limits"}) == 1
@@ -653,15 +653,15 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The cluster of a department reports a member that this cluster has not admitted. That member gets no CA certificate."
-          description: "Ask the department whether the member is theirs. Then run the command, with the `-parentAddress` of the first enrolment if it had one. The department replaces its enrolment file or Secret with the output."
+          summary: "The cluster of a department reports a server that this cluster has not admitted. That server gets no CA certificate."
+          description: "Ask the department whether the server is theirs. If it is, run the command that the cause shows, with the `-parentAddress` of the first enrolment if it had one. The department replaces its enrolment file or Secret with the output."
           runbook_url: docs/reference/departments.md#admitting-a-new-member
       - alert: ChanceryDepartmentBundleRefused
         expr: max by (job) (chancery_condition{name="department_bundle_refused"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The trust bundle of an isolated department was refused, so the estate keeps its earlier one."
+          summary: "The trust bundle of an isolated department was refused, so the other clusters keep using its previous bundle."
           description: "Correct what the cause names in the department's cluster."
           runbook_url: docs/reference/departments.md#isolated-departments
       - alert: ChanceryEstateOutdated
@@ -685,7 +685,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node cannot fetch the keys of an identity provider, so sign-ins may fail."
+          summary: "A server cannot fetch the keys of an identity provider, so sign-ins may fail."
           description: "Check the provider and its `issuer` and `ca_file` in the configuration, and run `chancery config reload` after a change. The admin socket works without it."
           runbook_url: docs/guides/sign-in.md
       - alert: ChanceryPlatformFailing
@@ -693,7 +693,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node cannot fetch the keys of a platform. An hour after the last success, that platform's jobs get no SVIDs from it."
+          summary: "A server cannot fetch the keys of a platform. An hour after the last success, that platform's jobs get no SVIDs from it."
           description: "Check the platform's `issuer`, `ca_file` or `keys_file`, and the network path to it. Run `chancery config reload` after a change."
           runbook_url: docs/guides/platforms.md#if-the-job-gets-no-svid
       - alert: ChanceryAuditFailing
@@ -701,8 +701,8 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Audit events cannot be written. They are lost, or with `audit.on_failure = \"refuse\"` the node refuses calls."
-          description: "Free disk space for `audit.directory`, or correct its permissions. The node tries again every second."
+          summary: "Audit events cannot be written. They are lost, or with `audit.on_failure = \"refuse\"` the server refuses calls."
+          description: "Free disk space for `audit.directory`, or correct its permissions. The server tries again every second."
           runbook_url: docs/reference/audit.md#if-events-cannot-be-written
       - alert: ChanceryAuditCheckpointsFailing
         expr: max by (job) (chancery_condition{name="audit_checkpoints_failing"}) == 1
@@ -718,7 +718,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A downstream server reports checkpoints with unknown keys for a cluster that attached with another SPIFFE ID. They are not kept."
-          description: "If both IDs belong to one cluster, give all its nodes the same ID and delete the entries of the other. Otherwise treat that server as compromised."
+          description: "If both IDs belong to one cluster, give all its servers the same ID and delete the entries of the other. Otherwise treat that server as compromised."
           runbook_url: docs/reference/audit.md#checkpoints-of-downstream-clusters
       - alert: ChanceryAuditRetentionCut
         expr: max by (job) (chancery_condition{name="audit_retention_cut"}) == 1
@@ -758,7 +758,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Files of the audit log were changed or deleted by something other than the server. The condition ends after a day or a restart."
-          description: "Copy the audit directory, and run `chancery audit verify COPY -partial`. The node continues in a new segment."
+          description: "Copy the audit directory, and run `chancery audit verify COPY -partial`. The server continues in a new segment."
           runbook_url: docs/guides/audit.md#verify-a-copy
       - alert: ChanceryUpstreamFailing
         expr: max by (job) (chancery_condition{name="upstream_failing"}) == 1
@@ -774,7 +774,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Two hosts have attested as the same agent within the last 15 minutes. Each attestation locks the other host out."
-          description: "Give each host its own key and certificate. If you do not know one of the addresses, ban the agent."
+          description: "Give each host its own key and certificate. If you do not know one of the addresses, the key may be stolen: run `chancery lock -host NAME -reason cloned`."
           runbook_url: docs/reference/node-attestation.md#cloned-hosts
       - alert: ChanceryHostsRefused
         expr: max by (job) (chancery_condition{name="hosts_refused"}) == 1
@@ -790,7 +790,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "In the last ten minutes, a new host was refused because it used the invitation, enrolment, key or Kubernetes node name of a locked or banned host."
-          description: "If the new host is yours, give it a new invitation, enrolment, key or node name. Otherwise the stolen host is trying to join again, so keep the lock or ban."
+          description: "If the new host is yours, give it a new invitation, enrolment, key or Kubernetes node name. Otherwise the stolen host is trying to join again, so keep the lock or ban."
           runbook_url: docs/reference/node-attestation.md#origins
       - alert: ChanceryHostsVanished
         expr: max by (job) (chancery_condition{name="hosts_vanished"}) == 1
@@ -813,15 +813,15 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node refuses calls because too many SVIDs wait to be signed."
-          description: "Add nodes or a faster HSM, or run `chancery issuance mode intermediate`."
+          summary: "A server refuses calls because too many SVIDs wait to be signed."
+          description: "Add servers or a faster HSM, or run `chancery issuance mode intermediate`."
           runbook_url: docs/reference/pacing.md#signing-order
       - alert: ChanceryOpenFilesLow
         expr: max by (job) (chancery_condition{name="open_files_low"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "A node is close to its limit of open files and refuses agents."
+          summary: "A server is close to its limit of open files and refuses agents."
           description: "Raise the limit, for example with `LimitNOFILE`."
           runbook_url: docs/reference/pacing.md#memory
       - alert: ChanceryMemoryLimitReached
@@ -829,8 +829,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node has reached `api.max_memory_mib` and refuses more agents."
-          description: "Raise the limit, or add nodes."
+          summary: "A server has reached `api.max_memory_mib` and refuses more agents."
+          description: "Raise the limit, or add servers."
           runbook_url: docs/reference/pacing.md#memory
       - alert: ChanceryAdminSocketExposed
         expr: max by (job) (chancery_condition{name="admin_socket_exposed"}) == 1
@@ -861,17 +861,9 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A member's `federation.federates_with` differs from the leader's."
-          description: "Set the same on every node, and restart the nodes that you have changed."
+          summary: "A server's `federation.federates_with` differs from the leader's."
+          description: "Set the same value on every server, and restart the servers that you have changed."
           runbook_url: docs/reference/federation.md#relationships-in-the-configuration
-      - alert: ChanceryWebCertificateFailing
-        expr: max by (job) (chancery_condition{name="web_certificate_failing"}) == 1
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "The certificate of the bundle endpoint or of OIDC discovery cannot be renewed or loaded."
-          description: "Correct the cause before the current certificate expires."
-          runbook_url: docs/reference/federation.md#the-bundle-endpoint
       - alert: ChanceryOidcKeySetLarge
         expr: max by (job) (chancery_condition{name="oidc_key_set_large"}) == 1
         for: 5m
@@ -909,7 +901,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "`aws_iid` cannot list the accounts of the organization. After `org_account_map_ttl`, no instance attests at this node."
+          summary: "`aws_iid` cannot list the accounts of the organization. After `org_account_map_ttl`, no instance attests at this server."
           description: "Check the server's credentials, and that `assume_org_role` may call `organizations:ListAccounts`."
           runbook_url: docs/reference/node-attestation.md#accounts-of-an-organization
       - alert: ChanceryRegistrarCannotWatch
@@ -941,7 +933,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The members cannot follow `spec.replicas` of the StatefulSet."
+          summary: "The cluster cannot adjust its number of servers to `spec.replicas` of the StatefulSet."
           description: "Check the API server and the server's role there."
           runbook_url: docs/reference/helm-chart.md#members-and-volumes
       - alert: ChancerySettingsDiffer
@@ -949,7 +941,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Members have different values for a setting of the cluster."
+          summary: "Servers have different values for a setting of the cluster."
           description: "Compare them with `chancery config show -changed`, correct the files, and run `chancery config reload`."
           runbook_url: docs/guides/settings.md
       - alert: ChanceryRestartNeeded
@@ -957,16 +949,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The last reload found a changed setting that takes effect only at a restart. The node still uses the old value."
-          description: "Restart the reporting nodes one after the other, with `systemctl restart chancery`. Or undo the change, and run `chancery config reload`."
+          summary: "The last reload found a changed setting that takes effect only at a restart. The server still uses the old value."
+          description: "Restart the reporting servers one after the other, with `systemctl restart chancery`. Or undo the change, and run `chancery config reload`."
           runbook_url: docs/guides/settings.md
       - alert: ChanceryListenerMissing
         expr: max by (job) (chancery_condition{name="listener_missing"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A member lacks the OIDC listener or the bundle endpoint that other members have, or has platforms but no OIDC listener."
-          description: "Add the section that the cause names to that node's configuration, with its own address and certificate, and restart it. `chancery config show -changed` shows the values of the others."
+          summary: "A server lacks the OIDC listener, the bundle endpoint or the TLS for metrics that other servers have, or has platforms but no OIDC listener."
+          description: "Add the section that the cause names to that server's configuration, with its own address and certificate, and restart it. `chancery config show -changed` shows the values of the others."
           runbook_url: docs/guides/settings.md#listeners
       - alert: ChanceryKeysExposed
         expr: max by (job) (chancery_condition{name="keys_exposed"}) == 1
@@ -1005,7 +997,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The name of a server, or of a server of the parent cluster, cannot be resolved. A configured name that no member has counts only while no member is available."
+          summary: "The name of a server, or of a server of the parent cluster, cannot be resolved. If a configured name belongs to no current server, this is reported only while no server is available."
           description: "Correct the name in DNS. If no server has that name any more, correct `servers`, or join again with a new invitation."
           runbook_url: docs/reference/agent.md#nodes
       - alert: ChanceryServerOfOtherCluster
@@ -1016,6 +1008,22 @@ groups:
           summary: "The address of a server, or of a server of the parent cluster, leads to another cluster. It receives no calls."
           description: "Correct the address or DNS. If the servers' names work only in their own network, set their `api.external_address` to the address that this client is configured with."
           runbook_url: docs/reference/agent.md#nodes
+      - alert: ChanceryTlsHandshakeRefused
+        expr: max by (job) (chancery_condition{name="tls_handshake_refused"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A peer, server or parent accepts none of the TLS versions, cipher suites or key exchange groups that this process offers."
+          description: "Make the lists in `[tls]` overlap on both sides, and restart the side that you changed."
+          runbook_url: docs/reference/tls.md#refused-handshakes
+      - alert: ChanceryWebCertificateFailing
+        expr: max by (job) (chancery_condition{name="web_certificate_failing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of the bundle endpoint, of OIDC discovery or of the metrics port cannot be renewed or loaded."
+          description: "Correct the cause before the current certificate expires. While `metrics.tls.client_ca_file` is unusable, no client can read metrics."
+          runbook_url: docs/reference/tls.md#certificates-of-listeners
       - alert: ChanceryPluginFails
         expr: max by (job) (chancery_condition{name="plugin_fails"}) == 1
         for: 5m
@@ -1062,8 +1070,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "No node of the agent's `region` is available, so the agent calls other nodes."
-          description: "Run `chancery cluster status` on a server. Start the nodes of this region, or correct `region`."
+          summary: "No server of the agent's `region` is available, so the agent calls other servers."
+          description: "Run `chancery cluster status` on a server. Start the servers of this region, or correct `region`."
           runbook_url: docs/guides/regions.md#how-agents-select-nodes
       - alert: ChanceryAgentSvidRefused
         expr: chancery_agent_condition{name="svid_refused"} == 1
@@ -1126,7 +1134,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The agent cannot use its own SVID, and the cluster does not let it return. The agent keeps its key and retries."
+          summary: "The agent's own SVID is no longer usable, and the cluster refuses to give it a new one. The agent keeps its key and retries."
           description: "Do what the cause says, or invite the host again."
           runbook_url: docs/reference/agent.md#if-the-cluster-refuses-the-agent
       - alert: ChanceryAgentWorkloadAttestorFailing
@@ -1175,7 +1183,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The agent has `watch_revocations`, but receives no revocations from the cluster."
-          description: "Check that the agent reaches a node with a quorum. If the server has no swarms, upgrade it or unset `watch_revocations`."
+          description: "Check that the agent reaches a server with a quorum. If the server has no swarms, upgrade it or unset `watch_revocations`."
           runbook_url: docs/reference/agent-integrations.md#revocations
       - alert: ChanceryAgentRevocationsDropped
         expr: chancery_agent_condition{name="revocations_dropped"} == 1
@@ -1214,7 +1222,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The name of a server, or of a server of the parent cluster, cannot be resolved. A configured name that no member has counts only while no member is available."
+          summary: "The name of a server, or of a server of the parent cluster, cannot be resolved. If a configured name belongs to no current server, this is reported only while no server is available."
           description: "Correct the name in DNS. If no server has that name any more, correct `servers`, or join again with a new invitation."
           runbook_url: docs/reference/agent.md#nodes
       - alert: ChanceryAgentServerOfOtherCluster
@@ -1225,6 +1233,22 @@ groups:
           summary: "The address of a server, or of a server of the parent cluster, leads to another cluster. It receives no calls."
           description: "Correct the address or DNS. If the servers' names work only in their own network, set their `api.external_address` to the address that this client is configured with."
           runbook_url: docs/reference/agent.md#nodes
+      - alert: ChanceryAgentTlsHandshakeRefused
+        expr: chancery_agent_condition{name="tls_handshake_refused"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A peer, server or parent accepts none of the TLS versions, cipher suites or key exchange groups that this process offers."
+          description: "Make the lists in `[tls]` overlap on both sides, and restart the side that you changed."
+          runbook_url: docs/reference/tls.md#refused-handshakes
+      - alert: ChanceryAgentWebCertificateFailing
+        expr: chancery_agent_condition{name="web_certificate_failing"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of the bundle endpoint, of OIDC discovery or of the metrics port cannot be renewed or loaded."
+          description: "Correct the cause before the current certificate expires. While `metrics.tls.client_ca_file` is unusable, no client can read metrics."
+          runbook_url: docs/reference/tls.md#certificates-of-listeners
       - alert: ChanceryAgentPluginFails
         expr: chancery_agent_condition{name="plugin_fails"} == 1
         for: 5m

@@ -271,6 +271,10 @@ async fn console_many_host_names_shows_workloads_locked_hosts_and_invitations() 
         cluster.join_token(&format!("@/spare-{number}"))?;
     }
     cluster.register("-parentID @/host -spiffeID @/billing -selector unix:uid:1")?;
+    cluster.ok("department create shop")?;
+    cluster.register(
+        "-parentID @/host -spiffeID @/chancery/departments/shop -selector unix:uid:77 -downstream",
+    )?;
     let console = Console::start(cluster.command()?)?;
     let get = |page: &str| console.request(&format!("GET /TOKEN/1/{page}"), "localhost");
 
@@ -284,6 +288,7 @@ async fn console_many_host_names_shows_workloads_locked_hosts_and_invitations() 
         workloads.contains("/billing") && !workloads.contains("/spare-"),
         "{workloads}"
     );
+    ensure!(workloads.contains("unix:uid:77"), "{workloads}");
     ensure!(all.contains("/spare-0"), "{all}");
     for text in ["only=banned", ">stolen<", ">50<", "no recovery key"] {
         ensure!(first.contains(text), "{text}: {first}");
