@@ -55,6 +55,9 @@ published_keys() {
     prints "chancery rotate -compromised -downstream $server" try_lock -host department:shop
     grep -q -- "$stolen" out
     refuses 'not the SPIFFE ID of a downstream' at 1 rotate -compromised -downstream "$S/shop"
+    at 1 department create lab -isolated
+    at 1 invite department lab >/dev/null
+    refuses 'isolated department' at 1 rotate -compromised -downstream "$S/chancery/departments/lab" -dryRun
     prints "would revoke the published keys .*$stolen" at 1 rotate -compromised -downstream "$server" -dryRun
 
     # The department misses the taint, so it tries to publish the key again.

@@ -37,6 +37,21 @@ pub(crate) fn select(
         )));
     }
     let holders = downstream_keys::holders(directory, now);
+    let is_isolated = |id: &&String| {
+        id.strip_prefix(&directory.spiffe_id(""))
+            .filter(|path| !holders.contains(path))
+            .and_then(|path| directory.departments().of_server(path))
+            .is_some_and(|department| department.is_isolated())
+    };
+    if let Some(id) = ids
+        .iter()
+        .find(is_isolated)
+        .filter(|_| request.resume.is_empty())
+    {
+        return Err(Status::failed_precondition(format!(
+            "{id:.256} belongs to an isolated department, whose keys this cluster cannot revoke; run `chancery rotate -compromised` in that department's cluster"
+        )));
+    }
     let is_known = |id: &str| {
         id.strip_prefix(&directory.spiffe_id(""))
             .is_some_and(|path| {
