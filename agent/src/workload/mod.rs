@@ -20,10 +20,12 @@
 //! | `sds` | Envoy's Secret Discovery Service, on the same socket |
 //! | `delegated` | the Delegated Identity API, on the admin socket |
 //! | `broker` | the Broker API, with mutual TLS on endpoints of its own |
+//! | `client_svids` | verifies the SVIDs of brokers, and of readers of metrics |
 //! | `grpc` | reads requests and writes responses |
 
 pub mod attest;
 pub(crate) mod broker;
+pub(crate) mod client_svids;
 mod conditions;
 mod connection_slots;
 mod connections;

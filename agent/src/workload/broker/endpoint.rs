@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use chancery_base::environment;
-use chancery_identity::id::SpiffeId;
-use chancery_identity::x509_svid::{Facts, Purpose, read_svid, verify_chain};
+use chancery_identity::x509_svid::read_svid;
 use chancery_tls::client_check::{server_config, verifier};
 use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
@@ -20,7 +19,7 @@ use tonic::service::Routes;
 
 use super::{Broker, BrokerApi, BrokerSettings, Peer};
 use crate::manager::AgentStatus;
-use crate::snapshot::Snapshot;
+use crate::workload::client_svids::{verify, verify_client};
 use crate::workload::connection_slots::ConnectionSlot;
 use crate::workload::connections::{Http2Server, accept};
 use crate::workload::grpc::{Methods as _, Server};
@@ -29,8 +28,6 @@ use crate::workload::{Limits, SocketFolders, Workloads, listen_for_group, with_r
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 /// How often the SVID of an open connection is verified with the current bundles.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
-/// Servers begin the validity of an SVID this long before they sign it.
-const BACKDATE_SECONDS: i64 = 10;
 
 /// The listeners of the Broker API.
 pub(crate) struct Endpoint {
@@ -168,11 +165,11 @@ impl Connections {
         Ok(())
     }
 
-    /// Fails when the broker is locked or rekeyed, or when its root leaves the bundle.
+    /// Fails if a downstream CA signed the SVID, when the broker is locked or rekeyed, or when its root leaves the bundle.
     async fn while_trusted(&self, chain: &[CertificateDer<'_>]) -> anyhow::Result<Infallible> {
         let (mut locks, connected_at) = (self.workloads.locks.subscribe(), environment::now());
         loop {
-            verify_unlocked(&self.workloads, chain, connected_at)?;
+            verify_client(&self.workloads, &self.agent, chain, connected_at)?;
             tokio::time::timeout(VERIFY_INTERVAL, locks.changed())
                 .await
                 .unwrap_or(Ok(()))?;
@@ -197,31 +194,4 @@ impl Connections {
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Arc::new(config).into())
     }
-}
-
-/// The ID of a client whose SVID is valid at `now`, and neither locked nor rekeyed.
-pub(crate) fn verify_unlocked(
-    workloads: &Workloads,
-    chain: &[CertificateDer<'_>],
-    now: i64,
-) -> anyhow::Result<SpiffeId> {
-    let svid = verify(&workloads.index()?.snapshot, chain, now)?;
-    let issued_at = svid.not_before.saturating_add(BACKDATE_SECONDS);
-    let locks = workloads.locks.current();
-    locks.check(svid.id.as_str(), issued_at)?;
-    Ok(svid.id)
-}
-
-/// Verifies a chain with the bundle of its own trust domain.
-fn verify(
-    snapshot: &Snapshot,
-    chain: &[CertificateDer<'_>],
-    now: i64,
-) -> Result<Facts, rustls::Error> {
-    let leaf = chain.first().and_then(|leaf| read_svid(leaf).ok());
-    let domain = leaf.ok_or(CertificateError::BadEncoding)?.id.trust_domain();
-    let bundle = snapshot.bundles().find(|b| b.trust_domain == domain);
-    let roots = bundle.ok_or(CertificateError::UnknownIssuer)?.roots();
-    verify_chain(chain, &domain, &roots, Purpose::Client, now)
-        .map_err(|_| CertificateError::UnknownIssuer.into())
 }

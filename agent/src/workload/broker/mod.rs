@@ -22,7 +22,7 @@ use super::connection_slots::ConnectionSlot;
 use super::grpc::{self, Methods};
 use super::messages::StreamKind;
 use super::workloads::{JwtRequest, Workloads};
-pub(crate) use endpoint::{Endpoint, verify_unlocked};
+pub(crate) use endpoint::Endpoint;
 use reference::Resolved;
 pub(crate) use reference::{OBJECT_REFERENCE, PID_REFERENCE};
 
