@@ -13,6 +13,8 @@ use crate::clock::CLOCK_WITHIN;
 
 /// Servers set the start of a certificate back by this many seconds.
 const BACKDATE: i64 = 10;
+/// How often an agent renews its own SVID while the servers are ahead of the host.
+const RECHECK_AFTER: Duration = Duration::from_secs(60);
 
 /// When an SVID arrived, and for how long it was valid then.
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +61,19 @@ impl Arrival {
     /// Whether it arrived before its start, by the host's clock.
     fn was_early(&self) -> bool {
         self.server_time > self.host_time
+    }
+
+    /// Whether it is time to ask again whether the servers are still ahead. Their date may be the wrong one.
+    pub(super) fn needs_recheck(&self) -> bool {
+        self.was_early() && self.age() >= RECHECK_AFTER
+    }
+
+    /// Whether this SVID is not valid yet at `now`, although a `later` one arrived on time. The servers' date was wrong then.
+    pub(super) fn is_disproved_by(&self, later: &Self, now: i64) -> bool {
+        self.was_early()
+            && now < self.server_time
+            && !later.was_early()
+            && later.boottime > self.boottime
     }
 
     /// Whether this SVID is better than the `next`, which peers may refuse because it is not valid yet.
@@ -121,6 +136,26 @@ impl Arrival {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn is_disproved_by_holds_only_after_the_servers_went_back() {
+        let arrival = |(seconds_since_boot, server_time)| Arrival {
+            boottime: Duration::from_secs(seconds_since_boot),
+            host_time: 0,
+            server_time,
+            lifetime: Duration::from_secs(3_600),
+        };
+        for (case, held, later, expected) in [
+            ("the servers were corrected", (1, 7_200), (2, 0), true),
+            ("the host is still behind", (1, 7_200), (2, 7_200), false),
+            ("the other SVID is older", (2, 7_200), (1, 0), false),
+            ("it is valid by now", (1, 60), (2, 0), false),
+            ("all clocks agree", (1, 0), (2, 0), false),
+        ] {
+            let is_disproved = arrival(held).is_disproved_by(&arrival(later), 100);
+            assert_eq!(is_disproved, expected, "{case}");
+        }
+    }
 
     #[test]
     fn is_better_than_holds_only_against_a_server_that_is_ahead() {

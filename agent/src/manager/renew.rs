@@ -181,9 +181,13 @@ impl SvidRenewer {
         let now = environment::now();
         let demand = &self.demand;
         let is_wanted = |id: &str| demand.is_wanted(id);
+        let own = self.agent.arrival();
         for (id, cached) in &mut self.cached {
             if is_wanted(id) {
                 cached.wanted_at = now;
+            }
+            if own.is_some_and(|own| cached.arrival.is_disproved_by(&own, now)) {
+                cached.renew_at = now;
             }
         }
         remove_untrusted(&mut self.cached, registry);

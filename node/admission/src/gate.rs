@@ -34,6 +34,9 @@ use crate::authz::{
 use crate::clones::ReplacedAgents;
 use crate::ratelimit::RateLimits;
 
+/// Seconds by which the settled time may be behind the date without a wrong clock, as after a short restart.
+const SETTLED_LAG_MAX: i64 = 30;
+
 /// Authorizes calls by the replicated state on this node.
 pub struct LocalGate {
     state: StateHandle,
@@ -132,7 +135,7 @@ impl LocalGate {
                 .refused()
                 .note_replaced(&self.state.local(), id.path());
         }
-        result.map_err(Denial::into_status)
+        result.map_err(|denial| status_of(denial, caller, &self.state))
     }
 }
 
@@ -247,7 +250,7 @@ impl CallAuthorization {
                 self.authorize_locally(&read)
                     .map_err(Denial::into_late_status)
             }
-            result => result.map_err(Denial::into_status),
+            result => result.map_err(|denial| status_of(denial, &self.caller, &self.state)),
         }
     }
 
@@ -301,6 +304,22 @@ pub fn check_credential(directory: &Directory, caller: &Caller) -> Result<Accept
         Caller::Local(_) | Caller::Anonymous(_) => Credential::None,
     };
     standing::check(directory, credential)
+}
+
+/// SPIRE's agent deletes an SVID that a server calls expired. So that needs running time, because the date may be wrong.
+fn status_of(denial: Denial, caller: &Caller, state: &StateHandle) -> Status {
+    match caller {
+        Caller::Certificate(caller)
+            if denial.reason() == Some(Reason::AgentExpired)
+                && state.cluster_time().settled().unix_seconds()
+                    < caller.not_after() - SETTLED_LAG_MAX =>
+        {
+            Status::unavailable(
+                "the agent's SVID has expired by the servers' date, which has jumped and may be wrong",
+            )
+        }
+        _ => denial.into_status(),
+    }
 }
 
 /// The time, in Unix seconds, at which the caller's certificate must be valid. It has expired only

@@ -30,6 +30,11 @@ fn fetch_jwt_after_the_clock_was_set_back_succeeds() -> anyhow::Result<()> {
 }
 
 #[test]
+fn fetch_x509_after_the_servers_date_was_corrected_is_valid() -> anyhow::Result<()> {
+    run("server_ahead_and_back")
+}
+
+#[test]
 fn renewal_by_x509pop_logs_no_warning() -> anyhow::Result<()> {
     run("quiet_renewal")
 }

@@ -115,6 +115,25 @@ clock_set_back() {
     eventually prints host_clock_wrong ask healthcheck
 }
 
+is_valid_now() {
+    chancery-agent api fetch x509 -socketPath web-1/public/api.sock -write web-1 &&
+        openssl verify -attime $(($(date +%s) + $(cat clock/skipped) / 1000)) -CAfile web-1/bundle.0.pem web-1/svid.0.pem
+}
+
+server_ahead_and_back() {
+    mkdir clock
+    export CHANCERY_FAULT_CLOCK_DIR=$PWD/clock
+    first
+    host 1 web-1 ''
+    echo 1200000 >"clock/${PID[1]}"
+    # 31 minutes pass, so the agent and its workload get SVIDs from the wrong date.
+    echo 1860000 >clock/skipped
+    eventually refuses 'not valid yet' is_valid_now
+    rm "clock/${PID[1]}"
+    echo 1920000 >clock/skipped
+    eventually is_valid_now
+}
+
 quiet_renewal() {
     printf '%s\n' 'issuance.agent_ttl = "6s"' 'node_attestors.x509pop.mode = "spiffe"' >>extra
     first

@@ -336,3 +336,20 @@ async fn two_voters_with_different_clocks_follow_the_steady_one_or_report_a_tie(
     ensure!(authorities()? == before, "authorities were rotated");
     Ok(())
 }
+
+/// SPIRE's agent deletes its SVID after `PermissionDenied`, and cannot use its join token again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sync_while_the_date_has_jumped_ahead_is_unavailable() -> anyhow::Result<()> {
+    let (clocks, cluster) = Clocks::of(1)?;
+    let node = &cluster.nodes()[0];
+    let token = cluster.token(node).await?;
+    let agent = Agent::attest(&node.api, &cluster.trust()?, &token, None).await?;
+    let channel = agent.connect(&node.api).await?;
+    agent.sync(channel.clone()).await?;
+
+    clocks.set_all(2 * HOUR_MS)?;
+
+    let refusal = agent.sync(channel).await.err().context("a refusal")?;
+    ensure!(refusal.code() == Code::Unavailable, "{refusal:?}");
+    Ok(())
+}

@@ -144,6 +144,11 @@ impl Agent {
         }
     }
 
+    /// When the agent's SVID arrived, if that is known.
+    pub(in crate::manager) fn arrival(&self) -> Option<Arrival> {
+        *lock(&self.arrival)
+    }
+
     /// Whether the agent's SVID has expired both by the date, which may be wrong, and by its age.
     pub(super) fn has_expired(&self) -> bool {
         let arrival = *lock(&self.arrival);
@@ -207,7 +212,9 @@ impl Agent {
 fn renew_at(svid: &Svid, arrival: Option<Arrival>, now: i64, spread: f64) -> i64 {
     match arrival {
         None => now,
-        Some(arrival) if arrival.is_due() || arrival.has_jumped(now) => now,
+        Some(arrival) if arrival.is_due() || arrival.has_jumped(now) || arrival.needs_recheck() => {
+            now
+        }
         // By the date, every new SVID would be due at once.
         Some(_) if svid.has_expired(svid.issued_at) => i64::MAX,
         Some(_) => svid.renew_at(spread),
