@@ -16,7 +16,10 @@ _LOCKED = 2**63 - 1
 # The CA sets `notBefore` this long before it issues a certificate.
 _BACKDATE_SECONDS = 10
 _FIRST_LIST_SECONDS = 3
+# After the agent has answered that it has no locks.
 _RETRY_SECONDS = 60
+# After a denial. It ends with an unlock of this process's own ID, and verifiers then accept callers again.
+_RETRY_DENIED_SECONDS = 0.5
 _log = logging.getLogger("chancery_sdk")
 
 
@@ -84,9 +87,9 @@ class Locks(Watcher[_messages.WatchLocksResponse]):
         elif not self._has_logged_denial:
             # The last list stays. Otherwise a lock of this process's own ID would lift all other locks here.
             self._has_logged_denial = True
-            _log.warning("%s: %s; this process receives no locks until it has a registration entry", self._method, error)
+            _log.warning("%s: %s; this process receives no locks while it has no identity", self._method, error)
         self._ready.set()
-        return _RETRY_SECONDS
+        return _RETRY_SECONDS if code == "UNIMPLEMENTED" else _RETRY_DENIED_SECONDS
 
 
 class WatcherWithLocks(Watcher[Response]):

@@ -84,10 +84,18 @@ async def test_check_after_broken_streams_keeps_the_last_complete_list(api):
 @pytest.mark.parametrize(("status", "warnings", "keeps_list"), [(UNIMPLEMENTED, 0, False), (PERMISSION_DENIED, 1, True)])
 async def test_watch_refused_repeatedly_retries_quietly(api, monkeypatch, caplog, status, warnings, keeps_list):
     monkeypatch.setattr(locks, "_RETRY_SECONDS", 0.001)
+    monkeypatch.setattr(locks, "_RETRY_DENIED_SECONDS", 0.001)
     api.send(WATCH, change({AGENT: LOCKED}), status, status, status)
     async with Locks(socket=api.socket) as copy:
         await eventually("the fourth stream", lambda: api.calls[WATCH] == 4)
         assert (len(caplog.records), refuses(copy, AGENT)) == (warnings, keeps_list)
+
+
+async def test_watch_after_own_id_is_unlocked_receives_new_locks(api, monkeypatch):
+    monkeypatch.setattr(locks, "_RETRY_SECONDS", 3600)
+    api.send(WATCH, change(), PERMISSION_DENIED, change({AGENT: LOCKED}))
+    async with Locks(socket=api.socket) as copy:
+        await eventually("the new lock", lambda: refuses(copy, AGENT))
 
 
 @pytest.mark.parametrize("status", [UNIMPLEMENTED, PERMISSION_DENIED])

@@ -11,6 +11,7 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from jwt.algorithms import ECAlgorithm
+from mcp.server.mcpserver import MCPServer
 
 from chancery_sdk import AccessTokenVerifier, CannotVerifyError, InvalidTokenError, WitVerifier, _issuer_keys, _messages
 from chancery_sdk._proofs import proof_token
@@ -149,6 +150,13 @@ async def test_middleware_tool_scopes_decide_by_the_body(verifier, body, expecte
         assert (await http.post(RESOURCE, content=body)).status_code == expected
         verifier._revocations._on_disconnect()
         assert (await http.post(RESOURCE, content=body)).status_code == 503
+
+
+async def test_middleware_unknown_name_in_tool_scopes_warns(verifier, caplog):
+    server = MCPServer("tools")
+    server.add_tool(lambda: "", name="publish-text")
+    await McpAuthMiddleware(server, verifier, tool_scopes={"publish_text": ["a"], "publish-text": ["a"]})._warn_of_unknown_tools()
+    assert [record.args[0] for record in caplog.records if "tool_scopes" in record.msg] == ["publish_text"]
 
 
 def test_wit_verify_replayed_or_odd_tokens_raises_invalid_token(rng):

@@ -1,6 +1,7 @@
 """Verifies the callers of an MCP server."""
 
 import json
+import logging
 from collections.abc import Mapping, MutableMapping, Sequence
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -17,6 +18,7 @@ from ..asgi import CALLER_KEY, App, AuthMiddleware, Receive, Scope, Send, send_j
 from ..errors import ConfigurationError, InsufficientScopeError, VerificationError
 
 _LOOPBACK = ("127.0.0.1:*", "localhost:*", "[::1]:*")
+_log = logging.getLogger("chancery_sdk")
 
 
 class McpAuthMiddleware(AuthMiddleware):
@@ -35,6 +37,7 @@ class McpAuthMiddleware(AuthMiddleware):
         tool_scopes: Mapping[str, Sequence[str]] | None = None,
         max_body_bytes: int = 4 << 20,
     ) -> None:
+        self._server = app if isinstance(app, MCPServer) else None
         if isinstance(app, MCPServer):
             app = app.streamable_http_app(
                 streamable_http_path=unquote(urlsplit(verifier.resource).path) or "/",
@@ -45,6 +48,19 @@ class McpAuthMiddleware(AuthMiddleware):
         self._app_with_context = AuthContextMiddleware(app)
         self._tool_scopes = {tool: string_list("tool_scopes", needed) for tool, needed in (tool_scopes or {}).items()}
         self._max_body_bytes = max_body_bytes
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["type"] == "lifespan":
+            await self._warn_of_unknown_tools()
+        await super().__call__(scope, receive, send)
+
+    async def _warn_of_unknown_tools(self) -> None:
+        """A mistyped name leaves the intended tool open. It is no error, because a server may add tools later."""
+        if self._server is None or not self._tool_scopes:
+            return
+        tools = {tool.name for tool in await self._server.list_tools()}
+        for name in sorted(self._tool_scopes.keys() - tools):
+            _log.warning("tool_scopes protects nothing with %r, because the server has no such tool; its tools are %s", name, sorted(tools))
 
     async def _forward(self, scope: Scope, receive: Receive, send: Send, caller: Caller, token: str) -> None:
         # With this the SDK ties a session to the agent that opened it, and `get_access_token` works.
