@@ -196,9 +196,13 @@ async fn measure(args: &RunArgs) -> Result<ExitCode, Failure> {
         Ok((report, None))
     });
     let ((mut report, histograms), left) = measured.await?;
-    report.verdict.warnings.extend(left);
+    report.verdict.warnings.extend(left.clone());
     drop(progress);
     let code = conclude(report, 1, &args.objectives, folder.as_deref())?;
+    // Again at the end, because it is easy to miss among the warnings of the report.
+    for why in left.iter() {
+        writeln!(io::stderr(), "warning: the cluster is not as it was: {why}")?;
+    }
     if let Some(histograms) = histograms {
         if args.print_histograms {
             print(&histograms.line()?)?;

@@ -178,6 +178,9 @@ fn limit_names_the_cause_and_whether_it_is_the_capacity() {
     };
     let mut report = served_report();
     check(&report, "offered load", false);
+    report.all.failed = 1;
+    check(&report, "failed operations", false);
+    report.all.failed = 0;
     report.all.rate /= 2.0;
     check(&report, "waiting", false);
     report.served.not_begun = 9;

@@ -41,7 +41,7 @@ impl Report {
             return ("the processors of a node", true);
         } else if local_cores >= BUSY * self.machine.cores as f64 * machines as f64 {
             "the processors of the machine that runs chancery-load; use a separate or larger one"
-        } else if has_kept_up && self.verdict.problems.is_empty() {
+        } else if has_kept_up && self.all.failed == 0 && self.verdict.problems.is_empty() {
             "the offered load, which was served; `chancery-load capacity` finds the highest rate"
         } else if self.verdict.warnings.iter().any(|w| w.starts_with(STARVED)) {
             "chancery-load, which began operations late; use a separate or larger machine"
