@@ -18,3 +18,9 @@ fn init_restore_token_without_the_key_needs_the_flag() -> anyhow::Result<()> {
 fn init_restore_stored_sample_has_its_entry() -> anyhow::Result<()> {
     run("sample")
 }
+
+#[test]
+fn init_restore_backup_without_a_newer_root_names_the_hosts_until_it_is_added() -> anyhow::Result<()>
+{
+    run("newer_root")
+}

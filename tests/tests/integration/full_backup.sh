@@ -131,6 +131,37 @@ token() {
     signs_under after
 }
 
+newer_root() {
+    local expiry
+    printf '%s\n' 'issuance.agent_ttl = "6s"' >>extra
+    first -recoveryKeyFile key
+    host 1 web ''
+    full 1 .
+    prints 'warning: node 1 .* is running' at 1 invite server -replaces 1
+    grep '^chancery-invite' out | set_up 2 join
+    start 2
+    eventually prints '^Nodes .* 1 of 1 ready' at 2 status
+    wait "${PID[1]}" || true
+    # Two renewals, so that the agent has stored an SVID of the new server.
+    eventually is_renewed "$(($(grep -c 'rotated agent SVID' web.log || true) + 2))"
+    stop web; stop 2
+    expiry=$(grep -oE '"expires_at": ?[0-9]+' web/*/agent.json | grep -oE '[0-9]+$')
+    eventually is_past "$expiry"
+
+    rm -r 1
+    restore ./*.age -recoveryKeyFile key -port $((PORT + 6))
+    start new
+    at new agent allow-returns
+    run_agent web
+    eventually prints 'root that the restored backup lacks' at new status
+    tr -d ' \n' <"$(echo web/*/agent.json)" | sed -E 's/.*"roots":\["([^]]*)"\].*/\1\n/; s/","/\n/g' |
+        sed 's/.*/-----BEGIN CERTIFICATE-----\n&\n-----END CERTIFICATE-----/' >roots.pem
+    at new bundle append -path roots.pem
+    eventually chancery-agent api fetch x509 -socketPath web/public/api.sock
+}
+is_renewed() { [ "$(grep -c 'rotated agent SVID' web.log)" -ge "$1" ]; }
+is_past() { [ "$(date +%s)" -gt "$1" ]; }
+
 # The flag keeps the test valid after the sample's root has expired.
 sample() {
     local samples

@@ -5,6 +5,8 @@ use chancery_admin_client::host::Host;
 use chancery_admin_client::pages::Pages;
 use chancery_admin_client::session::{Common, Session, request};
 use chancery_admin_client::text;
+use chancery_api::chancery::cluster::v1::StatusRequest;
+use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::department::v1::departments_client::DepartmentsClient;
 use chancery_api::chancery::department::v1::{CreateDepartmentRequest, Department, DepartmentName};
 use chancery_api::chancery::invite::v1 as api;
@@ -182,6 +184,9 @@ impl New {
             if message.kind == "department" {
                 ensure_department(session, &message.name).await?;
             }
+            if message.replaces != 0 {
+                warn_if_running(session, message.replaces).await?;
+            }
             let mut client = InvitationsClient::new(session.channel().await?);
             let created = session
                 .call(client.create_invitation(request(message)))
@@ -228,6 +233,33 @@ fn instructions(invitation: &api::Invitation) -> String {
         printable(&whom),
         text::date(invitation.expires_at)
     )
+}
+
+/// With a mistyped ID, the new server would remove a healthy one.
+async fn warn_if_running(session: &mut Session<'_, '_>, id: u64) -> Result<(), CliError> {
+    let mut client = ClusterClient::new(session.channel().await?);
+    // The invitation reports the same failure.
+    let Ok(status) = session
+        .call(client.status(request(StatusRequest::default())))
+        .await
+    else {
+        return Ok(());
+    };
+    let id = id.to_string();
+    let Some(running) = status.members.iter().find(|m| m.id == id && m.reachable) else {
+        return Ok(());
+    };
+    let lost: String = status
+        .members
+        .iter()
+        .filter(|member| !member.reachable)
+        .map(|member| format!(" Node {} is unreachable; did you mean that one?", member.id))
+        .collect();
+    let warning = format!(
+        "node {id} ({}) is running, and will be removed when the new server joins.{lost}",
+        running.api
+    );
+    session.err(&format!("warning: {}\n", printable(&warning)))
 }
 
 async fn ensure_department(session: &mut Session<'_, '_>, name: &str) -> Result<(), CliError> {

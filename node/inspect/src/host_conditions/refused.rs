@@ -1,6 +1,7 @@
 //! Attested hosts that this node has refused.
 //!
-//! Only a caller with the key of one of the host's SVIDs counts, so a stranger cannot add a host.
+//! Only a caller with the key of one of the host's SVIDs counts, so a stranger cannot add a host. The exception is a
+//! host that has not renewed since a restore, because the cluster may not know the root of its SVID.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -49,6 +50,7 @@ enum Reason {
     Replaced,
     Expired,
     ReturnsPaused,
+    UnknownRoot,
 }
 
 impl RefusedHosts {
@@ -75,6 +77,9 @@ impl RefusedHosts {
         let reason = match refusal {
             // Anybody can present a certificate that this cluster did not sign.
             Refusal::ReturnKeyUnknown if proof.signed_at.is_some() => Reason::Replaced,
+            Refusal::ReturnKeyUnknown if is_absent_since_restore(directory, path) => {
+                Reason::UnknownRoot
+            }
             Refusal::ReturnTooLate | Refusal::ReturnsOff => Reason::Expired,
             Refusal::ReturnsPaused => Reason::ReturnsPaused,
             _ => return,
@@ -151,6 +156,10 @@ impl Reason {
                 "returns paused",
                 "have an expired SVID, and returns are paused since a restore",
             ),
+            Self::UnknownRoot => (
+                "unknown root",
+                "have an SVID of a root that the restored backup lacks; add it with `chancery bundle append`",
+            ),
         };
         (
             subject.to_owned(),
@@ -167,6 +176,12 @@ fn is_back(contact: &Contact, age: u64) -> bool {
         STREAM_LINGERS
     };
     age.saturating_sub(contact.age_seconds) > margin
+}
+
+fn is_absent_since_restore(directory: &Directory, path: &str) -> bool {
+    directory
+        .agent(path)
+        .is_some_and(|agent| agent.pending.iter().any(|svid| svid.unrecorded().is_some()))
 }
 
 /// False if an administrator has banned, locked or removed the host.

@@ -154,7 +154,10 @@ impl InvitationsService {
                 id.require_workload(trust_domain)
                     .map(|()| id.path().to_owned())
             })
-            .map_err(|error| format!("invalid name of a host: {error}"))
+            .map_err(|error| match name.split_once('@') {
+                Some((group, _)) => format!("invalid name of a host: {error}; to invite a host of a group, name the group: {group:.128}"),
+                None => format!("invalid name of a host: {error}"),
+            })
     }
 
     fn line(

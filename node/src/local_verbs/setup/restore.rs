@@ -206,12 +206,13 @@ fn note_older_root(machine: &mut Machine<'_>, backup: &FullBackup, now: i64) -> 
         .origin
         .as_ref()
         .map_or(0, |origin| origin.node_id);
+    // By the age of the root: after a restore, a new node has the root of an old one.
     let oldest = backup
         .facts
         .signing_authorities(now)
         .filter(|authority| authority.is_in_bundle())
-        .map(|authority| authority.node_id)
-        .min();
+        .min_by_key(|authority| authority.sequence)
+        .map(|authority| authority.node_id);
     if let Some(oldest) = oldest.filter(|node| *node != 0 && *node < writer) {
         machine.say(&format!(
             "A host that has been off since before node {writer} joined lacks this root, and must join again. A backup of node {oldest} avoids that."

@@ -122,14 +122,24 @@ fn sha256(key: &PublicKey) -> Vec<u8> {
 }
 
 /// Whether an authority of this cluster that is not tainted signed the chain at the Unix second `at`.
+///
+/// A root that an administrator has added counts for the SVIDs that it signed itself, as it does for calls. That is
+/// how a restored cluster accepts the SVIDs of an authority that is newer than its backup.
 fn is_of_trusted_authority(service: &AgentService, chain: &[Vec<u8>], at: i64) -> bool {
-    let cas: Vec<_> = service
-        .state
-        .local()
-        .authorities_of(AuthorityKind::X509)
-        .filter(|a| !a.tainted && a.status() != AuthorityStatus::Revoked)
-        .map(|authority| authority.certificate.clone())
-        .collect();
+    let cas: Vec<_> = {
+        let directory = service.state.local();
+        let own = directory
+            .authorities_of(AuthorityKind::X509)
+            .filter(|a| !a.tainted && a.status() != AuthorityStatus::Revoked)
+            .map(|authority| authority.certificate.clone());
+        let added = directory
+            .federation()
+            .authorities()
+            .filter(|a| a.kind() == AuthorityKind::X509 && chain.len() == 1)
+            .filter(|a| !a.tainted && !a.upstream && a.publisher.is_empty())
+            .map(|root| root.der.clone());
+        own.chain(added).collect()
+    };
     let chain: Vec<_> = chain.iter().map(|der| der[..].into()).collect();
     verify_chain(&chain, &service.trust_domain, &cas, Purpose::Client, at).is_ok()
         && signed_here(&chain, &service.trust_domain, &cas, at)
