@@ -52,6 +52,7 @@ server:
   # Secret with the key `cluster-secret`, at least 16 bytes. Default: the chart generates one.
   existingSecret: ""
   storage:
+    # To change it later, see "Members and volumes" in docs/reference/helm-chart.md.
     size: 5Gi
     # Default: the cluster's default class.
     className: ""
