@@ -268,7 +268,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     let upstream = upstream_tasks(&parts, parent.clone())?;
     let driver = spawn_authority_tasks(&parts, upstream.as_ref(), &mut tasks);
     spawn_maintenance_tasks(&parts, &mut tasks);
-    spawn_department_tasks(&parts, parent, &mut tasks);
+    spawn_department_tasks(&parts, parent.clone(), &mut tasks);
     spawn_kubernetes_tasks(&parts, &mut tasks);
     plugins.serve(&parts, &mut tasks);
 
@@ -277,6 +277,7 @@ async fn serve(config: Config, process: Process, consensus_runtime: Handle) -> a
     start_platforms(&parts, &mut tasks)?;
     let api = Api::new(
         &parts,
+        parent,
         upstream,
         driver,
         attestor_files,
@@ -328,6 +329,7 @@ async fn stop(parts: &Parts, running: &mut Running) {
         let store = Arc::clone(&cluster.store);
         let prepared = tokio::task::spawn_blocking(move || store.prepare_restart());
         running.close_api().await;
+        parts.swarms.quotas.release().await;
         if let Ok(Ok(Err(error))) = tokio::time::timeout(PREPARE_RESTART_LIMIT, prepared).await {
             tracing::warn!(%error, "cannot flush the store; the next start takes longer");
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use chancery_api::chancery::department::v1 as api;
 use chancery_api::spire::api::types;
+use chancery_identity::bundle::X509Authority;
 use chancery_identity::id::TrustDomain;
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::SyncEstate;
@@ -110,6 +111,32 @@ pub fn response(
         bundle_changes: Vec::new(),
         locks: Some(locks::passed_on(directory)),
         trust_domains,
+    }
+}
+
+/// The keys that this cluster passes on for the isolated department of the downstream server with this path.
+pub fn own_keys(directory: &Directory, path: &str) -> api::OwnKeys {
+    let Some(bundle) = directory
+        .departments()
+        .of_server(path)
+        .filter(|department| department.is_isolated())
+        .and_then(|department| directory.federation().bundle(&department.trust_domain))
+    else {
+        return api::OwnKeys::default();
+    };
+    let roots = bundle
+        .x509_authorities
+        .iter()
+        .filter_map(|root| X509Authority::new(root.certificate.clone(), false).ok())
+        .map(|root| root.authority_id());
+    let keys = bundle
+        .jwt_authorities
+        .iter()
+        .chain(&bundle.wit_authorities)
+        .map(|key| key.key_id.clone());
+    api::OwnKeys {
+        is_passed_on: true,
+        authority_ids: roots.chain(keys).collect(),
     }
 }
 

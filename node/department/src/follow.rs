@@ -136,9 +136,15 @@ impl Follower {
             let is_invalid = status.code() == Code::FailedPrecondition;
             if (has_estate || is_invalid) && current_at.unwrap_or(began).elapsed() >= OUTDATED_AFTER
             {
+                let own_bundle = match self.is_isolated {
+                    true => ", and so may its copy of this cluster's bundle",
+                    false => "",
+                };
                 ESTATE_OUTDATED.raise(
                     "",
-                    format!("the limits and bundles from the parent may be outdated: {why}"),
+                    format!(
+                        "the limits and bundles from the parent may be outdated{own_bundle}: {why}"
+                    ),
                 );
             }
             let pause = match status.code() {

@@ -118,6 +118,23 @@ pub fn record(path: &str, reports: Vec<ClusterReport>) -> Option<ChildHealth> {
     })
 }
 
+/// The record that shows a cluster and those below it as `unknown`; `None` if `health` already does.
+pub fn as_unknown(health: &ChildHealth, now: i64) -> Option<ChildHealth> {
+    let mut request = AttachRequest::decode(health.reports.as_slice()).ok()?;
+    if request.clusters.iter().all(|r| r.health == HEALTH[3]) {
+        return None;
+    }
+    let age = now.saturating_sub(health.received_at).max(0);
+    for report in &mut request.clusters {
+        report.health = HEALTH[3].to_owned();
+        report.age_seconds = report.age_seconds.saturating_add(age);
+    }
+    Some(ChildHealth {
+        reports: request.encode_to_vec(),
+        ..health.clone()
+    })
+}
+
 /// The reports of a record at the Unix second `now`.
 pub fn reports(directory: &Directory, health: &ChildHealth, now: i64) -> Vec<ClusterReport> {
     own_reports(directory, &first_attached(directory), health, now)

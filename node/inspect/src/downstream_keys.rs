@@ -4,10 +4,11 @@
 //! of these records, and the theft of one server affects all of them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use chancery_raft_store::Directory;
 use chancery_raft_store::command::ORIGINS_LEVEL;
-use chancery_raft_store::model::Department;
+use chancery_raft_store::model::{Agent, Department};
 use chancery_telemetry::rfc3339;
 
 use crate::disruption::list;
@@ -22,7 +23,19 @@ pub fn holders(directory: &Directory, now: i64) -> BTreeSet<&str> {
     paths
 }
 
-/// Paths of those with JWT or WIT keys in the trust bundle.
+/// The agents, neither banned nor locked, that are the servers with this path. Each can get a CA certificate.
+pub fn servers<'a>(
+    directory: &'a Directory,
+    path: &'a str,
+) -> impl Iterator<Item = &'a Arc<Agent>> {
+    directory
+        .entries_named(path)
+        .filter(|entry| entry.downstream)
+        .filter_map(|entry| directory.agent(&entry.parent_path))
+        .filter(|agent| !agent.is_banned())
+}
+
+/// Paths of the downstream servers with JWT or WIT keys in the trust bundle.
 pub fn publishers(directory: &Directory) -> BTreeSet<&str> {
     directory
         .federation()

@@ -19,8 +19,10 @@ use chancery_invite_services::InvitationsService;
 use chancery_issuance::authority::{Driver, UpstreamTasks};
 use chancery_issuance::signing::SvidSigner;
 use chancery_issuance::upstream::Settings as Upstream;
+use chancery_issuance::upstream::parent::Parent;
 use chancery_lock_services::LocksService;
 use chancery_platform::Exchange;
+use chancery_rotation_services::RotationService;
 use chancery_sign_in::Verifier;
 use chancery_spire_services::SpireServices;
 use chancery_spire_services::bundle::own::OwnBundleCache;
@@ -54,6 +56,7 @@ impl Api {
     /// Starts the background tasks of the services.
     pub(super) fn new(
         parts: &Parts,
+        parent: Option<Arc<Parent>>,
         upstream: Option<UpstreamTasks>,
         driver: Driver,
         attestor_files: AttestorFiles,
@@ -180,13 +183,17 @@ impl Api {
             refresh_hint: config.web.refresh_hint(),
             bundle_sync_seconds: config.kubernetes.bundle_sync_seconds,
         };
+        let rotation = RotationService {
+            isolated_parent: parent.filter(|_| config.isolated_parent.is_some()),
+            ..parts.rotation.clone()
+        };
         let health = HealthService::new(issuer.clone(), parts.agent_port.clone());
         let services = admin
             .add_to(swarm.add_to(spire.add_to(Services::default())))
             .with(InvitationsServer::new(invitations))
             .with(SettingsServer::new(parts.settings.clone()))
             .with(LocksServer::new(locks))
-            .with(RotationServer::new(parts.rotation.clone()))
+            .with(RotationServer::new(rotation))
             .with(HealthServer::new(health));
         Self {
             minter: swarm.minter(),

@@ -116,6 +116,7 @@ impl Parts {
                 reports: reports.clone(),
                 refresh_hint: config.web.refresh_hint(),
                 bundle_sync_seconds: config.kubernetes.bundle_sync_seconds,
+                isolated_parent: None,
             },
             settings: SettingsService {
                 state: state.clone(),

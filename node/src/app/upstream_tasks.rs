@@ -74,6 +74,7 @@ pub(super) fn parent(parts: &Parts) -> anyhow::Result<Option<Arc<Parent>>> {
         .as_ref()
         .map(|p| p.trust_domain.to_string());
     let recall = move || {
+        let has_caught_up = state.age().is_some();
         let directory = state.local();
         let cluster = directory.cluster();
         // An isolated department has the parent's bundle as a federated one.
@@ -86,6 +87,8 @@ pub(super) fn parent(parts: &Parts) -> anyhow::Result<Option<Arc<Parent>>> {
             cluster_id: cluster.id.clone(),
             member_of: state.consensus().cluster_id().to_owned(),
             node_id: state.consensus().me(),
+            has_caught_up,
+            department: directory.departments().own().map(|own| own.name.clone()),
             bundle_sequence: federated.unwrap_or(cluster.bundle_sequence),
             upstream_sequence: federated
                 .unwrap_or(cluster.upstream.map_or(0, |seen| seen.sequence)),

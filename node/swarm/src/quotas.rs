@@ -24,6 +24,9 @@ const TICK: Duration = Duration::from_millis(250);
 /// Shortest interval between two claims that no call waits for.
 const CLAIMS_APART: Duration = Duration::from_millis(20);
 
+/// Longest delay of a stop.
+const RELEASE_LIMIT: Duration = Duration::from_secs(1);
+
 /// This node's shares. Cheap to clone.
 #[derive(Clone)]
 pub struct Quotas {
@@ -135,6 +138,26 @@ impl Quotas {
             check(swarm, &self.propose(&held, claim).await?)?;
         }
         take().ok_or_else(|| exhausted(swarm, Exceeded::Rate, CLAIMS_APART))
+    }
+
+    /// Returns what this node has not used, when it stops. Otherwise that stays reserved for the lifetime of an identity.
+    pub async fn release(&self) {
+        let all = std::mem::take(&mut *self.all());
+        let releases = all.iter().map(async |(instance, held)| {
+            let _claiming = held.claiming.lock().await;
+            let swarm = self.inner.state.local().swarms().get(&held.name).cloned();
+            let swarm = swarm.filter(|s| s.instance == *instance && !held.local().is_empty())?;
+            let claim = held.local().claim(&swarm, None, self.now());
+            let only_live = ClaimQuota {
+                keep_live: claim.need_live,
+                keep_permits: 0,
+                reserve: 0,
+                ..claim
+            };
+            self.propose(held, only_live).await.ok()
+        });
+        // Without a quorum, the shares stay reserved as after a crash.
+        let _ = tokio::time::timeout(RELEASE_LIMIT, futures::future::join_all(releases)).await;
     }
 
     /// Renews and returns shares. Never returns.

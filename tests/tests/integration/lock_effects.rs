@@ -11,3 +11,8 @@ fn lock_names_its_matches_or_similar_names() -> anyhow::Result<()> {
 fn rotate_downstream_revokes_published_keys_for_good() -> anyhow::Result<()> {
     run("lock_effects.sh", "published_keys")
 }
+
+#[test]
+fn rotate_compromised_does_not_wait_for_an_evicted_host() -> anyhow::Result<()> {
+    run("lock_effects.sh", "evicted_host")
+}

@@ -69,4 +69,12 @@ published_keys() {
     lacks "$stolen" key_ids 1
 }
 
+evicted_host() {
+    first
+    host 1 web-1 ''
+    stop web-1
+    at 1 agent evict -spiffeID web-1
+    prints 'old keys are revoked' at 1 rotate -compromised -kind x509 -wait 90s
+}
+
 "$1"

@@ -23,6 +23,7 @@ mod company_pki;
 mod conditions;
 mod confirmed_writes;
 mod custody;
+mod department_keys;
 mod departments;
 mod dev;
 mod disk_keys;

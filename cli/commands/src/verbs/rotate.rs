@@ -48,7 +48,7 @@ pub(crate) struct Rotate {
     /// Rotates only this kind; may be repeated
     #[arg(long = "kind", value_name = "KIND", value_parser = ["x509", "jwt", "wit", "wag", "access"])]
     kinds: Vec<String>,
-    /// Longest total time to wait; by default 2m. Without -compromised, the default adds the time that federation partners and kubelets need to fetch the bundle
+    /// Longest total time to wait; by default 2m. Without -compromised, the default adds the time that federation partners, kubelets and CI jobs need to fetch the bundle
     #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
     wait: Option<Duration>,
     /// Activates even if departments, federation partners or servers are missing, and revokes after -wait even if old SVIDs are still in use

@@ -85,7 +85,7 @@ kinds! {
         meaning: "The trust bundle may lack a root or a key of the upstream CA.",
         remedy: "Correct the file or the plugin that the cause names.",
         runbook: "runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream";
-    KEY_REVOKED_UPSTREAM: "key_revoked_upstream", Warning,
+    KEY_REVOKED_UPSTREAM: "key_revoked_upstream", Critical,
         meaning: "The parent cluster has revoked a JWT or WIT key that this cluster still trusts. Other clusters refuse its tokens.",
         remedy: "Remove any stolen server with `chancery cluster remove NODE`, then run `chancery rotate -compromised -kind jwt -kind wit`.",
         runbook: "runbooks/downstream-clusters.md#if-a-departments-key-is-stolen";

@@ -162,6 +162,7 @@ pub(crate) const TABLE: &[Row] = &[
     row("/chancery.department.v1.Departments/SuspendDepartment", ADMIN_OR_LOCAL, Own(Respond), Named, Changes, UNLIMITED),
     row("/chancery.department.v1.Departments/UpdateDepartment", ADMIN_OR_LOCAL, All(Administer), Named, Changes, UNLIMITED),
     row("/chancery.department.v1.Estate/Attach", DOWNSTREAM, Nothing, Caller, Reports, UNLIMITED),
+    row("/chancery.department.v1.Estate/GetOwnKeys", DOWNSTREAM, Nothing, Caller, Reads, UNLIMITED),
     row("/chancery.federation.v1.Federation/GetStatus", ADMIN_OR_LOCAL, All(View), Shared, Reads, UNLIMITED),
     row("/chancery.inspect.v1.Inspect/GetActivity", ADMIN_OR_LOCAL, All(View), Shared, Reads, UNLIMITED),
     row("/chancery.inspect.v1.Inspect/GetAgent", ADMIN_OR_LOCAL, Own(View), Named, Reads, UNLIMITED),

@@ -138,6 +138,8 @@ pub async fn keep_server_svid(
             tls.set_identity(None);
             served.set(None);
         }
+        let error = renewal.renew_if_due(current.as_ref()).await.err();
+        // After the renewal, which may have seen a taint that arrived a moment ago.
         if let Some(current) = &current
             && current.source.authority_id != tainted
             && is_tainted(&state, &current.source.authority_id)
@@ -148,7 +150,6 @@ pub async fn keep_server_svid(
                 "Server SVID signed using a tainted authority, forcing rotation of the Server SVID"
             );
         }
-        let error = renewal.renew_if_due(current.as_ref()).await.err();
         let cause = error.map(|why| format!("the server SVID cannot be renewed: {why}"));
         failing.update(clock.boottime(), cause.map(|cause| (String::new(), cause)));
         let served_by = served.get().map(|c| c.source.authority_id);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use chancery_api::chancery::lock::v1 as api;
 use chancery_inspect::disruption::list;
+use chancery_inspect::downstream_keys;
 use chancery_inspect::host_names::host_name;
 use chancery_raft_store::command::SetLocks;
 use chancery_raft_store::model::{Agent, LockKind, LockOwner, Origin, OriginKind};
@@ -26,6 +27,8 @@ impl Planner<'_> {
     pub(crate) fn add_origins(&self, command: &SetLocks, effect: &mut api::Effect) {
         if let Some(agent) = self.locked_agent(command) {
             self.add_origin_of(agent, effect);
+            self.add_fellow_servers(agent, effect);
+            self.add_sign_ins_on_host(effect);
         }
         self.add_namesakes(command, effect);
         let invited = self
@@ -53,6 +56,39 @@ impl Planner<'_> {
                 &["lock", "-person", subject, "-reason", "invited with a stolen credential"],
             )
         }));
+    }
+
+    /// The stolen disk may have had the token of any enrolment, not only of the one with which it joined.
+    fn add_fellow_servers(&self, agent: &Agent, effect: &mut api::Effect) {
+        let directory = self.directory;
+        let paths: BTreeSet<_> = directory
+            .direct_entries(agent)
+            .filter(|entry| entry.downstream)
+            .map(|entry| &entry.spiffe_path)
+            .collect();
+        for path in paths {
+            let names = downstream_keys::servers(directory, path)
+                .filter(|other| other.path != agent.path && self.sight.has_agent(directory, other))
+                .map(|other| host_name(directory, self.sight, &other.path));
+            effect.remaining.extend(list(names).map(|names| {
+                let id = directory.spiffe_id(path);
+                remaining(
+                    format!("The other servers of {id}: {names}. The thief may be among them, and would get the next CA; lock those that are not members of that cluster."),
+                    &[],
+                )
+            }));
+        }
+    }
+
+    /// A sign-in is a key on a disk, and with the right role it can lift this lock.
+    fn add_sign_ins_on_host(&self, effect: &mut api::Effect) {
+        let mut sign_ins = self.directory.access().sign_ins_after(&[]);
+        if self.sight.is_whole() && sign_ins.any(|one| one.is_valid(self.now)) {
+            effect.remaining.push(remaining(
+                "The sign-ins of people who have run `chancery login` on this host. They may be able to unlock it, so use `lock -person` for them. To see the addresses of sign-ins:".to_owned(),
+                &["signin", "list"],
+            ));
+        }
     }
 
     /// A user may also have signed in with an invitation, under another subject.
@@ -113,6 +149,8 @@ impl Planner<'_> {
             }
             open.extend(
                 self.hosts_of(&BTreeSet::from([origin.clone()]), &agent.path)
+                    // `add_fellow_servers` names those of an enrolment.
+                    .filter(|_| origin.kind() != OriginKind::Enrolment)
                     .map(|names| {
                         let advice = match origin.kind() {
                             OriginKind::PublicKey => {

@@ -17,6 +17,8 @@ use crate::{Pass, Stage, kind_named, list};
 
 /// Time for the members to replace their server SVIDs, and to apply a revocation.
 const MEMBERS_LIMIT: Duration = Duration::from_secs(1);
+/// Only agents have IDs below this path.
+const AGENTS_PATH: &str = "/spire/agent/";
 
 impl Pass<'_> {
     /// Precedes every other step, so that `authority_compromised` reports an interrupted rotation.
@@ -86,6 +88,9 @@ impl Pass<'_> {
         if self.stage == Stage::Done {
             self.check_members().await;
         }
+        if self.stage == Stage::Done {
+            self.wait_for_parent_to_drop().await;
+        }
         if self.stage == Stage::Done && self.kind == AuthorityKind::X509 {
             self.name_absent_hosts().await;
         }
@@ -103,11 +108,10 @@ impl Pass<'_> {
         let (mut paths, mut has_unknown, mut until) = (BTreeSet::new(), false, 0);
         tainted.retain(|authority| {
             let mut holders = survey.holders(&directory, authority, now);
-            // A banned agent or a department's removed node cannot renew, and may be the thief's.
-            holders.named.retain(|path, _| {
-                !directory
-                    .agent(path)
-                    .is_some_and(|agent| agent.is_banned() || agent.is_removed_node())
+            // A banned or evicted agent or a department's removed node cannot renew, and may be the thief's.
+            holders.named.retain(|path, _| match directory.agent(path) {
+                Some(agent) => !agent.is_banned() && !agent.is_removed_node(),
+                None => !(self.request.compromised && path.starts_with(AGENTS_PATH)),
             });
             let is_unused = holders.is_none() && survey.unheard.is_empty();
             has_unknown |= holders.unnamed || holders.others > 0;
@@ -128,9 +132,13 @@ impl Pass<'_> {
             self.waits(Stage::Replacing, format!("holders that are not recorded may have credentials of the old key until {until}"));
         }
         for node in &survey.unheard {
+            let advice = match directory.member(*node) {
+                Some(_) => "",
+                None => "; it was removed and never will, so use -force",
+            };
             self.waits(
                 Stage::Replacing,
-                format!("node {node} has not reported its holders"),
+                format!("node {node} has not reported its holders{advice}"),
             );
         }
         tainted

@@ -1,15 +1,39 @@
 //! What `rotate -compromised` leaves trusted, and whom it interrupts.
 
+use std::collections::BTreeSet;
+
 use chancery_api::chancery::rotation::v1 as api;
 use chancery_department::sight::Sight;
-use chancery_inspect::{disruption, downstream_keys};
+use chancery_inspect::{HolderNames, disruption, downstream_keys};
 use chancery_raft_store::Directory;
 
 /// Most servers that get a warning of their own.
 const DESCRIBED_MAX: usize = 3;
 
-/// The published keys that the request does not select.
+/// What the thief may keep after the rotation.
 pub(crate) fn warnings(directory: &Directory, request: &api::GetPlanRequest) -> Vec<String> {
+    let mut warnings = other_published_keys(directory, request);
+    let names = HolderNames::new(directory);
+    for id in &request.downstream_ids {
+        let path = id.strip_prefix(&directory.spiffe_id("")).unwrap_or(id);
+        let servers = downstream_keys::servers(directory, path).map(|agent| names.of(&agent.path));
+        warnings.extend(disruption::list(servers).map(|servers| {
+            format!("these servers of {id} get a CA under the new root: {servers}. If one is not a member of that cluster, lock it and rotate again")
+        }));
+    }
+    let clusters: BTreeSet<_> = directory
+        .children()
+        .filter(|child| directory.downstream_entry(&child.path).is_some())
+        .map(|child| names.of(&child.path))
+        .collect();
+    warnings.extend(disruption::list(clusters.into_iter()).map(|clusters| {
+        format!("the thief may have changed downstream clusters too, and that lasts: {clusters}. Check their audit logs, sign-ins and invitations")
+    }));
+    warnings
+}
+
+/// The published keys that the request does not select.
+fn other_published_keys(directory: &Directory, request: &api::GetPlanRequest) -> Vec<String> {
     let mut paths = downstream_keys::publishers(directory);
     paths.retain(|path| !request.downstream_ids.contains(&directory.spiffe_id(path)));
     let warning = |keys: &str, id: &str| {

@@ -6,6 +6,8 @@
 //! | `successors` | prepares, publishes and activates their successors |
 //! | `distrust` | marks them as compromised, taints and revokes them |
 //! | `published` | taints and revokes the token keys of a stolen downstream server |
+//! | `estate` | waits for the parent of an isolated department |
+//! | `platforms` | the time that CI jobs need to receive a new root |
 //! | `effect` | names what stays trusted, and the users that the rotation interrupts |
 //! | `absent_hosts` | names the hosts that have missed the new root or the revocation |
 //! | `owner` | takes a step on the node that has the key |
@@ -16,7 +18,9 @@
 mod absent_hosts;
 mod distrust;
 mod effect;
+mod estate;
 mod owner;
+mod platforms;
 mod published;
 mod selection;
 mod successors;
@@ -33,6 +37,7 @@ use chancery_grpc_service::grpc_service;
 use chancery_inspect::Reports;
 use chancery_issuance::authority::{Issuer, ManualRotation};
 use chancery_issuance::ledger::Ledger;
+use chancery_issuance::upstream::parent::Parent;
 use chancery_raft_store::Actor;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus};
 use tonic::{Request, Response, Status};
@@ -61,6 +66,8 @@ pub struct RotationService {
     pub refresh_hint: u32,
     /// Seconds within which kubelets update this cluster's ConfigMaps with the bundle.
     pub bundle_sync_seconds: u32,
+    /// The parent of an isolated department. Only the service for administrators needs it.
+    pub isolated_parent: Option<Arc<Parent>>,
 }
 
 /// The earliest stage with something missing is that of the whole kind.

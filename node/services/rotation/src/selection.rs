@@ -10,7 +10,7 @@ use chancery_issuance::authority::{has_file_key, rotation_id};
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Cluster};
 use tonic::Status;
 
-use crate::{RotationService, effect, published};
+use crate::{RotationService, effect, platforms, published};
 
 pub(crate) fn plan(
     service: &RotationService,
@@ -22,6 +22,7 @@ pub(crate) fn plan(
             request.compromised || request.file_keys || service.issuer.issues(*kind)
         }));
     let now = service.state.own_clock();
+    let jobs = platforms::renewal_seconds(service);
     let directory = service.state.local();
     let last = last_sequence(directory.cluster(), &request.resume).ok_or_else(|| {
         Status::invalid_argument(
@@ -71,7 +72,9 @@ pub(crate) fn plan(
         refresh_hint: service.refresh_hint,
         bundle_sync_seconds: match request.compromised {
             true => 0,
-            false => sync_seconds(&directory, AuthorityKind::X509, service.bundle_sync_seconds),
+            false => {
+                sync_seconds(&directory, AuthorityKind::X509, service.bundle_sync_seconds).max(jobs)
+            }
         },
         file_keys: request.file_keys,
         published: published::select(&directory, request, last, now)?,

@@ -16,7 +16,7 @@ use futures::future::join_all;
 use prost::Message as _;
 use tonic::Code;
 
-use crate::{Pass, Stage, list};
+use crate::{Pass, Stage, list, platforms};
 
 impl Pass<'_> {
     /// Takes one step in each slot, on all nodes at once.
@@ -29,6 +29,9 @@ impl Pass<'_> {
         let successors = Vec::from_iter(owners.keys().map(|slot| self.successor(slot)));
         if let Some(newest) = successors.iter().flatten().max_by_key(|next| next.sequence) {
             self.wait_for_verifiers(newest);
+            if !self.request.force {
+                self.wait_for_parent_to_add(newest).await;
+            }
         }
         let (service, mut steps) = (self.service, Vec::new());
         for ((slot, owner), next) in owners.into_iter().zip(successors) {
@@ -102,7 +105,15 @@ impl Pass<'_> {
             false => sync_seconds(&state.local(), self.kind, self.service.bundle_sync_seconds),
         };
         let partners = self.service.refresh_hint;
-        for (who, seconds) in [("federation partners", partners), ("kubelets", kubelets)] {
+        let jobs = match self.request.compromised || self.kind != AuthorityKind::X509 {
+            true => 0,
+            false => platforms::renewal_seconds(self.service),
+        };
+        for (who, seconds) in [
+            ("federation partners", partners),
+            ("kubelets", kubelets),
+            ("running jobs of platforms", jobs),
+        ] {
             let fetched_at = made_at(next).saturating_add(seconds.into());
             if seconds > 0 && now < fetched_at && !has_known_root {
                 let at = rfc3339(fetched_at);

@@ -419,6 +419,9 @@ async fn authorized_caller_reaches_only_its_own_resources() -> anyhow::Result<()
     let answer = child.attach(report).await?.into_inner().message().await?;
     ensure!(answer.context("no estate")?.department.is_none());
     is("/chancery.department.v1.Estate/Attach".into());
+    let keys = child.get_own_keys(department::GetOwnKeysRequest {}).await?;
+    assert_eq!(keys.into_inner(), department::OwnKeys::default());
+    is("/chancery.department.v1.Estate/GetOwnKeys".into());
 
     // A workload learns only about itself, and has no sign-in.
     let mut sign_ins = SignInsClient::new(channel.clone());

@@ -506,6 +506,17 @@ async fn exec_with_a_platform_writes_and_renews_the_files() -> anyhow::Result<()
 }
 
 #[test]
+fn rotate_after_a_job_got_an_svid_waits_for_its_renewal() -> anyhow::Result<()> {
+    let scene = Scene::start(1, Issuer::start()?, "")?;
+    scene.register("/deploy", "-selector token:repository_id:7")?;
+    scene.issued(1, &scene.token(json!({}))?, &[&csr()?])?;
+    scene
+        .cluster
+        .refused("rotate -kind x509 -wait 10s", "running jobs of platforms")
+        .map(drop)
+}
+
+#[test]
 fn lock_platform_rekeys_its_ids_with_rights_until_its_tokens_expire() -> anyhow::Result<()> {
     let scene = Scene::start(1, Issuer::start()?, "")?;
     scene.register("/deploy", "-selector token:repository_id:7")?;

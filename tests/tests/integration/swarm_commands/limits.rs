@@ -194,3 +194,14 @@ fn swarm_mint_short_ttl_limits_renewals_and_children() -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn mint_right_before_a_stop_leaves_no_quota_reserved() -> anyhow::Result<()> {
+    let mut server = Server::start("")?;
+    server.run("swarm create research -live 20 -lifetime 8h")?;
+    server.run("swarm mint research -task first")?;
+    server.0.restart("all", &[])?;
+    let rest = server.identities("swarm mint research -task second -count 19")?;
+    assert_eq!(rest.len(), 19);
+    Ok(())
+}

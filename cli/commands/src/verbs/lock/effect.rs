@@ -251,7 +251,7 @@ impl Report<'_> {
         if !clusters.is_empty() {
             let names = list(clusters, clusters.len() as u64);
             gaps.push(format!(
-                "Everything in these downstream clusters, until they attach with a version that has locks: {names}."
+                "Everything in these downstream clusters, until they are connected and run version 0.4.0 or later: {names}."
             ));
         }
         if self.effect.has_parent && (self.has("id") || self.has("rekey")) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use chancery_raft_store::Directory;
+use chancery_raft_store::command::ORIGINS_LEVEL;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Cluster};
 
 /// The ID for `rotate -resume` that selects the authorities up to this insertion sequence. The digits at
@@ -18,7 +19,13 @@ pub(super) fn cause(directory: &Directory, now: i64) -> Option<String> {
         .flat_map(|kind| directory.authorities_of(kind))
         .filter(|a| a.compromised && is_trusted(directory, a, now))
         .collect();
-    let last = trusted.iter().map(|a| a.sequence).max()?;
+    let newest = trusted.iter().map(|a| a.sequence).max()?;
+    let servers = stolen_servers(directory);
+    // Their keys may be newer than the compromised authorities.
+    let last = match servers.is_empty() {
+        true => newest,
+        false => before_successors(directory, newest),
+    };
     let kinds: BTreeSet<_> = trusted.iter().map(|a| a.kind()).collect();
     let state = match trusted
         .iter()
@@ -28,10 +35,35 @@ pub(super) fn cause(directory: &Directory, now: i64) -> Option<String> {
         false => "is still trusted",
     };
     Some(format!(
-        "a compromised authority {state}; continue with `chancery rotate -compromised -kind {} -resume {}`",
+        "a compromised authority {state}; continue with `chancery rotate -compromised{} -kind {} -resume {}`",
+        String::from_iter(servers.iter().map(|id| format!(" -downstream {id}"))),
         Vec::from_iter(kinds.into_iter().map(AuthorityKind::as_str)).join(" -kind "),
         rotation_id(directory.cluster(), last)
     ))
+}
+
+/// The SPIFFE IDs of the downstream servers whose published keys are tainted, as `rotate -downstream` leaves them.
+fn stolen_servers(directory: &Directory) -> BTreeSet<String> {
+    if directory.cluster().feature_level < ORIGINS_LEVEL {
+        return BTreeSet::new();
+    }
+    directory
+        .federation()
+        .authorities()
+        .filter(|key| key.is_published_key() && key.tainted)
+        .map(|key| directory.spiffe_id(&key.publisher))
+        .collect()
+}
+
+/// The last insertion sequence before the first authority that is newer than `newest` and not compromised.
+fn before_successors(directory: &Directory, newest: u64) -> u64 {
+    AuthorityKind::ALL
+        .into_iter()
+        .flat_map(|kind| directory.authorities_of(kind))
+        .filter(|a| !a.compromised && a.sequence > newest)
+        .map(|a| a.sequence - 1)
+        .min()
+        .unwrap_or(directory.cluster().last_sequence)
 }
 
 /// Below an upstream CA, verifiers accept a key for as long as the upstream's bundle has it or its root.

@@ -36,6 +36,10 @@ pub struct LocalCluster {
     pub member_of: String,
     /// Id of this node.
     pub node_id: u64,
+    /// Whether this node has caught up with its cluster since it started.
+    pub has_caught_up: bool,
+    /// Name of the department that this cluster belongs to, once its parent has sent it.
+    pub department: Option<String>,
     /// Sequence number of this cluster's trust bundle. It changes with every change of the parent's
     /// bundle.
     pub bundle_sequence: u64,

@@ -52,6 +52,8 @@ fn parent_at(address: &str, dir: &Path, proxy: Proxy) -> Parent {
     let local_cluster: ReadLocalCluster = Arc::new(|| LocalCluster {
         member_of: String::new(),
         node_id: 1,
+        has_caught_up: true,
+        department: None,
         cluster_id: "c1".into(),
         bundle_sequence: 1,
         upstream_sequence: 0,

@@ -176,6 +176,15 @@ fn find(
             "no downstream server has the cluster ID or SPIFFE ID {wanted:?}; list them with `chancery cluster children`"
         ))),
         [one] => Ok(one.clone()),
+        [(_, cluster_id), ..] if cluster_id == wanted => {
+            let ids = found
+                .iter()
+                .map(|(path, _)| format!("spiffe://{trust_domain}{path}"));
+            Err(Status::failed_precondition(format!(
+                "the cluster {wanted} has attached with several SPIFFE IDs; give one of them: {}",
+                Vec::from_iter(ids).join(", ")
+            )))
+        }
         _ => {
             let ids: Vec<_> = found
                 .iter()

@@ -3,14 +3,15 @@
 //! The record of a cluster names the node that it is attached to. That node reports within seconds
 //! that the stream has ended. If that node is down too, the leader reports the missing contact.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::authorities::{DOWNSTREAM_DETACHED, DOWNSTREAM_KEY_LIMIT_NEAR};
+use chancery_department::health;
 use chancery_department::roots::lacks_root;
-use chancery_raft_store::Directory;
-use chancery_raft_store::model::{BundleBounds, Child};
+use chancery_raft_store::model::{BundleBounds, Child, ChildHealth};
+use chancery_raft_store::{Actor, Command, Directory};
 use chancery_telemetry::rfc3339;
 
 use super::ChildClusters;
@@ -24,7 +25,7 @@ const STARTING: Duration = Duration::from_secs(30);
 /// Seconds without a recorded contact after which a cluster is attached to no node.
 const SILENT_AFTER: i64 = CONTACT_INTERVAL + 60;
 
-/// Keeps the conditions current. Never returns.
+/// Keeps the conditions current, and records the health of a detached cluster as unknown. Never returns.
 pub(super) async fn report(state: StateHandle, clusters: ChildClusters) {
     let consensus = state.consensus();
     let started = consensus.clock().boottime();
@@ -35,23 +36,47 @@ pub(super) async fn report(state: StateHandle, clusters: ChildClusters) {
         let (me, is_leader) = (consensus.me(), consensus.is_leader());
         let boottime = consensus.clock().boottime();
         let now = consensus.clock().now_unix_ms().div_euclid(1000);
-        let directory = state.local();
         let has_started = boottime >= started + STARTING;
         let is_detached = |child: &Child| match child.node_id == me {
             true => !clusters.is_attached(child) && (has_started || child.last_seen >= started_at),
             false => is_leader && has_started && child.last_seen + SILENT_AFTER <= now,
         };
-        let children = directory.children().map(|child| &**child);
-        let detached = expected(children.filter(|c| is_detached(c)).collect(), &directory);
-        let mut found: BTreeMap<_, _> = detached
-            .into_iter()
-            .map(|child| (child.cluster_id.clone(), cause(child, &directory)))
-            .collect();
-        since.retain(|id, _| found.contains_key(id));
-        found.retain(|id, _| boottime >= *since.entry(id.clone()).or_insert(boottime) + REATTACH);
-        DOWNSTREAM_DETACHED.replace(found);
-        DOWNSTREAM_KEY_LIMIT_NEAR.replace(near_key_limit(&directory, now));
+        let outdated = {
+            let directory = state.local();
+            let children = directory.children().map(|child| &**child);
+            let mut detached = expected(children.filter(|c| is_detached(c)).collect(), &directory);
+            let ids: BTreeSet<_> = detached.iter().map(|child| &child.cluster_id).collect();
+            since.retain(|id, _| ids.contains(id));
+            detached.retain(|child| {
+                boottime >= *since.entry(child.cluster_id.clone()).or_insert(boottime) + REATTACH
+            });
+            DOWNSTREAM_DETACHED.replace(
+                detached
+                    .iter()
+                    .map(|child| (child.cluster_id.clone(), cause(child, &directory))),
+            );
+            DOWNSTREAM_KEY_LIMIT_NEAR.replace(near_key_limit(&directory, now));
+            detached
+                .iter()
+                .find_map(|child| unknown_health(child, &directory, now))
+        };
+        if let Some(health) = outdated {
+            let actor = Actor::automatic();
+            // A write that fails is repeated in the next round.
+            let write = state.write(&actor, Command::NoteChildHealth(health));
+            drop(tokio::time::timeout(REATTACH, write).await);
+        }
     }
+}
+
+/// Replaces the last report of a detached cluster, which every node would otherwise show for minutes.
+fn unknown_health(child: &Child, directory: &Directory, now: i64) -> Option<ChildHealth> {
+    let last = directory
+        .departments()
+        .health_of(&child.path, &child.cluster_id)?;
+    // Reports have a stream of their own. A recent one shows that the cluster is attaching again.
+    let age = Duration::from_secs(now.saturating_sub(last.received_at).try_into().ok()?);
+    health::as_unknown(last, now).filter(|_| age >= REATTACH)
 }
 
 /// Keeps the clusters that still have their entry, and were not replaced by one with the same SPIFFE

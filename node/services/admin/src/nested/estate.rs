@@ -62,10 +62,8 @@ impl Estate for NestedService {
         request: Request<Streaming<api::AttachRequest>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
         let service = self.clone();
-        let caller = permit(&request)?.downstream();
-        let caller =
-            caller.ok_or_else(|| Status::internal("caller is not a downstream workload"))?;
-        let (path, actor) = (caller.path().to_owned(), actor(&request)?);
+        let path = downstream_path(&request)?;
+        let actor = actor(&request)?;
         let authorization =
             CallAuthorization::of(&service.state, service.issuer.trust_domain(), &request)?;
         let leaving = request.extensions().get::<Leaving>().cloned();
@@ -99,6 +97,22 @@ impl Estate for NestedService {
         });
         Ok(Response::new(Box::pin(responses)))
     }
+
+    async fn get_own_keys(
+        &self,
+        request: Request<api::GetOwnKeysRequest>,
+    ) -> Result<Response<api::OwnKeys>, Status> {
+        let path = downstream_path(&request)?;
+        self.state.ensure_latest().await?;
+        Ok(Response::new(estate::own_keys(&self.state.local(), &path)))
+    }
+}
+
+fn downstream_path<T>(request: &Request<T>) -> Result<String, Status> {
+    let caller = permit(request)?
+        .downstream()
+        .ok_or_else(|| Status::internal("caller is not a downstream workload"))?;
+    Ok(caller.path().to_owned())
 }
 
 struct EstateStream {

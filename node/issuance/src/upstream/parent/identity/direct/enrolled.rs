@@ -1,7 +1,11 @@
 //! Attests with the join tokens of an enrolment, and says how to get another one if that fails.
 
+use std::time::Duration;
+
 use super::{Direct, Enrolment, unusable};
 use crate::upstream::{Proof, UpstreamError};
+
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Direct {
     /// Attests with the configured proof.
@@ -9,16 +13,28 @@ impl Direct {
         let Proof::Enrolment(path) = self.proof.clone() else {
             return self.attest_once().await;
         };
+        // A new member learns its department from the log.
+        while !(self.local_cluster)().has_caught_up {
+            tokio::time::sleep(CATCH_UP_INTERVAL).await;
+        }
         let enrolment = Enrolment::read(&path).map_err(unusable)?;
-        let me = (self.local_cluster)().node_id;
-        // Pods share one file. A locked or banned member must not take the token of a new one.
-        let mut attested = if enrolment.is_for(me) {
-            self.try_tokens(enrolment.nodes).await
-        } else {
+        let local = (self.local_cluster)();
+        let me = local.node_id;
+        let name = local.department.as_ref().unwrap_or(&enrolment.department);
+        let mut attested = if !enrolment.is_for(me) {
+            // Pods share one file. A locked or banned member must not take the token of a new one.
             Err(unusable("the enrolment is for other members"))
+        } else if *name != enrolment.department && enrolment.members.is_empty() {
+            // As the leader, this node would turn the whole cluster into that department.
+            Err(unusable(format!(
+                "the enrolment is for the department {}, but this cluster belongs to {name}",
+                enrolment.department
+            )))
+        } else {
+            self.try_tokens(enrolment.nodes).await
         };
         if let Err(UpstreamError::Refused(why) | UpstreamError::Unusable(why)) = &mut attested {
-            let (name, servers) = (&enrolment.department, enrolment.servers.join(","));
+            let servers = enrolment.servers.join(",");
             *why = format!(
                 "{why}; to admit node {me}, run `chancery department enrol {name} -member {me} -parentAddress {servers} \
                  -write -` at the parent, and replace {} with its output",

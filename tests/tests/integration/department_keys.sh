@@ -1,0 +1,111 @@
+# shellcheck shell=bash
+# The scenarios of department_keys.rs. Server 1 is the parent, and server 2 the department.
+# shellcheck disable=SC2119 # The flags of first are optional.
+set -u
+# shellcheck source=tests/tests/integration/scenario.sh
+. "$(dirname "$0")/scenario.sh"
+
+department() { # the name, its flags
+    first
+    at 1 department create "$@"
+    at 1 invite department "$1" | set_up 2 join
+    start 2
+}
+jwt_key() { at 2 localauthority jwt show | awk '/Authority ID/ && !found++ { print $3 }'; }
+has_health() { prints "\"health\": ?\"$1\"" at 1 cluster children -output json; }
+
+isolated_rotation() {
+    local stolen
+    department lab -isolated
+    stolen=$(jwt_key)
+    eventually prints "$stolen" at 1 bundle list -format spiffe
+
+    at 1 lock -host department:lab -reason stolen
+    eventually prints estate_outdated at 2 cluster status -output json
+    refuses 'parent cluster has not confirmed the new key' at 2 rotate -kind x509 -wait 3s
+    refuses 'parent cluster may still pass the old key on' at 2 rotate -compromised -kind jwt -force -wait 1s
+    grep -o 'rotate -compromised.*' out | tail -n 1 >resume
+    prints "$stolen" at 1 bundle list -format spiffe
+
+    at 1 unlock -host department:lab
+    read -ra words <resume
+    eventually prints 'old keys are revoked' at 2 "${words[@]}"
+    lacks "$stolen" at 1 bundle list -format spiffe
+}
+
+interrupted_rotation() {
+    local stolen server=$S/chancery/departments/shop
+    department shop
+    stolen=$(jwt_key)
+    stop 2
+    refuses 'still trusted' at 1 rotate -compromised -downstream "$server" -kind jwt -wait 0s
+    eventually prints "continue with .chancery rotate -compromised -downstream $server" at 1 cluster status -output json
+    read -ra words < <(grep -o 'rotate -compromised -downstream[^`]*' out)
+    at 1 "${words[@]}"
+    lacks "$stolen" at 1 bundle show -format spiffe
+}
+
+second_enrolment() {
+    local stolen other
+    department shop
+    at 1 invite department shop | set_up 3 join
+    start 3
+    other=$(at 1 host list | grep -o '^department:shop@[^ ]*' | tail -n 1)
+    stolen=$(at 1 host list | grep -o '^department:shop@[^ ]*' | head -n 1)
+    at 1 invite admin alice | as alice login -invitation
+    prints "other servers of .*$other" at 1 lock -host "$stolen" -reason stolen
+    grep -q 'chancery signin list' out
+    prints "get a CA under the new root: $other\." at 1 rotate -compromised -downstream "$S/chancery/departments/shop" -dryRun
+    grep -q 'changed downstream clusters.*department shop' out
+}
+
+other_enrolment() {
+    department shop
+    eventually prints shop at 2 department list
+    at 1 department create pay
+    at 2 invite server | set_up 3 join
+    at 1 department enrol pay -write - >"$(sed -n 's/^enrolment_file = "\(.*\)"/\1/p' 3/chancery.toml)"
+    launch 3
+    eventually prints 'for the department pay, but this cluster belongs to shop' at 3 cluster status -output json
+    lacks department:pay at 1 host list
+}
+
+stopped_department() {
+    department shop
+    eventually has_health '(healthy|warning)'
+    stop 2
+    # Without a new record, the last report would count for longer than `eventually` waits.
+    eventually has_health unknown
+    start 2
+    eventually has_health '(healthy|warning)'
+}
+
+# Succeeds if the agent begins to speak HTTP/2 with the SVID in this folder.
+is_served() {
+    sed '1,/END/d' "$1/svid.pem" "$1/bundle.pem" >chain
+    printf 'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n' |
+        timeout 3 openssl s_client -quiet -alpn h2 -connect "127.0.0.1:$PORT" -cert "$1/svid.pem" -cert_chain chain -key "$1/key.pem" >answer || true
+    [ -s answer ]
+}
+
+forged_broker() {
+    local id=$S/shop/proxy
+    department shop
+    at 1 invite host web | chancery-agent join -dir web
+    cat >>web/agent.toml <<TOML
+[broker]
+bind_address = "127.0.0.1:$PORT"
+[[broker.brokers]]
+id = "$id"
+allowed_reference_types = [{ type_url = "type.googleapis.com/spiffe.broker.WorkloadPIDReference", allow_over_tcp = true }]
+TOML
+    run_agent web
+    mkdir own forged
+    at 1 x509 mint -spiffeID "$id" -write own
+    eventually at 2 x509 mint -spiffeID "$id" -write forged
+    eventually is_served own
+    if is_served forged; then return 1; fi
+    eventually grep 'a downstream CA signed' web.log
+}
+
+"$1"
