@@ -13,6 +13,7 @@
 //! | `refusals` | distinguishes a server's refusal from an outage |
 //! | `acceptance` | checks each new SVID, and asks another node if it is unusable |
 //! | `clock` | detects steps of the host's clock |
+//! | `earlier_roots` | keeps roots that a restored cluster may have lost |
 //! | `entry` | registration entries |
 //! | `manager` | follows the registry, renews SVIDs and publishes snapshots |
 //! | `snapshot` | what the manager publishes, and which SVIDs workloads want |
@@ -49,6 +50,7 @@ mod clock;
 mod conditions;
 mod config;
 mod diagnostics;
+mod earlier_roots;
 mod entry;
 mod files;
 mod generations;

@@ -18,6 +18,7 @@ use toml::{Spanned, Value};
 
 use self::attestor::AttestorFlags;
 use crate::config::{Bootstrap, BundleFormat, Config, Overrides};
+use crate::earlier_roots::has_root_of;
 
 const STATE_BYTES_MAX: usize = 16 << 20;
 const NEW_INVITATION: &str = "create a new one with `chancery invite host`";
@@ -195,6 +196,7 @@ fn can_continue(state: &State, offer: &RedeemResponse) -> bool {
     let roots = pem::certificates(offer.trust_bundle.as_bytes()).unwrap_or_default();
     let is_current = |expires_at| expires_at <= state.svid.expires_at;
     offer.agent_expires_at.is_some_and(is_current)
+        && has_root_of(&state.svid, state.roots.iter())
         && BTreeSet::from_iter(&state.roots) == roots.iter().map(|root| &root.der).collect()
 }
 

@@ -340,6 +340,7 @@ impl Agent {
         let mut state = self.state();
         if next.svid.chain != state.svid.chain {
             *chancery_base::lock(&self.arrival) = Some(Arrival::of(&next.svid));
+            crate::earlier_roots::remove(&self.config.data_dir);
         }
         *state = State {
             members: std::mem::take(&mut state.members),

@@ -136,6 +136,7 @@ newer_root() {
     printf '%s\n' 'issuance.agent_ttl = "6s"' >>extra
     first -recoveryKeyFile key
     host 1 web ''
+    host 1 db ''
     full 1 .
     prints 'warning: node 1 .* is running' at 1 invite server -replaces 1
     grep '^chancery-invite' out | set_up 2 join
@@ -143,8 +144,8 @@ newer_root() {
     eventually prints '^Nodes .* 1 of 1 ready' at 2 status
     wait "${PID[1]}" || true
     # Two renewals, so that the agent has stored an SVID of the new server.
-    eventually is_renewed "$(($(grep -c 'rotated agent SVID' web.log || true) + 2))"
-    stop web; stop 2
+    for name in web db; do eventually is_renewed "$name" "$(($(grep -c 'rotated agent SVID' "$name.log" || true) + 2))"; done
+    stop db; stop web; stop 2
     expiry=$(grep -oE '"expires_at": ?[0-9]+' web/*/agent.json | grep -oE '[0-9]+$')
     eventually is_past "$expiry"
 
@@ -154,12 +155,20 @@ newer_root() {
     at new agent allow-returns
     run_agent web
     eventually prints 'root that the restored backup lacks' at new status
-    tr -d ' \n' <"$(echo web/*/agent.json)" | sed -E 's/.*"roots":\["([^]]*)"\].*/\1\n/; s/","/\n/g' |
-        sed 's/.*/-----BEGIN CERTIFICATE-----\n&\n-----END CERTIFICATE-----/' >roots.pem
-    at new bundle append -path roots.pem
+
+    # A server with a root of its own makes the agents fetch the restored bundle.
+    at new invite server | set_up 1 join
+    start 1
+    run_agent db
+    for name in web db; do eventually test -s "$name/chancery-agent.data/agent.earlier-roots.pem"; done
+    stop db
+    at new invite host db >invitation
+    prints 'This host is' chancery-agent join -dir db <invitation
+    at new bundle append -path web/chancery-agent.data/agent.earlier-roots.pem
     eventually chancery-agent api fetch x509 -socketPath web/public/api.sock
+    eventually test ! -e web/chancery-agent.data/agent.earlier-roots.pem
 }
-is_renewed() { [ "$(grep -c 'rotated agent SVID' web.log)" -ge "$1" ]; }
+is_renewed() { [ "$(grep -c 'rotated agent SVID' "$1.log")" -ge "$2" ]; }
 is_past() { [ "$(date +%s)" -gt "$1" ]; }
 
 # The flag keeps the test valid after the sample's root has expired.

@@ -8,9 +8,11 @@ use std::sync::atomic::Ordering;
 
 use chancery_base::environment::{Clock as _, SystemClock};
 use chancery_client::missed_roots;
+use chancery_client::state::State;
 
 use super::{Agent, has_valid_svid};
 use crate::attest::{self, AttestError, UnknownServersAction};
+use crate::earlier_roots::{self, has_root_of};
 use crate::manager::AgentError;
 
 impl Agent {
@@ -62,6 +64,14 @@ impl Agent {
             return Ok(false);
         };
         self.check_svid(&roots);
+        let State {
+            svid,
+            roots: earlier,
+            ..
+        } = self.state().clone();
+        if has_root_of(&svid, earlier.iter()) && !has_root_of(&svid, roots.iter()) {
+            earlier_roots::save(&self.config.data_dir, &earlier);
+        }
         self.trust(roots)?;
         self.unknown_servers().reset();
         self.cluster_generation.fetch_add(1, Ordering::AcqRel);

@@ -319,11 +319,6 @@ impl Issuer {
         Ok(Arc::new(authority))
     }
 
-    /// Seconds that the X.509-SVIDs of this entry last, unless a limit shortens them.
-    pub fn x509_lifetime(&self, entry: &Entry) -> i64 {
-        ttl_or_default(entry.x509_svid_ttl, self.inner.lifetimes.load().x509)
-    }
-
     /// Signs the X.509-SVID of a workload, with the contents of its registration entry.
     pub(crate) async fn sign_workload_svid(
         &self,
@@ -334,7 +329,10 @@ impl Issuer {
         // The path was validated before it was stored.
         let id = SpiffeId::new(&self.inner.trust_domain, &entry.spiffe_path)
             .map_err(|e| IssueFailed::Invalid(e.to_string()))?;
-        let ttl_seconds = self.confine_entry(entry, self.x509_lifetime(entry))?;
+        let ttl_seconds = self.confine_entry(
+            entry,
+            ttl_or_default(entry.x509_svid_ttl, self.inner.lifetimes.load().x509),
+        )?;
         let ca = self.svid_ca().await?;
         // After a refusal, SPIRE's agent would withhold the workload's other SVIDs too.
         let dns_names = entry
