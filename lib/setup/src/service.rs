@@ -104,7 +104,14 @@ impl Machine<'_> {
             let Some(service) = unit.strip_prefix("chancery-svid@") else {
                 continue;
             };
-            let state = systemctl(&["show", "--value", "--property=ActiveState", "--", service])?;
+            // A service with a job is about to start, perhaps as soon as this command ends.
+            let state = systemctl(&[
+                "show",
+                "--value",
+                "--property=ActiveState,Job",
+                "--",
+                service,
+            ])?;
             if state.trim() == "inactive" || systemctl(&["is-enabled", unit]).is_err() {
                 continue;
             }
