@@ -152,6 +152,7 @@ nodeAttestation:
   allowedPodLabelKeys: []
 
 registrar:
+  # Its entries stay when you turn it off. So remove the rules first, and apply that.
   enabled: true
   # Only custom resources of this class apply. Two releases in one Kubernetes cluster need different classes.
   className: ""
