@@ -86,11 +86,7 @@ pub(crate) fn full_name(directory: &Directory, sight: &Sight, path: &str) -> Opt
 }
 
 /// The path of the SPIFFE ID that an agent's join token was created for.
-pub(crate) fn alias_of<'a>(
-    directory: &'a Directory,
-    sight: &Sight,
-    agent_path: &str,
-) -> Option<&'a str> {
+pub fn alias_of<'a>(directory: &'a Directory, sight: &Sight, agent_path: &str) -> Option<&'a str> {
     if !agent_path.starts_with(Agent::JOIN_TOKEN_PATH) {
         return None;
     }

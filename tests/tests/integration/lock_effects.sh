@@ -23,6 +23,12 @@ matches() {
     prints 'warning: .*no bundle of exmaple.org' try_lock -spiffeID spiffe://exmaple.org/web
     refuses 'Similar names: web-1' try_lock -host web1
 
+    at 1 invite host web-1 | chancery-agent join -dir again
+    run_agent again
+    eventually chancery-agent healthcheck -socketPath again/public/api.sock
+    mapfile -t ids < <(at 1 host list web-1 | grep -o '^web-1@[^ ]*')
+    prints "Other hosts with the same name .*${ids[1]}" try_lock -host "${ids[0]}"
+
     at 1 invite host pool -count 3 >pool
     for name in a b; do chancery-agent join -dir "$name" <pool; run_agent "$name"; done
     for name in a b; do eventually chancery-agent healthcheck -socketPath "$name/public/api.sock"; done

@@ -73,6 +73,10 @@ impl Planner<'_> {
                 format!("A stolen server's membership in the cluster {id}. First run `chancery cluster remove` for it there, and `chancery invite revoke` for each open invitation of that cluster. Otherwise the thief gets its next keys too."),
                 &[],
             ));
+            effect.remaining.push(remaining(
+                "Any agent that ran on the same machine as that server, in this cluster or in that one. Lock each host with its address:".to_owned(),
+                &["host", "list"],
+            ));
             if let Some(department) = directory
                 .departments()
                 .of_server(path)

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use chancery_api::chancery::lock::v1 as api;
 use chancery_inspect::disruption::list;
 use chancery_inspect::downstream_keys;
-use chancery_inspect::host_names::host_name;
+use chancery_inspect::host_names::{alias_of, host_name};
 use chancery_raft_store::command::SetLocks;
 use chancery_raft_store::model::{Agent, LockKind, LockOwner, Origin, OriginKind};
 
@@ -27,6 +27,7 @@ impl Planner<'_> {
     pub(crate) fn add_origins(&self, command: &SetLocks, effect: &mut api::Effect) {
         if let Some(agent) = self.locked_agent(command) {
             self.add_origin_of(agent, effect);
+            self.add_other_joins(agent, effect);
             self.add_fellow_servers(agent, effect);
             self.add_sign_ins_on_host(effect);
         }
@@ -54,6 +55,30 @@ impl Planner<'_> {
             remaining(
                 format!("The sign-in of {subject}, whom {inviter} has invited. If you do not know this person:"),
                 &["lock", "-person", subject, "-reason", "invited with a stolen credential"],
+            )
+        }));
+    }
+
+    /// A machine that has joined twice has two records, and its disk may still have the keys of both.
+    fn add_other_joins(&self, agent: &Agent, effect: &mut api::Effect) {
+        let directory = self.directory;
+        let others = alias_of(directory, self.sight, &agent.path)
+            .into_iter()
+            .flat_map(|name| directory.entries_named(name))
+            .filter(|entry| !entry.downstream)
+            .filter_map(|entry| directory.agent(&entry.parent_path))
+            // `add_origin_of` names those with the same origin.
+            .filter(|other| other.origin.is_none() || other.origin != agent.origin)
+            .filter(|other| {
+                other.path != agent.path
+                    && !other.is_banned()
+                    && self.sight.has_agent(directory, other)
+            })
+            .map(|other| host_name(directory, self.sight, &other.path));
+        effect.remaining.extend(list(others).map(|names| {
+            remaining(
+                format!("Other hosts with the same name or group: {names}. If this machine has joined before, its disk may have that key too; lock each one that is not another running machine."),
+                &[],
             )
         }));
     }

@@ -114,8 +114,12 @@ pub fn person(directory: &Directory, settings: &Settings, text: &str) -> Result<
         },
     };
     subject.map_err(|why| {
+        let swarms = match directory.swarms().all().any(|swarm| swarm.users.is_some()) {
+            true => "; for a user of AI agents, run `chancery swarm revoke -user NAME`",
+            false => "",
+        };
         Status::invalid_argument(format!(
-            "invalid person: {why}{}",
+            "invalid person: {why}{}{swarms}",
             similar::people(directory, text)
         ))
     })
