@@ -353,3 +353,17 @@ async fn sync_while_the_date_has_jumped_ahead_is_unavailable() -> anyhow::Result
     ensure!(refusal.code() == Code::Unavailable, "{refusal:?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rotate_after_the_date_has_jumped_ahead_warns() -> anyhow::Result<()> {
+    let (clocks, cluster) = Clocks::of(1)?;
+    let dry_run = || cluster.cli(&cluster.nodes()[0], &["rotate", "-dryRun"]);
+    ensure!(!text(&dry_run()?).contains("date jumped"));
+
+    clocks.set_all(240_000)?;
+
+    eventually("the warning", LIMIT, || async {
+        Ok(text(&dry_run()?).contains("date jumped").then_some(()))
+    })
+    .await
+}

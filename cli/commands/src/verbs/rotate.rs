@@ -79,6 +79,12 @@ impl Rotate {
             let plan = self.plan(session, &mut client).await?;
             if self.dry_run {
                 session.print("chancery.rotation.v1.Plan", &plan, || Ok(plan_text(&plan)))?;
+                if plan.bundle_sync_seconds > 0 {
+                    session.err(&format!(
+                        "It would wait up to {} s, until kubelets and running CI jobs have the new root.\n",
+                        plan.bundle_sync_seconds
+                    ))?;
+                }
                 return input::warn(&plan.warnings, session.host());
             }
             let command = self.command(&plan.id) + &session.flags();

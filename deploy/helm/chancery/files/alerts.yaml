@@ -426,8 +426,8 @@ groups:
           runbook_url: docs/runbooks/downstream-clusters.md#if-a-cluster-loses-its-upstream
       - alert: ChanceryKeyRevokedUpstream
         expr: max by (job) (chancery_condition{name="key_revoked_upstream"}) == 1
-        for: 5m
-        labels: {severity: warning}
+        for: 2m
+        labels: {severity: critical}
         annotations:
           summary: "The parent cluster has revoked a JWT or WIT key that this cluster still trusts. Other clusters refuse its tokens."
           description: "Remove any stolen server with `chancery cluster remove NODE`, then run `chancery rotate -compromised -kind jwt -kind wit`."

@@ -27,7 +27,7 @@ pub(crate) fn warnings(directory: &Directory, request: &api::GetPlanRequest) -> 
         .map(|child| names.of(&child.path))
         .collect();
     warnings.extend(disruption::list(clusters.into_iter()).map(|clusters| {
-        format!("the thief may have changed downstream clusters too, and that lasts: {clusters}. Check their audit logs, sign-ins and invitations")
+        format!("the thief may have changed downstream clusters too, and that lasts: {clusters}. Check their audit logs, sign-ins, invitations and offline hosts")
     }));
     warnings
 }
@@ -80,7 +80,7 @@ pub(crate) fn disrupted(
         ),
         disruption::platforms(
             directory.entries_after(0).map(|entry| entry.parent_path.as_str()),
-            "They are not notified. With -force, their SVIDs are refused until they fetch new ones.",
+            "They are not notified, and refuse their peers until their next renewal; restart them. With -force, their own SVIDs are refused too.",
         ),
         disruption::list(request.downstream_ids.iter().cloned()).map(|ids| {
             format!("Workloads of these downstream servers: {ids}. Their tokens are refused until they have new ones.")

@@ -12,6 +12,9 @@ use tonic::Status;
 
 use crate::{RotationService, effect, platforms, published};
 
+/// An authority that begins at most this far in the future keeps signing.
+const JUMP_SECONDS_MAX: i64 = 60;
+
 pub(crate) fn plan(
     service: &RotationService,
     request: &api::GetPlanRequest,
@@ -22,7 +25,8 @@ pub(crate) fn plan(
             request.compromised || request.file_keys || service.issuer.issues(*kind)
         }));
     let now = service.state.own_clock();
-    let jobs = platforms::renewal_seconds(service);
+    let jump = jump_warning(service);
+    let jobs = platforms::renewal_seconds(&service.state);
     let directory = service.state.local();
     let last = last_sequence(directory.cluster(), &request.resume).ok_or_else(|| {
         Status::invalid_argument(
@@ -90,7 +94,20 @@ pub(crate) fn plan(
     });
     plan.warnings
         .extend(pending_key_types.map(|found| found.cause));
+    plan.warnings.extend(jump);
     Ok(plan)
+}
+
+/// Authorities from a date that turns out to be wrong stop signing. A jump may also be an outage, so this is no error.
+fn jump_warning(service: &RotationService) -> Option<String> {
+    let time = service.state.cluster_time();
+    let jump = time.unix_seconds() - time.settled().unix_seconds();
+    (jump > JUMP_SECONDS_MAX).then(|| {
+        format!(
+            "in the last day the servers were off for {jump} s, or their date jumped ahead by that much. Check `date -u` there. \
+             If it is wrong, correct it and rotate again: the correction undoes this rotation, or leaves roots that are not valid yet"
+        )
+    })
 }
 
 fn last_sequence(cluster: &Cluster, resume: &str) -> Option<u64> {

@@ -107,7 +107,7 @@ impl Pass<'_> {
         let partners = self.service.refresh_hint;
         let jobs = match self.request.compromised || self.kind != AuthorityKind::X509 {
             true => 0,
-            false => platforms::renewal_seconds(self.service),
+            false => platforms::renewal_seconds(state),
         };
         for (who, seconds) in [
             ("federation partners", partners),

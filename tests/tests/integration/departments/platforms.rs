@@ -510,6 +510,10 @@ fn rotate_after_a_job_got_an_svid_waits_for_its_renewal() -> anyhow::Result<()> 
     let scene = Scene::start(1, Issuer::start()?, "")?;
     scene.register("/deploy", "-selector token:repository_id:7")?;
     scene.issued(1, &scene.token(json!({}))?, &[&csr()?])?;
+    // The job now has an SVID of an old authority.
+    let node = &scene.cluster.nodes()[0];
+    let next = scene.cluster.authority(node, "x509", "prepare", "")?;
+    scene.cluster.authority(node, "x509", "activate", &next)?;
     scene
         .cluster
         .refused("rotate -kind x509 -wait 10s", "running jobs of platforms")
