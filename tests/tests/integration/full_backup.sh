@@ -132,39 +132,40 @@ token() {
 }
 
 newer_root() {
-    local expiry
+    local name next
     printf '%s\n' 'issuance.agent_ttl = "6s"' >>extra
     first -recoveryKeyFile key
+    prints 'warning: node 1 .* is running' at 1 invite server -replaces 1
     host 1 web ''
     host 1 db ''
     full 1 .
-    prints 'warning: node 1 .* is running' at 1 invite server -replaces 1
-    grep '^chancery-invite' out | set_up 2 join
-    start 2
-    eventually prints '^Nodes .* 1 of 1 ready' at 2 status
-    wait "${PID[1]}" || true
-    # Two renewals, so that the agent has stored an SVID of the new server.
+    next=$(at 1 localauthority x509 prepare | awk '/Authority ID/ && !seen++ { print $3 }')
+    eventually at 1 localauthority x509 activate -authorityID "$next"
+    # Two renewals, so that the agents have stored an SVID of the new root.
     for name in web db; do eventually is_renewed "$name" "$(($(grep -c 'rotated agent SVID' "$name.log" || true) + 2))"; done
-    stop db; stop web; stop 2
-    expiry=$(grep -oE '"expires_at": ?[0-9]+' web/*/agent.json | grep -oE '[0-9]+$')
-    eventually is_past "$expiry"
+    stop db; stop web; stop 1
+    eventually is_past $(($(date +%s) + 7))
 
     rm -r 1
-    restore ./*.age -recoveryKeyFile key -port $((PORT + 6))
+    restore ./*.age -recoveryKeyFile key -port $((PORT + 3))
+    ln -s new 1
     start new
     at new agent allow-returns
     run_agent web
     eventually prints 'root that the restored backup lacks' at new status
 
-    # A server with a root of its own makes the agents fetch the restored bundle.
-    at new invite server | set_up 1 join
-    start 1
-    run_agent db
-    for name in web db; do eventually test -s "$name/chancery-agent.data/agent.earlier-roots.pem"; done
+    # A root that they do not know makes the agents fetch the restored bundle.
+    stop web
+    revoke_root
+    for name in web db; do
+        run_agent "$name"
+        eventually test -s "$name/chancery-agent.data/agent.earlier-roots.pem"
+    done
     stop db
     at new invite host db >invitation
     prints 'This host is' chancery-agent join -dir db <invitation
-    at new bundle append -path web/chancery-agent.data/agent.earlier-roots.pem
+    sed '1,/END/d' web/chancery-agent.data/agent.earlier-roots.pem >lost.pem
+    at new bundle append -path lost.pem
     eventually chancery-agent api fetch x509 -socketPath web/public/api.sock
     eventually test ! -e web/chancery-agent.data/agent.earlier-roots.pem
 }

@@ -249,11 +249,9 @@ async fn runbooks_commands_succeed_as_written() -> anyhow::Result<()> {
     ensure!(checked.contains("2 registration entries"), "{checked}");
 
     // No agent runs on these servers: a server's trust bundle stands for an agent's.
-    let append = pages.block(full_backups, "chancery-agent api fetch bundles")?;
-    let (_, append) = append.split_once('\n').context("two commands")?;
-    one.run(&format!(
-        "chancery bundle show > bundle.example.org.pem\n{append}"
-    ))?;
+    let append = pages.block(full_backups, "# As root on the host")?;
+    let append = append.lines().last().context("the server's command")?;
+    one.run(&format!("chancery bundle show > roots.pem\n{append}"))?;
 
     members(&one, 3, 0).await?;
     belongs_to_service(&one)?;

@@ -27,7 +27,7 @@ pub(crate) fn warnings(directory: &Directory, request: &api::GetPlanRequest) -> 
         .map(|child| names.of(&child.path))
         .collect();
     warnings.extend(disruption::list(clusters.into_iter()).map(|clusters| {
-        format!("the thief may have changed downstream clusters too, and that lasts: {clusters}. Check their audit logs, sign-ins, invitations and offline hosts")
+        format!("the thief may have changed downstream clusters too, and that lasts: {clusters}. Check their audit logs, sign-ins and invitations, and `chancery host list -offline`")
     }));
     warnings
 }

@@ -56,7 +56,7 @@ const COVERED: &[(&str, &str)] = &[
     ("plugin_fails", "lib/plugin/src/instance.rs lib/plugin/src/output.rs"),
     ("quorum_lost", "node/cluster/src/timers.rs"),
     ("rotation_failing", "hsm/src/pkcs11/objects.rs"),
-    ("state_not_saved", "agent/src/manager/agent/renewal.rs"),
+    ("state_not_saved", "agent/src/manager/agent/renewal.rs agent/src/earlier_roots.rs"),
     ("voter_missing", "node/cluster/src/formation.rs"),
     (
         "workload_attestor_failing",

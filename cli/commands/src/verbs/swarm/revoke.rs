@@ -219,7 +219,7 @@ impl Revoke {
         }));
         match session.call(call).await {
             Ok(page) if page.identities.is_empty() => session.err(&format!(
-                "warning: no node lists a live identity of task {task:?}. A restarted node lists none from before, so check the name with `chancery swarm tree`\n"
+                "warning: no node lists a live identity of task {task:?}. A restarted node lists none from before, so check its name with `chancery swarm tree`\n"
             )),
             // The revocation has succeeded, even if this call fails.
             _ => Ok(()),

@@ -618,7 +618,7 @@ pub(crate) fn lock(
 pub(crate) fn printed_commands(effect: &Effect) -> Vec<Step> {
     let path = |id: &str| id[ROOT.len()..].to_owned();
     let step = |command: &[String]| match Vec::from_iter(command.iter().map(String::as_str))[..] {
-        [] => None,
+        [] | ["host" | "signin", "list"] => None,
         ["lock", "-person", subject, ..] => Some(Step::Lock(
             By::Administrator,
             Target::Person(subject.into()),
