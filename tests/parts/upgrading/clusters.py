@@ -45,6 +45,10 @@ class Node(Daemon):
         """The paths of all entries."""
         return {entry["spiffe_id"]["path"] for entry in self.json("entry show")["entries"]}
 
+    def agents(self) -> set[str]:
+        """The paths of all attested agents."""
+        return {agent["id"]["path"] for agent in self.json("agent list")["agents"]}
+
     def join_token(self, path: str, file: Path) -> None:
         file.write_text(self.call("token generate -spiffeID", DOMAIN + path).split()[1])
 

@@ -302,6 +302,7 @@ class Upgrade:
     def check_new_hosts(self, cluster: Cluster) -> None:
         """An agent of each version attests with a join token, and serves an SVID."""
         for version in (self.old, self.new):
+            earlier = cluster.nodes[0].agents()
             agent = Agent(cluster, f"late-{next(self.numbers)}", version)
             workload = Workload(agent, version, self.root.bundle)
             workload.register(workload.spiffe_id)
@@ -309,6 +310,10 @@ class Upgrade:
                 agent.restart(version)
             finally:
                 agent.stop()
+            # Old agents do not report their shutdown, so they would raise `hosts_vanished`.
+            if version == self.old:
+                (added,) = cluster.nodes[0].agents() - earlier
+                cluster.nodes[0].call("agent evict -spiffeID", DOMAIN + added)
 
     def check_lock(self, workload: Workload) -> None:
         """A lock at the root takes an identity from a workload, whatever its cluster and the version of its agent."""
