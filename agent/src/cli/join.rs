@@ -86,7 +86,7 @@ impl Join {
                 );
             }
             return match is_serving {
-                true => Ok(machine.say(SERVES_ALREADY)?),
+                true => serves_already(&mut machine),
                 false => machine.start(&old.socket_path, &[]),
             };
         }
@@ -132,7 +132,7 @@ impl Join {
                 machine.update(&path, updated.as_bytes())?;
             }
             if is_serving {
-                return Ok(machine.say(SERVES_ALREADY)?);
+                return serves_already(&mut machine);
             }
             machine.say("This host has joined already. The invitation was not used.")?;
             return machine.start(&config.socket_path, &[]);
@@ -176,6 +176,11 @@ impl Join {
         }
         Ok(())
     }
+}
+
+fn serves_already(machine: &mut Machine<'_>) -> anyhow::Result<()> {
+    machine.say(SERVES_ALREADY)?;
+    machine.start_skipped_svid_units()
 }
 
 /// `None` if the host has no identity that the agent would continue with.

@@ -39,7 +39,9 @@ impl SocketFlags {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SocketError {
     /// There is neither a flag nor a variable.
-    #[error("the agent's socket is unknown; use -socketPath or set {SOCKET_VARIABLE}")]
+    #[error(
+        "the agent's socket is unknown; use -socketPath or set {SOCKET_VARIABLE}. The packaged agent has no socket until it has reached a server; see `journalctl -u chancery-agent`, and check this host's date"
+    )]
     Missing,
     /// The variable is not the address of a socket.
     #[error("{SOCKET_VARIABLE}: \"{0}\" {1}")]

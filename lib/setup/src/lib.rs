@@ -7,6 +7,7 @@
 //! | `joiner` | exchanges an invitation at its cluster |
 //! | `machine` | where files go; writes them without overwriting any |
 //! | `service` | starts the service, and waits until it serves |
+//! | `svid_units` | starts the services that failed before the host joined |
 //! | `as_service` | runs a check with the user and the sandbox of the service |
 //! | `record` | what a machine remembers of its last invitation |
 //! | `set_aside` | moves the old state away |
@@ -19,6 +20,7 @@ mod machine;
 mod record;
 mod service;
 mod set_aside;
+mod svid_units;
 
 pub use self::input::{prompt, read_invitation};
 pub use self::joiner::{Joiner, derive_token};

@@ -57,6 +57,8 @@ impl Machine<'_> {
         }
         systemctl(&[&["start", "--no-block"], &units[..]].concat())?;
         self.say(&format!("Started {}", units.join(" and ")))?;
+        // Before the wait, because the agent keeps trying after this command has given up.
+        self.start_skipped_svid_units()?;
         let waited = Stopwatch::start();
         while !self.wait.is_zero()
             && let Err(error) = self.check_health(socket, &[])
@@ -83,42 +85,6 @@ impl Machine<'_> {
                 );
             }
             std::thread::sleep(CHECK_INTERVAL);
-        }
-        if matches!(self.program, Program::Agent) {
-            self.start_skipped_svid_units()?;
-        }
-        Ok(())
-    }
-
-    /// Starts the units `chancery-svid@NAME` that systemd skipped before the host joined, and services that failed without them.
-    fn start_skipped_svid_units(&mut self) -> anyhow::Result<()> {
-        let listed = systemctl(&[
-            "list-units",
-            "--plain",
-            "--full",
-            "--no-legend",
-            "--state=inactive",
-            "chancery-svid@*",
-        ])?;
-        for unit in listed.lines().filter_map(|l| l.split_whitespace().next()) {
-            let Some(service) = unit.strip_prefix("chancery-svid@") else {
-                continue;
-            };
-            // A service with a job is about to start, perhaps as soon as this command ends.
-            let state = systemctl(&[
-                "show",
-                "--value",
-                "--property=ActiveState,Job",
-                "--",
-                service,
-            ])?;
-            if state.trim() == "inactive" || systemctl(&["is-enabled", unit]).is_err() {
-                continue;
-            }
-            // Lifts systemd's limit of starts.
-            let _ = systemctl(&["reset-failed", "--", service]);
-            systemctl(&["start", "--no-block", "--", unit, service])?;
-            self.say(&format!("Started {unit} and {service}"))?;
         }
         Ok(())
     }
