@@ -155,6 +155,7 @@ registrar:
   # Its entries stay when you turn it off. So remove the rules first, and apply that.
   enabled: true
   # Only custom resources of this class apply. Two releases in one Kubernetes cluster need different classes.
+  # Changing it takes the pods' identities away until the servers have restarted; docs/reference/helm-chart.md has a safe order.
   className: ""
   watchClassless: false
   # Writes no entry that breaks the limits of its department.

@@ -12,6 +12,15 @@ LATER_RELEASES = ["e250364d", "18540684"]
 NO_NODE = {"nodeSelector": {"example.org/none": "none"}}
 TYPO = {"server": {"config": {"issuance": {"ca_tll": "72h"}}}}
 
+# Without a namespace, with a label of Helm's, after a comment, and in a list.
+EXTRA_OBJECTS = [
+    """{apiVersion: v1, kind: ConfigMap, metadata: {name: extra-first, labels: {app.kubernetes.io/instance: other}}}
+--- # the second
+{apiVersion: v1, kind: ConfigMap, metadata: {name: extra-second}}""",
+    "{apiVersion: v1, kind: List, items: [{apiVersion: v1, kind: ConfigMap, metadata: {name: extra-listed}}]}",
+    "{apiVersion: spire.spiffe.io/v1alpha1, kind: ClusterSPIFFEID, metadata: {name: extra-rule}, spec: {className: none, spiffeIDTemplate: 'spiffe://example.org/a'}}",
+]
+
 
 def is_ready(pod: Json) -> bool:
     return any(container["ready"] for container in pod["status"].get("containerStatuses", []))
@@ -137,8 +146,11 @@ def applied_by_kubectl() -> None:
     for level in ("warn", "debug"):
         agent = AGENTS_ONLY["agent"] | NO_NODE | {"config": {"log_level": level}}
         rules = {"clusterSPIFFEIDs": {"removed": {"spiffeIDTemplate": "spiffe://example.org/a"}} if level == "warn" else {}}
-        (DIR / "applied.json").write_text(json.dumps(without_pods("applied") | AGENTS_ONLY | {"agent": agent, "identities": rules}))
+        values = {"agent": agent, "identities": rules, "extraObjects": EXTRA_OBJECTS if level == "warn" else []}
+        (DIR / "applied.json").write_text(json.dumps(without_pods("applied") | AGENTS_ONLY | values))
         Release("applied").shell(script)
         assert settings(get("-n applied daemonset chancery-agent"), "agent.toml")["log_level"] == level
         assert ("chancery-removed" in kubectl("get clusterspiffeids -o name")) == (level == "warn")
+        extra = kubectl("-n applied get configmaps,clusterspiffeids -o name")
+        assert extra.count("/extra-") == (4 if level == "warn" else 0), extra
     kubectl("delete namespace applied --wait=false")

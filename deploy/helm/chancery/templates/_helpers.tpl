@@ -79,10 +79,13 @@ spec:
   ports: [{{ merge (pick $service "port" "nodePort") (last .) | toJson }}]
 {{- end }}
 
-{{/* Takes (list $ SPEC). Adds the registrar's class to the spec of a custom resource that has none. */}}
+{{/* Takes (list $ SPEC). Adds the registrar's class to the spec of a custom resource that has none. With watchClassless, "" stays. */}}
 {{- define "chancery.withClass" -}}
 {{- $spec := deepCopy (last .) }}
-{{- with (first .).Values.registrar.className }}{{ $spec = merge $spec (dict "className" .) }}{{ end }}
+{{- $registrar := (first .).Values.registrar }}
+{{- if and $registrar.className (not (and $registrar.watchClassless (hasKey $spec "className"))) }}
+{{- $spec = merge $spec (dict "className" $registrar.className) }}
+{{- end }}
 {{- toJson $spec }}
 {{- end }}
 

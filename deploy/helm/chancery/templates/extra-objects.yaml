@@ -1,11 +1,18 @@
-{{- /* With these labels, the recipe for kubectl finds the objects that were removed from the values. */}}
-{{- $labels := dict "app.kubernetes.io/instance" .Release.Name "app.kubernetes.io/managed-by" .Release.Service }}
+{{- /* With the label, the recipe for kubectl finds the objects that were removed from the values. The namespace is the one that Helm would use. */}}
+{{- $defaults := dict "metadata" (dict "namespace" .Release.Namespace "labels" (dict "chancery/extra-object-of" .Release.Name)) }}
 {{- range .Values.extraObjects }}
 {{- $text := toYaml . }}
 {{- if kindIs "string" . }}{{ $text = tpl . $ }}{{ end }}
-{{- range regexSplit "(?m)^---[ \t]*$" $text -1 }}
+{{- range regexSplit "(?m)^---([ \t\r]|$)" $text -1 }}
 {{- $object := fromYaml . }}
+{{- if not $object.kind }}
 ---
-{{ if $object.kind }}{{ merge $object (dict "metadata" (dict "labels" $labels)) | toYaml }}{{ else }}{{ . }}{{ end }}
+{{ . }}
+{{- else }}
+{{- range ternary $object.items (list $object) (and (hasSuffix "List" (toString $object.kind)) (hasKey $object "items")) }}
+---
+{{ merge . (deepCopy $defaults) | toYaml }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- end }}
