@@ -27,6 +27,8 @@ use crate::clock::sleep_unless_clock_steps;
 const REQUEST_LIMIT: Duration = Duration::from_secs(20);
 /// The pause after a failure doubles up to this.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The trust bundle arrives only with an SVID, and `chancery rotate` gives jobs this long to fetch a new root.
+const RENEWAL_PAUSE_MAX: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Args)]
 #[command(next_help_heading = "Without an agent")]
@@ -116,8 +118,7 @@ impl PlatformFlags {
             sleep_unless_clock_steps(pause).await;
             Some(match platform.fetch().await {
                 Ok(part) => {
-                    let left = part.expires_at.saturating_sub(environment::now()).max(0);
-                    let pause = Duration::from_secs(left.unsigned_abs() / 2 + 1);
+                    let pause = renewal_pause(part.expires_at.saturating_sub(environment::now()));
                     (Ok(part), (platform, pause, 0, true))
                 }
                 // Once the command runs, a refusal may end: the next token is newer, or a lock is lifted.
@@ -229,4 +230,20 @@ impl Platform {
 fn certificates(text: &str) -> anyhow::Result<Vec<Vec<u8>>> {
     let found = pem::certificates(text.as_bytes())?;
     Ok(found.into_iter().map(|one| one.der).collect())
+}
+
+fn renewal_pause(seconds_left: i64) -> Duration {
+    Duration::from_secs(seconds_left.max(0).unsigned_abs() / 2 + 1).min(RENEWAL_PAUSE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewal_pause_long_lifetime_is_at_most_half_an_hour() {
+        for (left, pause) in [(-5, 1), (600, 301), (7_200, 1_800)] {
+            assert_eq!(renewal_pause(left), Duration::from_secs(pause));
+        }
+    }
 }

@@ -4,8 +4,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_issuance::signing::Job;
 use chancery_raft_store::model::{AuthorityKind, AuthorityStatus};
 
-/// Jobs receive the bundle only with an SVID, which they renew after half of its lifetime. That lifetime ends an hour after
-/// the platform's token at the latest. The entries say nothing about it, because they may have changed since.
+/// Jobs receive the bundle only with an SVID. `chancery-agent exec` and the Python library renew it within half an hour.
 const RENEWAL_SECONDS: u32 = 30 * 60 + 10;
 
 /// 0 if no platform holds SVIDs.

@@ -72,7 +72,8 @@ class Minter:
     async def revoke(self, *, task: str = "", agent: Agent | str = "", user: str = "", reason: str = "") -> None:
         """Revokes a task, an agent with its descendants, or all agents of the user with this `sub` claim.
 
-        When it returns, no node mints or renews for them. `reason` goes to the audit log.
+        When it returns, no node mints or renews for them. `reason` goes to the audit log. Names are case-sensitive, and
+        one that matches no agent is no error, because a task or a user can be revoked before its first agent.
         """
         if [bool(task), bool(agent), bool(user)].count(True) != 1:
             raise ConfigurationError("revoke needs exactly one of task, agent and user")

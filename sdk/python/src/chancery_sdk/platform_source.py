@@ -39,6 +39,8 @@ T = TypeVar("T")
 _MAX_RESPONSE_BYTES = 16 << 20
 _MAX_JWT_SVIDS = 64
 _MAX_PAUSE_SECONDS = 30
+# The trust bundle arrives only with an SVID, and `chancery rotate` gives jobs this long to fetch a new root.
+_MAX_RENEWAL_SECONDS = 30 * 60
 _ERRORS: dict[int, tuple[type[CallError], str]] = {
     400: (CallError, "INVALID_ARGUMENT"),
     401: (UnauthenticatedError, "UNAUTHENTICATED"),
@@ -212,7 +214,7 @@ class Issued(Generic[T]):
     _pause: float = 0.5
 
     def __post_init__(self) -> None:
-        self.renew_at = (time.time() + self.expires_at) / 2
+        self.renew_at = min((time.time() + self.expires_at) / 2, time.time() + _MAX_RENEWAL_SECONDS)
 
     def is_due(self) -> bool:
         return time.time() >= min(self.renew_at, self.expires_at)

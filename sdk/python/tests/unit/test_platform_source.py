@@ -72,6 +72,14 @@ async def test_refresh_after_half_of_the_lifetime_uses_new_token_and_key(node, t
     assert [(form["token"], form.get("spiffe_id")) for form in node.forms] == [([TOKEN], None), (["new.to.ken"], [JOB])]
 
 
+def test_is_due_long_lifetime_holds_after_half_an_hour(node):
+    issued = platform_source.Issued(JOB, int(node.now) + 7200, None)
+    node.now += 1790
+    assert not issued.is_due()
+    node.now += 20
+    assert issued.is_due()
+
+
 @pytest.mark.parametrize(("options", "bits"), [({}, 256), ({"key_type": "ec-p384"}, 384), ({"key_type": "rsa-2048"}, 2048)])
 async def test_refresh_with_key_type_generates_such_a_key(node, options, bits):
     source = PlatformSource("ci", node.url, get_token=lambda: TOKEN, **options)
