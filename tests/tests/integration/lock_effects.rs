@@ -16,3 +16,8 @@ fn rotate_downstream_revokes_published_keys_for_good() -> anyhow::Result<()> {
 fn rotate_compromised_does_not_wait_for_an_evicted_host() -> anyhow::Result<()> {
     run("lock_effects.sh", "evicted_host")
 }
+
+#[test]
+fn rotate_compromised_names_sign_ins_and_keeps_the_root_out() -> anyhow::Result<()> {
+    run("lock_effects.sh", "after_rotation")
+}

@@ -83,4 +83,19 @@ evicted_host() {
     prints 'old keys are revoked' at 1 rotate -compromised -kind x509 -wait 90s
 }
 
+after_rotation() {
+    first
+    host 1 web-1 ''
+    at 1 invite admin alice | as alice login -invitation
+    prints 'sign-ins outlast this rotation.*invited:alice' at 1 rotate -compromised -dryRun
+    at 1 lock -person alice -reason stolen
+    lacks 'sign-ins outlast' at 1 rotate -compromised -dryRun
+    at 1 bundle show >stolen.pem
+    stop web-1
+    at 1 lock -host web-1 -reason stolen
+    prints 'old keys are revoked' at 1 rotate -compromised -kind x509 -wait 90s
+    refuses 'was revoked by .rotate -compromised' at 1 bundle append -path stolen.pem
+    roots 1 1
+}
+
 "$1"

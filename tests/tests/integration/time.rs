@@ -367,3 +367,32 @@ async fn rotate_after_the_date_has_jumped_ahead_warns() -> anyhow::Result<()> {
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rotate_compromised_after_a_jump_stops_for_spire_agents() -> anyhow::Result<()> {
+    let (clocks, cluster) = Clocks::of(1)?;
+    let node = &cluster.nodes()[0];
+    let token = cluster.token(node).await?;
+    Agent::attest(&node.api, &cluster.trust()?, &token, None).await?;
+    let run = |line: &str| cluster.cli(node, &Vec::from_iter(line.split(' ')));
+    let bundle = text(&run("bundle show")?);
+    clocks.set_all(2 * HOUR_MS)?;
+    let plan = eventually("the warning", LIMIT, || async {
+        let plan = text(&run("rotate -compromised -dryRun")?);
+        Ok(plan.contains("date jumped").then_some(plan))
+    })
+    .await?;
+    ensure!(plan.contains("Hosts with SPIRE's agent"), "{plan}");
+
+    let stopped = run("rotate -compromised -kind x509")?;
+
+    ensure!(
+        !stopped.status.success() && text(&stopped).contains("only look expired"),
+        "{}",
+        text(&stopped)
+    );
+    ensure!(text(&run("bundle show")?) == bundle);
+    let forced = run("rotate -compromised -kind x509 -force -wait 15s")?;
+    ensure!(forced.status.success(), "{}", text(&forced));
+    Ok(())
+}

@@ -74,7 +74,7 @@ impl Planner<'_> {
                 &[],
             ));
             effect.remaining.push(remaining(
-                "Any agent that ran on the same machine as that server, in this cluster or in that one. Lock each host with its address:".to_owned(),
+                "Any agent that ran on the same machine as that server, in this cluster or in that one, and any sign-in on its disk (`chancery signin list` in both). Lock each such person, and each host with its address:".to_owned(),
                 &["host", "list"],
             ));
             if let Some(department) = directory

@@ -166,10 +166,16 @@ impl Planner<'_> {
                 department.name
             )
         } else if let Some(swarm) = directory.swarms().of_path(path) {
-            format!(
-                "It can match only an AI agent with exactly this ID. For a task or a whole swarm, use `chancery swarm revoke {}`",
-                swarm.name
-            )
+            let name = &swarm.name;
+            match swarm.prefix == path {
+                true => format!(
+                    "It is the ID of the swarm {name}, which mints and renews nothing while that ID is locked. AI agents that expire meanwhile have ended for good"
+                ),
+                false => format!(
+                    "It matches the AI agent with exactly this ID, or new AI agents of the task with this ID. An AI agent's children keep working; \
+                     to stop them too, or a running task, use `chancery swarm revoke {name}`"
+                ),
+            }
         } else {
             let similar = may_search.then(|| similar::ids(directory, self.sight, path));
             format!(

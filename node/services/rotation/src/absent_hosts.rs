@@ -61,7 +61,10 @@ async fn absent_names(service: &RotationService, seconds: u64) -> Option<String>
         Ok(agents) => {
             let directory = service.state.local();
             let names = HolderNames::new(&directory);
-            Some(list(agents.iter().map(|agent| names.of(&agent.path))))
+            Some(list(agents.iter().map(|agent| {
+                let note = if agent.locked { " (locked)" } else { "" };
+                format!("{}{note}", names.of(&agent.path))
+            })))
         }
         Err(_) => Some("see `chancery host list -offline`".to_owned()),
     }

@@ -11,7 +11,11 @@ use chancery_raft_store::Directory;
 const DESCRIBED_MAX: usize = 3;
 
 /// What the thief may keep after the rotation.
-pub(crate) fn warnings(directory: &Directory, request: &api::GetPlanRequest) -> Vec<String> {
+pub(crate) fn warnings(
+    directory: &Directory,
+    request: &api::GetPlanRequest,
+    now: i64,
+) -> Vec<String> {
     let mut warnings = other_published_keys(directory, request);
     let names = HolderNames::new(directory);
     for id in &request.downstream_ids {
@@ -28,6 +32,15 @@ pub(crate) fn warnings(directory: &Directory, request: &api::GetPlanRequest) -> 
         .collect();
     warnings.extend(disruption::list(clusters.into_iter()).map(|clusters| {
         format!("the thief may have changed downstream clusters too, and that lasts: {clusters}. Check their audit logs, sign-ins and invitations, and `chancery host list -offline`")
+    }));
+    let people: BTreeSet<_> = directory
+        .access()
+        .sign_ins_after(&[])
+        .filter(|sign_in| sign_in.is_valid(now))
+        .map(|sign_in| sign_in.subject.clone())
+        .collect();
+    warnings.extend(disruption::list(people.into_iter()).map(|people| {
+        format!("sign-ins outlast this rotation, and can use the new keys: {people}. If one was on a stolen disk or is the thief's, first run `chancery lock -person NAME -reason TEXT`. `chancery signin list` shows their addresses")
     }));
     warnings
 }
@@ -80,7 +93,7 @@ pub(crate) fn disrupted(
         ),
         disruption::platforms(
             directory.entries_after(0).map(|entry| entry.parent_path.as_str()),
-            "They are not notified, and refuse their peers until their next renewal; restart them. With -force, their own SVIDs are refused too.",
+            "If the X.509 authority is replaced, they refuse their peers until their next renewal; restart them then. With -force, their own SVIDs are refused too.",
         ),
         disruption::list(request.downstream_ids.iter().cloned()).map(|ids| {
             format!("Workloads of these downstream servers: {ids}. Their tokens are refused until they have new ones.")

@@ -8,6 +8,7 @@
 //! | `published` | taints and revokes the token keys of a stolen downstream server |
 //! | `estate` | waits for the parent of an isolated department |
 //! | `platforms` | the time that CI jobs need to receive a new root |
+//! | `date_jump` | warns, or stops, if the date may be wrong |
 //! | `effect` | names what stays trusted, and the users that the rotation interrupts |
 //! | `absent_hosts` | names the hosts that have missed the new root or the revocation |
 //! | `owner` | takes a step on the node that has the key |
@@ -16,6 +17,7 @@
 //! repeated on any node.
 
 mod absent_hosts;
+mod date_jump;
 mod distrust;
 mod effect;
 mod estate;
@@ -121,14 +123,8 @@ impl Rotation for RotationService {
         if pass.request.compromised {
             pass.mark_compromised().await?;
         }
-        pass.advance_successors().await;
-        if pass.request.compromised {
-            pass.distrust_published().await;
-        }
-        // A taint before the activation would make agents renew twice.
-        if (pass.request.compromised || pass.request.revoke) && pass.stage != Stage::Publishing {
-            self.state.ensure_latest().await?;
-            pass.distrust().await;
+        if !pass.stops_for_date_jump() {
+            pass.take_steps().await?;
         }
         let stage = match pass.stage {
             Stage::Preparing => "preparing",
@@ -154,6 +150,19 @@ impl RotationService {
 }
 
 impl Pass<'_> {
+    async fn take_steps(&mut self) -> Result<(), Status> {
+        self.advance_successors().await;
+        if self.request.compromised {
+            self.distrust_published().await;
+        }
+        // A taint before the activation would make agents renew twice.
+        if (self.request.compromised || self.request.revoke) && self.stage != Stage::Publishing {
+            self.service.state.ensure_latest().await?;
+            self.distrust().await;
+        }
+        Ok(())
+    }
+
     /// The authorities to replace that have one of these statuses now.
     fn replaced(&self, statuses: &[AuthorityStatus]) -> Vec<Arc<Authority>> {
         let mut all = self.service.state.local().authorities(self.kind);

@@ -10,10 +10,7 @@ use chancery_issuance::authority::{has_file_key, rotation_id};
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Cluster};
 use tonic::Status;
 
-use crate::{RotationService, effect, platforms, published};
-
-/// An authority that begins at most this far in the future keeps signing.
-const JUMP_SECONDS_MAX: i64 = 60;
+use crate::{RotationService, date_jump, effect, platforms, published};
 
 pub(crate) fn plan(
     service: &RotationService,
@@ -25,7 +22,8 @@ pub(crate) fn plan(
             request.compromised || request.file_keys || service.issuer.issues(*kind)
         }));
     let now = service.state.own_clock();
-    let jump = jump_warning(service);
+    let settled = service.state.settled_clock();
+    let jump = date_jump::warning(&service.state);
     let jobs = platforms::renewal_seconds(&service.state);
     let directory = service.state.local();
     let last = last_sequence(directory.cluster(), &request.resume).ok_or_else(|| {
@@ -86,8 +84,8 @@ pub(crate) fn plan(
         ..api::Plan::default()
     };
     if request.compromised {
-        plan.warnings = effect::warnings(&directory, request);
-        plan.disrupted = effect::disrupted(&directory, request, now);
+        plan.warnings = effect::warnings(&directory, request, settled);
+        plan.disrupted = effect::disrupted(&directory, request, settled);
     }
     let pending_key_types = chancery_conditions::current().into_iter().filter(|found| {
         found.kind.name == RESTART_NEEDED.name && found.subject.ends_with("_key_type")
@@ -96,18 +94,6 @@ pub(crate) fn plan(
         .extend(pending_key_types.map(|found| found.cause));
     plan.warnings.extend(jump);
     Ok(plan)
-}
-
-/// Authorities from a date that turns out to be wrong stop signing. A jump may also be an outage, so this is no error.
-fn jump_warning(service: &RotationService) -> Option<String> {
-    let time = service.state.cluster_time();
-    let jump = time.unix_seconds() - time.settled().unix_seconds();
-    (jump > JUMP_SECONDS_MAX).then(|| {
-        format!(
-            "in the last day the servers were off for {jump} s, or their date jumped ahead by that much. Check `date -u` there. \
-             If it is wrong, correct it and rotate again: the correction undoes this rotation, or leaves roots that are not valid yet"
-        )
-    })
 }
 
 fn last_sequence(cluster: &Cluster, resume: &str) -> Option<u64> {

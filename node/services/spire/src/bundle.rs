@@ -25,7 +25,9 @@ use chancery_issuance::authority::UpstreamTasks;
 use chancery_issuance::upstream::OMIT_KEYS_METADATA;
 use chancery_raft_store::Refusal;
 use chancery_raft_store::command::{Actor, AppendBundle, Command};
-use chancery_raft_store::model::{AuthorityKind, BundleAuthority, FederatedBundle};
+use chancery_raft_store::model::{
+    AuthorityKind, AuthorityStatus, BundleAuthority, FederatedBundle,
+};
 use chancery_transport::Caller;
 use tonic::{Code, Request, Response, Status};
 
@@ -225,7 +227,14 @@ impl Bundle for BundleService {
         })?;
         let roots = roots.into_iter().map(convert::root_record);
         let keys = keys.into_iter().map(convert::key_record);
-        let authorities = roots.chain(keys).collect();
+        let authorities = Vec::from_iter(roots.chain(keys));
+        if let Some(stolen) = authorities.iter().find(|a| was_stolen(&self.state, a)) {
+            let why = format!(
+                "the authority {} was revoked by `rotate -compromised`; remove it from the file",
+                stolen.id
+            );
+            return Err(trust_domain_error::invalid(own, &why));
+        }
         self.append(&actor, authorities, "failed to append bundle")
             .await?;
         let bundle = self.issuer.bundle();
@@ -398,4 +407,11 @@ impl Bundle for BundleService {
             response
         })
     }
+}
+
+/// An old copy of the bundle, such as that of a host that was off, may still have such an authority.
+fn was_stolen(state: &StateHandle, added: &BundleAuthority) -> bool {
+    state.local().authorities_of(added.kind()).any(|own| {
+        own.id == added.id && own.compromised && own.status() == AuthorityStatus::Revoked
+    })
 }

@@ -47,10 +47,12 @@ async fn watch_state(issuer: &Issuer, refresh_hint: Option<Duration>) {
     let mut partners = refresh_hint.map(Partners::new);
     loop {
         let (now, boottime) = (issuer.now(), issuer.state().consensus().clock().boottime());
+        // One server's wrong date must not make the others report an expiry.
+        let agreed = now.min(issuer.state().earlier_clock());
         let (lapse, too_new) = {
             let directory = issuer.state().local();
             let too_new = partners.as_mut().map(|of| of.late(&directory, now));
-            (expired::cause(&directory, now), too_new)
+            (expired::cause(&directory, agreed), too_new)
         };
         let mut new = expired.update(boottime, lapse.map(|cause| (String::new(), cause)));
         new.extend(late.update(boottime, too_new.into_iter().flatten()));
