@@ -87,7 +87,8 @@ after_rotation() {
     first
     host 1 web-1 ''
     at 1 invite admin alice | as alice login -invitation
-    prints 'sign-ins outlast this rotation.*invited:alice' at 1 rotate -compromised -dryRun
+    prints 'sign-ins outlast this rotation.*signin list' at 1 rotate -compromised -dryRun
+    lacks alice at 1 rotate -compromised -dryRun
     at 1 lock -person alice -reason stolen
     lacks 'sign-ins outlast' at 1 rotate -compromised -dryRun
     at 1 bundle show >stolen.pem

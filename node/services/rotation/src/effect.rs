@@ -33,15 +33,11 @@ pub(crate) fn warnings(
     warnings.extend(disruption::list(clusters.into_iter()).map(|clusters| {
         format!("the thief may have changed downstream clusters too, and that lasts: {clusters}. Check their audit logs, sign-ins and invitations, and `chancery host list -offline`")
     }));
-    let people: BTreeSet<_> = directory
-        .access()
-        .sign_ins_after(&[])
-        .filter(|sign_in| sign_in.is_valid(now))
-        .map(|sign_in| sign_in.subject.clone())
-        .collect();
-    warnings.extend(disruption::list(people.into_iter()).map(|people| {
-        format!("sign-ins outlast this rotation, and can use the new keys: {people}. If one was on a stolen disk or is the thief's, first run `chancery lock -person NAME -reason TEXT`. `chancery signin list` shows their addresses")
-    }));
+    // No names: a viewer may read this plan, but may not list sign-ins.
+    let mut sign_ins = directory.access().sign_ins_after(&[]);
+    if sign_ins.any(|sign_in| sign_in.is_valid(now)) {
+        warnings.push("sign-ins outlast this rotation, and can use the new keys. Check `chancery signin list`. If one was on a stolen disk or is the thief's, first run `chancery lock -person NAME -reason TEXT`".to_owned());
+    }
     warnings
 }
 
