@@ -112,9 +112,12 @@ async fn publish_keys(root: &Cluster) -> anyhow::Result<Child> {
                 .metadata_mut()
                 .insert(OMIT_KEYS_METADATA, "true".parse()?);
             client.clone().publish_jwt_authority(request).await?;
-            anyhow::Ok(())
+            anyhow::Ok(Some(()))
         };
-        let published = futures::stream::iter(0..KEYS_OF_EACH).map(publish);
+        // On a busy machine a write may not be confirmed in time. A downstream server then repeats it too.
+        let publish = &publish;
+        let repeat = |number| eventually("a published key", SLOW, move || publish(number));
+        let published = futures::stream::iter(0..KEYS_OF_EACH).map(repeat);
         published.buffer_unordered(20).try_collect::<()>().await?;
         last = Some(child);
     }
