@@ -31,3 +31,8 @@ fn lock_server_of_a_department_names_those_of_other_enrolments() -> anyhow::Resu
 fn start_with_the_enrolment_of_another_department_does_not_attach() -> anyhow::Result<()> {
     run("department_keys.sh", "other_enrolment")
 }
+
+#[test]
+fn status_with_a_replaced_enrolment_names_both_departments() -> anyhow::Result<()> {
+    run("department_keys.sh", "replaced_enrolment")
+}

@@ -70,6 +70,21 @@ other_enrolment() {
     lacks department:pay at 1 host list
 }
 
+replaced_enrolment() {
+    local file
+    department shop
+    eventually prints shop at 2 department list
+    at 1 department create pay
+    file=$(sed -n 's/^enrolment_file = "\(.*\)"/\1/p' 2/chancery.toml)
+    cp "$file" shop.json
+    at 1 department enrol pay -write - >"$file"
+    eventually prints 'enrolment of department pay, but this cluster stays in department shop' at 2 cluster status -output json
+    grep -q enrolment_ignored out
+    lacks department:pay at 1 host list
+    cat shop.json >"$file"
+    eventually lacks enrolment_ignored at 2 cluster status -output json
+}
+
 stopped_department() {
     department shop
     eventually has_health '(healthy|warning)'

@@ -656,6 +656,14 @@ groups:
           summary: "The cluster of a department reports a server that this cluster has not admitted. That server gets no CA certificate."
           description: "Ask the department whether the server is theirs. If it is, run the command that the cause shows, with the `-parentAddress` of the first enrolment if it had one. The department replaces its enrolment file or Secret with the output."
           runbook_url: docs/reference/departments.md#admitting-a-new-member
+      - alert: ChanceryEnrolmentIgnored
+        expr: max by (job) (chancery_condition{name="enrolment_ignored"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The enrolment file of a server names another department than the one that its cluster belongs to. The cluster stays in its department."
+          description: "If the file is wrong, replace it with an enrolment of the cluster's own department. If the cluster was attached to the wrong department, set its servers up again with empty data directories."
+          runbook_url: docs/reference/departments.md#a-cluster-in-the-wrong-department
       - alert: ChanceryDepartmentBundleRefused
         expr: max by (job) (chancery_condition{name="department_bundle_refused"}) == 1
         for: 5m

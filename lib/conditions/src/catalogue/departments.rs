@@ -37,6 +37,10 @@ kinds! {
         meaning: "The cluster of a department reports a server that this cluster has not admitted. That server gets no CA certificate.",
         remedy: "Ask the department whether the server is theirs. If it is, run the command that the cause shows, with the `-parentAddress` of the first enrolment if it had one. The department replaces its enrolment file or Secret with the output.",
         runbook: "reference/departments.md#admitting-a-new-member";
+    ENROLMENT_IGNORED: "enrolment_ignored", Warning,
+        meaning: "The enrolment file of a server names another department than the one that its cluster belongs to. The cluster stays in its department.",
+        remedy: "If the file is wrong, replace it with an enrolment of the cluster's own department. If the cluster was attached to the wrong department, set its servers up again with empty data directories.",
+        runbook: "reference/departments.md#a-cluster-in-the-wrong-department";
     DEPARTMENT_BUNDLE_REFUSED: "department_bundle_refused", Warning,
         meaning: "The trust bundle of an isolated department was refused, so the other clusters keep using its previous bundle.",
         remedy: "Correct what the cause names in the department's cluster.",

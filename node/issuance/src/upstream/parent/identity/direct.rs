@@ -139,7 +139,9 @@ impl Direct {
             self.held.subscribe(),
             self.members.clone(),
         );
-        tokio::join!(self.keep_svids(), reports);
+        let comparison =
+            enrolled::compare_department(self.proof.clone(), Arc::clone(&self.local_cluster));
+        tokio::join!(self.keep_svids(), reports, comparison);
     }
 
     /// Attests and renews what is due.

@@ -2,10 +2,36 @@
 
 use std::time::Duration;
 
-use super::{Direct, Enrolment, unusable};
+use chancery_conditions::catalogue::departments::ENROLMENT_IGNORED;
+
+use super::{Direct, Enrolment, ReadLocalCluster, unusable};
 use crate::upstream::{Proof, UpstreamError};
 
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(100);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Reports an enrolment of another department. A node that has attested does not use the file again, so whoever has
+/// replaced it would otherwise believe that the cluster has moved.
+pub(super) async fn compare_department(proof: Proof, local_cluster: ReadLocalCluster) {
+    let Proof::Enrolment(path) = proof else {
+        return;
+    };
+    loop {
+        tokio::time::sleep(COMPARE_INTERVAL).await;
+        let file = path.clone();
+        let read = tokio::task::spawn_blocking(move || Enrolment::read(&file)).await;
+        // `attest` reports a file that cannot be read, when it is needed.
+        let named = read.ok().and_then(Result::ok).map(|read| read.department);
+        let names = named.zip(local_cluster().department);
+        let cause = names.filter(|(named, own)| named != own).map(|(named, own)| {
+            format!(
+                "{} is an enrolment of department {named}, but this cluster stays in department {own}",
+                path.display()
+            )
+        });
+        ENROLMENT_IGNORED.set("", cause);
+    }
+}
 
 impl Direct {
     /// Attests with the configured proof.
