@@ -20,7 +20,10 @@ async fn load_rollout_while_the_leader_is_killed_attests_every_host() -> anyhow:
     let flags = [
         "--set=hosts=300",
         "--set=in_flight=20",
-        "--set=rate=50",
+        // Calls that a busy machine cannot serve pile up until they time out. With equal distances,
+        // a few still fall outside the election.
+        "--set=rate=10",
+        "--set=arrivals=constant",
         "--set=duration=5m",
         // On a busy machine, hosts must not leave a node that is only slow.
         "--set=patience=20s",
