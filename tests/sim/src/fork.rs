@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use crate::observer::state_column;
 use crate::random::Random;
 use crate::run::End;
+use crate::standstill::Ballot;
 use crate::workload::create_entry;
 use crate::world::{Stuck, World};
 
@@ -27,6 +28,9 @@ const WRITES_MAX: u64 = 60;
 /// The complete node lost a write or took one of the others, or no node stopped.
 pub async fn run(world: &Arc<World>, mut random: Random) -> Result<End, Stuck> {
     world.form(3).await?;
+    // Until the change of voters has ended, every majority includes the first node.
+    let what = "every disk has the final set of voters";
+    world.until(LIMIT, what, || has_final_voters(world)).await?;
     // Node 1 leads.
     let (complete, restored) = if random.chance(600) { (1, 2) } else { (2, 1) };
     let lagging = 3;
@@ -75,6 +79,13 @@ pub async fn run(world: &Arc<World>, mut random: Random) -> Result<End, Stuck> {
         )));
     }
     Ok(End::Diverged)
+}
+
+fn has_final_voters(world: &World) -> bool {
+    world.machines().values().all(|machine| {
+        let ballot = Ballot::read(&machine.disk.content().durable);
+        ballot.is_ok_and(|ballot| ballot.voters.len() == 1)
+    })
 }
 
 async fn write(world: &World, node: u64, name: &str, count: u64) -> Result<(), Stuck> {
