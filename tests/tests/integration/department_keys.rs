@@ -36,3 +36,8 @@ fn start_with_the_enrolment_of_another_department_does_not_attach() -> anyhow::R
 fn status_with_a_replaced_enrolment_names_both_departments() -> anyhow::Result<()> {
     run("department_keys.sh", "replaced_enrolment")
 }
+
+#[test]
+fn join_after_set_aside_moves_a_cluster_to_another_department() -> anyhow::Result<()> {
+    run("department_keys.sh", "wrong_department")
+}
