@@ -6,17 +6,12 @@ import time
 from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
-from statistics import fmean
 
 from upgrading.programs import Daemon
 
-# The level of the last third may exceed that of the second by this much. In two hours, 4 MB are 0.1 MB a minute.
+# Buffers and logs fill and are emptied again, so their peaks are compared: that of the last third may exceed that of the
+# second by this much. In two hours, 4 MB are 0.1 MB a minute.
 GROWTH_MAX = {"memory, MB": 4, "descriptors": 10, "disk, MB": 10}
-
-
-def level(resource: str, values: list[float]) -> float:
-    """The peak, because logs fill and are emptied again. For memory the mean: it has spikes of over 10 MB, which few samples hit."""
-    return fmean(values) if resource == "memory, MB" else max(values)
 
 
 class Usage:
@@ -39,12 +34,12 @@ class Usage:
                 print(int(time.time()), daemon.name, *values, sep=",", file=file)
 
     def report(self) -> list[str]:
-        """Prints the level of each third. Returns what still grows."""
+        """Prints the peak of each third. Returns what still grows."""
         growing = []
         for (name, resource), values in self.samples.items():
-            levels = [level(resource, values[len(values) * third // 3 : len(values) * (third + 1) // 3]) for third in range(3)]
-            print(f"{name:20} {resource:12}", *(f"{value:8.1f}" for value in levels))
-            if (growth := levels[2] - levels[1]) > GROWTH_MAX[resource]:
+            peaks = [max(values[len(values) * third // 3 : len(values) * (third + 1) // 3]) for third in range(3)]
+            print(f"{name:20} {resource:12}", *(f"{peak:8.1f}" for peak in peaks))
+            if (growth := peaks[2] - peaks[1]) > GROWTH_MAX[resource]:
                 growing.append(f"{name} still grows: {resource} by {growth:.1f} in the last third")
         return growing
 
