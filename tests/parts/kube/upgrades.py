@@ -140,9 +140,12 @@ def live_checks() -> None:
 
 
 def applied_by_kubectl() -> None:
-    """The manual's commands apply a changed configuration while the earlier Job still exists."""
+    """The manual's commands apply a changed configuration while the earlier Job still exists, and leave a release with the same name alone."""
     apply("Namespace", "applied")
+    of_other_release = "-n chancery get daemonsets,services,rolebindings -o name"
+    before = kubectl(of_other_release)
     script = examples("reference/helm-chart.md", "sh", "## GitOps")[0].replace("values.yaml", "applied.json")
+    script = script.replace("release_namespace=chancery", "release_namespace=applied")
     for level in ("warn", "debug"):
         agent = AGENTS_ONLY["agent"] | NO_NODE | {"config": {"log_level": level}}
         rules = {"clusterSPIFFEIDs": {"removed": {"spiffeIDTemplate": "spiffe://example.org/a"}} if level == "warn" else {}}
@@ -153,4 +156,5 @@ def applied_by_kubectl() -> None:
         assert ("chancery-removed" in kubectl("get clusterspiffeids -o name")) == (level == "warn")
         extra = kubectl("-n applied get configmaps,clusterspiffeids -o name")
         assert extra.count("/extra-") == (4 if level == "warn" else 0), extra
+        assert kubectl(of_other_release) == before
     kubectl("delete namespace applied --wait=false")

@@ -43,7 +43,7 @@ metadata:
   {{- with merge (dict) ($more.annotations | default dict) $root.Values.commonAnnotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
-  labels: {{- merge (include "chancery.labels" $of | fromYaml) ($more.labels | default dict) | toYaml | nindent 4 }}
+  labels: {{- merge (include "chancery.labels" $of | fromYaml) (dict "chancery/release-namespace" (first $of).Release.Namespace) ($more.labels | default dict) | toYaml | nindent 4 }}
 {{- end }}
 
 {{/* The DNS name of all servers, and the domain of each. */}}

@@ -1,5 +1,6 @@
-{{- /* With the label, the recipe for kubectl finds the objects that were removed from the values. The namespace is the one that Helm would use. */}}
-{{- $defaults := dict "metadata" (dict "namespace" .Release.Namespace "labels" (dict "chancery/extra-object-of" .Release.Name)) }}
+{{- /* With the labels, the recipe for kubectl finds the objects that were removed from the values. The namespace is the one that Helm would use. */}}
+{{- $labels := dict "chancery/extra-object-of" .Release.Name "chancery/release-namespace" .Release.Namespace }}
+{{- $defaults := dict "metadata" (dict "namespace" .Release.Namespace "labels" $labels) }}
 {{- range .Values.extraObjects }}
 {{- $text := toYaml . }}
 {{- if kindIs "string" . }}{{ $text = tpl . $ }}{{ end }}
