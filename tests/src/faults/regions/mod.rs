@@ -124,6 +124,8 @@ async fn agents(mut world: World, say: Say<'_>) -> anyhow::Result<()> {
     world.nodes[3].start()?;
     world.ready(3).await?;
     let began = Instant::now();
+    // An earlier call would make the agent leave again until its next check of the node's health.
+    world.unimpaired(3).await?;
     eventually("the agent's return", LIMIT, || async {
         agent.sign().await?;
         Ok((world.signed(3)? > 0).then_some(()))

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use chancery_api::chancery::cluster::v1::StatusResponse;
+use chancery_api::chancery::region::v1::GetRegionRequest;
+use chancery_api::chancery::region::v1::region_client::RegionClient;
 use chancery_api::spire::api::server::agent::v1::CreateJoinTokenRequest;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::entry::v1::BatchCreateEntryRequest;
@@ -125,6 +127,17 @@ impl World {
     pub(super) async fn ready(&self, host: usize) -> anyhow::Result<()> {
         let is_ready = || async { Ok(self.nodes[host].status().await?.ready.then_some(())) };
         eventually("a ready node", LIMIT, is_ready).await
+    }
+
+    /// Waits until a node no longer tells clients to prefer others. That is up to a second after it is ready.
+    pub(super) async fn unimpaired(&self, host: usize) -> anyhow::Result<()> {
+        eventually("a node that is not impaired", LIMIT, || async {
+            let channel = connect_admin(&self.nodes[host].admin_socket()).await?;
+            let mut client = RegionClient::new(channel);
+            let answer = client.get_region(GetRegionRequest {}).await?;
+            Ok((!answer.get_ref().impaired).then_some(()))
+        })
+        .await
     }
 
     /// Kills the node of a host.
