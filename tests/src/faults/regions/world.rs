@@ -172,10 +172,15 @@ impl World {
         Ok(())
     }
 
-    /// The calls for JWT-SVIDs that the node of a host has answered since its start.
+    /// The JWT-SVIDs that the node of a host has signed since its start. A call that the agent
+    /// cancelled does not count.
     pub(super) fn signed(&self, host: usize) -> anyhow::Result<usize> {
         let address = format!("{}:{METRICS_PORT}", Network::address(host));
-        let calls = |name: &str| name.starts_with("chancery_rpc_total") && name.contains("/NewJWT");
+        let calls = |name: &str| {
+            name.starts_with("chancery_rpc_total")
+                && name.contains("/NewJWT")
+                && name.contains(r#"code="OK""#)
+        };
         Ok(metric(&address, calls)? as usize)
     }
 
