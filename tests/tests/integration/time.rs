@@ -169,6 +169,30 @@ async fn node_clock_year_ahead_keeps_its_authorities() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn holders_after_the_signing_node_jumps_ahead_still_count() -> anyhow::Result<()> {
+    let (clocks, cluster) = Clocks::start()?;
+    let leader = cluster.leader(&cluster.nodes()[0]).await?;
+    let wrong = cluster.nodes().iter().find(|n| n.id != leader);
+    let wrong = wrong.context("a follower")?;
+    let token = cluster.token(wrong).await?;
+    Agent::attest(&wrong.api, &cluster.trust()?, &token, None).await?;
+    let show = |node| cluster.json(node, &["localauthority", "x509", "show"]);
+    let authority = show(wrong)?["active"]["authority_id"].clone();
+
+    // Only this node knows the agent as a holder, and to its clock the SVID has expired.
+    clocks.set(wrong, 3 * HOUR_MS)?;
+    until_issuing(&cluster, wrong, Some("ahead of those of the majority")).await?;
+    for node in cluster.nodes() {
+        let shown = show(node)?;
+        let all = shown["holders"]["authorities"].as_array();
+        let mut all = all.context("no holders")?.iter();
+        let held = all.find(|held| held["authority_id"] == authority);
+        ensure!(held.is_some_and(|held| held["holders"] == "1"), "{shown}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_clock_year_ahead_transfers_leadership() -> anyhow::Result<()> {
     let (clocks, cluster) = Clocks::start()?;
     let leader = cluster.leader(&cluster.nodes()[0]).await?;

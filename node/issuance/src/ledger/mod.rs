@@ -456,7 +456,7 @@ impl Ledger {
             return 0;
         }
         let survey = self.survey(members, kind).await;
-        let (old, at) = (old(), now(&self.inner.state));
+        let (old, at) = (old(), self.inner.state.earlier_clock());
         let directory = self.inner.state.local();
         let left = old
             .iter()

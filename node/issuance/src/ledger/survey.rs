@@ -161,7 +161,8 @@ impl Ledger {
     fn of_authority(&self, kind: AuthorityKind, id: &str) -> wire::AuthorityHolders {
         let state = &self.inner.state;
         let mut found = wire::AuthorityHolders::default();
-        let now = super::now(state);
+        // By its own clock, a node that is ahead would leave out holders that no other node knows.
+        let now = state.settled_clock();
         for some in self.inner.issued.agents(kind, id, now).chunks(LOOKED_UP) {
             let directory = state.local();
             let signed = some.iter().map(|(path, signed)| {
