@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chancery_api::chancery::watch::v1::{RenewalWindow, Update};
+use chancery_base::environment;
 use chancery_client::wire;
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::TrustDomain;
@@ -134,7 +135,7 @@ impl RegistryBuilder {
         for window in part.renewals {
             // The first window stays: another node may calculate a different one.
             let id = window.authority_id.clone();
-            self.renewals.entry(id).or_insert(window);
+            self.renewals.entry(id).or_insert_with(|| begun(window));
         }
         Ok(())
     }
@@ -172,5 +173,50 @@ impl RegistryBuilder {
             bundle,
             federated,
         })
+    }
+}
+
+/// Moves a window that lies in the future to the present. A window begins when the server sends it, so
+/// one of the two clocks is wrong, and waiting would keep the SVIDs of a tainted authority in use.
+fn begun(mut window: RenewalWindow) -> RenewalWindow {
+    let ahead = window.not_before.saturating_sub(environment::now()).max(0);
+    window.not_before -= ahead;
+    window.not_after = window.not_after.saturating_sub(ahead);
+    window
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The window that the agent keeps when a server sends one from `not_before` for two minutes.
+    fn kept(not_before: i64) -> (i64, i64) {
+        let mut builder = RegistryBuilder::default();
+        let renewals = vec![RenewalWindow {
+            authority_id: "a1".into(),
+            not_before,
+            not_after: not_before + 120,
+        }];
+        let update = Update {
+            renewals,
+            ..Update::default()
+        };
+        builder.apply(update).expect("a valid update");
+        let window = &builder.renewals["a1"];
+        (window.not_before, window.not_after)
+    }
+
+    #[test]
+    fn apply_window_from_a_clock_that_is_ahead_begins_now() {
+        let before = environment::now();
+        let (start, end) = kept(before + 3_600);
+        assert!((before..=environment::now()).contains(&start), "{start}");
+        assert_eq!(end - start, 120);
+    }
+
+    #[test]
+    fn apply_window_that_has_begun_stays() {
+        let start = environment::now() - 30;
+        assert_eq!(kept(start), (start, start + 120));
     }
 }
