@@ -351,7 +351,7 @@ impl Run<'_> {
         workloads.set_majority(false);
         if injection.before_clients(cluster).await? {
             // If the hosts stay away, the round finds the violation.
-            let _ = workloads.clean().await;
+            let _ = workloads.recovered().await;
         }
         workloads.set_majority(true);
         let bench = Bench {

@@ -29,6 +29,7 @@ use super::clients::World;
 use super::cluster::Cluster;
 use super::random::Random;
 use super::round::Report;
+use crate::cluster::eventually;
 
 /// Entries of each cluster that change at the same time.
 const CHANGING_ENTRIES: usize = 3;
@@ -109,6 +110,18 @@ impl Workloads {
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
         Ok(last)
+    }
+
+    /// Waits until the hosts are back after an outage, and then until their workloads have SVIDs again.
+    /// A host's status is clean as soon as it has its own SVID.
+    pub async fn recovered(&self) -> anyhow::Result<()> {
+        self.clean().await?;
+        eventually(
+            "SVIDs after the outage",
+            changes::ARRIVES_WITHIN,
+            || async { Ok(self.root.judge().without_svid().is_none().then_some(())) },
+        )
+        .await
     }
 
     /// Adds only whether a process has received another one's identity.
