@@ -1,6 +1,7 @@
 //! Polls as SPIRE's agent does, only more often: entries, then the bundle, each at the next node.
 
 use std::collections::BTreeMap;
+use std::error::Error as _;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -77,7 +78,17 @@ impl Poller {
         &mut self,
         send: impl Fn(Agent, Channel) -> F,
     ) -> Result<T, Status> {
-        match limited(send(self.agent.clone(), self.next_channel().await?)).await {
+        let open = self.channels.len();
+        let channel = self.next_channel().await?;
+        let is_new = self.channels.len() > open;
+        match limited(send(self.agent.clone(), channel)).await {
+            // A refused client certificate shows only at the first call. Go's gRPC waits for the server's
+            // first frame, and so sends no call to such a node.
+            Err(status) if is_new && status.source().is_some() => {
+                lock(&self.received).count(format!("connections refused by node {}", self.node));
+                self.channels.remove(&self.node);
+                limited(send(self.agent.clone(), self.next_channel().await?)).await
+            }
             Err(status) if status.metadata().contains_key(TRY_ANOTHER_NODE) => {
                 lock(&self.received).count(format!("refusals of node {}", self.node));
                 limited(send(self.agent.clone(), self.next_channel().await?)).await
