@@ -15,7 +15,6 @@ use chancery_audit_log::{Events, LogName};
 use chancery_raft_store::journal::Journal;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::Instant;
 
 use self::render::{Rendered, Renderer};
 use crate::Audit;
@@ -55,10 +54,10 @@ impl Changes {
     /// Follows the journal. Never returns.
     pub async fn run(self) {
         loop {
-            let Err(error) = self.follow().await;
             // A failed write has raised the condition; this covers failed reads and syncs.
-            let cause = error.to_string();
-            if cause != STOPPED {
+            if let Err(cause) = self.follow().await.map_err(|error| error.to_string())
+                && cause != STOPPED
+            {
                 self.audit
                     .inner
                     .outages(|outages| outages.add(LogName::Admin, 0, &cause));
@@ -71,14 +70,29 @@ impl Changes {
         &self.audit
     }
 
-    async fn follow(&self) -> io::Result<std::convert::Infallible> {
+    /// Appends records and removes them side by side, so that a slow sync holds up no event. If one
+    /// side fails, it waits for the other: the next attempt must not read records that are being removed.
+    async fn follow(&self) -> io::Result<()> {
         // The log is recovered first, so that its end is final.
         self.append(Events::default()).await?;
-        let mut renderer = Renderer::new(&self.trust_domain, self.last_change().await?);
+        let renderer = Renderer::new(&self.trust_domain, self.last_change().await?);
+        let (sender, receiver) = watch::channel(0);
+        let (appended, removed) = tokio::join!(
+            self.append_records(renderer, sender),
+            self.remove_records(receiver)
+        );
+        appended.and(removed)
+    }
+
+    /// Sends the log index of the last appended record to `appended`, until that has no receiver.
+    async fn append_records(
+        &self,
+        mut renderer: Renderer,
+        appended: watch::Sender<u64>,
+    ) -> io::Result<()> {
         let mut newest = self.journal.newest();
-        let (mut written, mut removed, mut remove_at) = (0, 0, Instant::now() + PAUSE);
-        loop {
-            let known = *newest.borrow_and_update();
+        while !appended.is_closed() {
+            let (known, written) = (*newest.borrow_and_update(), *appended.borrow());
             let rendered: Rendered;
             if let Some(records) = self.journal.take_recent(written) {
                 // They are few, so another thread would cost more than their events.
@@ -92,22 +106,37 @@ impl Changes {
                 (renderer, rendered) = spawn_blocking(render).await??;
             }
             let is_idle = rendered.through.is_none_or(|through| through >= known);
-            self.append_all(rendered, &mut written).await?;
-            if removed < written && Instant::now() >= remove_at {
-                self.remove_through(written).await?;
-                (removed, remove_at) = (written, Instant::now() + PAUSE);
-            }
-            if is_idle && removed < written {
-                let _ = tokio::time::timeout_at(remove_at, newest.changed()).await;
-            } else if is_idle {
-                // `self.journal` keeps the sender.
-                let _ = newest.changed().await;
-                remove_at = Instant::now() + PAUSE;
+            self.append_all(rendered, &appended).await?;
+            if is_idle {
+                tokio::select! {
+                    // `self.journal` keeps the sender.
+                    _ = newest.changed() => {}
+                    () = appended.closed() => {}
+                }
             }
         }
+        Ok(())
     }
 
-    async fn append_all(&self, rendered: Rendered, written: &mut u64) -> io::Result<()> {
+    /// Removes appended records from the journal, until `appended` has no sender.
+    async fn remove_records(&self, mut appended: watch::Receiver<u64>) -> io::Result<()> {
+        while appended.changed().await.is_ok() {
+            tokio::time::sleep(PAUSE).await;
+            // After a failed write, only the next attempt can tell which events the files have.
+            if appended.has_changed().is_err() {
+                break;
+            }
+            let through = *appended.borrow_and_update();
+            self.remove_through(through).await?;
+        }
+        Ok(())
+    }
+
+    async fn append_all(
+        &self,
+        rendered: Rendered,
+        appended: &watch::Sender<u64>,
+    ) -> io::Result<()> {
         if !rendered.checkpoints.is_empty() {
             // The other nodes keep them too, so they must not hold up changes.
             self.audit.send(LogName::Checkpoints, rendered.checkpoints);
@@ -116,7 +145,7 @@ impl Changes {
             self.append(rendered.changes).await?;
         }
         if let Some(through) = rendered.through {
-            *written = through;
+            appended.send_replace(through);
             self.written.send_replace(through);
         }
         Ok(())

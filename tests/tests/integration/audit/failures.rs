@@ -21,6 +21,16 @@ fn block(node: &Node, log: &str) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
+/// Waits for the admin log's segment, and returns the file with its first events.
+async fn first_admin_file(node: &Node) -> anyhow::Result<PathBuf> {
+    let segment = eventually("a segment", LIMIT, || async {
+        Ok(segments(node, "admin")?
+            .pop()
+            .filter(|path| !path.ends_with("new")))
+    });
+    Ok(segment.await?.join("tile/entries/000"))
+}
+
 /// The only node.
 fn only(cluster: &Cluster) -> Node {
     cluster.nodes()[0].clone()
@@ -220,17 +230,40 @@ async fn status_write_hangs_without_a_caller_reports_audit_failing() -> anyhow::
     let [asked, _, hanging] = cluster.nodes() else {
         anyhow::bail!("three nodes")
     };
-    let segment = eventually("a segment", LIMIT, || async {
-        Ok(segments(hanging, "admin")?
-            .pop()
-            .filter(|path| !path.ends_with("new")))
-    })
-    .await?;
-    let files = [segment.join("tile/entries/000")];
+    let files = [first_admin_file(hanging).await?];
     let tracer = Tracer::hang_writes(&hanging.pid.to_string(), cluster.dir(), &files).await?;
     write(&cluster, asked, "/elsewhere").await?;
     let condition = cluster.condition(asked, "audit_failing").await?;
     ensure!(condition["node_ids"][0] == *hanging.id, "{condition}");
     tracer.detach()?;
     cluster.until_well(asked).await
+}
+
+/// A change that waited behind the sync would reach no write, so a hanging disk would not be noticed.
+#[tokio::test]
+async fn change_while_a_sync_hangs_is_written() -> anyhow::Result<()> {
+    let cluster = start(1, "", "")?;
+    let node = only(&cluster);
+    let file = first_admin_file(&node).await?;
+    let hang = [
+        "-e",
+        "trace=fsync,fdatasync",
+        "-e",
+        "inject=fsync,fdatasync:delay_enter=600s",
+        "-P",
+        file.to_str().context("a path that is not UTF-8")?,
+    ];
+    let tracer = Tracer::attach_to(&node.pid.to_string(), cluster.dir(), &hang).await?;
+    write(&cluster, &node, "/first").await?;
+    cluster
+        .condition(&node, "audit_checkpoints_failing")
+        .await?;
+    let id = write(&cluster, &node, "/second").await?;
+    eventually("the event of the second change", LIMIT, || async {
+        let events = fs::read(&file)?;
+        Ok(String::from_utf8_lossy(&events).contains(&id).then_some(()))
+    })
+    .await?;
+    tracer.detach()?;
+    cluster.until_well(&node).await
 }
