@@ -58,6 +58,17 @@ impl Arrival {
             })
     }
 
+    /// An SVID that has just arrived.
+    #[cfg(test)]
+    pub(super) fn with_lifetime(seconds: u64) -> Self {
+        Self {
+            boottime: SystemClock.boottime(),
+            host_time: 0,
+            server_time: 0,
+            lifetime: Duration::from_secs(seconds),
+        }
+    }
+
     /// Whether it arrived before its start, by the host's clock.
     fn was_early(&self) -> bool {
         self.server_time > self.host_time

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chancery_api::chancery::watch::v1::HeldAuthorities;
 
+use super::arrival::Arrival;
+
 /// What the agent reports to the node that it watches.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Progress {
@@ -17,9 +19,23 @@ pub(super) struct Progress {
 /// The newest SVID of each entry, even if it left the cache: a workload may still use it.
 #[derive(Debug, Default)]
 pub(super) struct IssuerTracker {
-    /// By entry id: key identifiers of the issuers, and when the SVID expires.
-    issuers_by_entry: BTreeMap<String, (Vec<String>, i64)>,
+    by_entry_id: BTreeMap<String, Recorded>,
     reported: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+struct Recorded {
+    /// Key identifiers.
+    issuers: Vec<String>,
+    expires_at: i64,
+    arrival: Arrival,
+}
+
+impl Recorded {
+    /// The date alone does not decide, because the host's clock may be ahead.
+    fn has_expired(&self, now: i64) -> bool {
+        self.expires_at <= now && self.arrival.has_expired()
+    }
 }
 
 impl IssuerTracker {
@@ -29,10 +45,19 @@ impl IssuerTracker {
         entry_id: &str,
         issuers: impl Iterator<Item = String>,
         expires_at: i64,
+        arrival: Arrival,
     ) {
-        let issuers = issuers.collect();
-        self.issuers_by_entry
-            .insert(entry_id.to_owned(), (issuers, expires_at));
+        let recorded = Recorded {
+            issuers: issuers.collect(),
+            expires_at,
+            arrival,
+        };
+        self.by_entry_id.insert(entry_id.to_owned(), recorded);
+    }
+
+    /// Whether a workload may still use an SVID of this entry from the agent's previous process.
+    pub(super) fn may_be_from_earlier_process(&self, entry_id: &str) -> bool {
+        self.reported.is_empty() && !self.by_entry_id.contains_key(entry_id)
     }
 
     /// The report at `now` (Unix seconds). `agent_issuers` are those of the agent's own SVID, and
@@ -45,13 +70,13 @@ impl IssuerTracker {
         now: i64,
         is_partial: bool,
     ) -> Option<HeldAuthorities> {
-        self.issuers_by_entry.retain(|id, _| has_entry(id));
+        self.by_entry_id.retain(|id, _| has_entry(id));
         // Expired ones stay recorded, because the date may be wrong.
         let issuers = self
-            .issuers_by_entry
+            .by_entry_id
             .values()
-            .filter(|(_, expires_at)| *expires_at > now)
-            .flat_map(|(issuers, _)| issuers);
+            .filter(|svid| !svid.has_expired(now))
+            .flat_map(|svid| &svid.issuers);
         let mut key_ids: BTreeSet<String> = issuers.cloned().chain(agent_issuers).collect();
         if is_partial {
             if self.reported.is_empty() {
@@ -77,6 +102,11 @@ mod tests {
         ids.into_iter()
     }
 
+    /// By its age it has expired, so the date decides.
+    fn aged() -> Arrival {
+        Arrival::with_lifetime(0)
+    }
+
     fn reported(
         tracker: &mut IssuerTracker,
         agent_issuers: &str,
@@ -95,12 +125,12 @@ mod tests {
     #[test]
     fn report_lists_an_issuer_until_its_last_svid_is_replaced_or_expires() {
         let mut tracker = IssuerTracker::default();
-        tracker.record("a", ids(&["old"]), NOW + 10);
-        tracker.record("b", ids(&["intermediate", "old"]), NOW + 20);
-        tracker.record("deleted", ids(&["older"]), NOW + 20);
+        tracker.record("a", ids(&["old"]), NOW + 10, aged());
+        tracker.record("b", ids(&["intermediate", "old"]), NOW + 20, aged());
+        tracker.record("deleted", ids(&["older"]), NOW + 20, aged());
         let all = ["intermediate", "new", "old"].map(str::to_owned);
         assert_eq!(reported(&mut tracker, "new", NOW, false), Some(all.into()));
-        tracker.record("b", ids(&["new"]), NOW + 30);
+        tracker.record("b", ids(&["new"]), NOW + 30, aged());
         let both = ["new", "old"].map(str::to_owned);
         assert_eq!(reported(&mut tracker, "new", NOW, false), Some(both.into()));
         let new = vec!["new".to_owned()];
@@ -108,13 +138,24 @@ mod tests {
     }
 
     #[test]
+    fn report_while_the_date_is_ahead_lists_young_svids() {
+        let mut tracker = IssuerTracker::default();
+        tracker.record("a", ids(&["old"]), NOW + 10, Arrival::with_lifetime(3_600));
+        let both = ["new", "old"].map(str::to_owned);
+        assert_eq!(
+            reported(&mut tracker, "new", NOW + 7_200, false),
+            Some(both.into())
+        );
+    }
+
+    #[test]
     fn report_while_svids_are_pending_only_grows() {
         let mut tracker = IssuerTracker::default();
-        tracker.record("a", ids(&["old"]), NOW + 10);
+        tracker.record("a", ids(&["old"]), NOW + 10, aged());
         // SVIDs of the previous process may still be in use.
         assert_eq!(reported(&mut tracker, "old", NOW, true), None);
         assert!(reported(&mut tracker, "old", NOW, false).is_some());
-        tracker.record("a", ids(&["new"]), NOW + 10);
+        tracker.record("a", ids(&["new"]), NOW + 10, aged());
         let both = ["new", "old"].map(str::to_owned);
         assert_eq!(reported(&mut tracker, "new", NOW, true), Some(both.into()));
         let new = vec!["new".to_owned()];

@@ -138,7 +138,7 @@ impl SvidRenewer {
                 if !refusals.any(|refusal| refusal.is_pausing() && refusal.count < REFUSALS_MAX) {
                     self.report_served(registry.feed_index);
                 }
-                self.report_issuers(&registry, false);
+                self.report_issuers(&registry, self.lacks_earlier_svid());
                 self.wait(plan.next_at).await;
                 continue;
             }
@@ -257,6 +257,15 @@ impl SvidRenewer {
             progress.feed_index = feed_index;
             is_news
         });
+    }
+
+    /// Whether the agent has not yet replaced an SVID of its previous process, and will try again.
+    fn lacks_earlier_svid(&self) -> bool {
+        self.refusals.iter().any(|(id, refusal)| {
+            refusal.is_pausing()
+                && refusal.error.is_none()
+                && self.issuers.may_be_from_earlier_process(id)
+        })
     }
 
     /// Reports the issuers of all SVIDs in use, when they change.
@@ -398,7 +407,8 @@ impl SvidRenewer {
         self.refusals.remove(&id);
         SVID_REFUSED.clear(&id);
         tracing::debug!(entry = id, spiffe_id = %svid.id, "SVID updated");
-        self.issuers.record(&id, svid.issuers(), svid.expires_at);
+        self.issuers
+            .record(&id, svid.issuers(), svid.expires_at, cached.arrival);
         let registry = self.registries.borrow().clone();
         if registry.is_some_and(|registry| cached.due_at(&registry) <= environment::now()) {
             // Avoids a busy loop while the server still signs with the old authority.
