@@ -21,7 +21,7 @@ use super::clock_vote::Reading;
 use super::peer_keys::PeerKeys;
 use super::peers::PeerError;
 use super::round_trips::RoundTrips;
-use super::time::ClockError;
+use super::time::{ClockError, SIGNS_WITHIN_MS};
 
 /// A member that answered within this time is reachable.
 pub(super) const SEEN_WITHIN: Duration = Duration::from_secs(2);
@@ -419,6 +419,13 @@ impl Members {
         let mut owing = self.others();
         owing.retain(|id| self.seen_lately(*id).is_some_and(|s| s.status.owes_ledger));
         owing
+    }
+
+    /// Whether another member is reachable, but does not sign because its clock is wrong.
+    pub fn has_wrong_clock(&self, id: u64) -> bool {
+        let clocks = self.seen_lately(id).zip(self.consensus.clock_offset_ms());
+        !self.consensus.are_clocks_tied()
+            && clocks.is_some_and(|(seen, median)| seen.skew_ms.abs_diff(median) > SIGNS_WITHIN_MS)
     }
 
     /// The most advanced clock among the other reachable members; `None` if there is none.

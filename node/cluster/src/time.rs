@@ -25,7 +25,7 @@ use super::running_time::RunningClock;
 
 /// A node whose clock is further off does not sign. Certificates are backdated by the same ten
 /// seconds.
-const SIGNS_WITHIN_MS: u64 = 10_000;
+pub(super) const SIGNS_WITHIN_MS: u64 = 10_000;
 /// How long a new leader waits for the voters' clocks.
 const OPINION_LIMIT: Duration = Duration::from_secs(1);
 /// No majority has reported its clocks since this node started.

@@ -22,11 +22,15 @@ impl Clocks {
     }
 
     fn of(nodes: usize) -> anyhow::Result<(Self, Cluster)> {
+        Self::with_keys(nodes, "disk")
+    }
+
+    fn with_keys(nodes: usize, keys: &str) -> anyhow::Result<(Self, Cluster)> {
         let dir = tempfile::tempdir()?;
         let path = dir.path().display().to_string();
         let cluster = Cluster::start(&Options {
             nodes,
-            keys: "disk",
+            keys,
             env: &[("CHANCERY_FAULT_CLOCK_DIR", &path)],
             ..Options::default()
         })?;
@@ -190,6 +194,28 @@ async fn holders_after_the_signing_node_jumps_ahead_still_count() -> anyhow::Res
         ensure!(held.is_some_and(|held| held["holders"] == "1"), "{shown}");
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn activate_while_a_node_with_shared_keys_is_behind_names_its_clock() -> anyhow::Result<()> {
+    let (clocks, cluster) = Clocks::with_keys(3, "softhsm")?;
+    let leader = cluster.node(&cluster.leader(&cluster.nodes()[0]).await?)?;
+    let wrong = cluster.nodes().iter().find(|n| n.id != leader.id);
+    let wrong = wrong.context("a follower")?;
+    clocks.set(wrong, -HOUR_MS)?;
+    until_issuing(&cluster, wrong, Some("behind those of the majority")).await?;
+
+    let next = cluster.authority(leader, "x509", "prepare", "")?;
+    let refused = cluster.authority(leader, "x509", "activate", &next);
+    let said = format!("{:#}", refused.err().context("it was activated")?);
+    let cause = format!("node {} has a wrong clock; correct it", wrong.id);
+    ensure!(said.contains(&cause), "{said}");
+
+    clocks.set(wrong, 0)?;
+    until_issuing(&cluster, wrong, None).await?;
+    cluster
+        .authority(leader, "x509", "activate", &next)
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

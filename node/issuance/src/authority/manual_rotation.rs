@@ -113,6 +113,12 @@ pub enum StepFailed {
     /// These members still serve a server SVID of the authority.
     #[error("{} a server SVID of it", nodes(.0, "still serves", "still serve"))]
     StillServed(BTreeSet<u64>),
+    /// The step waits for these members, which cannot take part while their clocks are wrong.
+    #[error(
+        "{} a wrong clock; correct it, or stop the server there and use `chancery rotate -force`",
+        nodes(.0, "has", "have")
+    )]
+    WrongClocks(BTreeSet<u64>),
 }
 
 /// Carries out an administrator's steps on this node. Cheap to clone.
@@ -219,6 +225,21 @@ impl ManualRotation {
         seen.into_iter()
             .filter(|id| directory.member(*id).is_some())
             .collect()
+    }
+
+    /// The error of a step that has waited for `members` in vain. It names wrong clocks first,
+    /// because `otherwise` would send the administrator to the HSM or the log.
+    fn failed_at(
+        &self,
+        members: BTreeSet<u64>,
+        otherwise: fn(BTreeSet<u64>) -> StepFailed,
+    ) -> StepFailed {
+        let mut wrong = members.clone();
+        wrong.retain(|id| self.members.has_wrong_clock(*id));
+        match wrong.is_empty() {
+            true => otherwise(members),
+            false => StepFailed::WrongClocks(wrong),
+        }
     }
 
     async fn write(&self, command: Command) -> Result<(), StepFailed> {
@@ -347,7 +368,7 @@ impl ManualRotation {
         let all = self
             .watch(until, || waiting_for().is_empty().then_some(()))
             .await;
-        all.ok_or_else(|| StepFailed::NotProved(waiting_for()))?;
+        all.ok_or_else(|| self.failed_at(waiting_for(), StepFailed::NotProved))?;
         self.write(Command::ActivateAuthority(name(authority)))
             .await?;
         log_activated(&self.state, authority);
@@ -454,7 +475,7 @@ impl ManualRotation {
         let none = self
             .watch(until, || serving().is_empty().then_some(()))
             .await;
-        none.ok_or_else(|| StepFailed::StillServed(serving()))
+        none.ok_or_else(|| self.failed_at(serving(), StepFailed::StillServed))
     }
 
     /// Calls `look` now and after each change of the state, until it returns a value or the time is

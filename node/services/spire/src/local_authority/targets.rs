@@ -155,6 +155,7 @@ pub(super) fn failed(kind: AuthorityKind, what: &str, error: &StepFailed) -> Sta
         | StepFailed::Offline
         | StepFailed::OthersKey(_)
         | StepFailed::NotProved(_)
+        | StepFailed::WrongClocks(_)
         | StepFailed::StillServed(_) => Status::failed_precondition(format!("{what}: {error}")),
     }
 }
