@@ -19,22 +19,28 @@ pub(super) struct Progress {
 /// The newest SVID of each entry, even if it left the cache: a workload may still use it.
 #[derive(Debug, Default)]
 pub(super) struct IssuerTracker {
-    by_entry_id: BTreeMap<String, Recorded>,
+    /// By entry id: key identifiers of the issuers.
+    issuers_by_entry: BTreeMap<String, (Vec<String>, Expiry)>,
+    /// By key identifier of an issuer: its last SVID of a deleted entry.
+    of_deleted_entries: BTreeMap<String, Expiry>,
+    /// Entries whose first SVID was needed, but has not arrived. Their workloads may still use an SVID
+    /// from the agent's previous process, or of a deleted entry.
+    unserved: BTreeSet<String>,
     reported: BTreeSet<String>,
 }
 
-#[derive(Debug)]
-struct Recorded {
-    /// Key identifiers.
-    issuers: Vec<String>,
-    expires_at: i64,
+/// When an SVID expires.
+#[derive(Clone, Copy, Debug)]
+struct Expiry {
+    /// Unix seconds.
+    at: i64,
     arrival: Arrival,
 }
 
-impl Recorded {
+impl Expiry {
     /// The date alone does not decide, because the host's clock may be ahead.
-    fn has_expired(&self, now: i64) -> bool {
-        self.expires_at <= now && self.arrival.has_expired()
+    fn has_passed(&self, now: i64) -> bool {
+        self.at <= now && self.arrival.has_expired()
     }
 }
 
@@ -47,17 +53,33 @@ impl IssuerTracker {
         expires_at: i64,
         arrival: Arrival,
     ) {
-        let recorded = Recorded {
-            issuers: issuers.collect(),
-            expires_at,
+        let expiry = Expiry {
+            at: expires_at,
             arrival,
         };
-        self.by_entry_id.insert(entry_id.to_owned(), recorded);
+        self.unserved.remove(entry_id);
+        self.issuers_by_entry
+            .insert(entry_id.to_owned(), (issuers.collect(), expiry));
     }
 
-    /// Whether a workload may still use an SVID of this entry from the agent's previous process.
-    pub(super) fn may_be_from_earlier_process(&self, entry_id: &str) -> bool {
-        self.reported.is_empty() && !self.by_entry_id.contains_key(entry_id)
+    /// Records that a request for an SVID has failed. If the refusal `is_definite`, the workload has no
+    /// right to any SVID of the entry.
+    pub(super) fn record_failure(&mut self, entry_id: &str, is_definite: bool) {
+        if is_definite || self.has_svid_of(entry_id) {
+            self.unserved.remove(entry_id);
+        } else {
+            self.unserved.insert(entry_id.to_owned());
+        }
+    }
+
+    /// Whether this process has received an SVID of the entry.
+    pub(super) fn has_svid_of(&self, entry_id: &str) -> bool {
+        self.issuers_by_entry.contains_key(entry_id)
+    }
+
+    /// Whether this process has made a report.
+    pub(super) fn has_reported(&self) -> bool {
+        !self.reported.is_empty()
     }
 
     /// The report at `now` (Unix seconds). `agent_issuers` are those of the agent's own SVID, and
@@ -70,24 +92,45 @@ impl IssuerTracker {
         now: i64,
         is_partial: bool,
     ) -> Option<HeldAuthorities> {
-        self.by_entry_id.retain(|id, _| has_entry(id));
+        self.forget_deleted(has_entry, now);
+        let has_unserved = !self.unserved.is_empty();
+        if (is_partial || has_unserved) && !self.has_reported() {
+            return None;
+        }
         // Expired ones stay recorded, because the date may be wrong.
         let issuers = self
-            .by_entry_id
+            .issuers_by_entry
             .values()
-            .filter(|svid| !svid.has_expired(now))
-            .flat_map(|svid| &svid.issuers);
+            .filter(|(_, expiry)| !expiry.has_passed(now))
+            .flat_map(|(issuers, _)| issuers);
         let mut key_ids: BTreeSet<String> = issuers.cloned().chain(agent_issuers).collect();
+        if has_unserved {
+            key_ids.extend(self.of_deleted_entries.keys().cloned());
+        }
         if is_partial {
-            if self.reported.is_empty() {
-                return None;
-            }
             key_ids.extend(self.reported.iter().cloned());
         }
         self.reported.clone_from(&key_ids);
         Some(HeldAuthorities {
             key_ids: key_ids.into_iter().collect(),
         })
+    }
+
+    /// Of entries that no longer exist, keeps only the issuers of valid SVIDs.
+    fn forget_deleted(&mut self, has_entry: impl Fn(&str) -> bool, now: i64) {
+        self.unserved.retain(|id| has_entry(id));
+        let deleted = &mut self.of_deleted_entries;
+        self.issuers_by_entry.retain(|id, (issuers, expiry)| {
+            let exists = has_entry(id);
+            for issuer in issuers.iter().filter(|_| !exists) {
+                let last = deleted.entry(issuer.clone()).or_insert(*expiry);
+                if expiry.at > last.at {
+                    *last = *expiry;
+                }
+            }
+            exists
+        });
+        deleted.retain(|_, expiry| !expiry.has_passed(now));
     }
 }
 
@@ -146,6 +189,21 @@ mod tests {
             reported(&mut tracker, "new", NOW + 7_200, false),
             Some(both.into())
         );
+    }
+
+    #[test]
+    fn report_while_an_entry_is_unserved_lists_issuers_of_deleted_entries() {
+        let mut tracker = IssuerTracker::default();
+        tracker.record_failure("a", false);
+        assert_eq!(reported(&mut tracker, "new", NOW, false), None);
+        tracker.record_failure("a", true);
+        tracker.record("deleted", ids(&["old"]), NOW + 10, aged());
+        let new = Some(vec!["new".to_owned()]);
+        assert_eq!(reported(&mut tracker, "new", NOW, false), new);
+        tracker.record_failure("b", false);
+        let both = ["new", "old"].map(str::to_owned);
+        assert_eq!(reported(&mut tracker, "new", NOW, false), Some(both.into()));
+        assert_eq!(reported(&mut tracker, "new", NOW + 10, false), new);
     }
 
     #[test]

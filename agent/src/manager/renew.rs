@@ -40,6 +40,8 @@ const REFUSAL_PAUSE_MAX: Duration = Duration::from_secs(60);
 const REFUSALS_MAX: u32 = 3;
 /// A request that takes longer counts as failing until it is answered.
 const SLOW_REQUEST: Duration = Duration::from_secs(5);
+/// Time for workloads to reconnect after a start of the agent.
+const RECONNECT_WITHIN: Duration = Duration::from_secs(30);
 /// Longest sleep, since the clock may jump.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -123,6 +125,7 @@ impl SvidRenewer {
         let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
         // The sender exists as long as this future runs.
         let _ = self.registries.wait_for(Option::is_some).await;
+        let serving = Stopwatch::start();
         loop {
             let Some(registry) = self.registries.borrow_and_update().clone() else {
                 return AgentError::Ended;
@@ -138,7 +141,7 @@ impl SvidRenewer {
                 if !refusals.any(|refusal| refusal.is_pausing() && refusal.count < REFUSALS_MAX) {
                     self.report_served(registry.feed_index);
                 }
-                self.report_issuers(&registry, self.lacks_earlier_svid());
+                self.report_issuers(&registry, self.awaits_workloads(&registry, &serving));
                 self.wait(plan.next_at).await;
                 continue;
             }
@@ -235,6 +238,7 @@ impl SvidRenewer {
     }
 
     fn record_refusal(&mut self, entry: &Arc<Entry>, error: Option<(Code, String)>) {
+        self.issuers.record_failure(&entry.id, error.is_some());
         let refusal = self
             .refusals
             .entry(entry.id.clone())
@@ -259,13 +263,13 @@ impl SvidRenewer {
         });
     }
 
-    /// Whether the agent has not yet replaced an SVID of its previous process, and will try again.
-    fn lacks_earlier_svid(&self) -> bool {
-        self.refusals.iter().any(|(id, refusal)| {
-            refusal.is_pausing()
-                && refusal.error.is_none()
-                && self.issuers.may_be_from_earlier_process(id)
-        })
+    /// Whether a workload of the agent's previous process may still reconnect for an SVID that this one
+    /// has not requested.
+    fn awaits_workloads(&self, registry: &Registry, serving: &Stopwatch) -> bool {
+        let mut ids = registry.entries.keys();
+        !self.issuers.has_reported()
+            && serving.elapsed() < RECONNECT_WITHIN
+            && ids.any(|id| !self.issuers.has_svid_of(id))
     }
 
     /// Reports the issuers of all SVIDs in use, when they change.

@@ -1,6 +1,8 @@
 //! What workloads receive while no server answers, and how agents reconnect after the cluster has
 //! lost its CA keys.
 
+mod holders;
+
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -324,83 +326,4 @@ async fn agent_with_a_wrong_clock_renews_and_expires_svids_by_their_age() -> any
     cluster.signal(&cluster.nodes()[0].id, 9)?;
     reports("s behind that of the servers").await?;
     reports("no valid SVID").await
-}
-
-/// A workload keeps its SVID while the host's clock is too far ahead to accept a new one.
-async fn revoke_waits_for_host_that_is_ahead(restarts: bool) -> anyhow::Result<()> {
-    let cluster = one_node()?;
-    let node = &cluster.nodes()[0];
-    let mut host = Host::start(&cluster).await?;
-    host.serves().await?;
-    host.kill()?;
-    host.set_clock(0)?;
-    host.run_agent(&[])?;
-    create(&cluster, &host, "/web", 3_600).await?;
-    serves(&host, &["spiffe://example.org/web"]).await?;
-    let shown = cluster.json(node, &["localauthority", "x509", "show"])?;
-    let old = shown["active"]["authority_id"].as_str().context("an id")?;
-
-    host.set_clock(7_200_000)?;
-    if restarts {
-        host.kill()?;
-        host.run_agent(&[])?;
-    }
-    eventually("an unusable SVID", LIMIT, || async {
-        let health = text(&host.command(&["healthcheck"])?.output()?);
-        Ok(health.contains("svid_unusable").then_some(()))
-    })
-    .await?;
-    // The agent confirms a new entry in the same report that lists its authorities.
-    let until_reported = |name: &str| {
-        let command = format!(
-            "entry create -parentID spiffe://example.org{} -spiffeID spiffe://example.org/{name} \
-             -selector unix:uid:4242 -waitAgents 25s",
-            host.parent()
-        );
-        let output = cluster.cli(node, &command.split(' ').collect::<Vec<_>>())?;
-        ensure!(output.status.success(), "{}", text(&output));
-        Ok(())
-    };
-    let next = cluster.authority(node, "x509", "prepare", "")?;
-    cluster.authority(node, "x509", "activate", &next)?;
-    cluster.authority(node, "x509", "taint", old)?;
-    eventually("the agent's own new SVID", LIMIT, || async {
-        let log = host.log();
-        let after = log.split_once("Agent SVID is tainted");
-        Ok(after
-            .filter(|(_, log)| log.contains("rotated agent SVID"))
-            .map(drop))
-    })
-    .await
-    .with_context(|| host.log())?;
-
-    let revoke = || {
-        cluster.cli(
-            node,
-            &["localauthority", "x509", "revoke", "-authorityID", old],
-        )
-    };
-    // Repeatedly, because a report counts only some time after the last signature of the authority.
-    let began = Instant::now();
-    for number in (0..).take_while(|_| began.elapsed() < Duration::from_secs(10)) {
-        until_reported(&format!("report-{number}"))?;
-        let refused = text(&revoke()?);
-        ensure!(refused.contains("1 holder"), "{refused}");
-    }
-    host.set_clock(0)?;
-    eventually("the revocation", LIMIT, || async {
-        Ok(revoke()?.status.success().then_some(()))
-    })
-    .await?;
-    serves(&host, &["spiffe://example.org/web"]).await
-}
-
-#[tokio::test]
-async fn revoke_while_a_host_is_ahead_waits_for_its_workloads() -> anyhow::Result<()> {
-    revoke_waits_for_host_that_is_ahead(false).await
-}
-
-#[tokio::test]
-async fn revoke_after_a_host_restarts_ahead_waits_for_its_workloads() -> anyhow::Result<()> {
-    revoke_waits_for_host_that_is_ahead(true).await
 }
