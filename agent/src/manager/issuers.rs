@@ -21,16 +21,16 @@ pub(super) struct Progress {
 pub(super) struct IssuerTracker {
     /// By entry id: key identifiers of the issuers.
     issuers_by_entry: BTreeMap<String, (Vec<String>, Expiry)>,
-    /// By key identifier of an issuer: its last SVID of a deleted entry.
-    of_deleted_entries: BTreeMap<String, Expiry>,
+    /// Every issuer and root that this process has seen. Each rotation adds a few.
+    known: BTreeSet<String>,
     /// Entries whose first SVID was needed, but has not arrived. Their workloads may still use an SVID
-    /// from the agent's previous process, or of a deleted entry.
+    /// from the agent's previous process, or of a deleted entry, so any known issuer may be in use.
     unserved: BTreeSet<String>,
     reported: BTreeSet<String>,
 }
 
 /// When an SVID expires.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Expiry {
     /// Unix seconds.
     at: i64,
@@ -57,9 +57,16 @@ impl IssuerTracker {
             at: expires_at,
             arrival,
         };
+        let issuers: Vec<_> = issuers.collect();
+        self.known.extend(issuers.iter().cloned());
         self.unserved.remove(entry_id);
         self.issuers_by_entry
-            .insert(entry_id.to_owned(), (issuers.collect(), expiry));
+            .insert(entry_id.to_owned(), (issuers, expiry));
+    }
+
+    /// Records the key identifiers of the roots in the trust bundle.
+    pub(super) fn record_roots(&mut self, roots: impl Iterator<Item = String>) {
+        self.known.extend(roots);
     }
 
     /// Records that a request for an SVID has failed. If the refusal `is_definite`, the workload has no
@@ -92,7 +99,10 @@ impl IssuerTracker {
         now: i64,
         is_partial: bool,
     ) -> Option<HeldAuthorities> {
-        self.forget_deleted(has_entry, now);
+        self.issuers_by_entry.retain(|id, _| has_entry(id));
+        self.unserved.retain(|id| has_entry(id));
+        let mut key_ids: BTreeSet<String> = agent_issuers.collect();
+        self.known.extend(key_ids.iter().cloned());
         let has_unserved = !self.unserved.is_empty();
         if (is_partial || has_unserved) && !self.has_reported() {
             return None;
@@ -103,9 +113,9 @@ impl IssuerTracker {
             .values()
             .filter(|(_, expiry)| !expiry.has_passed(now))
             .flat_map(|(issuers, _)| issuers);
-        let mut key_ids: BTreeSet<String> = issuers.cloned().chain(agent_issuers).collect();
+        key_ids.extend(issuers.cloned());
         if has_unserved {
-            key_ids.extend(self.of_deleted_entries.keys().cloned());
+            key_ids.extend(self.known.iter().cloned());
         }
         if is_partial {
             key_ids.extend(self.reported.iter().cloned());
@@ -114,23 +124,6 @@ impl IssuerTracker {
         Some(HeldAuthorities {
             key_ids: key_ids.into_iter().collect(),
         })
-    }
-
-    /// Of entries that no longer exist, keeps only the issuers of valid SVIDs.
-    fn forget_deleted(&mut self, has_entry: impl Fn(&str) -> bool, now: i64) {
-        self.unserved.retain(|id| has_entry(id));
-        let deleted = &mut self.of_deleted_entries;
-        self.issuers_by_entry.retain(|id, (issuers, expiry)| {
-            let exists = has_entry(id);
-            for issuer in issuers.iter().filter(|_| !exists) {
-                let last = deleted.entry(issuer.clone()).or_insert(*expiry);
-                if expiry.at > last.at {
-                    *last = *expiry;
-                }
-            }
-            exists
-        });
-        deleted.retain(|_, expiry| !expiry.has_passed(now));
     }
 }
 
@@ -192,18 +185,20 @@ mod tests {
     }
 
     #[test]
-    fn report_while_an_entry_is_unserved_lists_issuers_of_deleted_entries() {
+    fn report_while_an_entry_is_unserved_lists_every_known_issuer() {
         let mut tracker = IssuerTracker::default();
         tracker.record_failure("a", false);
-        assert_eq!(reported(&mut tracker, "new", NOW, false), None);
+        assert_eq!(reported(&mut tracker, "at-start", NOW, false), None);
         tracker.record_failure("a", true);
         tracker.record("deleted", ids(&["old"]), NOW + 10, aged());
+        tracker.record_roots(ids(&["root"]));
         let new = Some(vec!["new".to_owned()]);
         assert_eq!(reported(&mut tracker, "new", NOW, false), new);
         tracker.record_failure("b", false);
-        let both = ["new", "old"].map(str::to_owned);
-        assert_eq!(reported(&mut tracker, "new", NOW, false), Some(both.into()));
-        assert_eq!(reported(&mut tracker, "new", NOW + 10, false), new);
+        let all = ["at-start", "new", "old", "root"].map(str::to_owned);
+        assert_eq!(reported(&mut tracker, "new", NOW, false), Some(all.into()));
+        tracker.record("b", ids(&["new"]), NOW + 10, aged());
+        assert_eq!(reported(&mut tracker, "new", NOW, false), new);
     }
 
     #[test]

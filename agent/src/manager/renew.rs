@@ -218,6 +218,8 @@ impl SvidRenewer {
     fn retry_after_new_roots(&mut self, registry: &Registry) {
         if self.roots != registry.bundle.x509_authorities {
             self.roots.clone_from(&registry.bundle.x509_authorities);
+            self.issuers
+                .record_roots(self.roots.iter().map(X509Authority::authority_id));
             self.refusals.retain(|_, refusal| refusal.error.is_some());
         }
     }

@@ -24,6 +24,8 @@ enum Also {
     RestartWithoutPrefetch,
     /// The entry is deleted, and created again.
     NewEntry,
+    /// The agent restarts between the two.
+    RestartWithoutEntry,
 }
 
 /// Creates the workload's entry, and returns its ID.
@@ -75,8 +77,13 @@ async fn revoke_waits(also: Also) -> anyhow::Result<()> {
             host.serves().await?;
             until_reported(&cluster, &host, "restarted")?;
         }
-        Also::NewEntry => {
+        Also::NewEntry | Also::RestartWithoutEntry => {
             cluster.json(node, &["entry", "delete", "-entryID", &entry])?;
+            if also == Also::RestartWithoutEntry {
+                host.kill()?;
+                host.run_agent(&[])?;
+                host.serves().await?;
+            }
             until_reported(&cluster, &host, "deleted")?;
             create(&cluster, &host, also).await?;
         }
@@ -139,4 +146,9 @@ async fn revoke_host_without_prefetch_restarts_ahead_waits() -> anyhow::Result<(
 #[tokio::test]
 async fn revoke_entry_is_replaced_while_host_is_ahead_waits() -> anyhow::Result<()> {
     revoke_waits(Also::NewEntry).await
+}
+
+#[tokio::test]
+async fn revoke_entry_returns_after_host_restarts_ahead_waits() -> anyhow::Result<()> {
+    revoke_waits(Also::RestartWithoutEntry).await
 }
