@@ -6,12 +6,15 @@ import time
 from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
+from statistics import fmean
 
 from upgrading.programs import Daemon
 
-# Buffers and logs fill and are emptied again, so their peaks are compared: that of the last third may exceed that of the
-# second by this much. In two hours, 4 MB are 0.1 MB a minute.
+# The last third of a run may exceed the second by this much. In two hours, 4 MB are 0.1 MB a minute.
 GROWTH_MAX = {"memory, MB": 4, "descriptors": 10, "disk, MB": 10}
+# Logs fill and are emptied again, so their peaks are compared. Memory has brief peaks of 10 MB and more, which a sample
+# catches only by chance: they would hide a leak, or look like one.
+SUMMARY = {"memory, MB": fmean, "descriptors": max, "disk, MB": max}
 
 
 class Usage:
@@ -34,12 +37,13 @@ class Usage:
                 print(int(time.time()), daemon.name, *values, sep=",", file=file)
 
     def report(self) -> list[str]:
-        """Prints the peak of each third. Returns what still grows."""
+        """Prints the mean or peak of each third. Returns what still grows."""
         growing = []
         for (name, resource), values in self.samples.items():
-            peaks = [max(values[len(values) * third // 3 : len(values) * (third + 1) // 3]) for third in range(3)]
-            print(f"{name:20} {resource:12}", *(f"{peak:8.1f}" for peak in peaks))
-            if (growth := peaks[2] - peaks[1]) > GROWTH_MAX[resource]:
+            thirds = [values[len(values) * third // 3 : len(values) * (third + 1) // 3] for third in range(3)]
+            levels = [SUMMARY[resource](third) for third in thirds]
+            print(f"{name:20} {resource:12}", *(f"{level:8.1f}" for level in levels))
+            if (growth := levels[2] - levels[1]) > GROWTH_MAX[resource]:
                 growing.append(f"{name} still grows: {resource} by {growth:.1f} in the last third")
         return growing
 
