@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use chancery_pkcs11_shim::{Call, Control, Rule, When};
 use chancery_tests::bench::{BACK_LIMIT, Bench, LIMIT, RIGHT};
-use chancery_tests::cluster::text;
+use chancery_tests::cluster::{eventually, text};
 
 /// A token that locks after three wrong PINs and does not report how many it has counted.
 fn quiet() -> Control {
@@ -114,6 +114,42 @@ async fn login_wrong_pin_is_tried_once_across_nodes_and_restarts() -> anyhow::Re
             "a PIN in a log"
         );
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn login_after_a_long_wait_for_the_quorum_is_recorded() -> anyhow::Result<()> {
+    // Long enough for more attempts than a node can queue results for.
+    const OUTAGE: Duration = Duration::from_secs(20);
+    let mut bench = Bench::new(3, RIGHT)?;
+    bench.start_all()?;
+    for index in 0..3 {
+        bench.until_open(index, LIMIT).await?;
+    }
+    // Gives the first node the results of all logins. Otherwise it waits for them, and claims nothing.
+    for index in (0..3).rev() {
+        bench.write(index, &format!("before-{index}")).await?;
+    }
+    for node in &mut bench.nodes {
+        node.stop()?;
+    }
+    bench.start(0)?;
+    eventually("an attempt without a quorum", LIMIT, || async {
+        Ok(bench
+            .not_ready(0)?
+            .contains("signing keys cannot be reached")
+            .then_some(()))
+    })
+    .await
+    .with_context(|| format!("{:?}\n{}", bench.not_ready(0), bench.logs()))?;
+    tokio::time::sleep(OUTAGE).await;
+    bench.start(1)?;
+    bench.start(2)?;
+    for index in 0..3 {
+        bench.until_open(index, LIMIT).await?;
+    }
+    let log = bench.nodes[0].log()?;
+    ensure!(!log.contains("cannot be recorded"), "{log}");
     Ok(())
 }
 

@@ -294,6 +294,14 @@ impl Inner {
                     }
                     continue;
                 }
+                // There is no claim to close. The signer retries five times a second, and results
+                // for all those attempts would delay or displace that of its real login.
+                Err(
+                    error @ (ProposeError::NoLeader | ProposeError::Busy | ProposeError::NoRoom(_)),
+                ) => {
+                    self.granted().take();
+                    return Err(unasked(error));
+                }
                 Err(error) => return Err(unasked(error)),
             };
             if ruling.is_err() {
