@@ -115,7 +115,7 @@ pub enum StepFailed {
     StillServed(BTreeSet<u64>),
     /// The step waits for these members, which cannot take part while their clocks are wrong.
     #[error(
-        "{} a wrong clock; correct it, or stop the server there and use `chancery rotate -force`",
+        "{} a wrong clock; correct it, or stop the server on that machine",
         nodes(.0, "has", "have")
     )]
     WrongClocks(BTreeSet<u64>),
