@@ -21,7 +21,8 @@ pub(super) struct Progress {
 pub(super) struct IssuerTracker {
     /// By entry id: key identifiers of the issuers.
     issuers_by_entry: BTreeMap<String, (Vec<String>, Expiry)>,
-    /// Every issuer and root that this process has seen. Each rotation adds a few.
+    /// Every issuer and root that this process has seen. Each rotation adds a few. A server ignores
+    /// a report with too many, and then counts the agent as a holder, which is the safe side.
     known: BTreeSet<String>,
     /// Entries whose first SVID was needed, but has not arrived. Their workloads may still use an SVID
     /// from the agent's previous process, or of a deleted entry, so any known issuer may be in use.

@@ -131,7 +131,7 @@ impl SvidRenewer {
                 return AgentError::Ended;
             };
             self.log_tainted(&registry);
-            self.retry_after_new_roots(&registry);
+            self.handle_new_roots(&registry);
             let plan = self.plan(&registry);
             if plan.sign.is_empty() {
                 self.publish(&registry);
@@ -214,8 +214,8 @@ impl SvidRenewer {
         plan(now, registry, &self.cached, is_wanted, is_paused, bounds)
     }
 
-    /// Ends the pauses if the roots have changed: an SVID may have lacked its root, or may lose it now.
-    fn retry_after_new_roots(&mut self, registry: &Registry) {
+    /// Records changed roots, and ends the pauses: an SVID may have lacked its root, or may lose it now.
+    fn handle_new_roots(&mut self, registry: &Registry) {
         if self.roots != registry.bundle.x509_authorities {
             self.roots.clone_from(&registry.bundle.x509_authorities);
             self.issuers
