@@ -227,7 +227,7 @@ impl ManualRotation {
             .collect()
     }
 
-    /// The error of a step that has waited for `members` in vain. It names wrong clocks first,
+    /// The error of a step whose wait for `members` timed out. It names wrong clocks first,
     /// because `otherwise` would send the administrator to the HSM or the log.
     fn failed_at(
         &self,
