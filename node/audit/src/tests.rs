@@ -8,7 +8,7 @@ use tonic::Code;
 
 use super::*;
 
-fn started(data_dir: &Path, change: impl FnOnce(&mut Settings)) -> Audit {
+pub(crate) fn started(data_dir: &Path, change: impl FnOnce(&mut Settings)) -> Audit {
     let mut settings = Settings::read(&mut ConfigFile::new(Default::default()), Some(data_dir), 0);
     settings.on_failure = OnFailure::Refuse;
     change(&mut settings);

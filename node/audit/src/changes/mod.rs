@@ -6,6 +6,8 @@
 mod departments;
 pub(crate) mod describe;
 mod render;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::time::Duration;
