@@ -24,7 +24,7 @@ enum Also {
     RestartWithoutPrefetch,
     /// The entry is deleted, and created again.
     NewEntry,
-    /// The agent restarts between the two.
+    /// The entry is deleted, the agent restarts, and the entry is created again.
     RestartWithoutEntry,
 }
 
