@@ -18,6 +18,7 @@ mod used;
 use std::path::Path;
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_base::environment::{self, Clock as _, SystemClock};
 use chancery_base::secret_file::{SecretFile, SecretFileError};
 use chancery_client::attest::x509pop::PopError;
@@ -25,7 +26,7 @@ use chancery_client::attest::{self as protocol, Proof};
 use chancery_client::credentials::{KeyAndCsr, Svid};
 use chancery_client::locks::is_host_locked;
 use chancery_client::missed_roots;
-use chancery_client::servers::{Backoff, Servers, is_temporary};
+use chancery_client::servers::{Servers, is_temporary};
 use chancery_client::state::{Kept, Keys, State, Store};
 use chancery_client::tls::Trust;
 use chancery_conditions::catalogue::agent::HOST_LOCKED;

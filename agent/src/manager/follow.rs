@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{SubscribeRequest, Update};
+use chancery_base::backoff::Backoff;
 use chancery_base::environment;
 use chancery_client::bundle_change::ReceivedBundles;
 use chancery_client::locks::is_host_locked;
-use chancery_client::servers::{Address, Backoff, is_from_server};
+use chancery_client::servers::{Address, is_from_server};
 use chancery_conditions::catalogue::agent::ENTRY_INVALID;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;

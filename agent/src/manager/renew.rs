@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_base::environment::{self, Stopwatch};
 use chancery_client::credentials::WorkloadKeyType;
-use chancery_client::servers::{Backoff, is_of_department};
+use chancery_client::servers::is_of_department;
 use chancery_conditions::catalogue::agent::{SVID_REFUSED, SVID_UNUSABLE};
 use chancery_identity::bundle::X509Authority;
 use tokio::sync::watch;

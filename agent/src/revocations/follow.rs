@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use chancery_api::chancery::swarm::v1::WatchRevocationsRequest;
 use chancery_api::chancery::swarm::v1::revocations_client::RevocationsClient;
+use chancery_base::backoff::Backoff;
 use chancery_base::environment::{self, Stopwatch};
-use chancery_client::servers::{Backoff, Servers, is_from_server};
+use chancery_client::servers::{Servers, is_from_server};
 use chancery_conditions::catalogue::revocations::REVOCATIONS_NOT_RECEIVED;
 use tonic::{Code, Status};
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_base::environment;
-use chancery_client::servers::Backoff;
 use chancery_conditions::catalogue::agent::SVID_STORE_FAILING;
 use futures::{StreamExt as _, stream};
 

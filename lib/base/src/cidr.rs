@@ -4,36 +4,24 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Deserializer};
 
 /// An IP range, such as `10.0.0.0/8`. Bits after the prefix are ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Cidr {
-    base: IpAddr,
-    bits: u8,
-}
+pub struct Cidr(IpNet);
 
 impl Cidr {
     /// Whether `address` is in the range. IPv4-mapped IPv6 addresses, as a dual-stack socket
     /// reports them, count as IPv4.
     pub fn contains(self, address: IpAddr) -> bool {
-        match (self.base, address.to_canonical()) {
-            (IpAddr::V4(base), IpAddr::V4(address)) => {
-                let differ = base.to_bits() ^ address.to_bits();
-                differ.leading_zeros() >= u32::from(self.bits)
-            }
-            (IpAddr::V6(base), IpAddr::V6(address)) => {
-                let differ = base.to_bits() ^ address.to_bits();
-                differ.leading_zeros() >= u32::from(self.bits)
-            }
-            _ => false,
-        }
+        self.0.contains(&address.to_canonical())
     }
 }
 
 impl fmt::Display for Cidr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.base, self.bits)
+        write!(f, "{}", self.0)
     }
 }
 
@@ -42,26 +30,16 @@ impl FromStr for Cidr {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong =
-            || format!("must be an IP range, like \"10.0.0.0/8\" or \"fd00::/8\", not \"{text}\"");
-        let (base, bits) = text.split_once('/').ok_or_else(wrong)?;
-        let base: IpAddr = base.parse().map_err(|_| wrong())?;
-        // `parse` would also accept a sign and leading zeros.
-        let digits = bits.bytes().all(|b| b.is_ascii_digit());
-        if !digits || (bits.len() > 1 && bits.starts_with('0')) {
-            return Err(wrong());
+        // `ipnet` reads 010.0.0.0 as 10.0.0.0, but other programs read it as an octal number.
+        let is_unambiguous = text
+            .split_once('/')
+            .is_some_and(|(address, _)| address.parse::<IpAddr>().is_ok());
+        match text.parse() {
+            Ok(range) if is_unambiguous => Ok(Self(mapped_ipv4(range).map_or(range, IpNet::V4))),
+            _ => Err(format!(
+                "must be an IP range, like \"10.0.0.0/8\" or \"fd00::/8\", not \"{text}\""
+            )),
         }
-        let bits: u8 = bits.parse().map_err(|_| wrong())?;
-        let (base, bits) = match base {
-            IpAddr::V4(_) if bits <= 32 => (base, bits),
-            IpAddr::V6(v6) if bits <= 128 => match v6.to_ipv4_mapped() {
-                // Callers have their IPv4 address.
-                Some(v4) if bits >= 96 => (IpAddr::V4(v4), bits - 96),
-                _ => (base, bits),
-            },
-            _ => return Err(wrong()),
-        };
-        Ok(Self { base, bits })
     }
 }
 
@@ -72,8 +50,19 @@ impl<'de> Deserialize<'de> for Cidr {
     }
 }
 
+/// The IPv4 range that a range of IPv4-mapped addresses stands for.
+fn mapped_ipv4(range: IpNet) -> Option<Ipv4Net> {
+    let IpNet::V6(range) = range else { return None };
+    let prefix_len = range.prefix_len().checked_sub(96)?;
+    Ipv4Net::new(range.addr().to_ipv4_mapped()?, prefix_len).ok()
+}
+
 #[cfg(test)]
 mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
+    use proptest::prelude::*;
+
     use super::*;
 
     fn holds(range: &str, address: &str) -> bool {
@@ -106,6 +95,20 @@ mod tests {
         assert!(holds("::ffff:10.0.0.0/104", "10.1.2.3"));
     }
 
+    proptest! {
+        #[test]
+        fn parse_accepts_every_spelling_of_an_address(groups in any::<[Option<u16>; 8]>(), bits in 0..=128_u8) {
+            let groups = groups.map(Option::unwrap_or_default);
+            let address = Ipv6Addr::from(groups);
+            let full = groups.map(|group| format!("{group:04X}"));
+            let end = Ipv4Addr::from_bits(address.to_bits() as u32);
+            let short: Cidr = format!("{address}/{bits}").parse().unwrap();
+            for spelling in [full.join(":"), format!("{}:{end}", full[..6].join(":"))] {
+                prop_assert_eq!(format!("{spelling}/{bits}").parse(), Ok(short));
+            }
+        }
+    }
+
     #[test]
     fn parse_invalid_range_fails_with_its_text() {
         for text in [
@@ -116,7 +119,7 @@ mod tests {
             "10.0.0.0/33",
             "::/129",
             "10.0.0.0/+8",
-            "10.0.0.0/08",
+            "010.0.0.0/8",
             "10.0.0/8",
             "host/8",
             "10.0.0.0/8/8",

@@ -10,6 +10,8 @@
 //! | [`own_files`] | resets permissions of a program's own files |
 //! | [`replace_file()`], [`NewFile`] | replace a file atomically |
 //! | [`token_bucket`] | rate limits |
+//! | [`backoff`] | pauses between attempts |
+//! | [`release`] | which releases of Chancery work together |
 //! | [`lock()`] | locks a mutex, also after a panic |
 //! | [`duration`], [`cidr`] | durations in Go's notation, and IP ranges |
 //! | [`host_name`] | the form of a host's name, `workers@3fa9c1d2` |
@@ -28,6 +30,7 @@
 //!
 //! - All crates get time and random bytes only from [`environment`]; clippy enforces this.
 
+pub mod backoff;
 pub mod cidr;
 pub mod duration;
 pub mod environment;
@@ -43,6 +46,7 @@ pub mod package;
 pub mod printable;
 pub mod process;
 pub mod process_metrics;
+pub mod release;
 mod replace_file;
 pub mod secret_file;
 pub mod secrets;

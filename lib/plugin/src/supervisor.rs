@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_base::environment::{self, Stopwatch};
-use chancery_client::servers::Backoff;
 use chancery_conditions::catalogue::process::PLUGIN_FAILS;
 use futures::future::OptionFuture;
 use metrics::{counter, gauge};

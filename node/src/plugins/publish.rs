@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_base::environment::{self, Stopwatch};
-use chancery_client::servers::Backoff;
 use chancery_conditions::catalogue::server::BUNDLE_NOT_PUBLISHED;
 use chancery_plugin::sdk::server::bundle_publisher::PublishBundleRequest;
 use chancery_plugin::sdk::server::bundle_publisher::bundle_publisher_client::BundlePublisherClient;

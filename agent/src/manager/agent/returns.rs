@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use chancery_api::chancery::returns::v1::GetWindowRequest;
 use chancery_api::chancery::returns::v1::returns_client::ReturnsClient;
+use chancery_base::backoff::Backoff;
 use chancery_base::environment;
 use chancery_client::attest::{self as protocol, last_svid};
 use chancery_client::credentials::{KeyAndCsr, Svid};
 use chancery_client::locks::is_host_locked;
-use chancery_client::servers::{Backoff, is_temporary};
+use chancery_client::servers::is_temporary;
 use chancery_client::tls::is_stranger;
 use tokio::time::Instant;
 use tonic::Code;

@@ -4,12 +4,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_base::environment::{self, Stopwatch};
 use chancery_base::lock;
 use chancery_client::attest::{get_bundle, own_bundle};
 use chancery_client::credentials::Svid;
 use chancery_client::proxy::Proxy;
-use chancery_client::servers::{Backoff, Servers};
+use chancery_client::servers::Servers;
 use chancery_conditions::catalogue::agent::HOST_CLOCK_WRONG;
 use chancery_identity::x509_svid::{Purpose, VerifyError, verify_chain};
 use tokio::sync::Notify;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_base::environment;
-use chancery_client::servers::Backoff;
 use chancery_conditions::catalogue::agent::CLUSTER_CALL_FAILING;
 use chancery_identity::bundle::Bundle;
 use futures::FutureExt as _;

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_base::environment;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -13,7 +14,7 @@ use tonic_types::StatusExt as _;
 
 use super::balancer::{CallTicket, Outcome};
 use super::cluster::OtherCluster;
-use super::{Address, Backoff, Servers, Shared, lock};
+use super::{Address, Servers, Shared, lock};
 use crate::tls::{has_cause, is_stranger};
 use crate::wire;
 

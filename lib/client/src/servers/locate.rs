@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use chancery_api::chancery::region::v1::GetRegionRequest;
 use chancery_api::chancery::region::v1::region_client::RegionClient;
+use chancery_base::backoff::Backoff;
 use chancery_base::environment;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -20,7 +21,7 @@ use tonic::{Code, Status};
 use super::balancer::{Location, NEAR, Outcome};
 use super::call::outcome_of;
 use super::dial::Connections;
-use super::{Address, Backoff, Shared, lock};
+use super::{Address, Shared, lock};
 use crate::wire;
 
 /// Most calls of one measurement. The quickest counts; the first may include the handshakes.

@@ -8,7 +8,6 @@
 //! the region and the distance of each node, and `dial` connects, through a proxy if there is one.
 
 mod address;
-mod backoff;
 mod balancer;
 mod call;
 #[doc(hidden)]
@@ -31,7 +30,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 pub use address::Address;
-pub use backoff::Backoff;
 pub(crate) use call::CALL;
 pub use call::{is_from_server, is_of_department, is_temporary, request};
 

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_base::environment;
-use chancery_client::servers::Backoff;
 use chancery_conditions::catalogue::server::AWS_ACCOUNTS_NOT_LISTED;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{HeldAuthorities, SubscribeRequest, Update};
+use chancery_base::backoff::Backoff;
 use chancery_base::environment;
-use chancery_client::servers::{Backoff, Servers};
+use chancery_client::servers::Servers;
 use chancery_client::state::Store;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
