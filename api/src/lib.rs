@@ -17,9 +17,9 @@
 //! service `SVID` is in the modules `svid_server` and `svid_client`.
 
 mod codec;
+mod details;
 mod packages;
 mod sync;
-mod write_failure;
 
 pub use packages::{chancery, envoy, google, grpc, spiffe, spire, workload};
 

@@ -5,13 +5,14 @@ use chancery_base::printable;
 
 use crate::text;
 
-/// The age of the best backup, and what it lacks. `None` for servers of older versions.
-pub fn line(status: &StatusResponse, now_unix_s: i64) -> Option<String> {
+/// The age of the best backup, and what it lacks.
+pub fn line(status: &StatusResponse, now_unix_s: i64) -> String {
     let (best, node) = status
         .members
         .iter()
-        .filter_map(|member| Some((member.backup.as_ref()?, &member.id)))
-        .max_by_key(|(of, _)| (of.full_written_at, of.state_saved_at, of.key_generation))?;
+        .filter_map(|member| Some((member.backup.clone()?, &*member.id)))
+        .max_by_key(|(of, _)| (of.full_written_at, of.state_saved_at, of.key_generation))
+        .unwrap_or_default();
     let has_silent = status.members.iter().any(|member| !member.reachable);
     let mut parts = Vec::new();
     match best.full_written_at.or(best.state_saved_at) {
@@ -20,7 +21,7 @@ pub fn line(status: &StatusResponse, now_unix_s: i64) -> Option<String> {
                 "{} on node {node}",
                 text::relative(at.min(now_unix_s), now_unix_s)
             ));
-            parts.push(match &lacks(best)[..] {
+            parts.push(match &lacks(&best)[..] {
                 [] => "complete".to_owned(),
                 lacks => format!("lacks {}", lacks.join(", ")),
             });
@@ -36,7 +37,7 @@ pub fn line(status: &StatusResponse, now_unix_s: i64) -> Option<String> {
     } else if best.full_written_at.is_some() {
         parts.push(format!("recovery key {}", best.full_key_id));
     }
-    Some(printable(&parts.join("; ")).to_string())
+    printable(&parts.join("; ")).into_owned()
 }
 
 /// What a restore of this backup needs from elsewhere.
@@ -69,8 +70,8 @@ mod tests {
             backup: Some(BackupStatus::default()),
             ..Member::default()
         });
-        assert!(line(&status, 0).unwrap().starts_with("none;"));
+        assert!(line(&status, 0).starts_with("none;"));
         status.members.push(Member::default());
-        assert!(line(&status, 0).unwrap().starts_with("unknown;"));
+        assert!(line(&status, 0).starts_with("unknown;"));
     }
 }

@@ -10,10 +10,20 @@ use tonic::body::Body;
 use tower::{BoxError, Service, ServiceExt as _};
 
 use crate::network::Network;
+use crate::version_check::VersionCheck;
 
-/// A connection to an admin socket, or to the nodes of a cluster.
+type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, BoxError>> + Send>>;
+
+/// A connection to an admin socket, or to the nodes of a cluster. It fails the calls of a server that is too old.
 #[derive(Clone)]
-pub enum Channel {
+pub struct Channel {
+    route: Route,
+    version: VersionCheck,
+}
+
+/// The connection itself, without any check.
+#[derive(Clone)]
+pub(crate) enum Route {
     /// To the admin socket at this path.
     Socket(PathBuf, tonic::transport::Channel),
     /// To a cluster on the network.
@@ -21,8 +31,34 @@ pub enum Channel {
 }
 
 impl Channel {
+    /// To a cluster on the network.
+    pub fn of_network(network: Arc<Network>) -> Self {
+        Self::new(Route::Network(network))
+    }
+
+    pub(crate) fn new(route: Route) -> Self {
+        Self {
+            route,
+            version: VersionCheck::default(),
+        }
+    }
+
+    /// Shares the check with other channels to the same server, so that they ask for its version only once.
+    pub(crate) fn sharing(self, version: &VersionCheck) -> Self {
+        Self {
+            version: version.clone(),
+            ..self
+        }
+    }
+
     /// The server of the last call, for messages: `unix:PATH` or `HOST:PORT`.
     pub fn server(&self) -> String {
+        self.route.server()
+    }
+}
+
+impl Route {
+    pub(crate) fn server(&self) -> String {
         match self {
             Self::Socket(path, _) => format!("unix:{}", path.display()),
             Self::Network(network) => network.server(),
@@ -33,16 +69,36 @@ impl Channel {
 impl Service<Request<Body>> for Channel {
     type Response = Response<Body>;
     type Error = BoxError;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, BoxError>> + Send>>;
+    type Future = Answer;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let channel = self.clone();
+    fn call(&mut self, request: Request<Body>) -> Answer {
+        let Self { mut route, version } = self.clone();
         Box::pin(async move {
-            match channel {
+            let path = request.uri().path().to_owned();
+            let (head, body) = route.call(request).await?.into_parts();
+            version.check(&route, &path, &head.headers).await?;
+            Ok(Response::from_parts(head, body))
+        })
+    }
+}
+
+impl Service<Request<Body>> for Route {
+    type Response = Response<Body>;
+    type Error = BoxError;
+    type Future = Answer;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Answer {
+        let route = self.clone();
+        Box::pin(async move {
+            match route {
                 Self::Socket(_, channel) => Ok(channel.oneshot(request).await?),
                 Self::Network(network) => network.call(request).await,
             }

@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 use tonic::transport::{Endpoint, Uri};
 
-use crate::channel::Channel;
+use crate::channel::{Channel, Route};
 use crate::error::CliError;
 use crate::host::Host;
 
@@ -96,7 +96,7 @@ pub async fn connect(socket: &Path) -> Result<Channel, CliError> {
     let endpoint = Endpoint::from_static("http://localhost");
     let connected = endpoint.connect_with_connector(connector);
     match tokio::time::timeout(CONNECT_DEADLINE, connected).await {
-        Ok(Ok(channel)) => Ok(Channel::Socket(socket.to_owned(), channel)),
+        Ok(Ok(channel)) => Ok(Channel::new(Route::Socket(socket.to_owned(), channel))),
         Ok(Err(error)) => Err(unreachable(innermost(&error))),
         Err(_) => Err(unreachable(format!(
             "nothing accepted the connection within {} s",

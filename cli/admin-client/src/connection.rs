@@ -15,16 +15,18 @@ use tower::Service;
 use crate::audit::{self, AuditEvent, TraceStep};
 use crate::channel::Channel;
 use crate::connect::DEFAULT_SOCKET;
-use crate::error::CliError;
+use crate::error::{CliError, remedy};
 use crate::host::Host;
 use crate::session::{Format, Session};
 use crate::target::{Remote, Target, absolute};
+use crate::version_check::VersionCheck;
 
 /// An admin socket, or a cluster on the network with the user's credentials. Errors are texts for people.
 #[derive(Clone)]
 pub struct Connection {
     name: String,
     target: Target,
+    version: VersionCheck,
 }
 
 /// What gRPC clients send their calls through.
@@ -38,6 +40,7 @@ impl Connection {
         Self {
             name: name.to_owned(),
             target: Target::Socket(path),
+            version: VersionCheck::default(),
         }
     }
 
@@ -55,7 +58,11 @@ impl Connection {
                 .cloned()
                 .unwrap_or_default(),
         };
-        Self { name, target }
+        Self {
+            name,
+            target,
+            version: VersionCheck::default(),
+        }
     }
 
     /// The name of its context, or another short one.
@@ -85,7 +92,7 @@ impl Connection {
     pub async fn channel(&self) -> Result<ConnectionChannel, String> {
         let channel = self.target.channel().await;
         channel
-            .map(ConnectionChannel)
+            .map(|channel| ConnectionChannel(channel.sharing(&self.version)))
             .map_err(|error| error.with_causes())
     }
 
@@ -153,7 +160,7 @@ impl Connection {
 
 fn text(error: CliError) -> String {
     match error {
-        CliError::Refused(status) => status.message().to_owned(),
+        CliError::Refused(status) => remedy(&status).unwrap_or(status.message()).to_owned(),
         error => error.with_causes(),
     }
 }

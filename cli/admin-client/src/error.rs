@@ -7,10 +7,12 @@ use std::path::PathBuf;
 
 use chancery_base::printable;
 use chancery_identity::id::IdError;
+use tonic::Code;
 
 use crate::connect::innermost;
 use crate::network::NoNode;
 use crate::text::code_name;
+use crate::version_check::TooOld;
 
 /// Why a command failed. `CliError::with_causes` returns the whole text.
 #[derive(Debug, thiserror::Error)]
@@ -154,8 +156,16 @@ pub enum CliError {
         seconds: u64,
     },
     /// The server returned an error.
-    #[error("rpc error: code = {} desc = {}{}", code_name(.0.code() as i32), .0.message(), remedy(.0))]
+    #[error(
+        "rpc error: code = {} desc = {}{}",
+        code_name(.0.code() as i32),
+        .0.message(),
+        remedy(.0).map(|remedy| format!("\n{remedy}")).unwrap_or_default()
+    )]
     Refused(Box<tonic::Status>),
+    /// The server has answered, but this program could misread its answer.
+    #[error(transparent)]
+    TooOld(TooOld),
     /// The response violates the API.
     #[error("the server's answer cannot be used: {0}")]
     Answer(String),
@@ -193,12 +203,8 @@ pub enum CliError {
 pub(crate) fn without_rpc_prefix(text: &str) -> String {
     let plain = |line: &str| {
         let (before, rest) = line.split_once("rpc error: code = ")?;
-        Some(match rest.split_once(" desc = ")? {
-            ("Unimplemented", "") => {
-                format!("{before}the server does not support this command (Unimplemented)")
-            }
-            (code, message) => format!("{before}{message} ({code})"),
-        })
+        let (code, message) = rest.split_once(" desc = ")?;
+        Some(format!("{before}{message} ({code})"))
     };
     let lines = text
         .split('\n')
@@ -206,18 +212,26 @@ pub(crate) fn without_rpc_prefix(text: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// What to do about a disabled feature. The server's messages are SPIRE's, which do not say it.
-fn remedy(status: &tonic::Status) -> &'static str {
-    match status.message() {
+/// What to do about `Unimplemented`. SPIRE has that code for disabled features too. Only its messages, which Chancery's
+/// servers share, distinguish them from a missing method.
+pub(crate) fn remedy(status: &tonic::Status) -> Option<&'static str> {
+    (status.code() == Code::Unimplemented).then(|| match status.message() {
+        "JWT functionality is disabled" => {
+            "To use JWT-SVIDs, remove issuance.disable_jwt_svids on every node"
+        }
         "WIT functionality is disabled" | "WIT-SVID functionality is not yet implemented" => {
-            "\nTo use WIT-SVIDs, set issuance.enable_wit_svids on every node"
+            "To use WIT-SVIDs, set issuance.enable_wit_svids on every node"
         }
-        "WAG functionality is disabled" => "\nTo use WAGs, set issuance.enable_wags on every node",
+        "WAG functionality is disabled" => "To use WAGs, set issuance.enable_wags on every node",
         "access token functionality is disabled" => {
-            "\nTo use access tokens, set issuance.enable_access_tokens on every node"
+            "To use access tokens, set issuance.enable_access_tokens on every node"
         }
-        _ => "",
-    }
+        _ => {
+            "The server does not offer this method: it is a SPIRE server, or more than one release older or newer than \
+             this program. Use the command line of the server's release, or upgrade the older of the two.\n\
+             Over the network, a server also hides some methods from callers without a role; `chancery whoami` shows yours."
+        }
+    })
 }
 
 impl CliError {
@@ -235,6 +249,9 @@ impl CliError {
         let Some(cause) = std::error::Error::source(&status) else {
             return CliError::Refused(Box::new(status));
         };
+        if let Some(error) = cause.downcast_ref::<TooOld>() {
+            return CliError::TooOld(error.clone());
+        }
         match cause.downcast_ref::<NoNode>() {
             Some(error) => CliError::NoNode(error.to_string()),
             None => CliError::Lost {

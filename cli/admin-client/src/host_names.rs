@@ -11,7 +11,7 @@ use crate::session::{Session, request};
 /// command then continues with the text as it is.
 ///
 /// # Errors
-/// Several agents have the name.
+/// Several agents have the name, or the server is too old.
 pub async fn agent_id(
     session: &mut Session<'_, '_>,
     name: &str,
@@ -40,6 +40,7 @@ pub(crate) async fn host(
         Err(CliError::Refused(status)) if status.code() == Code::FailedPrecondition => {
             Err(CliError::Message(status.message().to_owned()))
         }
+        Err(error @ CliError::TooOld(_)) => Err(error),
         Err(_) => Ok(None),
     }
 }

@@ -33,6 +33,7 @@ mod remote_cluster;
 pub mod session;
 pub mod target;
 pub mod text;
+mod version_check;
 pub mod zone;
 
 pub use audit::{AuditEvent, TraceStep};
@@ -45,3 +46,4 @@ pub use estate::in_tree_order;
 pub use host::Host;
 pub use remote_cluster::RemoteCluster;
 pub use session::Format;
+pub use version_check::TooOld;

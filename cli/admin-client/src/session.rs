@@ -19,6 +19,7 @@ use crate::error::CliError;
 use crate::host::Host;
 use crate::paint::Paint;
 use crate::target::{Scope, Target, TargetFlags};
+use crate::version_check::VersionCheck;
 use crate::zone::Zone;
 use crate::{notices, output};
 
@@ -59,6 +60,7 @@ pub struct Session<'h, 'p> {
     host: &'h mut Host<'p>,
     format: Format,
     target: Target,
+    version: VersionCheck,
     /// Messages from the trailers of the last response.
     notices: Vec<String>,
     /// The notes that were printed. Each appears once, however many calls a verb makes.
@@ -125,6 +127,7 @@ impl<'h, 'p> Session<'h, 'p> {
             host,
             format,
             target,
+            version: VersionCheck::default(),
             notices: Vec::new(),
             notes: BTreeSet::new(),
         }
@@ -136,14 +139,14 @@ impl<'h, 'p> Session<'h, 'p> {
     /// # Errors
     /// [`CliError::Unreachable`], [`CliError::NoNode`].
     pub async fn channel(&self) -> Result<Channel, CliError> {
-        self.target.channel().await
+        Ok(self.target.channel().await?.sharing(&self.version))
     }
 
     /// Waits for a call and returns its response. Messages from its trailers go to standard error,
     /// unless the response before had the same.
     ///
     /// # Errors
-    /// [`CliError::Refused`], [`CliError::Lost`], [`CliError::NoAnswer`].
+    /// [`CliError::Refused`], [`CliError::Lost`], [`CliError::NoAnswer`], [`CliError::TooOld`].
     pub async fn call<T>(
         &mut self,
         call: impl Future<Output = Result<Response<T>, Status>>,

@@ -294,7 +294,7 @@ impl Remote {
     /// [`CliError::NoNode`].
     pub async fn channel(&self) -> Result<Channel, CliError> {
         self.network.connect().await?;
-        Ok(Channel::Network(Arc::clone(&self.network)))
+        Ok(Channel::of_network(Arc::clone(&self.network)))
     }
 
     /// After a verb: stores the members that the cluster reported, and names the node that answered.
@@ -352,18 +352,15 @@ impl Remote {
             ),
             None => (String::new(), "`chancery login`".to_owned()),
         };
-        let remedy = match (status.code(), self.network.credentials()) {
-            _ if status.message().contains("chancery login") => String::new(),
-            (Code::Unauthenticated | Code::PermissionDenied, Credentials::None) => {
+        let has_no_credentials = match self.network.credentials() {
+            Credentials::None => true,
+            Credentials::Stored(files) => !files.has_key(),
+            _ => false,
+        };
+        // If a sign-in has ended, the server's error says what to do.
+        let remedy = match status.code() {
+            Code::Unauthenticated | Code::PermissionDenied if has_no_credentials => {
                 format!(" You are not signed in; run {login}.")
-            }
-            (Code::Unauthenticated | Code::PermissionDenied, Credentials::Stored(files))
-                if !files.has_key() =>
-            {
-                format!(" You are not signed in; run {login}.")
-            }
-            (Code::Unauthenticated, Credentials::Stored(_)) => {
-                format!(" Your sign-in has expired or was ended; run {login}.")
             }
             _ => String::new(),
         };

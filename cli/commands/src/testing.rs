@@ -19,6 +19,7 @@ use std::thread::JoinHandle;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use chancery_admin_client::host::Host;
 use chancery_api::chancery::cluster::v1::{Authority, Member, OutagePart, StatusResponse};
+use chancery_base::release::VERSION_METADATA;
 use futures::stream;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::{BodyExt as _, StreamBody};
@@ -37,6 +38,8 @@ pub struct Answer {
     path: &'static str,
     message: Option<Vec<u8>>,
     trailers: HeaderMap,
+    /// For the header `chancery-version`.
+    version: Option<&'static str>,
 }
 
 impl Answer {
@@ -48,6 +51,18 @@ impl Answer {
     /// An error, without a message.
     pub fn refusal(path: &'static str, code: i32, text: &'static str) -> Self {
         Self::new(path, None, code, text)
+    }
+
+    /// An error with its details.
+    pub fn of_status(path: &'static str, status: &tonic::Status) -> Self {
+        let mut answer = Self::new(path, None, 0, "");
+        status.add_header(&mut answer.trailers).unwrap();
+        answer
+    }
+
+    /// From a server that sends another version, or none.
+    pub fn of_version(self, version: Option<&'static str>) -> Self {
+        Self { version, ..self }
     }
 
     /// Adds a trailer.
@@ -64,6 +79,7 @@ impl Answer {
             path,
             message,
             trailers,
+            version: Some(env!("CARGO_PKG_VERSION")),
         }
     }
 }
@@ -243,8 +259,11 @@ pub(crate) async fn answer(
         frames.push(Ok(Frame::data(frame.freeze())));
     }
     frames.push(Ok(Frame::trailers(answer.trailers)));
-    Ok(Response::builder()
-        .header("content-type", "application/grpc")
+    let mut response = Response::builder().header("content-type", "application/grpc");
+    if let Some(version) = answer.version {
+        response = response.header(VERSION_METADATA, version);
+    }
+    Ok(response
         .body(StreamBody::new(stream::iter(frames)))
         .unwrap())
 }

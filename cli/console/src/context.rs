@@ -225,18 +225,16 @@ impl Caller {
 impl Problem {
     fn of(status: Status, connection: &Connection) -> Self {
         match status.code() {
-            Code::Unimplemented => Self::Invalid(
-                "This server is too old for the page. It needs Chancery 0.3 or later.".to_owned(),
-            ),
             Code::Unauthenticated => Self::Forbidden(format!(
                 "{}. Run `chancery login{}`, and start the console again.",
                 status.message(),
                 connection.flags()
             )),
             Code::PermissionDenied => Self::Forbidden(connection.failure(status)),
-            Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition => {
-                Self::Invalid(connection.failure(status))
-            }
+            Code::InvalidArgument
+            | Code::NotFound
+            | Code::FailedPrecondition
+            | Code::Unimplemented => Self::Invalid(connection.failure(status)),
             _ => Self::Unavailable(connection.failure(status)),
         }
     }

@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+/// The metadata in which a server sends its version with each response of a `chancery.*` service.
+pub const VERSION_METADATA: &str = "chancery-version";
+
 /// The major and minor number of a version. Patch releases count as the same release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Release {

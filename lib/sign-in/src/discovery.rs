@@ -32,6 +32,17 @@ pub struct Discovery {
     pub access_token_issuer: Option<String>,
 }
 
+/// Why a document of a provider is not available.
+#[derive(Debug, thiserror::Error)]
+pub enum FetchError {
+    /// The request has no response.
+    #[error(transparent)]
+    Request(#[from] chancery_http_client::Error),
+    /// The address or the response cannot be used.
+    #[error("{0}")]
+    Invalid(String),
+}
+
 #[derive(Deserialize)]
 struct Document {
     issuer: String,
@@ -48,10 +59,15 @@ impl Discovery {
     ///
     /// # Errors
     /// The provider cannot be reached, or its document cannot be used.
-    pub async fn fetch(client: &Client, issuer: &str, url: Option<&str>) -> Result<Self, String> {
+    pub async fn fetch(
+        client: &Client,
+        issuer: &str,
+        url: Option<&str>,
+    ) -> Result<Self, FetchError> {
+        let address = document_url(issuer, url).map_err(FetchError::Invalid)?;
         // A redirect on the issuer's host could lead `url` to anybody's document.
-        let document = get(client, document_url(issuer, url)?, url.is_none()).await?;
-        Self::parse(issuer, &document)
+        let document = get(client, address, url.is_none()).await?;
+        Self::parse(issuer, &document).map_err(FetchError::Invalid)
     }
 
     pub(crate) fn parse(issuer: &str, bytes: &[u8]) -> Result<Self, String> {
@@ -160,19 +176,17 @@ pub(crate) async fn get(
     client: &Client,
     url: Url,
     follows_redirects: bool,
-) -> Result<Vec<u8>, String> {
+) -> Result<Vec<u8>, FetchError> {
     // kube-apiserver serves its keys only with the second type.
     let mut request =
         Request::get(url.clone()).header("accept", "application/json, application/jwk-set+json");
     if follows_redirects {
         request = request.follow_redirects();
     }
-    let response = client
-        .send(request)
-        .await
-        .map_err(|error| error.to_string())?;
+    let response = client.send(request).await?;
     if !response.status().is_success() {
-        return Err(format!("{url} returned HTTP status {}", response.status()));
+        let why = format!("{url} returned HTTP status {}", response.status());
+        return Err(FetchError::Invalid(why));
     }
     Ok(response.into_body().into())
 }

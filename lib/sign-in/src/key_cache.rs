@@ -123,10 +123,13 @@ impl KeyCache {
             let read = tokio::task::spawn_blocking(move || KeySet::read(&path));
             return read.await.map_err(|error| error.to_string())?;
         }
-        let discovery =
-            Discovery::fetch(&self.client, &self.issuer, self.discovery_url.as_deref()).await?;
-        let keys =
-            KeySet::parse(&discovery::get(&self.client, discovery.jwks.clone(), true).await?)?;
+        let discovery = Discovery::fetch(&self.client, &self.issuer, self.discovery_url.as_deref())
+            .await
+            .map_err(|error| error.to_string())?;
+        let keys = discovery::get(&self.client, discovery.jwks.clone(), true)
+            .await
+            .map_err(|error| error.to_string())?;
+        let keys = KeySet::parse(&keys)?;
         self.state().discovery = Some(discovery.into());
         Ok(keys)
     }

@@ -52,7 +52,7 @@ impl Report {
         } else if self.all.failed > 0 {
             "failed operations"
         } else if members.is_empty() {
-            "unknown, because only Chancery's nodes after 0.4.0 report their usage"
+            "unknown, because only Chancery's nodes report their usage"
         } else {
             "waiting, as for the network, disks or polls; no node had busy processors"
         };

@@ -8,7 +8,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use http::{Request, Response};
+use chancery_base::release::VERSION_METADATA;
+use http::{HeaderValue, Request, Response};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
@@ -70,10 +71,23 @@ impl Service<Request<Body>> for Services {
             .and_then(|path| path.split_once('/'))
             .map(|(name, _)| name);
         match name.and_then(|name| self.0.get(name)) {
+            Some(service) if name.is_some_and(|name| name.starts_with("chancery.")) => {
+                with_version(service.serve(request))
+            }
             Some(service) => service.serve(request),
             None => Box::pin(async { Ok(Status::unimplemented("unknown service").into_http()) }),
         }
     }
+}
+
+/// Lets a client of a later release detect that this server is too old for it.
+fn with_version(response: ResponseFuture) -> ResponseFuture {
+    Box::pin(async {
+        let mut response = response.await?;
+        let version = HeaderValue::from_static(env!("CARGO_PKG_VERSION"));
+        response.headers_mut().insert(VERSION_METADATA, version);
+        Ok(response)
+    })
 }
 
 #[cfg(test)]
@@ -91,6 +105,9 @@ mod tests {
     impl NamedService for Numbered<2> {
         const NAME: &'static str = "a.OneMore";
     }
+    impl NamedService for Numbered<3> {
+        const NAME: &'static str = "chancery.Three";
+    }
 
     impl<const N: usize> Service<Request<Body>> for Numbered<N> {
         type Response = Response<Body>;
@@ -104,6 +121,20 @@ mod tests {
         fn call(&mut self, _: Request<Body>) -> ResponseFuture {
             let response = Response::builder().header("number", N);
             Box::pin(async { Ok(response.body(Body::empty()).unwrap()) })
+        }
+    }
+
+    #[tokio::test]
+    async fn call_adds_the_version_only_for_own_services() {
+        let mut services = Services::default().with(Numbered::<1>).with(Numbered::<3>);
+        for (path, expected) in [
+            ("/chancery.Three/Method", Some(env!("CARGO_PKG_VERSION"))),
+            ("/a.One/Method", None),
+        ] {
+            let request = Request::builder().uri(path).body(Body::empty()).unwrap();
+            let response = services.call(request).await.unwrap();
+            let version = response.headers().get(VERSION_METADATA);
+            assert_eq!(version.map(|value| value.to_str().unwrap()), expected);
         }
     }
 

@@ -1,7 +1,7 @@
 //! `audit archive`.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File, TryLockError};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -125,21 +125,15 @@ impl Flags {
         let cluster = checkpoints(session, client).await?;
         archives.retain(|(writer, _), _| cluster.node_ids.contains(&writer.node));
         let (mut pass, mut bytes) = (Pass::default(), 0);
+        let mut silent = BTreeSet::new();
         // The checkpoints first, so that none is ahead of the copy of its log.
         for log in LogName::ALL.into_iter().rev() {
             for node in &cluster.node_ids {
-                let silent = format!("node {node} did not answer: ");
-                if pass
-                    .problems
-                    .iter()
-                    .any(|problem| problem.starts_with(&silent))
-                {
+                if silent.contains(node) {
                     continue;
                 }
                 let writer = Writer::parse(&format!("chancery/{}/node-{node}", cluster.cluster_id))
-                    .ok_or(CliError::Flags(
-                        "this server is too old for an archive; upgrade it",
-                    ))?;
+                    .ok_or_else(|| CliError::Answer("its cluster ID is invalid".to_owned()))?;
                 let archive = match archives.entry((writer.clone(), log)) {
                     Entry::Occupied(open) => Ok(open.into_mut()),
                     Entry::Vacant(new) => {
@@ -169,7 +163,10 @@ impl Flags {
                             Code::PermissionDenied | Code::Unauthenticated
                         ) =>
                     {
-                        pass.problems.push(silent + &printable(status.message()));
+                        silent.insert(*node);
+                        let why = printable(status.message());
+                        pass.problems
+                            .push(format!("node {node} did not answer: {why}"));
                     }
                     Err(Ok(error)) => return Err(error),
                     Err(Err(error)) => pass

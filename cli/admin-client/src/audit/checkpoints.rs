@@ -38,8 +38,7 @@ impl Checkpoints {
         };
         if found.is_empty() {
             return Err(CliError::Flags(
-                "there are no checkpoints yet. A node sends its first ones about 10 s after its start, \
-                 once the cluster is at feature level 12",
+                "there are no checkpoints yet. A node sends its first ones about 10 s after its start",
             ));
         }
         for Checkpoint { note, key } in found {

@@ -138,7 +138,7 @@ impl Search {
     }
 
     async fn note_other_clusters(&self, session: &mut Session<'_, '_>) -> Result<(), CliError> {
-        // An older server has no departments.
+        // The events are printed already, so a failure costs only the note.
         let clusters = estate::clusters(session).await.unwrap_or_default();
         let mut names: Vec<_> = clusters
             .into_iter()

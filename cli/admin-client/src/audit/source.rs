@@ -338,12 +338,7 @@ pub(super) async fn checkpoints(
     client: &mut AuditClient<Channel>,
 ) -> Result<api::GetCheckpointsResponse, CliError> {
     let call = client.get_checkpoints(request(api::GetCheckpointsRequest {}));
-    session.call(call).await.map_err(|error| match error {
-        CliError::Refused(status) if status.code() == Code::Unimplemented => {
-            CliError::Message("this server has no audit log; upgrade it".to_owned())
-        }
-        error => error,
-    })
+    session.call(call).await
 }
 
 /// The audit directories at or below these paths, each once.

@@ -1,7 +1,7 @@
 //! Reads the files that flags name, up to a size limit, and parses JSON by Go's rules for names.
 
 pub mod list;
-mod utf_8;
+pub mod utf_8;
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,78 +1,65 @@
 //! Reads a stream as UTF-8, by the rules of [`chancery_identity::text::to_utf_8`].
 
 use std::collections::VecDeque;
-use std::io::{self, BufReader, Bytes, Cursor, Read};
+use std::io::{self, BufRead as _, BufReader, Cursor, Read};
 
-/// The text of `reader` as UTF-8 without a byte-order mark. UTF-16 is recognised by its mark.
-pub(super) fn reader<'a>(mut reader: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
+
+/// Most bytes that are decoded at a time.
+const DECODED_BYTES_MAX: usize = 16 << 10;
+
+/// The text of `reader` as UTF-8 without a byte-order mark. UTF-16 is recognised by its mark. Other bytes do not
+/// change, so that their parser reports what is wrong.
+///
+/// # Errors
+/// The first bytes cannot be read.
+pub fn reader<'a>(mut reader: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut start = Vec::new();
     reader.by_ref().take(3).read_to_end(&mut start)?;
-    let (mark_bytes, unit): (_, Option<Unit>) = match start[..] {
-        [0xef, 0xbb, 0xbf] => (3, None),
-        [0xff, 0xfe, ..] => (2, Some(u16::from_le_bytes)),
-        [0xfe, 0xff, ..] => (2, Some(u16::from_be_bytes)),
-        _ => (0, None),
-    };
+    let (encoding, mark_bytes) = Encoding::for_bom(&start).unwrap_or((UTF_8, 0));
     let text = Cursor::new(start.split_off(mark_bytes)).chain(reader);
-    Ok(match unit {
-        None => Box::new(text),
-        Some(unit) => Box::new(FromUtf16 {
-            bytes: BufReader::new(text).bytes(),
-            unit,
-            decoded: VecDeque::new(),
-        }),
-    })
+    if encoding == UTF_8 {
+        return Ok(Box::new(text));
+    }
+    Ok(Box::new(FromUtf16 {
+        source: BufReader::new(text),
+        decoder: Some(encoding.new_decoder_without_bom_handling()),
+        decoded: VecDeque::new(),
+    }))
 }
-
-/// Makes a code unit of two bytes, in the text's byte order.
-type Unit = fn([u8; 2]) -> u16;
 
 /// Invalid text is an error: a replacement character would silently change a selector or a name.
 struct FromUtf16<R> {
-    bytes: Bytes<BufReader<R>>,
-    unit: Unit,
+    source: BufReader<R>,
+    /// `None` after the end of the source.
+    decoder: Option<Decoder>,
     decoded: VecDeque<u8>,
 }
 
 impl<R: Read> Read for FromUtf16<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.decoded.len() < buffer.len()
-            && let Some(character) = self.next_char()?
+        while self.decoded.is_empty()
+            && let Some(decoder) = &mut self.decoder
         {
-            self.decoded
-                .extend(character.encode_utf8(&mut [0; 4]).bytes());
+            let bytes = self.source.fill_buf()?;
+            let is_last = bytes.is_empty();
+            let mut text = String::with_capacity(DECODED_BYTES_MAX);
+            let (result, read) =
+                decoder.decode_to_string_without_replacement(bytes, &mut text, is_last);
+            self.source.consume(read);
+            if is_last {
+                self.decoder = None;
+            }
+            if let DecoderResult::Malformed(..) = result {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "it begins like UTF-16, but has an incomplete character; save it as UTF-8",
+                ));
+            }
+            self.decoded = text.into_bytes().into();
         }
         self.decoded.read(buffer)
     }
-}
-
-impl<R: Read> FromUtf16<R> {
-    fn next_char(&mut self) -> io::Result<Option<char>> {
-        let Some(first) = self.next_unit()? else {
-            return Ok(None);
-        };
-        if let Some(character) = char::from_u32(first.into()) {
-            return Ok(Some(character));
-        }
-        let second = self.next_unit()?.ok_or_else(invalid)?;
-        let pair = char::decode_utf16([first, second]).next();
-        pair.transpose().map_err(|_| invalid())
-    }
-
-    fn next_unit(&mut self) -> io::Result<Option<u16>> {
-        let Some(first) = self.bytes.next().transpose()? else {
-            return Ok(None);
-        };
-        let second = self.bytes.next().ok_or_else(invalid)??;
-        Ok(Some((self.unit)([first, second])))
-    }
-}
-
-fn invalid() -> io::Error {
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        "it begins like UTF-16, but has an incomplete character; save it as UTF-8",
-    )
 }
 
 #[cfg(test)]
@@ -100,6 +87,14 @@ mod tests {
                 prop_assert_eq!(&read(&file).unwrap(), &text);
             }
         }
+    }
+
+    #[test]
+    fn reader_characters_across_the_ends_of_buffers_are_whole() {
+        let text = "a\u{1f511}\u{20ac}\u{20ac}".repeat(DECODED_BYTES_MAX);
+        let marked = format!("\u{feff}{text}");
+        let file = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(read(&file).unwrap(), text);
     }
 
     #[test]

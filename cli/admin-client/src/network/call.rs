@@ -32,10 +32,6 @@ const IDEMPOTENT: [&str; 3] = [
     "/chancery.access.v1.SignIns/SignOut",
 ];
 
-/// How an `Unavailable` error ends if the node has not proposed the write. Servers up to 0.4.0 send no
-/// [`WriteFailure`].
-const NOT_WRITTEN: &str = "nothing was written";
-
 /// What happened to a call on one node.
 enum Outcome {
     /// The response of a node that works.
@@ -129,13 +125,11 @@ fn outcome(metadata: &HeaderMap) -> Outcome {
 }
 
 fn is_not_written(status: &Status) -> bool {
-    WriteFailure::of(status).map_or_else(
-        || status.message().ends_with(NOT_WRITTEN),
-        |failure| failure.is_not_written,
-    )
+    WriteFailure::of(status).is_some_and(|failure| failure.is_not_written)
 }
 
-fn is_repeatable(path: &str) -> bool {
+/// Whether the method at `path` is a read, or a write that is safe to repeat.
+pub(crate) fn is_repeatable(path: &str) -> bool {
     let method = path.rsplit('/').next().unwrap_or_default();
     READS.iter().any(|read| method.starts_with(read)) || IDEMPOTENT.contains(&path)
 }
@@ -146,7 +140,7 @@ mod tests {
 
     #[test]
     fn outcome_with_detail_ignores_the_text() {
-        for (is_not_written, text) in [(true, "no leader"), (false, NOT_WRITTEN)] {
+        for (is_not_written, text) in [(true, "no leader"), (false, "nothing was written")] {
             let mut metadata = HeaderMap::new();
             let status = WriteFailure { is_not_written }.into_status(text);
             status.add_header(&mut metadata).unwrap();

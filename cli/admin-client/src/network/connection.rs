@@ -36,7 +36,7 @@ pub(super) struct Connection {
     pub(super) address: String,
     /// Hash of the key in the node's certificate, in hex.
     pub(super) key_sha256: String,
-    /// The response to `GetDiscovery`; `None` if the server does not have the method.
+    /// The response to `GetDiscovery`; `None` from a SPIRE server.
     pub(super) discovery: Arc<Result<Option<GetDiscoveryResponse>, Status>>,
     /// Whether that response was neither an error nor marked as stale.
     pub(super) has_quorum: bool,

@@ -20,6 +20,7 @@ use chancery_api::chancery::access::v1::GetDiscoveryResponse;
 use chancery_base::printable;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::call::is_repeatable;
 use self::connection::Connection;
 pub use self::credentials::{Credentials, SignInKey};
 use crate::contexts::Context;
@@ -102,7 +103,7 @@ impl Network {
         self.connection(&[]).await.map(drop)
     }
 
-    /// What the node reported about its cluster; `None` from a server without sign-ins.
+    /// What the node reported about its cluster; `None` from a SPIRE server.
     ///
     /// # Errors
     /// [`CliError::NoNode`], [`CliError::Refused`].

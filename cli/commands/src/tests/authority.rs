@@ -31,7 +31,7 @@ fn held(id: &str, holders: u64, unnamed: bool, names: &[&str]) -> AuthorityHolde
         unnamed,
         until: if holders > 0 || unnamed { 2_000 } else { 0 },
         names: names.iter().map(|name| (*name).into()).collect(),
-        display_names: Vec::new(),
+        display_names: names.iter().map(|name| (*name).into()).collect(),
     }
 }
 
@@ -440,7 +440,8 @@ fn localauthority_show_json_includes_holders() {
     ]);
     assert_eq!(
         server.run("localauthority jwt show -output json").out,
-        "{\"holders\":{\"authorities\":[{\"authority_id\":\"old-id\",\"display_names\":[],\"holders\":\"1\",\
+        "{\"holders\":{\"authorities\":[{\"authority_id\":\"old-id\",\
+         \"display_names\":[\"spiffe://example.org/a\"],\"holders\":\"1\",\
          \"names\":[\"spiffe://example.org/a\"],\"unnamed\":false,\"until\":\"2000\"}],\
          \"unheard\":[\"3\"]},\"old\":{\"authority_id\":\"old-id\",\"expires_at\":\"1003\",\
          \"upstream_authority_subject_key_id\":\"\"}}\n"

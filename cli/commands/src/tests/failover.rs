@@ -1,5 +1,6 @@
 //! Calls over the network while nodes fail.
 
+use chancery_api::chancery::cluster::v1::WriteFailure;
 use chancery_api::spire::api::server::entry::v1::CountEntriesResponse;
 use chancery_api::spire::api::types::{JoinToken, Logger};
 
@@ -97,7 +98,11 @@ fn write_that_may_be_applied_is_not_repeated() {
 
 #[test]
 fn write_that_the_node_has_not_proposed_is_repeated() {
-    let refused = || Answer::refusal(CREATE_TOKEN, 14, "no leader is known; nothing was written");
+    let status = WriteFailure {
+        is_not_written: true,
+    }
+    .into_status("no leader is known");
+    let refused = || Answer::of_status(CREATE_TOKEN, &status);
     assert_eq!(fails_on_each_node(refused, "token generate").0, 2);
 }
 

@@ -241,7 +241,7 @@ fn call_without_a_valid_sign_in_says_to_log_in() {
     login_as_job(&cluster, "");
     let error = cluster.run("entry count").err;
     assert!(
-        error.ends_with("has expired or was ended; run `chancery login -context prod`.\n"),
+        error.contains("ended") && error.ends_with("(context prod).\n"),
         "{error}"
     );
 }

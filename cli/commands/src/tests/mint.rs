@@ -395,10 +395,10 @@ fn wit_mint_failures_return_spire_s_errors() {
         let line = format!("{WIT_LINE} {flags}");
         assert_eq!(refused(&line), format!("Error: {error}\n"));
     }
-    let server = FakeServer::start([Answer::refusal(WIT, 12, "off"), wit("")]);
+    let server = FakeServer::start([Answer::refusal(WIT, 9, "off"), wit("")]);
     assert_eq!(
         server.run(WIT_LINE).err,
-        "Error: unable to mint SVID: rpc error: code = Unimplemented desc = off\n"
+        "Error: unable to mint SVID: rpc error: code = FailedPrecondition desc = off\n"
     );
     assert_eq!(
         server.run(WIT_LINE).err,

@@ -29,6 +29,7 @@ Nodes        : 2 of 2 ready; node 1 is the leader
 Version      : 0.1.0
 CA keys      : in an HSM
 Active CA    : expires in 2 h
+Last backup  : none; no recovery key (chancery backup recovery-key)
 Hosts        : 4
 Entries      : 9
 

@@ -102,10 +102,10 @@ fn swarm_create_prefix_with_revocations_warns() {
 }
 
 #[test]
-fn swarm_create_server_ignores_require_bound_proofs_fails() {
+fn swarm_create_require_bound_proofs_is_in_the_request() {
     let server = FakeServer::start([Answer::ok(CREATE, &swarm(template()))]);
     let outcome = server.run("swarm create research -requireBoundProofs");
-    assert!(!outcome.success && outcome.err.contains("upgrade all servers"));
+    assert!(outcome.success, "{}", outcome.err);
     let request: CreateSwarmRequest = server.request(0);
     assert_eq!(request.template.unwrap().require_bound_proofs, Some(true));
 }

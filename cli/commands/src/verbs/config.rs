@@ -76,11 +76,10 @@ async fn show(session: &mut Session<'_, '_>, changed: bool) -> Result<(), CliErr
             ))
         },
     )?;
-    let unknown = response.unknown_nodes.iter().map(|node| {
-        format!(
-            "the settings of node {node} are unknown: it does not answer, or has an older version"
-        )
-    });
+    let unknown = response
+        .unknown_nodes
+        .iter()
+        .map(|node| format!("the settings of node {node} are unknown: it does not answer"));
     input::warn(&Vec::from_iter(unknown), session.host())
 }
 

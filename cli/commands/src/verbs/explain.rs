@@ -6,7 +6,6 @@ use chancery_admin_client::session::{Common, Session, request};
 use chancery_api::chancery::inspect::v1::GetExplanationRequest;
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
 use clap::Args;
-use tonic::Code;
 
 use crate::filter;
 
@@ -47,12 +46,7 @@ impl Explain {
                 selectors: self.selector.clone(),
                 spiffe_id: self.spiffe_id.clone().unwrap_or_default(),
             }));
-            let explanation = session.call(call).await.map_err(|error| match error {
-                CliError::Refused(status) if status.code() == Code::Unimplemented => {
-                    CliError::Flags("this server cannot explain; that needs Chancery 0.3 or later")
-                }
-                error => error,
-            })?;
+            let explanation = session.call(call).await?;
             let pretty = || Ok(chancery_explain::text(&explanation));
             session.print("chancery.explain.v1.Explanation", &explanation, pretty)
         })

@@ -81,7 +81,7 @@ struct Json<'a> {
     /// The same for all hosts of a group.
     name: &'a str,
     id: &'a str,
-    host_name: String,
+    host_name: &'a str,
     status: &'a str,
     department: &'a str,
     address: &'a str,
@@ -166,11 +166,8 @@ impl List {
         }
         session.host().bar().erase();
         hosts.warn(session.host())?;
-        let warning = |node| {
-            format!(
-                "node {node} does not answer or has an older version, so its hosts may appear offline"
-            )
-        };
+        let warning =
+            |node| format!("node {node} does not answer, so its hosts may appear offline");
         input::warn(
             &Vec::from_iter(missing.into_iter().map(warning)),
             session.host(),
@@ -189,7 +186,7 @@ async fn show(session: &mut Session<'_, '_>, wanted: &str) -> Result<(), CliErro
         .map_err(plain)?;
     let details = found.agents.pop().unwrap_or_default();
     let (host, agent) = (
-        details.host.ok_or_else(too_old)?,
+        details.host.ok_or_else(CliError::no_result)?,
         details.agent.unwrap_or_default(),
     );
     let identities: BTreeSet<_> = found
@@ -264,7 +261,7 @@ fn cells(host: &api::Host, now: i64) -> [String; 8] {
         None => "unknown".to_owned(),
     };
     [
-        text::or(&host.host_name, name(host)).as_str(),
+        host.host_name.as_str(),
         &host.status,
         &host.department,
         &host.address,
@@ -279,7 +276,7 @@ fn cells(host: &api::Host, now: i64) -> [String; 8] {
 fn json(host: &api::Host, now: i64) -> Json<'_> {
     Json {
         name: name(host),
-        host_name: text::or(&host.host_name, name(host)),
+        host_name: &host.host_name,
         id: &host.id,
         status: &host.status,
         department: &host.department,
@@ -298,7 +295,6 @@ fn json(host: &api::Host, now: i64) -> Json<'_> {
 /// Errors that need no status code.
 fn plain(error: CliError) -> CliError {
     match &error {
-        CliError::Refused(status) if status.code() == Code::Unimplemented => too_old(),
         CliError::Refused(status)
             if matches!(status.code(), Code::NotFound | Code::FailedPrecondition) =>
         {
@@ -306,8 +302,4 @@ fn plain(error: CliError) -> CliError {
         }
         _ => error,
     }
-}
-
-fn too_old() -> CliError {
-    CliError::Flags("this server is too old for `host`; use `chancery agent list`")
 }

@@ -109,22 +109,7 @@ impl Rotate {
             downstream_ids: self.downstream_ids.clone(),
             resume: self.resume.clone().unwrap_or_default(),
         }));
-        let mut plan = session.call(call).await.map_err(|error| match error {
-            CliError::Refused(status) if status.code() == Code::Unimplemented => CliError::Flags(
-                "this server is too old for `rotate`; use `chancery localauthority`",
-            ),
-            error => error,
-        })?;
-        if self.revoke_file_keys && !plan.file_keys {
-            return Err(CliError::Flags(
-                "this server is too old for -revokeFileKeys; upgrade it",
-            ));
-        }
-        if plan.downstream_ids != self.downstream_ids {
-            return Err(CliError::Flags(
-                "this server is too old for -downstream; use `chancery localauthority jwt taint` and `revoke`",
-            ));
-        }
+        let mut plan = session.call(call).await?;
         plan.kinds
             .retain(|one| self.kinds.is_empty() || self.kinds.contains(&one.kind));
         match plan.kinds.is_empty() {

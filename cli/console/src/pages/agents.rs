@@ -37,7 +37,6 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
     };
     let body = html! {
         (html::search(context, Page::Agents, "Name, agent ID, IP address or selector", &FILTERS.map(|(name, label, _)| (name, label))))
-        (identities::unfiltered(context, found.is_filtered))
         section { (table(context, &found.agents, if_empty)) }
         (html::pager(context, Page::Agents, &found.next_page_token))
     };
@@ -168,11 +167,7 @@ pub(super) fn link(context: &Context<'_>, id: &str, name: &str) -> Markup {
 }
 
 fn name<'a>(details: &'a AgentDetails, id: &'a str) -> &'a str {
-    match &details.host {
-        Some(host) if !host.host_name.is_empty() => &host.host_name,
-        _ if details.name.is_empty() => id,
-        _ => &details.name,
-    }
+    details.host.as_ref().map_or(id, |host| &host.host_name)
 }
 
 fn contact(details: &AgentDetails, agent: &Agent, now: i64) -> Markup {

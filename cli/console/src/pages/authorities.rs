@@ -150,11 +150,7 @@ fn held_by(authority: &AuthorityDetails, holders: &Holders, now: i64) -> Markup 
         .iter()
         .find(|holders| holders.authority_id == authority.authority_id);
     let holders = holders.cloned().unwrap_or_default();
-    let names = if holders.display_names.is_empty() {
-        &holders.names
-    } else {
-        &holders.display_names
-    };
+    let names = &holders.display_names;
     let others = holders.holders.saturating_sub(names.len() as u64);
     html! {
         @if holders.holders == 0 { (muted("none recorded")) } @else {

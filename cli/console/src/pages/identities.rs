@@ -48,7 +48,6 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Content, Problem> {
     };
     let body = html! {
         (html::search(context, Page::Identities, "SPIFFE ID, parent, selector, DNS name or hint", &[("all", "All entries"), ("admin", "Administrators"), ("downstream", "Downstream servers")]))
-        (unfiltered(context, found.is_filtered))
         section {
             (table(context, &entries, if_empty))
             @if hidden > 0 { p.empty {
@@ -143,11 +142,6 @@ pub(super) fn filter_of(only: &str, department: &str) -> Option<Filter> {
         downstream: only == "downstream",
     };
     (filter != Filter::default()).then_some(filter)
-}
-
-/// Says so if the server has ignored the filters.
-pub(super) fn unfiltered(context: &Context<'_>, is_filtered: bool) -> Markup {
-    html! { @if !is_filtered && filter(context).is_some() { (html::notice(Tone::Warning, "This server is too old for filters, so only the text applies.")) } }
 }
 
 pub(super) fn table(context: &Context<'_>, entries: &[EntryDetails], if_empty: &str) -> Markup {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chancery_admin_client::{backups, text};
+use chancery_admin_client::backups;
 use chancery_api::chancery::inspect::v1::{SearchRequest, inspect_client::InspectClient};
 use chancery_api::chancery::invite::v1::ListInvitationsRequest;
 use chancery_api::chancery::invite::v1::invitations_client::InvitationsClient;
@@ -16,7 +16,6 @@ use crate::html::{self, or_dash};
 /// A server reads all hosts to find the offline ones, which costs too much to repeat every second.
 const LIFETIME: Duration = Duration::from_secs(10);
 const NAMES_MAX: usize = 3;
-const TOO_OLD: &str = "This server is too old to report it.";
 
 /// A value, and the remark below it.
 type Figure = Result<(Markup, String), Problem>;
@@ -53,11 +52,8 @@ async fn hosts(context: &Context<'_>, only: &str) -> Figure {
     };
     let call = async |channel| InspectClient::new(channel).list_agents(request).await;
     let found = context.call(call).await?;
-    if !found.is_filtered {
-        return Err(Problem::Invalid(TOO_OLD.to_owned()));
-    }
     let hosts = found.agents.iter().flat_map(|details| &details.host);
-    let names = hosts.map(|host| text::or(&host.host_name, &host.id));
+    let names = hosts.map(|host| host.host_name.clone());
     let (count, mut names) = summary(names.collect(), &found.next_page_token);
     if only == "offline" && !names.is_empty() && context.caller().await?.views_all {
         let status = health::status(context).await;
@@ -86,7 +82,6 @@ async fn backup(context: &Context<'_>) -> Figure {
         return Ok((or_dash(""), "needs a role in all departments".to_owned()));
     }
     let line = backups::line(&health::status(context).await?, context.now);
-    let line = line.ok_or_else(|| Problem::Invalid(TOO_OLD.to_owned()))?;
     let line = line.replacen(" on node", "; on node", 1);
     let (age, remark) = line.split_once("; ").unwrap_or((&line, ""));
     let value = html! { span.warning[age == "none"] { (age) } };

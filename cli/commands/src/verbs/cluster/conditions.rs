@@ -1,7 +1,5 @@
 //! The end of `cluster status`: that all is well, or what is wrong and what to do.
 
-use std::fmt::Write as _;
-
 use chancery_admin_client::paint::{Paint, Tone};
 use chancery_admin_client::text;
 use chancery_api::chancery::cluster::v1::{Condition, StatusResponse};
@@ -9,7 +7,7 @@ use chancery_base::printable;
 
 /// The last lines of the output.
 pub(super) fn verdict(status: &StatusResponse, now_unix_s: i64, paint: Paint) -> String {
-    if status.conditions.is_empty() && status.advice.is_empty() {
+    if status.conditions.is_empty() {
         let line = match is_well(status) {
             true => paint.apply(Tone::Good, "All is well."),
             false => {
@@ -24,12 +22,6 @@ pub(super) fn verdict(status: &StatusResponse, now_unix_s: i64, paint: Paint) ->
     for condition in &status.conditions {
         page.push_str(&paragraph(condition, now_unix_s, paint));
     }
-    // Version 0.2.0 and older have no conditions.
-    if status.conditions.is_empty() {
-        for advice in &status.advice {
-            let _ = writeln!(page, "- {}", printable(advice));
-        }
-    }
     page
 }
 
@@ -39,7 +31,6 @@ pub(super) fn is_well(status: &StatusResponse) -> bool {
         && status.ready
         && status.leader.is_some()
         && status.conditions.is_empty()
-        && status.advice.is_empty()
 }
 
 fn paragraph(condition: &Condition, now_unix_s: i64, paint: Paint) -> String {
@@ -86,7 +77,6 @@ mod tests {
         };
         let status = StatusResponse {
             conditions: vec![condition],
-            advice: vec!["the same for older clients".into()],
             ..cluster_status()
         };
         let expected = "What is wrong and what to do:

@@ -452,24 +452,6 @@ All is well.
     }
 
     #[test]
-    fn status_with_advice_does_not_say_all_is_well() {
-        let troubled = StatusResponse {
-            advice: vec![
-                "node 4 does not answer: check that it runs".into(),
-                "node 3 cannot issue: its token is locked".into(),
-            ],
-            ..cluster_status()
-        };
-        let page = status(&troubled, NOW);
-        assert!(page.ends_with(
-            "\n\nWhat is wrong and what to do:\n\
-             - node 4 does not answer: check that it runs\n\
-             - node 3 cannot issue: its token is locked\n"
-        ));
-        assert!(!page.contains("All is well"));
-    }
-
-    #[test]
     fn status_without_leader_does_not_say_all_is_well() {
         let electing = StatusResponse {
             leader: None,

@@ -113,7 +113,7 @@ fn page(
 ) -> String {
     let (now, paint) = (session.now_unix_s(), session.paint());
     let mut fields = status.map(|status| facts(status, now)).unwrap_or_default();
-    fields.extend(status.and_then(|status| Some(("Last backup", backups::line(status, now)?))));
+    fields.extend(status.map(|status| ("Last backup", backups::line(status, now))));
     if let Some((hosts, entries)) = counts {
         fields.extend([
             ("Hosts", hosts.to_string()),

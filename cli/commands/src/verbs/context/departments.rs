@@ -77,7 +77,7 @@ impl AddDepartments {
                 .collect();
             if !seen.insert(files.name.clone()) || nodes.is_empty() {
                 let warning = format!(
-                    "cluster {:?} gets no context: it runs an older version, or department {} has another one; use \
+                    "cluster {:?} gets no context: it has reported no address of a server, or department {} has another one; use \
                      `chancery context add`",
                     cluster.cluster_id, cluster.department
                 );

@@ -128,7 +128,7 @@ impl Create {
         let mut client = client(session).await?;
         let call = client.create_department(request(CreateDepartmentRequest { department }));
         let created = session.call(call).await?;
-        self.limits.print(session, &created)
+        print(session, &created)
     }
 }
 
@@ -171,7 +171,7 @@ impl Update {
             match session.call(call).await {
                 Err(CliError::Refused(status))
                     if status.code() == Code::Aborted && attempts < UPDATE_ATTEMPTS => {}
-                updated => return self.limits.print(session, &updated?),
+                updated => return print(session, &updated?),
             }
         }
     }
@@ -204,18 +204,6 @@ impl LimitFlags {
             allows_downstream: self.allows_downstream.unwrap_or(old.allows_downstream),
         };
         (before.is_some() || new != Policy::default()).then_some(new)
-    }
-
-    /// Fails if the server has ignored flags that it does not know.
-    fn print(&self, session: &mut Session<'_, '_>, saved: &Department) -> Result<(), CliError> {
-        if self.policy(None).is_some() && saved.limits.iter().all(|limits| limits.policy.is_none())
-        {
-            return Err(CliError::Flags(
-                "the department was saved without -requireSelector, -agents, -maxTokenTTL, -maxChanges and \
-                 -allowDownstream, which this server does not know; upgrade all servers, then set them again",
-            ));
-        }
-        print(session, saved)
     }
 
     /// The API has the estate in the same list as single trust domains. Each flag changes its part.

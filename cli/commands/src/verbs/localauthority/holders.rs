@@ -112,11 +112,7 @@ pub(super) async fn left(
     };
     let held = answer.authorities.iter().find_map(|found| {
         let count = count(found, "")?;
-        // Older servers send only SPIFFE IDs.
-        let mut names = match found.display_names.is_empty() {
-            true => found.names.clone(),
-            false => found.display_names.clone(),
-        };
+        let mut names = found.display_names.clone();
         if found.holders > names.len() as u64 && !names.is_empty() {
             names.push("…".to_owned());
         }

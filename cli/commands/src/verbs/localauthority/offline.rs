@@ -44,10 +44,6 @@ impl Request {
         let answer = session
             .call(client.create_csr(request(api::CreateCsrRequest { subject })))
             .await?;
-        if answer.subject != self.subject.as_deref().unwrap_or_default() {
-            let why = "this server does not support -subject; upgrade it first";
-            return Err(CliError::Message(why.into()));
-        }
         session.print("chancery.keys.v1.CreateCsrResponse", &answer, || {
             Ok(bundle::pem("CERTIFICATE REQUEST", &answer.csr))
         })

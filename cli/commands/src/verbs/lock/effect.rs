@@ -180,11 +180,7 @@ impl Report<'_> {
                 "The CA certificates of this downstream server, which can sign any SPIFFE ID.";
             gaps.push((what.to_owned(), None));
         }
-        let is_signed_here = effect.x509_valid_until > 0 || effect.tokens_valid_until > 0;
-        let rotate = match effect.has_details {
-            true => self.command(&effect.rotate_command),
-            false => is_signed_here.then(|| format!("rotate -compromised{flags}")),
-        };
+        let rotate = self.command(&effect.rotate_command);
         if let Some((what, command)) = gaps.last_mut().filter(|_| rotate.is_some()) {
             what.push_str(match effect.remaining.is_empty() {
                 true => " To end all of these sooner, replace the CA:",
@@ -251,7 +247,7 @@ impl Report<'_> {
         if !clusters.is_empty() {
             let names = list(clusters, clusters.len() as u64);
             gaps.push(format!(
-                "Everything in these downstream clusters, until they are connected and run version 0.4.0 or later: {names}."
+                "Everything in these downstream clusters, until they are connected: {names}."
             ));
         }
         if self.effect.has_parent && (self.has("id") || self.has("rekey")) {

@@ -223,11 +223,6 @@ fn print(session: &mut Session<'_, '_>, of: &api::Effect, dry_run: bool) -> Resu
         flags: session.flags(),
     };
     session.print("chancery.lock.v1.Effect", of, || Ok(report.text()))?;
-    if !of.has_details {
-        session.err(
-            "warning: this server is too old to report what matches; check the name yourself\n",
-        )?;
-    }
     input::warn(
         of.warnings.get(WARNINGS_IN_METADATA..).unwrap_or_default(),
         session.host(),
@@ -290,9 +285,6 @@ fn name(lock: &api::Lock) -> String {
 /// Errors that need no status code.
 fn plain(error: CliError) -> CliError {
     match &error {
-        CliError::Refused(status) if status.code() == Code::Unimplemented => CliError::Flags(
-            "this server is too old for locks; use `chancery agent ban` or `chancery entry delete`",
-        ),
         CliError::Refused(status)
             if matches!(status.code(), Code::NotFound | Code::InvalidArgument) =>
         {

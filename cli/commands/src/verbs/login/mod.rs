@@ -166,7 +166,8 @@ impl Login {
             network.set_credentials(Credentials::Key(key.clone()));
         }
         let discovery = network.discovery().await?.ok_or(CliError::Flags(
-            "this server has no sign-ins; upgrade it, or authenticate with an X.509-SVID by -workloadSocket",
+            "this server has no sign-ins: it is a SPIRE server, or more than one release older than this program; \
+             authenticate with an X.509-SVID by -workloadSocket",
         ))?;
         let provider = self.choose(&discovery.providers, session.host())?;
         let files = match &remote.files {

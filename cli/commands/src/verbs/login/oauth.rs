@@ -9,8 +9,8 @@ use chancery_admin_client::error::CliError;
 use chancery_api::chancery::access::v1::Provider;
 use chancery_base::environment::random;
 use chancery_base::printable;
-use chancery_http_client::{Client, Request};
-use chancery_sign_in::discovery::{self, Discovery};
+use chancery_http_client::{Client, ErrorKind, Request};
+use chancery_sign_in::discovery::{self, Discovery, FetchError};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use url::{Url, form_urlencoded};
@@ -55,9 +55,11 @@ impl<'a> OAuth<'a> {
             Discovery::fetch(&client, &provider.issuer, provider.discovery_url.as_deref())
                 .await
                 .map_err(|why| {
-                    let hint = match why.contains("TLS") {
-                        true => "; -providerCAFile names the CA certificates of a provider",
-                        false => "",
+                    let hint = match &why {
+                        FetchError::Request(error) if matches!(error.kind, ErrorKind::Tls(_)) => {
+                            "; -providerCAFile names the CA certificates of a provider"
+                        }
+                        _ => "",
                     };
                     CliError::Message(format!(
                         "cannot use the identity provider {}: {why}{hint}",

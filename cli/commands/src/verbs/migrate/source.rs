@@ -62,7 +62,7 @@ impl Source {
         };
         let network = Network::new(context, credentials, Scope::Cluster, true);
         network.connect().await?;
-        Ok(Channel::Network(network))
+        Ok(Channel::of_network(network))
     }
 }
 

@@ -9,7 +9,7 @@ use chancery_api::chancery::set::v1::ListSetsRequest;
 use chancery_manifest::{Form, KINDS, Writer};
 use clap::Args;
 
-use super::{client, for_each_page, of_old_server};
+use super::{client, for_each_page};
 use crate::verbs::signin;
 
 const DEFAULT_SET: &str = "default";
@@ -105,8 +105,8 @@ pub(super) async fn sets(session: &mut Session<'_, '_>) -> Result<Vec<String>, C
         let after = sets.last().cloned().unwrap_or_default();
         let page = session
             .call(client.list_sets(request(ListSetsRequest { after })))
-            .await;
-        match page.map_err(of_old_server)?.names {
+            .await?;
+        match page.names {
             names if names.is_empty() => return Ok(sets),
             names => sets.extend(names),
         }

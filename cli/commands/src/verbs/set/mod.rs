@@ -21,7 +21,6 @@ use chancery_api::chancery::set::v1::sets_client::SetsClient;
 use chancery_api::chancery::set::v1::{Kind, ListObjectsRequest, ListObjectsResponse};
 use chancery_manifest::Manifest;
 use clap::Args;
-use tonic::Code;
 
 pub(crate) use self::apply::Apply;
 pub(crate) use self::export::Export;
@@ -120,16 +119,6 @@ async fn client(session: &Session<'_, '_>) -> Result<SetsClient<Channel>, CliErr
     Ok(SetsClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX))
 }
 
-/// Explains the error of a server without sets.
-fn of_old_server(error: CliError) -> CliError {
-    match error {
-        CliError::Refused(status) if status.code() == Code::Unimplemented => {
-            CliError::Flags("this server has no sets; they need Chancery 0.3 or later")
-        }
-        error => error,
-    }
-}
-
 /// Calls `each` with every page of the objects of one kind in a set.
 async fn for_each_page(
     session: &mut Session<'_, '_>,
@@ -145,7 +134,7 @@ async fn for_each_page(
             names_only,
             after,
         }));
-        let page = session.call(call).await.map_err(of_old_server)?;
+        let page = session.call(call).await?;
         let Some(last) = page.names.last() else {
             return Ok(());
         };

@@ -5,15 +5,13 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use chancery_admin_client::error::CliError;
 use chancery_admin_client::session::{Session, request};
 use chancery_admin_client::text;
-use chancery_api::chancery::set::v1::object::Object as Message;
 use chancery_api::chancery::set::v1::{
-    Action, Difference, GetDifferencesRequest, Kind, Name, Object,
+    self as api, Action, Difference, GetDifferencesRequest, Kind, Name, Object,
 };
 use chancery_manifest::{Declared, DeclaredSet, KINDS, Manifest, Problem, kind_name};
 use prost::Message as _;
-use tonic::Code;
 
-use super::{PlanFlags, client, for_each_page, of_old_server, steps, warnings};
+use super::{PlanFlags, client, for_each_page, steps, warnings};
 
 /// Limits of one comparison.
 const OBJECTS_MAX: usize = 5_000;
@@ -123,11 +121,9 @@ async fn compare_all<'m>(
             .await
         {
             Ok(()) => plans.push(plan),
-            Err(CliError::Refused(status))
-                if status.code() == Code::PermissionDenied
-                    && status.message().starts_with("set ") =>
-            {
-                problems.push(plan.problem("set", status.message().to_owned()));
+            Err(CliError::Refused(status)) => {
+                let problem = api::Problem::of(&status).ok_or(CliError::Refused(status))?;
+                problems.push(plan.problem(&problem.field, problem.message));
             }
             Err(error) => return Err(error),
         }
@@ -232,15 +228,6 @@ impl<'m> SetPlan<'m> {
         if let Some(problem) = problem {
             return Err(declared.problem(&problem.field, problem.message));
         }
-        if wanted
-            .as_ref()
-            .is_some_and(|wanted| has_policy(&declared.object) && !has_policy(wanted))
-        {
-            return Err(declared.problem(
-                "",
-                "this server does not know all its fields; upgrade the server".to_owned(),
-            ));
-        }
         if let Some(first) = names.insert((declared.kind, name.clone()), declared)
             && first.name != declared.name
         {
@@ -339,7 +326,7 @@ impl<'m> SetPlan<'m> {
             wanted,
             unwanted,
         }));
-        let answer = session.call(call).await.map_err(of_old_server)?;
+        let answer = session.call(call).await?;
         if !(count.min(1)..=count).contains(&answer.differences.len()) {
             return Err(CliError::no_result());
         }
@@ -368,16 +355,4 @@ impl Change<'_> {
     pub(super) fn subject(&self) -> String {
         format!("{} {}", kind_name(self.kind), self.name)
     }
-}
-
-/// Whether it is a department with values that an older server drops.
-fn has_policy(object: &Object) -> bool {
-    let Some(Message::Department(department)) = &object.object else {
-        return false;
-    };
-    department
-        .limits
-        .iter()
-        .flat_map(|limits| &limits.policy)
-        .any(|policy| *policy != Default::default())
 }

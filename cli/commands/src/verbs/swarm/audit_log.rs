@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read};
 
 use chancery_admin_client::error::CliError;
+use chancery_admin_client::input::utf_8;
 use chancery_api::chancery::swarm::v1::LiveIdentity;
 use serde_json::Value;
 
@@ -33,24 +34,20 @@ pub(super) enum Event {
 
 /// A log that is being read.
 pub(super) struct Log<'a> {
-    reader: BufReader<&'a mut dyn Read>,
+    reader: BufReader<Box<dyn Read + 'a>>,
     path: &'a str,
 }
 
 impl<'a> Log<'a> {
     /// Checks that the log is text that can be read. `path` names it in errors.
     pub(super) fn new(reader: &'a mut dyn Read, path: &'a str) -> Result<Self, CliError> {
-        let mut reader = BufReader::new(reader);
-        let problem = match reader.fill_buf().map_err(read_failed(path))? {
-            [0x1f, 0x8b, ..] => {
-                "is compressed; use `zcat FILE | chancery swarm tree NAME -auditLog -`"
-            }
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
-                "is UTF-16; convert it with `iconv -f UTF-16 -t UTF-8`"
-            }
-            _ => return Ok(Self { reader, path }),
-        };
-        Err(CliError::Message(format!("{path} {problem}")))
+        let mut reader = BufReader::new(utf_8::reader(reader).map_err(read_failed(path))?);
+        match reader.fill_buf().map_err(read_failed(path))? {
+            [0x1f, 0x8b, ..] => Err(CliError::Message(format!(
+                "{path} is compressed; use `zcat FILE | chancery swarm tree NAME -auditLog -`"
+            ))),
+            _ => Ok(Self { reader, path }),
+        }
     }
 
     /// The next event; `None` at the end.
@@ -282,9 +279,15 @@ mod tests {
     }
 
     #[test]
-    fn new_compressed_or_utf_16_log_names_the_cause() {
+    fn new_compressed_log_names_the_cause() {
         assert!(events(b"\x1f\x8b\x08").unwrap_err().contains("zcat"));
-        assert!(events(b"\xff\xfe2\0").unwrap_err().contains("UTF-16"));
+    }
+
+    #[test]
+    fn next_event_log_in_utf_16_has_the_same_events() {
+        let marked = format!("\u{feff}{JSON}\r\n");
+        let log = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(events(&log), Ok(vec![minted()]));
     }
 
     proptest! {

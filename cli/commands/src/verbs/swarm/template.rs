@@ -149,29 +149,6 @@ impl Fields {
             scopes: scopes(&self.user_scope).unwrap_or(before.scopes),
         })
     }
-
-    /// Fails if the server has ignored a flag that it does not know.
-    fn check_applied(&self, swarm: &Swarm) -> Result<(), CliError> {
-        let saved = template_of(swarm)?;
-        let ignored = if self.require_bound_proofs == Some(true) && !saved.require_bound_proofs() {
-            "-requireBoundProofs"
-        } else if saved.users.is_none()
-            && self
-                .users(None)
-                .is_some_and(|users| users != Users::default())
-        {
-            "-userIssuer"
-        } else if self.user_claim.is_some() && saved.users.iter().any(|users| users.claim.is_none())
-        {
-            "-userClaim"
-        } else {
-            return Ok(());
-        };
-        Err(CliError::Message(format!(
-            "the swarm was saved without {ignored}, which this server does not know; upgrade all servers, then set it \
-             with `chancery swarm update`"
-        )))
-    }
 }
 
 impl Create {
@@ -186,8 +163,7 @@ impl Create {
         let swarm = session.call(call).await?;
         print(session, &swarm)?;
         let warning = pretty::inherited_revocations(&swarm.revocations, session.now_unix_s());
-        session.err(&warning)?;
-        self.fields.check_applied(&swarm)
+        session.err(&warning)
     }
 }
 
@@ -210,11 +186,7 @@ impl Update {
             match session.call(call).await {
                 Err(CliError::Refused(status))
                     if status.code() == Code::Aborted && attempts < UPDATE_ATTEMPTS => {}
-                updated => {
-                    let swarm = updated?;
-                    print(session, &swarm)?;
-                    return self.fields.check_applied(&swarm);
-                }
+                updated => return print(session, &updated?),
             }
         }
     }

@@ -20,7 +20,7 @@ use chancery_platform::Platforms;
 use chancery_sign_in::Verifier;
 use chancery_swarm_services::SwarmsService;
 use chancery_web::federation::Federation;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 const NAME_CHARS_MAX: usize = 127;
 const SETS_PER_PAGE: usize = 1_000;
@@ -63,10 +63,15 @@ fn check_name(sight: &Sight, name: &str) -> Result<(), Status> {
         )));
     }
     sight.has_name(name).then_some(()).ok_or_else(|| {
-        Status::permission_denied(format!(
-            "set {name} is not one of your department's; its name must be that of the department, or begin with \
-             it and a dot"
-        ))
+        let problem = api::Problem {
+            field: "set".to_owned(),
+            message: format!(
+                "set {name} is not one of your department's; its name must be that of the department, or begin with \
+                 it and a dot"
+            ),
+            ..api::Problem::default()
+        };
+        problem.into_status(Code::PermissionDenied)
     })
 }
 
