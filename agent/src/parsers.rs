@@ -4,7 +4,6 @@ use std::path::Path;
 
 use chancery_config::spire::Source;
 
-pub use crate::cli::exec::hangup::has_trap;
 use crate::config::{Config, Overrides, spire};
 use crate::workload::sds;
 

@@ -4,7 +4,7 @@ mod admin;
 mod api;
 mod config_flags;
 mod debug_bundle;
-pub(crate) mod exec;
+mod exec;
 mod explain;
 mod healthcheck;
 mod join;

@@ -17,6 +17,8 @@ use workload_api::{Pair, WorkloadApi};
 /// drops a signal that arrives while it handles the same one.
 const LISTENER: &str = "say() { if [ \"$notified\" ]; then notified=; echo notified; fi; }; \
     trap notified=1 HUP USR1; trap 'say; exit 9' TERM; echo ready; while :; do say; sleep 0.02; done";
+/// The flags for a script that reloads in a trap for SIGHUP.
+const HANGUP: [&str; 2] = ["-signal", "HUP"];
 /// Time limit for each line.
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -206,7 +208,7 @@ async fn exec_without_the_requested_identity_does_not_start_the_command() -> any
 async fn exec_forwards_signals_and_sends_one_for_each_renewal() -> anyhow::Result<()> {
     let mut host = Host::new()?;
     host.api.renew()?;
-    let mut running = host.start(&[], LISTENER)?;
+    let mut running = host.start(&HANGUP, LISTENER)?;
     running.prints("ready")?;
     running.signal(rustix::process::Signal::USR1)?;
     running.prints("notified")?;
@@ -241,6 +243,20 @@ async fn exec_forwards_signals_and_sends_one_for_each_renewal() -> anyhow::Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exec_script_with_a_trap_gets_no_default_signal_and_a_warning() -> anyhow::Result<()> {
+    let mut host = Host::new()?;
+    host.api.renew()?;
+    let mut running = host.start(&[], LISTENER)?;
+    running.prints("ready")?;
+    host.api.renew()?;
+    running.says("a shell script with a trap needs -signal HUP")?;
+    running.signal(rustix::process::Signal::TERM)?;
+    ensure!(running.exit_code()? == 9);
+    ensure!(running.stdout.next()?.is_none(), "it was notified");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exec_renewal_during_the_start_is_signalled_once_the_command_handles_it()
 -> anyhow::Result<()> {
     let mut host = Host::new()?;
@@ -248,7 +264,7 @@ async fn exec_renewal_during_the_start_is_signalled_once_the_command_handles_it(
     let go = host.dir.path().join("go");
     // Bash catches SIGHUP only after `trap`.
     let script = format!("echo starting; until [ -e {go:?} ]; do sleep 0.02; done; {LISTENER}");
-    let mut running = host.start(&[], &script)?;
+    let mut running = host.start(&HANGUP, &script)?;
     running.prints("starting")?;
     host.api.renew()?;
     running.says("signal 1 is not sent until")?;
@@ -303,7 +319,7 @@ async fn exec_as_process_1_reaps_orphans() -> anyhow::Result<()> {
 async fn exec_during_renewals_never_mixes_keys_and_certificates() -> anyhow::Result<()> {
     let mut host = Host::new()?;
     let mut pairs = vec![host.api.renew()?];
-    let mut running = host.start(&[], LISTENER)?;
+    let mut running = host.start(&HANGUP, LISTENER)?;
     running.prints("ready")?;
     let is_over = AtomicBool::new(false);
     let files = host.files();
@@ -336,7 +352,7 @@ async fn exec_during_renewals_never_mixes_keys_and_certificates() -> anyhow::Res
 async fn exec_while_the_agent_restarts_keeps_the_files_and_reconnects() -> anyhow::Result<()> {
     let mut host = Host::new()?;
     let pair = host.api.renew()?;
-    let mut running = host.start(&[], LISTENER)?;
+    let mut running = host.start(&HANGUP, LISTENER)?;
     running.prints("ready")?;
     host.api.stop().await?;
     running.says("keeping the current files: ")?;

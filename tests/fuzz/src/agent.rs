@@ -196,16 +196,9 @@ pub fn docker_workload(data: &[u8]) {
     }
 }
 
-/// A configuration of spiffe-helper becomes arguments that a program can have. Read as a shell
-/// script, the same text has no trap once it is commented out.
+/// A configuration of spiffe-helper becomes arguments that a program can have.
 pub fn helper_config(data: &[u8]) {
     let Ok(text) = from_utf8(data) else { return };
-    if parsers::has_trap(text) {
-        assert!(!parsers::has_trap(&format!(
-            "#{}",
-            text.replace('\n', "\n#")
-        )));
-    }
     if let Ok(words) = parsers::helper_config(text) {
         assert_eq!(words[..2], ["chancery-agent", "exec"]);
         assert!(words.iter().all(|word| !word.contains('\0')));

@@ -20,28 +20,22 @@ javac App.java
 printf '#!/bin/sh\nexec "$@"\n' >wrapper
 printf '#!/bin/sh\ntrap reload HUP\nexec "$@"\n' >trapping-wrapper
 printf '#!/bin/sh\ntrap "echo reloaded" 1\necho started\nwhile :; do sleep 0.1; done\n' >bin/listener
-printf '#!/bin/sh\ntrap "echo reloaded" HUP\n"$@"\n' >foreground
-printf '#!/bin/sh\n"$@" &\ntrap "kill -HUP $!" HUP\nwait\n' >forwarding
-printf '#!/bin/sh\n"$@" &\ntrap "kill -HUP $!" HUP\nuntil wait; do :; done\n' >forwarding-loop
-chmod +x forwarding forwarding-loop foreground wrapper trapping-wrapper bin/listener
+printf '#!/bin/sh\n"$@" &\ntrap "kill -HUP $!" HUP\nuntil wait; do :; done\n' >forwarding
+chmod +x forwarding wrapper trapping-wrapper bin/listener
 
 start 'ended after the signal.*-restart or -reload' -signal HUP -- java App
 warning='is not sent.*-restart or -reload'
-for wrapper in env ./wrapper ./trapping-wrapper ./forwarding ./forwarding-loop; do
+for wrapper in env ./wrapper ./trapping-wrapper ./forwarding; do
     start "$warning" -- "$wrapper" java App
     start "$warning" -- "$wrapper" ./program
 done
-start "$warning" -- bash -c 'trap "echo cleaned" EXIT; echo started; while :; do sleep 0.1; done'
-start "$warning" -- sh -c 'trap "echo cleaned; exit" HUP INT TERM; echo started; while :; do sleep 0.1; done'
-start 'reaches only the script.*-restart or -reload' -- ./foreground ./program reload
+start "$warning" -- listener
 start "$warning" -- timeout 1h ./program
-start "$warning" -- ./forwarding-loop sh -c 'echo started; exec tail -f /dev/null'
-start reloaded -- ./forwarding-loop listener
 start reloaded -- ./program reload
 start reloaded -- ./wrapper ./program reload
-start reloaded -signal HUP -- ./trapping-wrapper ./program reload
-start reloaded -- listener
-start reloaded -- sh -c 'exec bin/listener'
+start reloaded -- ./trapping-wrapper ./program reload
+start reloaded -signal HUP -- listener
+start reloaded -signal HUP -- ./forwarding ./program reload
 
 for n in "${!pids[@]}"; do prints "$n" started; done
 chancery entry update -entryID web -parentID "$1" -spiffeID spiffe://example.org/web -selector "unix:uid:$(id -u)" -dns web.example.org

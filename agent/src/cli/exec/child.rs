@@ -6,6 +6,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use tokio::time::Instant;
 
@@ -38,15 +39,6 @@ enum State {
     End,
 }
 
-/// What a script seems to do with SIGHUP.
-#[derive(Clone, Copy)]
-enum Trap {
-    /// The command has started with the signal ignored.
-    Absent,
-    Reloads,
-    Forwards,
-}
-
 /// The running command. It is killed if this value is dropped first.
 pub(super) struct Child {
     process: tokio::process::Child,
@@ -60,8 +52,8 @@ pub(super) struct Child {
     has_warned: bool,
     /// When the last renewal signal was sent.
     signalled_at: Option<Instant>,
-    /// `None` if the user has chosen what happens at a renewal.
-    trap: Option<Trap>,
+    /// The user has not chosen what happens at a renewal, so the command started with SIGHUP ignored.
+    has_default_signal: bool,
     /// The command started in a terminal, with SIGHUP ignored.
     ignores_terminal: bool,
 }
@@ -73,14 +65,8 @@ impl Child {
         has_default_signal: bool,
     ) -> io::Result<Self> {
         let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-        let ignores_hangup = has_default_signal && !hangup::is_trapped_by(command);
-        let trap = has_default_signal.then(|| match ignores_hangup {
-            true => Trap::Absent,
-            false if hangup::is_forwarded_by(command) => Trap::Forwards,
-            false => Trap::Reloads,
-        });
         let mut command = tokio::process::Command::new(program);
-        if ignores_hangup {
+        if has_default_signal {
             hangup::ignore_in(&mut command);
         }
         command.args(arguments).envs(variables.clone());
@@ -92,21 +78,20 @@ impl Child {
             pending: None,
             has_warned: false,
             signalled_at: None,
-            trap,
-            ignores_terminal: ignores_hangup && terminal().is_some(),
+            has_default_signal,
+            ignores_terminal: has_default_signal && terminal().is_some(),
         })
     }
 
     /// Waits until the command ends, and sends a pending signal once it has a handler. Cancel safe.
     pub(super) async fn exited(&mut self) -> io::Result<Exit> {
-        let mut pause = CHECK_PAUSE;
+        let mut backoff = Backoff::new(CHECK_PAUSE, CHECK_PAUSE_MAX);
         while self.pending.is_some() && matches!(self.state, State::Run) {
-            let ended = tokio::time::timeout(pause, self.process.wait()).await;
+            let ended = tokio::time::timeout(backoff.next(1.0), self.process.wait()).await;
             if ended.is_ok() {
                 break;
             }
             self.send_pending();
-            pause = (pause * 2).min(CHECK_PAUSE_MAX);
         }
         let code = exit_code(self.wait_for_all().await?);
         let is_soon = |at: Instant| at.elapsed() < SIGNAL_EFFECT_TIME;
@@ -174,13 +159,7 @@ impl Child {
         let (Some(signal), Some(pid)) = (self.pending.take(), self.pid()) else {
             return;
         };
-        // A script without a program below it may forward the signal to a daemon.
-        let forwards = match self.trap {
-            Some(Trap::Forwards) => descendants::is_wrapper(pid),
-            Some(Trap::Absent) => descendants::is_forwarder(pid),
-            Some(Trap::Reloads) | None => false,
-        };
-        let is_unprotected = matches!(self.trap, Some(Trap::Forwards | Trap::Reloads));
+        let forwards = self.has_default_signal && descendants::is_forwarder(pid);
         match handles(pid, signal) {
             Ok(true) if forwards && !descendants::can_reload(pid) => {
                 self.pending = Some(signal);
@@ -189,16 +168,7 @@ impl Child {
                     "is not sent because it could end the program behind the command",
                 );
             }
-            Ok(true) if is_unprotected && hangup::is_java_or_go(pid) => {
-                self.warn(
-                    signal,
-                    "is not sent because it ends most Java and Go programs",
-                );
-            }
             Ok(true) => {
-                if matches!(self.trap, Some(Trap::Reloads)) && descendants::is_wrapper(pid) {
-                    self.warn(signal, "reaches only the script, not its programs");
-                }
                 self.signalled_at = Some(Instant::now());
                 self.send(signal);
             }
@@ -218,7 +188,7 @@ impl Child {
             log(&format!(
                 "the files were renewed; signal {number} {why}. The command may keep its old \
                  SVID until that expires: use -restart or -reload, -signal NAME if it reloads on a signal \
-                 (also for HUP), or -signal none if it rereads the files by itself"
+                 (a shell script with a trap needs -signal HUP), or -signal none if it rereads the files by itself"
             ));
         }
     }

@@ -72,14 +72,6 @@ pub(super) fn add(command: Option<Pid>, list: &mut Vec<Descendant>) {
     }
 }
 
-/// Whether the command is a shell that has started another program than `sleep`.
-pub(super) fn is_wrapper(command: Pid) -> bool {
-    let mut below = Vec::new();
-    add(Some(command), &mut below);
-    let is_program = |pid| [runs(pid, &SHELLS), runs(pid, &["sleep"])] == [Some(false); 2];
-    runs(command, &SHELLS) == Some(true) && below.iter().any(|child| is_program(child.pid))
-}
-
 /// Whether the command is a program that handles signals only to forward them.
 pub(super) fn is_forwarder(command: Pid) -> bool {
     runs(command, &["sudo", "timeout"]) == Some(true)

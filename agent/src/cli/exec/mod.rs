@@ -18,7 +18,7 @@ mod child;
 mod descendants;
 mod folder;
 mod formats;
-pub(crate) mod hangup;
+mod hangup;
 mod health;
 mod init;
 mod pkcs12;

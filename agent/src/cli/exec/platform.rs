@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use chancery_api::workload as api;
+use chancery_base::backoff::Backoff;
 use chancery_base::environment;
 use chancery_client::credentials::{self, WorkloadKeyType};
 use chancery_client::workload::Svid;
@@ -25,7 +26,8 @@ use crate::clock::sleep_unless_clock_steps;
 
 /// A server may wait 5 s for the platform's keys, and 10 s in its queue.
 const REQUEST_LIMIT: Duration = Duration::from_secs(20);
-/// The pause after a failure doubles up to this.
+/// Range of the pause after a failure.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The trust bundle arrives only with an SVID, and `chancery rotate` gives jobs this long to fetch a new root.
 const RENEWAL_PAUSE_MAX: Duration = Duration::from_secs(30 * 60);
@@ -113,21 +115,21 @@ impl PlatformFlags {
             first_id: OnceLock::new(),
             formats: formats.clone(),
         });
-        let state = (platform, Duration::ZERO, 0_u32, false);
-        let parts = stream::unfold(state, async |(platform, pause, failures, has_files)| {
+        let backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
+        let state = (platform, Duration::ZERO, backoff, false);
+        let parts = stream::unfold(state, async |(platform, pause, mut backoff, has_files)| {
             sleep_unless_clock_steps(pause).await;
             Some(match platform.fetch().await {
                 Ok(part) => {
                     let pause = renewal_pause(part.expires_at.saturating_sub(environment::now()));
-                    (Ok(part), (platform, pause, 0, true))
+                    backoff.reset();
+                    (Ok(part), (platform, pause, backoff, true))
                 }
                 // Once the command runs, a refusal may end: the next token is newer, or a lock is lifted.
                 Err(mut failure) => {
                     failure.is_final &= !has_files;
-                    let pause = RETRY_PAUSE_MAX.min(Duration::from_secs(1 << failures.min(8)));
-                    let pause = pause.mul_f64(0.5 + environment::fraction() / 2.0);
-                    let failures = failures.saturating_add(1);
-                    (Err(failure), (platform, pause, failures, has_files))
+                    let pause = backoff.next(0.5 + environment::fraction() / 2.0);
+                    (Err(failure), (platform, pause, backoff, has_files))
                 }
             })
         });
@@ -217,7 +219,7 @@ impl Platform {
             self.first_id.get_or_init(|| issued.spiffe_id.clone());
             return Ok(issued);
         }
-        // A response without a description is from a proxy, or from a node that is not upgraded yet.
+        // A response without a description is from a proxy.
         let error: Value = serde_json::from_slice(&body).unwrap_or_default();
         let why = error["error_description"].as_str();
         Err(Failure {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use chancery_base::backoff::Backoff;
 use chancery_base::service_manager::ServiceManager;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tokio::process::Command;
@@ -68,12 +69,12 @@ impl Action {
 async fn run_after_renewals(action: Action, renewed: Arc<Notify>, manager: Option<ServiceManager>) {
     loop {
         renewed.notified().await;
-        let mut pause = RETRY_PAUSE;
+        let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
         while let Err(error) = action.run().await {
+            let pause = backoff.next(1.0);
             log(&format!("{error:#}; trying again in {pause:?}"));
             show(manager.as_ref(), &format!("Cannot reload: {error:#}"));
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
         }
         show(manager.as_ref(), RUNNING);
     }
