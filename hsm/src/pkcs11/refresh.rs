@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use chancery_base::backoff::Backoff;
 use chancery_base::environment;
 
 use super::gate::{PAUSE, RestartOutcome};
@@ -36,12 +37,12 @@ pub(super) enum Subject {
 }
 
 impl Subject {
-    /// The first and the longest wait. They are shorter if signing has stopped.
-    fn waits(self) -> (Duration, Duration) {
+    /// The waits between refreshes. They are shorter if signing has stopped.
+    fn waits(self) -> Backoff {
         match self {
-            Self::Key(_) | Self::Creation => (WAIT_MIN, WAIT_MAX),
-            Self::Device => (PAUSE, Duration::from_secs(30)),
-            Self::MissingToken => (PAUSE, WAIT_MIN),
+            Self::Key(_) | Self::Creation => Backoff::new(WAIT_MIN, WAIT_MAX),
+            Self::Device => Backoff::new(PAUSE, Duration::from_secs(30)),
+            Self::MissingToken => Backoff::new(PAUSE, WAIT_MIN),
         }
     }
 }
@@ -49,8 +50,8 @@ impl Subject {
 /// Refreshes that have not helped yet.
 #[derive(Debug, Default)]
 pub(super) struct Refreshes {
-    /// The earliest time of the next one, and the wait that ends then.
-    next: Mutex<BTreeMap<Subject, (Instant, Duration)>>,
+    /// The earliest time of the next one, and the waits after it.
+    next: Mutex<BTreeMap<Subject, (Instant, Backoff)>>,
 }
 
 /// Refreshes the module, unless that has happened since `generation`. Returns whether the module is
@@ -103,13 +104,13 @@ impl Refreshes {
         let mut next = lock(&self.next);
         // Forget subjects without a recent refresh, so that their wait starts again.
         next.retain(|_, (at, _)| now < *at + WAIT_MAX);
-        let wait = match next.get(&subject) {
+        let mut waits = match next.get(&subject) {
             Some((at, _)) if now < *at => return false,
-            Some((_, wait)) => subject.waits().1.min(*wait * 2),
+            Some((_, waits)) => waits.clone(),
             None if next.len() >= SUBJECTS_MAX => return false,
-            None => subject.waits().0,
+            None => subject.waits(),
         };
-        next.insert(subject, (now + wait, wait));
+        next.insert(subject, (now + waits.next(1.0), waits));
         true
     }
 }

@@ -13,6 +13,8 @@ use chancery_api::chancery::workload::v1::revocations_client::RevocationsClient;
 use chancery_api::chancery::workload::v1::{CreateProofTokenRequest, CreateProofTokenResponse};
 use chancery_api::workload as api;
 use chancery_api::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
+use chancery_base::backoff::Backoff;
+use chancery_base::environment;
 use chancery_identity::DerError;
 use chancery_identity::bundle::split_certificates;
 use chancery_identity::id::{IdError, SpiffeId};
@@ -24,8 +26,6 @@ use tokio::time::Sleep;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Response, Status, Streaming};
 use zeroize::Zeroizing;
-
-use chancery_base::environment;
 
 /// Range of the pause after the first failure; it doubles up to the maximum.
 const RETRY_PAUSE_FIRST: Duration = Duration::from_millis(100);
@@ -281,7 +281,7 @@ pub struct Updates<T = api::X509svidResponse> {
     stream: Option<Streaming<T>>,
     pause: Option<Pin<Box<Sleep>>>,
     /// Failures since the last response.
-    failures: u32,
+    backoff: Backoff,
 }
 
 type Opening<T> = Pin<Box<dyn Future<Output = Result<Response<Streaming<T>>, Status>> + Send>>;
@@ -323,7 +323,7 @@ impl<T> Updates<T> {
             open,
             stream: None,
             pause: None,
-            failures: 0,
+            backoff: Backoff::new(RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX),
         }
     }
 
@@ -339,12 +339,11 @@ impl<T> Updates<T> {
         }
         let answer = self.next_response().await;
         match &answer {
-            Ok(_) => self.failures = 0,
+            Ok(_) => self.backoff.reset(),
             Err(_) => {
                 self.stream = None;
-                let pause = retry_pause_max(self.failures).mul_f64(environment::fraction());
+                let pause = self.backoff.next(environment::fraction());
                 self.pause = Some(Box::pin(tokio::time::sleep(pause)));
-                self.failures = self.failures.saturating_add(1);
             }
         }
         answer
@@ -360,13 +359,6 @@ impl<T> Updates<T> {
         };
         stream.message().await?.ok_or(ClientError::Ended)
     }
-}
-
-/// Each pause is a random part of this range.
-fn retry_pause_max(failures: u32) -> Duration {
-    RETRY_PAUSE_FIRST
-        .saturating_mul(1 << failures.min(10))
-        .min(RETRY_PAUSE_MAX)
 }
 
 /// An X.509-SVID that was verified against its bundle.
@@ -427,15 +419,6 @@ impl Svid {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn retry_pause_doubles_up_to_its_maximum() {
-        assert_eq!(retry_pause_max(0), RETRY_PAUSE_FIRST);
-        assert_eq!(retry_pause_max(3), RETRY_PAUSE_FIRST * 8);
-        for failures in [6, 10, 11, 32, u32::MAX] {
-            assert_eq!(retry_pause_max(failures), RETRY_PAUSE_MAX);
-        }
-    }
 
     #[test]
     fn socket_parse_accepts_the_forms_of_the_standard() {

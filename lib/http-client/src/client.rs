@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_base::environment;
 use rustls::ClientConfig;
 use tokio::sync::{OnceCell, Semaphore};
@@ -16,6 +17,7 @@ use crate::{Error, ErrorKind, Proxy, Request, Response, Roots, Route, Tls, excha
 const REDIRECTS_MAX: usize = 10;
 /// The longest pause before the first retry. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(16);
 
 /// An HTTP client. Its clones share the limit of concurrent requests, and the times until which
 /// servers have asked for no requests.
@@ -152,13 +154,14 @@ impl Client {
 
     async fn repeat(&self, request: &Request, deadline: Instant) -> Result<Response, ErrorKind> {
         let mut attempts = 0;
+        let mut backoff = Backoff::new(FIRST_PAUSE, PAUSE_MAX);
         loop {
             let outcome = self.attempt(request, deadline).await;
             attempts += 1;
-            let backoff = FIRST_PAUSE * (1 << (attempts - 1).min(6));
-            let backoff = backoff.mul_f64(0.5 + environment::fraction() / 2.0);
             let asked = outcome.as_ref().err().and_then(ErrorKind::retry_after);
-            let pause = backoff.max(asked.unwrap_or_default());
+            let pause = backoff
+                .next(0.5 + environment::fraction() / 2.0)
+                .max(asked.unwrap_or_default());
             let can_retry = attempts < self.0.attempts && can_wait(pause, deadline);
             if !can_retry || !is_worth_retrying(request, &outcome) {
                 return outcome;

@@ -6,13 +6,10 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, Method, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body as _, Incoming};
-use hyper::client::conn::http1;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioExecutor;
 use rustls::ClientConfig;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::task::JoinSet;
 use url::Position;
 
 use crate::error::is_end_of_stream;
@@ -21,25 +18,6 @@ use crate::{ErrorKind, Request, Response, Route};
 
 /// Sent with every request. Some firewalls block requests without one.
 pub const USER_AGENT: &str = concat!("chancery/", env!("CARGO_PKG_VERSION"));
-
-/// Sends a request once over a connection that the caller has opened. The caller limits the time.
-///
-/// # Errors
-/// [`ErrorKind`].
-pub async fn send_over(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    request: http::Request<Bytes>,
-    bytes_max: usize,
-) -> Result<Response, ErrorKind> {
-    let failed = |error: hyper::Error| ErrorKind::of(&error, false);
-    let handshake = http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = handshake.map_err(failed)?;
-    // Aborted when this function returns.
-    let mut driver = JoinSet::new();
-    driver.spawn(connection);
-    let response = sender.send_request(with_defaults(request)).await;
-    read(response.map_err(failed)?, bytes_max).await
-}
 
 pub(crate) async fn send(
     request: &Request,

@@ -11,7 +11,6 @@
 //! | `throttle` | reads and remembers `Retry-After` |
 //! | `tls` | [`Tls`] and [`Roots`]: which servers are trusted |
 //! | `error`, `tls_failure` | [`Error`]: what went wrong, in an operator's words |
-//! | [`one_request`] | the functions that `chancery-client` offers as `http_client` |
 //!
 //! The client speaks HTTP/1.1 and keeps no idle connections. A request that is not safe to repeat
 //! therefore never fails because the server has just closed one.
@@ -19,7 +18,6 @@
 mod client;
 mod error;
 mod exchange;
-pub mod one_request;
 mod proxy;
 mod request;
 mod route;
@@ -29,7 +27,7 @@ mod tls_failure;
 
 pub use self::client::{Builder, Client};
 pub use self::error::{Error, ErrorKind};
-pub use self::exchange::{USER_AGENT, send_over};
+pub use self::exchange::USER_AGENT;
 pub use self::proxy::{Proxy, ProxyError};
 pub use self::request::Request;
 pub use self::route::Route;

@@ -44,20 +44,6 @@ impl Roots {
             certificates,
         })
     }
-
-    /// The roots as rustls keeps them.
-    pub fn into_store(self) -> RootCertStore {
-        self.store
-    }
-}
-
-impl From<RootCertStore> for Roots {
-    fn from(store: RootCertStore) -> Self {
-        Self {
-            store,
-            certificates: Vec::new(),
-        }
-    }
 }
 
 /// Builds the TLS configuration of a client.

@@ -1,7 +1,8 @@
 //! `migrate config`, and `run` and `validate` for SPIRE's files.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::Read as _;
+use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use chancery_admin_client::Host;
@@ -115,11 +116,11 @@ impl ServerConf {
         );
         let given = Vec::from_iter(flags.iter().map(|(key, _)| *key));
         migrate::validate(&text, &given, |path| {
-            std::fs::read_to_string(path).map_err(|error| match error.kind() {
+            match Path::new(path).try_exists() {
                 // As Go writes it.
-                io::ErrorKind::NotFound => format!("open {path}: no such file or directory"),
-                _ => format!("open {path}: {error}"),
-            })
+                Ok(false) => Err(format!("open {path}: no such file or directory")),
+                _ => read_text(Path::new(path)).map_err(|why| format!("{path} {why}")),
+            }
         })?;
         Ok(Some(Self {
             origin,

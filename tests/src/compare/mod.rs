@@ -124,7 +124,7 @@ fn check_programs(folder: &Path) -> anyhow::Result<()> {
 fn other_programs(folder: &Path) -> anyhow::Result<PathBuf> {
     ensure!(
         folder.join("chancery").is_file(),
-        "{} has no program `chancery`; set OTHER_BIN_DIR or --other to a folder such as `scripts/bin-dir dist` prints",
+        "{} has no program `chancery`; set OTHER_BIN_DIR or --other to a folder such as `scripts/bin-dir` prints",
         folder.display()
     );
     Ok(std::path::absolute(folder)?)

@@ -68,6 +68,8 @@ archive() {
     at 1 audit checkpoints >>kept
     at 1 audit archive copy
     prints '^OK' chancery audit verify copy -checkpoints kept
+    iconv -f UTF-8 -t UTF-16 kept >kept-utf-16
+    prints '^OK' chancery audit verify copy -checkpoints kept-utf-16
     prints 'on node 3' chancery audit trace svid/svid.pem -dir copy
     prints 'node 3.* this copy lacks' chancery audit search -dir copy/*/node-1 -event none
     cp -r copy twice

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_conditions::catalogue::agent::AGENT_DISPLACED;
 use tokio::time::Instant;
 
 /// Attestations that follow at once: a repeated call of this agent can replace its SVID too.
 const AT_ONCE: u32 = 2;
-/// The pause doubles up to two to this power, in seconds.
-const DOUBLINGS_MAX: u32 = 7;
+/// The pause doubles with each attestation.
+const PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(128));
 /// After this time without another one, attestations are no longer counted.
 const WINDOW: Duration = Duration::from_secs(5 * 60);
 
@@ -36,7 +37,7 @@ impl Displacements {
             self.count + 1
         );
         AGENT_DISPLACED.note_for(WINDOW, "", cause);
-        let pause = Duration::from_secs(1 << self.count.min(DOUBLINGS_MAX));
+        let pause = PAUSES.doubled(self.count);
         now >= *self.pause_until.get_or_insert(now + pause)
     }
 

@@ -1,7 +1,7 @@
 //! `audit verify`.
 
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{BufReader, Read};
 use std::path::PathBuf;
 
 use chancery_audit_log::Timestamp;
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::source::directories;
 use crate::error::CliError;
 use crate::host::Host;
+use crate::input::utf_8;
 use crate::session::Format;
 use crate::{output, text};
 
@@ -45,13 +46,13 @@ impl Verify {
         let mut kept = Kept::default();
         for name in &self.checkpoints {
             let read = match name.as_str() {
-                "-" => kept.read(&mut BufReader::new(&mut *host.stdin), "standard input"),
+                "-" => read_checkpoints(&mut kept, &mut *host.stdin, "standard input"),
                 path => {
                     let file = File::open(path).map_err(|source| CliError::File {
                         path: path.into(),
                         source,
                     })?;
-                    kept.read(&mut BufReader::new(file), path)
+                    read_checkpoints(&mut kept, file, path)
                 }
             };
             read.map_err(CliError::Message)?;
@@ -168,4 +169,9 @@ fn as_json(report: &Report) -> Value {
         "problems": findings(&report.problems),
         "warnings": findings(&report.warnings),
     })
+}
+
+fn read_checkpoints(kept: &mut Kept, file: impl Read, name: &str) -> Result<usize, String> {
+    let text = utf_8::reader(file).map_err(|error| format!("cannot read {name}: {error}"))?;
+    kept.read(&mut BufReader::new(text), name)
 }

@@ -293,9 +293,8 @@ fn read_checkpoints_as_people_save_them_gives_the_same_or_names_the_cause() {
     ] {
         assert_eq!(read(saved.as_bytes()), Ok(1), "{saved:.300}");
     }
-    let utf_16: Vec<_> = note.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (bytes, cause) in [
-        (&utf_16[..], "kept.txt is UTF-16"),
+        (&b"\x1f\x8b"[..], "kept.txt is compressed"),
         (b"", "kept.txt has no checkpoints"),
         (
             note.replace('\u{2014}', "?").as_bytes(),

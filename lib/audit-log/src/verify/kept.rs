@@ -42,21 +42,15 @@ struct Fields {
 }
 
 impl Kept {
-    /// Adds the checkpoints in a file: notes, and JSON lines of `chancery audit`. Other text is
+    /// Adds the checkpoints in UTF-8 text: notes, and JSON lines of `chancery audit`. Other text is
     /// ignored. `name` names the file in errors. Returns how many it has.
     ///
     /// # Errors
     /// The file cannot be read, has no checkpoint, or has a damaged one.
     pub fn read(&mut self, reader: &mut dyn BufRead, name: &str) -> Result<usize, String> {
         let failed = |error: io::Error| format!("cannot read {name}: {error}");
-        match reader.fill_buf().map_err(failed)? {
-            [0x1f, 0x8b, ..] => return Err(format!("{name} is compressed; unpack it first")),
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, ..] | [0, _, ..] => {
-                return Err(format!(
-                    "{name} is UTF-16; convert it with `iconv -f UTF-16 -t UTF-8`"
-                ));
-            }
-            _ => {}
+        if let [0x1f, 0x8b, ..] = reader.fill_buf().map_err(failed)? {
+            return Err(format!("{name} is compressed; unpack it first"));
         }
         let (mut count, mut bytes) = (0, Vec::new());
         // A note that has begun, and the number of its first line.
@@ -70,6 +64,7 @@ impl Kept {
                 continue;
             }
             let line = String::from_utf8_lossy(&bytes);
+            // Files that were concatenated keep their byte-order marks.
             let line = line.trim_start_matches('\u{feff}').trim();
             let damaged = |number| format!("{name}, line {number}: the checkpoint is damaged");
             if let Some((mut text, first)) = note.take() {

@@ -49,8 +49,7 @@ pub(super) struct Lexer<'t> {
 impl<'t> Lexer<'t> {
     pub(super) fn new(text: &'t str, json: bool) -> Self {
         Self {
-            // Some editors add a byte order mark.
-            rest: text.strip_prefix('\u{feff}').unwrap_or(text),
+            rest: text,
             at: Position { line: 1, column: 1 },
             json,
         }

@@ -9,10 +9,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Item>, HclError> {
         let message = format!("the file is larger than {BYTES_MAX} bytes");
         return Err(error(start, message));
     }
-    let json = text
-        .trim_start_matches('\u{feff}')
-        .trim_start()
-        .starts_with('{');
+    let json = text.trim_start().starts_with('{');
     let mut parser = Parser {
         lexer: Lexer::new(text, json),
         ahead: None,

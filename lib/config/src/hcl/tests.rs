@@ -64,7 +64,7 @@ fn parse_accepts_items_with_and_without_commas_and_line_breaks() {
         "a = 1,\nb = \"x\",\nc {\n  d = true,\n  e = false,\n}\n",
         "# one\na = 1 // two\n/* three\n * lines */ b = \"x\" /**/ c { d = true # four\n e = false }",
         "a = 1\r\nb = \"x\"\r\nc {\r\n\td = true\r\n\te = false\r\n}\r\n",
-        "\u{feff}a=1 b=\"x\" c={d=true e=false}",
+        "a=1 b=\"x\" c={d=true e=false}",
     ] {
         assert_eq!(read(written), expected, "{written}");
     }
