@@ -4,11 +4,33 @@ use chancery_api::google::rpc;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_api::spire::api::types::{self, PermissionDeniedDetails};
 use chancery_client::servers::{is_from_server, is_temporary};
+use chancery_client::suspension::is_suspension;
 use prost::Message as _;
 use tonic::{Code, Status};
 
 /// Type of the error detail with the reason for a refusal.
 const PERMISSION_DENIED_DETAILS: &str = "/spire.api.types.PermissionDeniedDetails";
+
+/// A server's decision not to sign the SVID of an entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DefiniteRefusal {
+    /// The code with which the streams of workloads end.
+    pub(crate) code: Code,
+    pub(crate) message: String,
+    /// The entry's department is suspended.
+    pub(crate) is_suspension: bool,
+}
+
+impl DefiniteRefusal {
+    /// `None` if a retry or another server may succeed.
+    pub(crate) fn of(status: &Status) -> Option<Self> {
+        is_definite(status).then(|| Self {
+            code: code_for_streams(status),
+            message: status.message().to_owned(),
+            is_suspension: is_suspension(status),
+        })
+    }
+}
 
 /// Whether a server has decided not to sign, so that other servers and retries would fail too.
 pub(crate) fn is_definite(status: &Status) -> bool {

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use chancery_client::credentials::Svid;
 use chancery_identity::bundle::Bundle;
 use tokio::sync::{Notify, watch};
-use tonic::Code;
 
 use crate::entry::Entry;
+use crate::refusals::DefiniteRefusal;
 
 /// An entry and its SVID.
 #[derive(Debug, Clone)]
@@ -22,8 +22,8 @@ pub(crate) struct Identity {
     pub(crate) svid: Option<Arc<Svid>>,
     /// The server refused to sign an SVID for this entry and has not signed one since.
     pub(crate) is_refused: bool,
-    /// Code and message of a definite refusal, until the agent may ask again.
-    pub(crate) error: Option<(Code, String)>,
+    /// The server's refusal, until the agent may ask again.
+    pub(crate) error: Option<DefiniteRefusal>,
 }
 
 impl Identity {

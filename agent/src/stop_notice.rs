@@ -14,8 +14,6 @@ pub(crate) async fn send(servers: &Servers) {
     let sent = servers.open(|channel| async move {
         let notice = SubscribeRequest {
             is_stopping: true,
-            // An older node answers with an update.
-            without_bundles: true,
             ..SubscribeRequest::default()
         };
         WatchClient::new(channel)

@@ -52,7 +52,9 @@ impl Explain {
         let explanation = match answer.with_context(|| format!("no answer within {LIMIT:?}"))? {
             Ok(answer) => answer.into_inner(),
             Err(status) if status.code() == Code::Unimplemented => {
-                bail!("this agent cannot explain; upgrade it, or use `chancery explain`")
+                bail!(
+                    "this agent cannot explain: it is SPIRE's agent, or too old; use `chancery explain`"
+                )
             }
             Err(status) => bail!("{}", status.message()),
         };

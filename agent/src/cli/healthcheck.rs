@@ -8,7 +8,9 @@ use chancery_api::chancery::workload::v1::conditions_client::ConditionsClient;
 use chancery_api::grpc::health::v1::HealthCheckRequest;
 use chancery_api::grpc::health::v1::health_check_response::ServingStatus;
 use chancery_api::grpc::health::v1::health_client::HealthClient;
+use chancery_base::release::Release;
 use chancery_base::{environment, printable};
+use chancery_client::version;
 use chancery_client::workload::{self as client, Client, ClientError, Socket};
 use clap::Args;
 use serde_json::{Value, json};
@@ -70,14 +72,9 @@ impl Healthcheck {
         } else {
             conditions.iter().for_each(warn);
         }
-        let problem = checked.context("agent is unhealthy")?;
-        // Version 0.2.0 and older have no conditions.
-        if let Some(problem) = problem.as_ref().filter(|_| conditions.is_empty()) {
-            let _ = writeln!(std::io::stderr(), "Warning: {problem}");
-        }
-        let is_well = problem.is_none() && conditions.is_empty();
+        checked.context("agent is unhealthy")?;
         ensure!(
-            is_well || !self.check,
+            conditions.is_empty() || !self.check,
             "the agent serves workloads, but reports a problem"
         );
         match is_json {
@@ -87,7 +84,7 @@ impl Healthcheck {
     }
 }
 
-/// `None` if the agent cannot be asked, or is of a kind without conditions.
+/// `None` if the agent cannot be asked, or is SPIRE's.
 async fn conditions(socket: &Socket) -> Option<Vec<Condition>> {
     let mut client = ConditionsClient::new(client::connect(socket).await.ok()?);
     let answer = client
@@ -125,18 +122,23 @@ fn as_json(condition: &Condition) -> Value {
     })
 }
 
-/// Asks the agent for its health, and checks that the Workload API serves this process. Returns the
-/// problem of an agent that is healthy but incomplete.
-async fn check(socket: &Socket) -> anyhow::Result<Option<String>> {
+/// Asks the agent for its health, and checks that the Workload API serves this process.
+async fn check(socket: &Socket) -> anyhow::Result<()> {
     let channel = client::connect(socket).await?;
     let mut health = HealthClient::new(channel.clone());
-    let answer = health.check(HealthCheckRequest::default()).await;
-    let problem = match answer {
+    match health.check(HealthCheckRequest::default()).await {
         Ok(answer) => {
+            if version::is_too_old(answer.metadata()) {
+                let _ = writeln!(
+                    std::io::stderr(),
+                    "Warning: the running agent is more than one release older than this command ({}); upgrade and restart it",
+                    Release::CURRENT
+                );
+            }
             let problem = answer.metadata().get(HEALTH_PROBLEM);
-            let problem = problem.and_then(|problem| Some(problem.to_str().ok()?.to_owned()));
-            match (answer.into_inner().status(), problem) {
-                (ServingStatus::Serving, problem) => problem,
+            let problem = problem.and_then(|problem| problem.to_str().ok());
+            match (answer.get_ref().status(), problem) {
+                (ServingStatus::Serving, _) => {}
                 (status, None) => bail!("agent returned status {:?}", status.as_str_name()),
                 (status, Some(problem)) => {
                     bail!(
@@ -147,12 +149,12 @@ async fn check(socket: &Socket) -> anyhow::Result<Option<String>> {
             }
         }
         // Not every agent has a health service.
-        Err(status) if status.code() == Code::Unimplemented => None,
+        Err(status) if status.code() == Code::Unimplemented => {}
         Err(status) => return Err(ClientError::from(status).into()),
-    };
+    }
     // An agent may be healthy and yet unable to attest its callers.
     match Client::from(channel).x509_bundles().await {
-        Ok(_) => Ok(problem),
+        Ok(_) => Ok(()),
         // This process has no identity, or called too often.
         Err(ClientError::Refused(status))
             if matches!(
@@ -160,7 +162,7 @@ async fn check(socket: &Socket) -> anyhow::Result<Option<String>> {
                 Code::PermissionDenied | Code::ResourceExhausted | Code::Unimplemented
             ) =>
         {
-            Ok(problem)
+            Ok(())
         }
         Err(error) => Err(error.into()),
     }

@@ -79,9 +79,7 @@ impl Join {
                     .await;
                 machine.wait = wait;
                 ensure!(
-                    !offer.is_ok_and(
-                        |offer| !offer.cluster_ids.is_empty() && offer.agent_has_name.is_none()
-                    ),
+                    !offer.is_ok_and(|offer| offer.agent_has_name.is_none()),
                     "this host has used this invitation, and was evicted since; {NEW_INVITATION}"
                 );
             }

@@ -7,8 +7,10 @@ use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{SubscribeRequest, Update};
 use chancery_base::backoff::Backoff;
 use chancery_base::environment;
+use chancery_base::release::Release;
 use chancery_client::bundle_change::ReceivedBundles;
 use chancery_client::locks::is_host_locked;
+use chancery_client::servers::cluster::is_server_too_old;
 use chancery_client::servers::{Address, is_from_server};
 use chancery_conditions::catalogue::agent::ENTRY_INVALID;
 use tokio::sync::{mpsc, watch};
@@ -45,6 +47,8 @@ pub(super) struct RegistryFollower {
     cluster_generation: u64,
     /// The bundles as nodes sent them. Changes of bundles refer to these.
     received: ReceivedBundles,
+    /// A server that is too old is reported once.
+    has_warned_of_release: bool,
 }
 
 /// An open stream and its first message.
@@ -52,6 +56,7 @@ struct Stream {
     requests: mpsc::Sender<SubscribeRequest>,
     updates: Streaming<Update>,
     first: Update,
+    is_too_old: bool,
 }
 
 impl RegistryFollower {
@@ -67,6 +72,7 @@ impl RegistryFollower {
             progress,
             resume: SubscribeRequest::default(),
             received: ReceivedBundles::default(),
+            has_warned_of_release: false,
         }
     }
 
@@ -137,7 +143,15 @@ impl RegistryFollower {
             requests,
             mut updates,
             first,
+            is_too_old,
         } = stream;
+        if is_too_old && !std::mem::replace(&mut self.has_warned_of_release, true) {
+            tracing::warn!(
+                %address,
+                agent_release = %Release::CURRENT,
+                "the server is more than one release older than this agent; upgrade the servers"
+            );
+        }
         let mut builder = match &*self.registry.borrow() {
             Some(registry) => RegistryBuilder::of(registry),
             None => RegistryBuilder::default(),
@@ -208,12 +222,14 @@ impl RegistryFollower {
                 agent
                     .servers()
                     .learn_cluster(updates.metadata(), &agent.store);
+                let is_too_old = is_server_too_old(updates.metadata());
                 let mut updates = updates.into_inner();
                 let first = updates.message().await?.ok_or_else(ended)?;
                 Ok(Stream {
                     requests,
                     updates,
                     first,
+                    is_too_old,
                 })
             }
         });

@@ -13,7 +13,7 @@ use chancery_conditions::catalogue::agent::{SVID_REFUSED, SVID_UNUSABLE};
 use chancery_identity::bundle::X509Authority;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::AgentError;
 use super::agent::{Agent, ClusterError, call_failed, record_call};
@@ -23,7 +23,7 @@ use super::registry::Registry;
 use super::signing::{Batch, Sender};
 use crate::acceptance::{Failure, Flaw, Requester, Results};
 use crate::entry::Entry;
-use crate::refusals::{code_for_streams, is_definite};
+use crate::refusals::DefiniteRefusal;
 use crate::snapshot::{Demand, Identity, Snapshot};
 use crate::telemetry::ServerCall;
 
@@ -81,7 +81,7 @@ struct Refusal {
     pauses: Backoff,
     count: u32,
     /// The error for workloads, if the last refusal was definite.
-    error: Option<(Code, String)>,
+    error: Option<DefiniteRefusal>,
 }
 
 impl Refusal {
@@ -240,7 +240,7 @@ impl SvidRenewer {
         );
     }
 
-    fn record_refusal(&mut self, entry: &Arc<Entry>, error: Option<(Code, String)>) {
+    fn record_refusal(&mut self, entry: &Arc<Entry>, error: Option<DefiniteRefusal>) {
         self.issuers.record_failure(&entry.id, error.is_some());
         let refusal = self
             .refusals
@@ -405,8 +405,7 @@ impl SvidRenewer {
             &entry.id,
             format!("the server does not sign {spiffe_id}: {why}"),
         );
-        let error = || (code_for_streams(status), why.to_owned());
-        self.record_refusal(entry, is_definite(status).then(error));
+        self.record_refusal(entry, DefiniteRefusal::of(status));
     }
 
     fn store(&mut self, cached: CachedSvid) {

@@ -13,6 +13,7 @@ use chancery_base::environment;
 use chancery_client::credentials::{self, Svid, WorkloadKeyType};
 use chancery_client::seen::{self, EntryVersion};
 use chancery_client::servers;
+use chancery_client::suspension::SuspendedItems;
 use chancery_identity::pki;
 use rcgen::{KeyPair, PublicKeyData as _};
 use tokio::time::Instant;
@@ -51,6 +52,7 @@ impl Batch {
         response: Response<api::BatchNewX509svidResponse>,
     ) -> Vec<Result<Signed<'_>, Status>> {
         let versions = seen::versions(response.metadata());
+        let suspended = SuspendedItems::read(response.metadata());
         let results = response.into_inner().results.into_iter().zip(&self.0);
         results
             .enumerate()
@@ -58,7 +60,7 @@ impl Batch {
                 Ok(Signed {
                     svid: result
                         .svid
-                        .ok_or_else(|| refusals::of_item(result.status))?,
+                        .ok_or_else(|| suspended.mark(at, refusals::of_item(result.status)))?,
                     key,
                     version: versions.get(at).copied(),
                 })
@@ -216,6 +218,32 @@ mod tests {
         *sender.csrs_until() = Some(Instant::now());
         send().await;
         assert_eq!(*calls.lock().unwrap(), [KEYS, CSRS, CSRS, KEYS, CSRS]);
+    }
+
+    #[tokio::test]
+    async fn read_recognises_a_suspension_by_the_metadata_and_not_by_words() {
+        let batch = batch(WorkloadKeyType::EcP256).await;
+        let refused = api::batch_new_x509svid_response::Result {
+            status: Some(types::Status {
+                code: Code::FailedPrecondition.into(),
+                message: "suspended".into(),
+            }),
+            svid: None,
+        };
+        let mut response = Response::new(api::BatchNewX509svidResponse {
+            results: vec![refused.clone(), refused],
+        });
+        let mut suspension = Status::failed_precondition("");
+        let metadata = suspension.metadata_mut();
+        metadata.insert("chancery-department-limit", 1.into());
+        SuspendedItems::of(&[Ok(()), Err(suspension)]).write(response.metadata_mut());
+        let found: Vec<_> = batch
+            .read(response)
+            .into_iter()
+            .map(|result| refusals::DefiniteRefusal::of(&result.err().unwrap()).unwrap())
+            .map(|refusal| refusal.is_suspension)
+            .collect();
+        assert_eq!(found, [false, true]);
     }
 
     #[tokio::test]

@@ -56,7 +56,7 @@ pub(super) async fn run(revocations: &Revocations, servers: &Servers) {
             Err(_) if logged == code || !is_outage => {}
             Err(_) if code == Some(Code::Unimplemented) => {
                 tracing::warn!(
-                    "the server does not send revocations; upgrade it, or unset watch_revocations"
+                    "the server does not send revocations: it is SPIRE's server, or too old; unset watch_revocations"
                 );
             }
             Err(status) => {

@@ -9,7 +9,7 @@ use chancery_api::chancery::explain::v1::{ExplainProcessRequest, Explanation};
 use chancery_base::{environment, folders};
 use chancery_explain::{Candidate, Obstacle, Ranking};
 use chancery_grpc_service::grpc_service;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::attest::AttestError;
 use super::connections::Connection;
@@ -100,14 +100,15 @@ fn obstacle(snapshot: &Snapshot, identity: &Identity) -> Option<(Obstacle, Strin
         return None;
     }
     Some(match &identity.error {
-        Some((code, why)) => {
-            let obstacle = match code {
-                Code::ResourceExhausted => Obstacle::Quota,
-                _ if why.contains("banned") => Obstacle::Ban,
-                _ if why.contains("suspended") => Obstacle::Suspension,
-                _ => Obstacle::Refusal,
+        Some(refusal) => {
+            let obstacle = match refusal.is_suspension {
+                true => Obstacle::Suspension,
+                false => Obstacle::Refusal,
             };
-            (obstacle, format!("the server refuses its SVID: {why}"))
+            (
+                obstacle,
+                format!("the server refuses its SVID: {}", refusal.message),
+            )
         }
         None if identity.svid.is_some() => (
             Obstacle::Expiry,

@@ -7,6 +7,7 @@ use chancery_api::grpc::health::v1 as api;
 use chancery_api::grpc::health::v1::health_check_response::ServingStatus;
 use chancery_api::grpc::health::v1::health_server::Health;
 use chancery_base::environment;
+use chancery_client::version;
 use chancery_grpc_service::grpc_service;
 use tonic::{Request, Response, Status};
 
@@ -44,6 +45,7 @@ impl Health for HealthService {
         let mut response = Response::new(api::HealthCheckResponse {
             status: status.into(),
         });
+        version::announce(response.metadata_mut());
         if let Some(problem) = snapshot.as_deref().and_then(missing_svids) {
             let problem = problem.parse().map_err(|_| Status::internal("health"))?;
             response.metadata_mut().insert(HEALTH_PROBLEM, problem);

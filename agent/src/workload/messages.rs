@@ -159,8 +159,8 @@ impl StreamKind {
 /// The server's error, if it refuses to sign for each of the identities.
 fn refusal_of_all(identities: &[&Identity]) -> Option<Refusal> {
     let errors: Option<Vec<_>> = identities.iter().map(|i| i.error.as_ref()).collect();
-    let (code, message) = *errors?.first()?;
-    Some(Refusal(*code, message.clone()))
+    let error = *errors?.first()?;
+    Some(Refusal(error.code, error.message.clone()))
 }
 
 fn delegated_svids(snapshot: &Snapshot, identities: &[&Identity]) -> Option<EncodedMessage> {

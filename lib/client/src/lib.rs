@@ -33,11 +33,11 @@ pub mod proxy;
 pub mod seen;
 pub mod servers;
 pub mod state;
+#[doc(hidden)]
+pub mod suspension;
 pub mod tls;
+#[doc(hidden)]
+pub mod version;
 pub mod wire;
 pub mod wit;
 pub mod workload;
-
-// Released under these paths.
-pub use chancery_base::{process, service_manager};
-pub use chancery_http_client::one_request as http_client;

@@ -10,6 +10,7 @@ use aws_lc_rs::hmac;
 use chancery_api::chancery::invite::v1::invitations_client::InvitationsClient;
 use chancery_api::chancery::invite::v1::{RedeemRequest, RedeemResponse};
 use chancery_base::environment::Stopwatch;
+use chancery_base::release::Release;
 use chancery_base::{environment, printable};
 use chancery_client::proxy::Proxy;
 use chancery_client::servers::{self, Servers};
@@ -131,6 +132,7 @@ impl Joiner {
             {
                 Ok(response) if response.peer_error.is_empty() => {
                     if request.dry_run {
+                        check_release(&response)?;
                         check_clock(sent_at, response.now)?;
                     }
                     return Ok(response);
@@ -212,4 +214,28 @@ fn check_clock(sent_at: i64, cluster_time: i64) -> anyhow::Result<()> {
         "the clock of this machine differs from the cluster's by {apart} s; synchronise both, and try again"
     );
     Ok(())
+}
+
+/// Every server of a supported release names its cluster.
+fn check_release(response: &RedeemResponse) -> anyhow::Result<()> {
+    ensure!(
+        !response.cluster_ids.is_empty(),
+        "the cluster's servers are more than one release older than this program ({}); upgrade them first",
+        Release::CURRENT
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn check_release_without_cluster_ids_asks_for_an_upgrade() {
+        let mut response = RedeemResponse::default();
+        let error = check_release(&response).unwrap_err().to_string();
+        assert!(error.ends_with("upgrade them first"), "{error}");
+        response.cluster_ids.push("id".into());
+        check_release(&response).unwrap();
+    }
 }

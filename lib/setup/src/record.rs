@@ -28,9 +28,9 @@ impl JoinRecord {
         })
     }
 
-    /// Whether the same cluster made `offer`, or one that was restored from it. `None` if an older server sent no IDs.
+    /// Whether the same cluster made `offer`, or one that was restored from it. `None` if the record has no IDs.
     pub fn is_of_cluster(&self, offer: &RedeemResponse) -> Option<bool> {
-        (!self.cluster_ids.is_empty() && !offer.cluster_ids.is_empty()).then(|| {
+        (!self.cluster_ids.is_empty()).then(|| {
             self.cluster_ids
                 .iter()
                 .any(|id| offer.cluster_ids.contains(id))

@@ -26,8 +26,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Range of the pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
-/// The error of Chancery and SPIRE servers that do not issue WIT-SVIDs.
-const NO_WIT_KEY: &str = "WIT key is not available";
 
 /// Requests a WIT-SVID for each entry, and returns the results in the same order.
 type Sign =
@@ -67,10 +65,11 @@ impl WitRenewer {
                 continue;
             }
             let batch = due[..due.len().min(BATCH_MAX)].to_vec();
-            let results: Vec<_> = match (self.sign)(batch).await {
+            let response = (self.sign)(batch).await;
+            let snapshot = snapshots.borrow().clone();
+            let bundle = snapshot.as_ref().map(|snapshot| &*snapshot.bundle);
+            let results: Vec<_> = match response {
                 Ok(signed) => {
-                    let snapshot = snapshots.borrow().clone();
-                    let bundle = snapshot.as_ref().map(|snapshot| &*snapshot.bundle);
                     due.truncate(signed.len());
                     signed.into_iter().map(|s| accept(s, bundle)).collect()
                 }
@@ -83,7 +82,9 @@ impl WitRenewer {
                 }
             }
             let results = results.into_iter();
-            let results: Vec<_> = results.map(|r| r.map_err(|s| refusal(&s))).collect();
+            let results: Vec<_> = results
+                .map(|r| r.map_err(|s| refusal(&s, bundle)))
+                .collect();
             let mut failures = results.iter().filter_map(|result| result.as_ref().err());
             let pause = match failures.next() {
                 Some(Refusal(_, error)) => {
@@ -122,8 +123,13 @@ fn accept(signed: Signed, bundle: Option<&Bundle>) -> Result<WitSvid, Status> {
 
 /// The error for workloads. It has the code of a definite refusal, except `Unimplemented`, which
 /// says that the agent does not serve WIT-SVIDs.
-fn refusal(status: &Status) -> Refusal {
-    let is_disabled = status.code() == Code::Unimplemented || status.message().contains(NO_WIT_KEY);
+fn refusal(status: &Status, bundle: Option<&Bundle>) -> Refusal {
+    let is_disabled = match status.code() {
+        Code::Unimplemented => true,
+        // A server without a WIT authority returns this code for each entry, as SPIRE's does.
+        Code::Internal => bundle.is_some_and(|bundle| bundle.wit_authorities.is_empty()),
+        _ => false,
+    };
     let why = match is_disabled {
         true => "the server has no WIT authority; set issuance.enable_wit_svids on the servers",
         false => status.message(),

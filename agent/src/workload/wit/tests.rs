@@ -207,6 +207,22 @@ async fn fetch_wit_svid_that_cannot_be_signed_names_the_cause() {
 }
 
 #[tokio::test]
+async fn fetch_wit_svid_after_internal_error_names_the_setting_only_without_wit_authorities() {
+    for (host, cause) in [
+        (
+            Host::default().entry("a", &[&own_selector()], ""),
+            "issuance.enable_wit_svids",
+        ),
+        (host(&["a"]), "the signer failed"),
+    ] {
+        let (server, authority) = start(&host);
+        *authority.lock().expect("a lock") = Err(Status::internal("the signer failed"));
+        let status = fetch(&server, "").await.expect_err(cause);
+        assert!(status.message().contains(cause), "{status}");
+    }
+}
+
+#[tokio::test]
 async fn fetch_wit_svid_that_the_server_refuses_has_its_code() {
     let (server, authority) = start(&host(&["a"]));
     *authority.lock().expect("a lock") = Err(Status::permission_denied("suspended"));

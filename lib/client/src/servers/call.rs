@@ -274,9 +274,12 @@ pub fn is_from_server(status: &Status) -> bool {
     std::error::Error::source(status).is_none()
 }
 
+/// Metadata of an error that is about one department.
+pub(crate) const DEPARTMENT_LIMIT: &str = "chancery-department-limit";
+
 /// Whether the error is about the quota or the suspension of one department.
 pub fn is_of_department(status: &Status) -> bool {
-    status.metadata().contains_key("chancery-department-limit")
+    status.metadata().contains_key(DEPARTMENT_LIMIT)
 }
 
 /// Whether the same call may succeed later, or at another node.

@@ -4,7 +4,7 @@
 //! their pods the same names. So the address of a member can lead to a valid server of another cluster.
 //! The cluster that accepts an agent's stream sends its ID. The agent names that ID, as an ALPN
 //! protocol, in each handshake at a learned address, and servers of other clusters refuse the handshake.
-//! SPIRE and older servers ignore it. This prevents accidents; it does not stop a hostile downstream CA.
+//! SPIRE's servers ignore it. This prevents accidents; it does not stop a hostile downstream CA.
 
 use std::io;
 
@@ -15,6 +15,7 @@ use tonic::metadata::MetadataMap;
 
 use super::{Address, Servers, Shared, lock};
 use crate::state::Store;
+use crate::version;
 
 const ID_HEADER: &str = "chancery-first-cluster-id";
 const ADDRESS_HEADER: &str = "chancery-external-address";
@@ -24,7 +25,7 @@ const NOT: &str = "chancery-not-cluster-";
 /// A protocol name has at most 255 bytes.
 const ID_BYTES_MAX: usize = 128;
 
-/// What a cluster reports about itself. Empty for older servers.
+/// What a cluster reports about itself. Empty until a server has reported it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownCluster {
     /// Its oldest ID, which it still accepts after a restore from any of its backups.
@@ -51,6 +52,12 @@ impl KnownCluster {
             external_address: text(ADDRESS_HEADER),
         })
     }
+}
+
+/// Whether the response to `Watch.Subscribe` is from a server that is too old for this program.
+/// Servers that name no cluster are older than all that name their version.
+pub fn is_server_too_old(response: &MetadataMap) -> bool {
+    !response.contains_key(ID_HEADER) || version::is_too_old(response)
 }
 
 /// Whether a client that offers this ALPN protocol wants another cluster than the one with `ids`.
@@ -81,12 +88,9 @@ impl Servers {
 
     /// Takes the cluster from the response to `Watch.Subscribe`, and saves it in the background.
     pub fn learn_cluster(&self, response: &MetadataMap, store: &Store) {
-        let known = self.cluster();
-        // During an upgrade, only some members send it.
-        let cluster = KnownCluster::read(response)
-            .or_else(|| known.clone())
-            .unwrap_or_default();
-        if known.as_ref() != Some(&cluster) {
+        if let Some(cluster) = KnownCluster::read(response)
+            && self.cluster().as_ref() != Some(&cluster)
+        {
             self.set_cluster(Some(cluster.clone()));
             let store = store.clone();
             tokio::task::spawn_blocking(move || store.save_cluster(&cluster));
@@ -145,6 +149,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn is_server_too_old_unless_it_names_its_cluster() {
+        let mut response = MetadataMap::new();
+        assert!(is_server_too_old(&response));
+        KnownCluster::default().write(&mut response);
+        assert!(!is_server_too_old(&response));
+    }
 
     proptest! {
         #[test]

@@ -2,7 +2,7 @@
 //! makes calls, it also asks whether the node is impaired.
 //!
 //! The latency of other calls says little about distance: it includes signing and quorums, and an
-//! agent may make only a few calls an hour. SPIRE and older nodes do not know the method; their
+//! agent may make only a few calls an hour. SPIRE's servers do not know the method; their
 //! error takes one round trip too.
 
 use std::collections::BTreeMap;

@@ -9,6 +9,7 @@ use chancery_api::chancery::signing::v1::{BatchSignX509svidRequest, EntryKey, si
 use chancery_api::spire::api::server::svid::v1 as api;
 use chancery_api::spire::api::server::svid::v1::batch_new_x509svid_response::Result as Outcome;
 use chancery_client::seen::{self, EntryVersion};
+use chancery_client::suspension::SuspendedItems;
 use chancery_common_services::status;
 use chancery_grpc_service::grpc_service;
 use chancery_identity::csr::{Csr, CsrError};
@@ -86,8 +87,10 @@ impl SvidService {
                 svid: None,
             },
         };
+        let suspended = SuspendedItems::of(&signed);
         let results = signed.into_iter().map(respond).collect();
         let mut response = Response::new(api::BatchNewX509svidResponse { results });
+        suspended.write(response.metadata_mut());
         if let Some(versions) = versions {
             seen::set_versions(response.metadata_mut(), &versions);
         }
