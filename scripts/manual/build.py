@@ -12,7 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from pages import DOCS, MOVED, SUMMARY, links, moves, read
+from pages import DOCS, RELEASED, SUMMARY, links, read, redirects
 
 REDIRECT = """<!DOCTYPE html>
 <html lang="en">
@@ -32,11 +32,7 @@ def main(mdbook: str, out: Path) -> None:
         shutil.copy(Path(__file__).with_name("book.toml"), book)
         copy_pages(Path(book, "src"))
         subprocess.run([mdbook, "build", book, "--dest-dir", out.resolve()], check=True)
-    for page in DOCS.rglob("*.md"):
-        if page != SUMMARY:
-            write_redirect(page, {"": (page, "")}, out)
-    for page, anchors in moves(read(MOVED)).items():
-        write_redirect(page, {f"#{old}" if old else "": (new.path, new.anchor) for old, new in anchors.items()}, out)
+    write_redirects(out)
     print(out / "index.html")
 
 
@@ -65,6 +61,16 @@ def copy_pages(source: Path) -> None:
                 more_chapters += f"- [{path}]({place(path)})\n"
     with (source / place(SUMMARY)).open("a", encoding="utf-8") as summary:
         summary.write(more_chapters)
+
+
+def write_redirects(out: Path) -> None:
+    """Writes a redirect for each page, and for the released addresses that have moved."""
+    pages = {page: {"": (page, "")} for page in DOCS.rglob("*.md") if page != SUMMARY}
+    for old, new in redirects(read(RELEASED)):
+        targets = pages.setdefault(old.path, {"": (new.path, "")})
+        targets[f"#{old.anchor}" if old.anchor else ""] = (new.path, new.anchor)
+    for page, targets in pages.items():
+        write_redirect(page, targets, out)
 
 
 def write_redirect(page: Path, targets: dict[str, tuple[Path, str]], out: Path) -> None:

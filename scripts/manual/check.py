@@ -6,9 +6,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from pages import DOCS, MOVED, SUMMARY, Link, headings, links, moves, read, resolve
+from pages import DOCS, RELEASED, SUMMARY, Link, headings, links, read, redirects, resolve
 
-RELEASED = Path(".config/released-doc-paths.txt")
 # Stored data, other projects' text, and the broken links that test this program.
 UNCHECKED = ("tests/fuzz/corpus/", "tests/samples/", "raft-store/tests/samples/", "tests/vectors/", "scripts/advisories.txt", "scripts/manual/test_")
 
@@ -32,17 +31,13 @@ def main() -> int:
 
 def broken_links(texts: dict[Path, str]) -> Iterator[str]:
     anchors = {file: headings(text) for file, text in texts.items() if file.suffix == ".md"}
-    moved = moves(texts[MOVED])
+    redirected = {old.end for old, _ in redirects(texts[RELEASED])}
     for file, text in texts.items():
         found = [*named_paths(text), *(links(file, text) if file.suffix == ".md" else [])]
         for link in {link.end: link for link in found}.values():
-            if link.path in moved and file != RELEASED:
-                problem = f"has moved; link to the page that {MOVED} names"
-            elif link.path in moved:
-                if {"", link.anchor} <= moved[link.path].keys():
-                    continue
-                problem = f"needs rows in {MOVED} for the page and for #{link.anchor}; add them"
-            elif not link.path.exists():
+            if file == RELEASED and link.end in redirected:
+                continue
+            if not link.path.exists():
                 problem = "does not exist; correct the link"
             elif link.anchor and link.path in anchors and link.anchor not in anchors[link.path]:
                 problem = f"has no heading #{link.anchor}; correct the link or restore the heading"

@@ -10,12 +10,12 @@ from urllib.parse import unquote
 
 DOCS = Path("docs")
 SUMMARY = DOCS / "SUMMARY.md"
-MOVED = DOCS / "moved.md"
+RELEASED = Path(".config/released-doc-paths.txt")
 
 _FENCE = re.compile(r"^ *(`{3,}|~{3,}).*?^ *\1 *$", re.MULTILINE | re.DOTALL)
 _CODE = re.compile(r"(`+)(?:.|\n(?!\n))+?\1")
 _LINK = re.compile(r"\]\(([^)\s]+)(?: +\"[^\"]*\")?\)|^\[[^]^]+\]: +(\S+)", re.MULTILINE)
-_MOVE = re.compile(r"^\| `([^`]+)` \| \[.*\]\((\S+)\) \|$", re.MULTILINE)
+_REDIRECT = re.compile(r"^(\S+) -> (\S+)$", re.MULTILINE)
 _HEADING = re.compile(r"^#{1,6} +(.*)", re.MULTILINE)
 
 
@@ -58,13 +58,10 @@ def headings(text: str) -> dict[str, int]:
     return found
 
 
-def moves(text: str) -> dict[Path, dict[str, Link]]:
-    """The table in `MOVED`: for each old page, where its anchors lead. The empty anchor stands for the page itself."""
-    found: dict[Path, dict[str, Link]] = {}
-    for row in _MOVE.finditer(text):
-        old = resolve(DOCS, row[1], row.span(1))
-        found.setdefault(old.path, {})[old.anchor] = resolve(DOCS, row[2], row.span(2))
-    return found
+def redirects(text: str) -> Iterator[tuple[Link, Link]]:
+    """The old and the new address of each line of `RELEASED` that has both."""
+    for line in _REDIRECT.finditer(text):
+        yield resolve(Path(), line[1], line.span(1)), resolve(Path(), line[2], line.span(2))
 
 
 def _blank(pattern: re.Pattern[str], text: str) -> str:

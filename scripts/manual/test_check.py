@@ -1,5 +1,6 @@
-"""Runs check.py on small repositories."""
+"""Runs check.py, and writes the redirects, for small repositories."""
 
+import contextlib
 import os
 import subprocess
 import sys
@@ -7,15 +8,23 @@ import tempfile
 import unittest
 from pathlib import Path
 
+from build import write_redirects
+
+RELEASED = ".config/released-doc-paths.txt"
 VALID = {
-    ".config/released-doc-paths.txt": "docs/old.md#keys\n",
-    "docs/SUMMARY.md": "[A](a.md)\n[B](b.md)\n[C](contributing/c.md)\n[M](moved.md)\n[R](runbooks/r.md)\n",
+    RELEASED: "docs/b.md\ndocs/old.md#keys -> docs/a.md#the-cas-keys\n",
+    "docs/SUMMARY.md": "[A](a.md)\n[B](b.md)\n[C](contributing/c.md)\n[R](runbooks/r.md)\n",
     "docs/a.md": "# A\n## The `CA`'s keys\n## A\n[1](#a-1) `[2](no.md)` [3](https://example.org/docs/no.md)\n```sh\n# comment\n[4](no.md)\n```\n",
     "docs/b.md": "",
     "docs/contributing/c.md": "",
-    "docs/moved.md": "| `old.md` | [A](a.md) |\n| `old.md#keys` | [Keys](a.md#the-cas-keys) |\n",
     "docs/runbooks/r.md": "# R\n## When to use it\n## What you need\n## Steps\n## Check that it worked\n## Exceptions\n### One\n",
 }
+
+
+def create(root: str, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        Path(root, name).parent.mkdir(parents=True, exist_ok=True)
+        Path(root, name).write_text(text)
 
 
 def check(changes: dict[str, str]) -> tuple[int, str]:
@@ -23,9 +32,7 @@ def check(changes: dict[str, str]) -> tuple[int, str]:
     env = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
     with tempfile.TemporaryDirectory() as root:
         subprocess.run(["git", "init", root], env=env, check=True, capture_output=True)
-        for name, text in (VALID | changes).items():
-            Path(root, name).parent.mkdir(parents=True, exist_ok=True)
-            Path(root, name).write_text(text)
+        create(root, VALID | changes)
         command = [sys.executable, "-B", str(Path(__file__).with_name("check.py"))]
         result = subprocess.run(command, cwd=root, env=env, check=False, capture_output=True, text=True)
         return result.returncode, result.stderr
@@ -42,9 +49,10 @@ class CheckTest(unittest.TestCase):
             ("docs/b.md", "[x](a.md#comment)", "docs/a.md has no heading #comment"),
             ("main.rs", '"see docs/no.md."', "main.rs:1: docs/no.md does not exist"),
             ("main.rs", 'runbook: "a.md#no";', "main.rs:1: docs/a.md has no heading #no"),
-            ("chart.yaml", "{{ .docsUrl }}/old.md", "chart.yaml:1: docs/old.md has moved"),
-            ("docs/moved.md", "| `old.md` | [A](a.md) |\n", "paths.txt:1: docs/old.md needs rows in docs/moved.md"),
-            ("docs/moved.md", "| `old.md` | [A](a.md#no) |\n", "docs/moved.md:1: docs/a.md has no heading #no"),
+            ("chart.yaml", "{{ .docsUrl }}/old.md", "chart.yaml:1: docs/old.md does not exist"),
+            (RELEASED, "docs/old.md#keys\n", "paths.txt:1: docs/old.md does not exist"),
+            (RELEASED, "docs/a.md#no\n", "paths.txt:1: docs/a.md has no heading #no"),
+            (RELEASED, "docs/old.md -> docs/a.md#no\n", "paths.txt:1: docs/a.md has no heading #no"),
             ("docs/runbooks/r.md", VALID["docs/runbooks/r.md"] + "## More steps\n", "docs/runbooks/r.md: the sections must be"),
             ("docs/new.md", "# New\n", "docs/new.md: the page is missing from"),
         ]:
@@ -52,3 +60,12 @@ class CheckTest(unittest.TestCase):
                 code, errors = check({name: text})
                 self.assertEqual(code, 1)
                 self.assertIn(expected, errors)
+
+
+class RedirectTest(unittest.TestCase):
+    def test_write_redirects_leads_released_addresses_to_their_pages(self) -> None:
+        with tempfile.TemporaryDirectory() as root, contextlib.chdir(root):
+            create(root, VALID)
+            write_redirects(Path("site"))
+            self.assertIn('{"": "../b.html"}', Path("site/b.md/index.html").read_text())
+            self.assertIn('{"": "../a.html", "#keys": "../a.html#the-cas-keys"}', Path("site/old.md/index.html").read_text())
