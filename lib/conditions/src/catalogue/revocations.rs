@@ -3,7 +3,7 @@
 kinds! {
     REVOCATIONS_NOT_RECEIVED: "revocations_not_received", Warning,
         meaning: "The agent has `watch_revocations`, but receives no revocations from the cluster.",
-        remedy: "Check that the agent reaches a server with a quorum. If the server has no swarms, upgrade it or unset `watch_revocations`.",
+        remedy: "Check that the agent reaches a server with a quorum. If it is SPIRE's server, which sends no revocations, unset `watch_revocations`.",
         runbook: "reference/agent-integrations.md#revocations";
     REVOCATIONS_DROPPED: "revocations_dropped", Critical,
         meaning: "The agent has dropped revocations, because they were invalid or too many.",
