@@ -11,10 +11,8 @@ use anyhow::{Context as _, bail, ensure};
 use chancery_pkcs11_shim::{Call, Control, Steering, module_path};
 use serde_json::Value;
 
-use crate::cluster::{Ports, bin_dir, eventually, softhsm_module, text};
+use crate::cluster::{LIMIT, Ports, bin_dir, eventually, softhsm_module, text};
 
-/// Time limit for a node to join, elect a leader and answer, also on a loaded machine.
-pub const LIMIT: Duration = Duration::from_secs(60);
 /// Ten times the allowed time between the token's return and an open agent port.
 pub const BACK_LIMIT: Duration = Duration::from_secs(10);
 /// The token's user PIN.

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use chancery_api::chancery::cluster::v1::WriteFailure;
 use chancery_api::spire::api::server::agent::v1::CreateJoinTokenRequest;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
@@ -21,6 +22,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::tls::{Trust, connect_admin};
+
+/// How long a test waits for any event. It only ends a test that hangs, so it is far above what a busy machine needs.
+/// It must stay below the three minutes after which a server closes a connection: tests rely on the difference.
+pub const LIMIT: Duration = Duration::from_secs(120);
 
 /// One node, as `cluster.json` has it.
 #[derive(Clone, Debug, Deserialize)]
@@ -54,6 +59,12 @@ impl Node {
     /// The node does not answer.
     pub fn metric(&self, chosen: impl Fn(&str) -> bool) -> anyhow::Result<f64> {
         metric(&self.metrics, chosen)
+    }
+
+    /// Whether its process runs. After a test has killed the node, another program can have the same process ID.
+    fn is_running(&self) -> bool {
+        let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", self.pid));
+        arguments.is_ok_and(|all| all.split('\0').any(|one| Path::new(one) == self.config))
     }
 }
 
@@ -405,7 +416,7 @@ impl Cluster {
 
     /// Waits until `node` knows a leader. Returns the leader's id.
     pub async fn leader(&self, node: &Node) -> anyhow::Result<String> {
-        eventually("a leader", Duration::from_secs(30), || async {
+        eventually("a leader", LIMIT, || async {
             Ok(self.status(node)?["leader"].as_str().map(str::to_owned))
         })
         .await
@@ -467,29 +478,33 @@ impl Cluster {
         Ok(added.context("no node")?.id.clone())
     }
 
-    /// Creates a join token through a node.
+    /// Creates a join token through a node. Repeats that while there is no leader.
     pub async fn token(&self, node: &Node) -> anyhow::Result<String> {
         self.token_for(node, None).await
     }
 
     /// Creates a join token whose agent also gets the SPIFFE ID with `path`.
     pub async fn token_for(&self, node: &Node, path: Option<&str>) -> anyhow::Result<String> {
-        let mut client = AgentClient::new(connect_admin(&node.admin_socket).await?);
+        let client = AgentClient::new(connect_admin(&node.admin_socket).await?);
         let request = CreateJoinTokenRequest {
             ttl: 600,
             agent_id: path.map(|path| self.id(path)),
             ..Default::default()
         };
-        Ok(client.create_join_token(request).await?.into_inner().value)
+        until_written(|| {
+            let (mut client, request) = (client.clone(), request.clone());
+            async move { Ok(client.create_join_token(request).await?.into_inner().value) }
+        })
+        .await
     }
 
-    /// [`create`], through one of this cluster's nodes.
+    /// [`create`], repeated while there is no leader.
     pub async fn create(
         &self,
         node: &Node,
         entries: Vec<types::Entry>,
     ) -> anyhow::Result<Vec<(types::Status, Option<types::Entry>)>> {
-        create(node, entries).await
+        until_written(|| create(node, entries.clone())).await
     }
 
     fn id(&self, path: &str) -> types::Spiffeid {
@@ -527,7 +542,7 @@ impl Cluster {
     }
 }
 
-/// Creates entries through a node. Returns the status and entry of each.
+/// Creates entries through a node, in one attempt. Returns the status and entry of each.
 pub async fn create(
     node: &Node,
     entries: Vec<types::Entry>,
@@ -546,6 +561,28 @@ pub async fn create(
         .into_iter()
         .map(|r| (r.status.unwrap_or_default(), r.entry))
         .collect())
+}
+
+/// Repeats a write while the server answers that nothing was written. On a busy machine, an election can begin at any
+/// time and last longer than a write waits. Every other error is returned at once.
+async fn until_written<T, F: Future<Output = anyhow::Result<T>>>(
+    mut write: impl FnMut() -> F,
+) -> anyhow::Result<T> {
+    eventually("a leader that takes the write", LIMIT, move || {
+        let answer = write();
+        async move {
+            match answer.await {
+                Err(error) if is_not_written(&error) => Err(error),
+                answer => Ok(Some(answer)),
+            }
+        }
+    })
+    .await?
+}
+
+fn is_not_written(error: &anyhow::Error) -> bool {
+    let failure = error.downcast_ref().and_then(WriteFailure::of);
+    failure.is_some_and(|failure| failure.is_not_written)
 }
 
 /// Ids of all entries, listed through the admin socket of `node`.
@@ -594,10 +631,11 @@ pub async fn each_page(node: &Node, mut each: impl FnMut(Vec<types::Entry>)) -> 
 )]
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // A process stopped by SIGSTOP does not handle SIGTERM.
-        for node in &self.file.nodes {
-            let _ = kill(node.pid, Signal::CONT);
+        // After SIGTERM, the leader would try for two seconds to hand over to nodes that stop too.
+        for node in self.file.nodes.iter().filter(|node| node.is_running()) {
+            let _ = kill(node.pid, Signal::KILL);
         }
+        // This waits until they have ended.
         let down = Command::new(root().join("deploy/local/down"))
             .arg("--dir")
             .arg(self.dir.path())

@@ -1,13 +1,9 @@
 //! Waits for conditions in `cluster status`.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Node, eventually, text};
-
-const LIMIT: Duration = Duration::from_secs(60);
+use crate::cluster::{Cluster, LIMIT, Node, eventually, text};
 
 /// The condition with this name in the JSON of `cluster status` or `healthcheck`.
 pub fn find(report: &Value, name: &str) -> Option<Value> {
@@ -19,7 +15,7 @@ impl Cluster {
     /// Waits until the status of `node` lists a condition with this name, and returns it.
     ///
     /// # Errors
-    /// It does not within a minute.
+    /// It does not within [`LIMIT`].
     pub async fn condition(&self, node: &Node, name: &str) -> anyhow::Result<Value> {
         eventually(name, LIMIT, || async {
             let status = self.status(node)?;
@@ -33,7 +29,7 @@ impl Cluster {
     /// Waits until `node` says that all is well.
     ///
     /// # Errors
-    /// It does not within a minute.
+    /// It does not within [`LIMIT`].
     pub async fn until_well(&self, node: &Node) -> anyhow::Result<()> {
         eventually("no conditions", LIMIT, || async {
             let page = text(&self.cli(node, &["cluster", "status"])?);

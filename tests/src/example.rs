@@ -4,17 +4,14 @@
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::cluster::{Cluster, Options, Ports, bin_dir, eventually, root, text};
+use crate::cluster::{Cluster, LIMIT, Options, Ports, bin_dir, eventually, root, text};
 use crate::host::{Host, Setup};
 use crate::pages::Pages;
 
-/// Time limit for everything that a test waits for.
-pub const LIMIT: Duration = Duration::from_secs(90);
 /// The ports that pages use.
 const PORTS: [u16; 3] = [8080, 8200, 8443];
 /// The beginning of the block with the agent's configuration.

@@ -3,16 +3,13 @@
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::types;
 use tonic::transport::Channel;
 
-use crate::cluster::{Cluster, bin_dir, eventually, text};
+use crate::cluster::{Cluster, LIMIT, bin_dir, eventually, text};
 use crate::tls::connect_admin;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Settings of a host's agent.
 pub struct Setup<'a> {

@@ -3,17 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
-use crate::cluster::{bin_dir, root, text};
+use crate::cluster::{LIMIT, bin_dir, root, text};
 use crate::host::Host;
-
-/// Timeout of one answer. The first one includes the start of a Java VM and the first update.
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// The Rust workload, which is built with the tests.
 ///

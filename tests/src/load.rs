@@ -10,7 +10,7 @@ use chancery_api::spire::api::types;
 use tonic::Code;
 
 use crate::agent::Agent;
-use crate::cluster::{Cluster, Node, create, entry_ids, eventually};
+use crate::cluster::{Cluster, LIMIT, Node, create, entry_ids, eventually};
 
 /// Creates entries and requests SVIDs without a pause, through one node after the other. If a node
 /// fails, the call is retried at the next one.
@@ -153,7 +153,7 @@ pub async fn nothing_is_lost(cluster: &Cluster, nodes: &[Node], done: &Done) -> 
         let lost: Vec<_> = done.written.difference(&ids).collect();
         ensure!(lost.is_empty(), "node {} lacks {lost:?}", node.id);
     }
-    eventually("one state", Duration::from_secs(30), || async {
+    eventually("one state", LIMIT, || async {
         let mut states = BTreeSet::new();
         for node in nodes {
             let status = cluster.status(node)?;

@@ -5,9 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::time::Duration;
 
 use anyhow::Context as _;
+
+use crate::cluster::LIMIT;
 
 /// The receiving end of `NOTIFY_SOCKET`, for services of any user. A thread reads the messages,
 /// since a socket buffers only a few.
@@ -55,7 +56,7 @@ impl Manager {
         loop {
             let message = self
                 .messages
-                .recv_timeout(Duration::from_secs(60))
+                .recv_timeout(LIMIT)
                 .with_context(|| format!("no {text:?} after {messages:?}"))?;
             let is_last = message.contains(text);
             messages.push(message);

@@ -1,7 +1,6 @@
 //! Chancery's agent as a process: it attests with a join token and serves the Workload API.
 
 use std::os::unix::fs::PermissionsExt as _;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_api::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
@@ -11,13 +10,11 @@ use chancery_api::workload::{
 use chancery_identity::bundle::split_certificates;
 use chancery_identity::id::TrustDomain;
 use chancery_identity::x509_svid::{Purpose, verify_chain};
-use chancery_tests::cluster::{Cluster, Options, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, eventually};
 use chancery_tests::host::Host;
 use chancery_tests::workload::request;
 use rustls::pki_types::CertificateDer;
 use tonic::Code;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Checks that each SVID verifies under the bundle in the same response; returns the SPIFFE IDs.
 fn verified(answer: &X509svidResponse) -> anyhow::Result<Vec<String>> {

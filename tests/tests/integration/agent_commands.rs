@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Options, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, text};
 use chancery_tests::host::Host;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, UnixStream};
@@ -174,6 +174,8 @@ async fn agent_exec_after_agent_restart_renews_svid_files() -> anyhow::Result<()
     );
     let args = [
         "exec",
+        "-signal",
+        "HUP",
         "-spiffeID",
         "spiffe://example.org/second",
         "--",
@@ -229,9 +231,7 @@ async fn api_fetch_partner_with_only_jwt_keys_is_left_out_of_x509() -> anyhow::R
         host.run(&["api", "fetch", "x509", "-output", "json"])
             .map(Some)
     };
-    let x509 =
-        chancery_tests::cluster::eventually("an SVID", std::time::Duration::from_secs(30), fetch)
-            .await?;
+    let x509 = chancery_tests::cluster::eventually("an SVID", LIMIT, fetch).await?;
     ensure!(!x509.contains("partner.test"), "{x509}");
     let bundles = host.run(&["api", "fetch", "bundles", "-output", "json"])?;
     let bundles: serde_json::Value = serde_json::from_str(&bundles)?;

@@ -5,18 +5,16 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::types;
-use chancery_tests::cluster::{Cluster, Options, bin_dir, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, bin_dir, eventually, text};
 use chancery_tests::workload::NOBODY;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-const LIMIT: Duration = Duration::from_secs(60);
 /// Only the proxy knows this name.
 const NAME: &str = "chancery.invalid";
 /// Runs a command as `nobody` with hidden processes and a strict umask.

@@ -1,13 +1,9 @@
 //! What the agent logs and returns when entries, authorities and the server's answers change.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Options, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, eventually, text};
 use chancery_tests::host::{Host, Setup};
 use rustix::process::geteuid;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 async fn start() -> anyhow::Result<(Cluster, Host)> {
     let cluster = Cluster::start(&Options {

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::types;
-use chancery_tests::cluster::{Cluster, Node, Options, count, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, count, eventually, pace, text};
 use chancery_tests::host::{Host, Setup};
 use chancery_tests::names::AllNodes;
-use fleet::{LIMIT, Workload};
+use fleet::Workload;
 
 /// Longest time that a workload may wait when a node hangs: ten times the target.
 const HANG_MAX: Duration = Duration::from_secs(10);
@@ -183,11 +183,12 @@ async fn jwt_svid_fetch_while_one_node_hangs_or_is_dead_succeeds() -> anyhow::Re
         let (mut times, began) = (Vec::new(), Instant::now());
         while began.elapsed() < span {
             times.push(workload.sign().await.with_context(|| agent.log())?);
+            pace().await;
         }
         times.sort();
-        let slowest = times.pop().context("no call")?;
+        let slowest = *times.last().context("no call")?;
         let p99 = times[times.len() * 99 / 100];
-        let answers = times.len() + 1;
+        let answers = times.len();
         println!("one of three nodes {what}: {answers} answers, slowest {slowest:?}, p99 {p99:?}");
         ensure!(slowest < HANG_MAX, "{what}: {slowest:?}");
         if signal == STOP {

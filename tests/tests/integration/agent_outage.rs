@@ -11,7 +11,7 @@ use chancery_api::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
 use chancery_api::workload::{JwtsvidRequest, X509svidRequest};
 use chancery_identity::bundle::split_certificates;
 use chancery_identity::x509_svid::read_svid;
-use chancery_tests::cluster::{Cluster, Options, count, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, count, eventually};
 use chancery_tests::host::Host;
 use chancery_tests::names::AllNodes;
 use chancery_tests::tls::connect_admin;
@@ -19,7 +19,6 @@ use chancery_tests::workload::request;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-const LIMIT: Duration = Duration::from_secs(60);
 /// Identities, each with a connection that requests JWT-SVIDs.
 const WORKLOADS: usize = 50;
 /// Connections that stream all X.509-SVIDs.
@@ -193,7 +192,8 @@ async fn kill_in_turn(mut cluster: Cluster, host: Host) -> anyhow::Result<()> {
         }
     });
 
-    let span = Duration::from_secs(count(90, 600).try_into()?);
+    // At least two lifetimes of an X.509-SVID.
+    let span = Duration::from_secs(count(40, 600).try_into()?);
     let (began, mut kills) = (Instant::now(), 0);
     let ids: Vec<String> = cluster.nodes().iter().map(|node| node.id.clone()).collect();
     while began.elapsed() < span {

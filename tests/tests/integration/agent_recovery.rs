@@ -10,13 +10,12 @@ use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::types;
 use chancery_api::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
 use chancery_api::workload::{JwtsvidRequest, X509svidRequest};
-use chancery_tests::cluster::{Cluster, Options, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, eventually, text};
 use chancery_tests::host::{Host, Setup};
 use chancery_tests::tls::connect_admin;
 use chancery_tests::workload::{ids, request};
 use rustix::process::geteuid;
 
-const LIMIT: Duration = Duration::from_secs(60);
 /// A valid SVID arrives within this time, even if no server answers.
 const AT_ONCE: Duration = Duration::from_secs(2);
 /// TTL in seconds of an SVID that expires during a test.
@@ -79,6 +78,8 @@ async fn workload_api_while_servers_hang_serves_valid_svids() -> anyhow::Result<
     let cluster = one_node()?;
     let host = Host::start(&cluster).await?;
     create(&cluster, &host, "/long", 0).await?;
+    // No SVID of the next entry is older.
+    let created = Instant::now();
     create(&cluster, &host, "/short", SHORT_TTL).await?;
     let (long, short) = ("spiffe://example.org/long", "spiffe://example.org/short");
     let both = |mut ids: Vec<String>| {
@@ -90,15 +91,19 @@ async fn workload_api_while_servers_hang_serves_valid_svids() -> anyhow::Result<
     })
     .await?;
     ensure!(both(jwt_svids(&host, LIMIT).await?));
-    let signed = Instant::now();
 
     let node = cluster.nodes()[0].id.clone();
     cluster.signal(&node, STOP)?;
     let life = Duration::from_secs(SHORT_TTL.try_into()?);
-    while signed.elapsed() < life - AT_ONCE {
-        let x509 = x509_svids(&host).await.with_context(|| host.log())?;
-        let jwt = jwt_svids(&host, AT_ONCE).await?;
-        ensure!(both(x509) && both(jwt), "{:?}", signed.elapsed());
+    loop {
+        let x509 = x509_svids(&host).await.with_context(|| host.log());
+        let jwt = jwt_svids(&host, AT_ONCE).await;
+        // Only answers that arrived well before the expiry count.
+        let age = created.elapsed();
+        if age >= life - AT_ONCE {
+            break;
+        }
+        ensure!(both(x509?) && both(jwt?), "{age:?}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     // The short-lived SVID expires; the call returns the valid one without waiting for a renewal.

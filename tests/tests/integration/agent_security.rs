@@ -3,12 +3,11 @@
 
 use std::io::Write as _;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use chancery_api::workload::{ValidateJwtsvidRequest, ValidateJwtsvidResponse, X509svidRequest};
-use chancery_tests::cluster::{Cluster, Options, bin_dir, count, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, bin_dir, count, eventually, text};
 use chancery_tests::host::{Host, Setup};
 use chancery_tests::tls::connect_admin;
 use chancery_tests::workload::{Idler, NOBODY, client, ids, listener, request};
@@ -20,8 +19,6 @@ use tokio::task::JoinSet;
 use tonic::Code;
 use tonic_prost::ProstCodec;
 use tower::{Service as _, ServiceExt as _};
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// A host with one identity for root, which runs this test, and one for the user `nobody`.
 async fn host() -> anyhow::Result<(Cluster, Host)> {

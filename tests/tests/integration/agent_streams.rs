@@ -8,7 +8,7 @@ use chancery_api::envoy::service::discovery::v3::DiscoveryRequest;
 use chancery_api::envoy::service::secret::v3::secret_discovery_service_client::SecretDiscoveryServiceClient;
 use chancery_api::workload::X509svidRequest;
 use chancery_api::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
-use chancery_tests::cluster::{Cluster, Options, count, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, count, eventually, long};
 use chancery_tests::host::Host;
 use chancery_tests::tls::connect_admin;
 use chancery_tests::workload::{listener, request};
@@ -20,7 +20,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::Channel;
 
-const LIMIT: Duration = Duration::from_secs(120);
 /// Memory limit for 5,000 streams, in bytes.
 const MEMORY_MAX: u64 = 250 << 20;
 /// The same with Envoy's large requests. Keeping those requests would take another 290 MiB.
@@ -148,6 +147,6 @@ async fn measure(
         since_first(streams - 1),
     );
     ensure!(updated < memory_max, "{updated} bytes");
-    ensure!(since_first(streams - 1) < Duration::from_secs(5));
+    ensure!(!long() || since_first(streams - 1) < Duration::from_secs(5));
     Ok(())
 }

@@ -7,13 +7,10 @@ mod tessera;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::Duration;
 
 use anyhow::ensure;
-use chancery_tests::cluster::{Cluster, Node, Options, bin_dir, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, bin_dir, text};
 use serde_json::Value;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 fn start(nodes: usize, head: &str, extra: &str) -> anyhow::Result<Cluster> {
     Cluster::start(&Options {

@@ -18,7 +18,7 @@ use chancery_api::spire::api::server::localauthority::v1 as api;
 use chancery_api::spire::api::server::localauthority::v1::local_authority_client::LocalAuthorityClient;
 use chancery_api::spire::api::types;
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, Node, Options, count, pace};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, count, pace};
 use chancery_tests::documents;
 use chancery_tests::tls::{Trust, connect, connect_admin};
 use tonic::transport::Channel;
@@ -262,20 +262,15 @@ async fn x509_authority_activate_before_recent_members_have_key_is_refused() -> 
     // Continue the stopped node even if a check fails, so that it can be shut down.
     let outcome = async {
         let next = prepare(here).await?;
-        let begun = Instant::now();
+        let refused = tokio::time::timeout(LIMIT, activate(here, &next)).await;
         expect(
-            activate(here, &next).await?,
+            refused.context("the activation waits for the stopped node")??,
             Code::FailedPrecondition,
             &format!(
                 "failed to activate X.509 authority: node {} has not signed with its key yet",
                 paused.id
             ),
         )?;
-        ensure!(
-            begun.elapsed() < Duration::from_secs(100),
-            "it took {:?}",
-            begun.elapsed()
-        );
         anyhow::Ok(next)
     }
     .await;

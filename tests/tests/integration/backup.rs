@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::server::agent::v1 as agent_api;
@@ -20,7 +19,7 @@ use chancery_raft_store::model;
 use chancery_raft_store::snapshot;
 use chancery_raft_store::view::Table;
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, Node, Options, bin_dir, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, bin_dir, eventually, text};
 use chancery_tests::tls::connect_admin;
 use prost::Message as _;
 use serde_json::Value;
@@ -148,7 +147,7 @@ impl Writer {
     }
 
     async fn reach(&self, count: usize) -> anyhow::Result<()> {
-        eventually("writes", Duration::from_secs(30), || async {
+        eventually("writes", LIMIT, || async {
             ensure!(!self.task.is_finished(), "the writer ended");
             Ok((self.acknowledged().len() >= count).then_some(()))
         })
@@ -187,7 +186,7 @@ fn kill_all(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Waits until `count` nodes vote and all members have the same state.
 async fn whole(cluster: &Cluster, node: &Node, count: usize) -> anyhow::Result<Vec<String>> {
-    eventually("a converged cluster", Duration::from_secs(30), || async {
+    eventually("a converged cluster", LIMIT, || async {
         let status = cluster.status(node)?;
         let members = status["members"].as_array().context("members")?;
         let voters = members.iter().filter(|m| m["role"] != "learner").count();
@@ -242,20 +241,16 @@ async fn renewed_by_another(cluster: &Cluster, node: &Node, agent: Agent) -> any
         }
         Ok(agent)
     };
-    let replaced = tokio::time::timeout(Duration::from_secs(20), replaced).await;
+    let replaced = tokio::time::timeout(LIMIT, replaced).await;
     replaced.context("the new authority signs nothing")?
 }
 
 /// The error of an offline command, once the killed node has released its data directory.
 async fn error_after_node_exit(args: &[&str]) -> anyhow::Result<String> {
-    eventually(
-        "the end of a killed node",
-        Duration::from_secs(10),
-        || async {
-            let said = refused(args)?;
-            Ok((!said.contains("another process")).then_some(said))
-        },
-    )
+    eventually("the end of a killed node", LIMIT, || async {
+        let said = refused(args)?;
+        Ok((!said.contains("another process")).then_some(said))
+    })
     .await
 }
 
@@ -266,7 +261,7 @@ async fn error_of_server_run(cluster: &Cluster, node: &Node) -> anyhow::Result<S
         .args(["server", "run", "-config", path(&node.config)])
         .env("SOFTHSM2_CONF", cluster.dir().join("softhsm2.conf"))
         .kill_on_drop(true);
-    let output = tokio::time::timeout(Duration::from_secs(30), command.output())
+    let output = tokio::time::timeout(LIMIT, command.output())
         .await
         .context("the server is still running")??;
     ensure!(!output.status.success(), "{}", text(&output));
@@ -451,7 +446,7 @@ async fn backup_restore_after_save_under_load_starts_cluster_that_rejects_old_no
         "{}",
         text(&added)
     );
-    eventually("the agent works again", Duration::from_secs(10), || async {
+    eventually("the agent works again", LIMIT, || async {
         let channel = rotated.connect(&nodes[1].api).await;
         let Ok(channel) = channel else {
             return Ok(None);
@@ -474,7 +469,7 @@ async fn backup_restore_after_save_under_load_starts_cluster_that_rejects_old_no
         let status = renewing.sync(renewing.connect(&nodes[2].api).await?).await;
         Ok(status.err())
     };
-    let status = eventually("the end of the old SVID", Duration::from_secs(10), is_over).await?;
+    let status = eventually("the end of the old SVID", LIMIT, is_over).await?;
     ensure!(status.code() == Code::PermissionDenied, "{status:?}");
     next.sync(next.connect(&nodes[2].api).await?).await?;
     let federated = text(&cluster.cli(&nodes[1], &["bundle", "list"])?);
@@ -545,15 +540,11 @@ async fn cluster_recover_from_one_survivor_keeps_entries_and_others_rejoin() -> 
 
     // Without a quorum a backup is refused, or reports its age.
     let file = cluster.dir().join("stale.backup");
-    let unconfirmed = eventually(
-        "the loss of the quorum",
-        Duration::from_secs(20),
-        || async {
-            fs::remove_file(&file).ok();
-            let output = cluster.cli(&survivor, &["backup", "save", "-file", path(&file)])?;
-            Ok((!output.status.success()).then(|| text(&output)))
-        },
-    )
+    let unconfirmed = eventually("the loss of the quorum", LIMIT, || async {
+        fs::remove_file(&file).ok();
+        let output = cluster.cli(&survivor, &["backup", "save", "-file", path(&file)])?;
+        Ok((!output.status.success()).then(|| text(&output)))
+    })
     .await?;
     ensure!(unconfirmed.contains("-staleOK"), "{unconfirmed}");
     ensure!(!file.exists(), "a refused backup left a file");

@@ -7,7 +7,7 @@ mod trust_domains;
 
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::server::bundle::v1 as api;
@@ -26,7 +26,7 @@ use chancery_api::spire::api::server::trustdomain::v1::trust_domain_client::Trus
 use chancery_api::spire::api::types;
 use chancery_api::spire::api::types::federation_relationship::BundleEndpointProfile;
 use chancery_tests::agent::{Agent, key_and_csr};
-use chancery_tests::cluster::{Cluster, Node, Options, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually};
 use chancery_tests::tls::{ClientIdentity, connect, connect_admin};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -37,7 +37,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 const FOREIGN_ADMIN: &str = "spiffe://admins.test/operator";
-const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A cluster of three nodes that the tests of this file share, one at a time.
 struct Turn {

@@ -5,13 +5,9 @@ mod composer;
 mod key_manager;
 mod upstream;
 
-use std::time::Duration;
-
 use anyhow::ensure;
-use chancery_tests::cluster::{Cluster, Node, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, eventually};
 use chancery_tests::documents::signing;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Faults of a test plugin. The server restarts it after each of them.
 const FAULTS: [&str; 3] = ["invalid", "crash", "hang"];

@@ -18,7 +18,7 @@ use chancery_api::spire::api::server::svid::v1 as svid_api;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_api::spire::api::types;
 use chancery_tests::agent::{Agent, key_and_csr};
-use chancery_tests::cluster::{Cluster, Node, Options, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually, text};
 use chancery_tests::tls::connect_admin;
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::Value;
@@ -27,7 +27,6 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
 
-const LIMIT: Duration = Duration::from_secs(30);
 const DEPARTMENT: &str = "5f0f1a52-5d6e-4d7a-9b0a-0d3b1c1e2f30";
 
 /// Starts a cluster of one node, and attests an agent.
@@ -239,6 +238,7 @@ async fn downstream_cluster_attach_then_retire_updates_cluster_list() -> anyhow:
     ensure!(has(&keys, "kept") && has(&keys, "given-up"), "{keys:?}");
     let mut admin = BundleClient::new(connect_admin(&third.admin_socket).await?);
     // The stream's periodic check, every 5 s, could not deliver this many in time.
+    let push_limit = Duration::from_secs(30);
     let changes = async {
         for key in (0..12).map(|n| format!("appended-{n}")) {
             let request = bundle_api::AppendBundleRequest {
@@ -250,7 +250,7 @@ async fn downstream_cluster_attach_then_retire_updates_cluster_list() -> anyhow:
         }
         anyhow::Ok(())
     };
-    let pushed = timeout(LIMIT, changes).await;
+    let pushed = timeout(push_limit, changes).await;
     pushed.context("changes of the bundle are not pushed")??;
 
     // Every node lists the cluster with its CA certificates and keys.

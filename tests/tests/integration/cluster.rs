@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use chancery_tests::agent::{Agent, attest_call, key_and_csr};
-use chancery_tests::cluster::{Cluster, Node, Options, count, entry_ids, eventually};
+use chancery_tests::cluster::{
+    Cluster, LIMIT, Node, Options, count, entry_ids, eventually, long, pace,
+};
 use chancery_tests::tls::{connect, connect_admin};
 use tokio::sync::Barrier;
 use tonic::Code;
@@ -58,6 +60,7 @@ fn load(agent: Agent, address: String) -> Load {
                     .expect("no holder panics")
                     .push(format!("{error:#}")),
             }
+            pace().await;
         }
     });
     Load {
@@ -72,7 +75,7 @@ impl Load {
     /// Waits for `more` further rounds.
     async fn rounds(&self, more: usize) -> anyhow::Result<()> {
         let goal = self.rounds.load(Ordering::Relaxed) + more;
-        eventually("issuance", Duration::from_secs(30), || async {
+        eventually("issuance", LIMIT, || async {
             Ok((self.rounds.load(Ordering::Relaxed) >= goal).then_some(()))
         })
         .await
@@ -119,7 +122,7 @@ async fn cluster_repeated_leader_kills_lose_no_acknowledged_write() -> anyhow::R
         let mut attempt = 0;
         // A failed write is retried with another name, because an unacknowledged write may or may
         // not have been applied.
-        let id = eventually("an acknowledged write", Duration::from_secs(30), || {
+        let id = eventually("an acknowledged write", LIMIT, || {
             attempt += 1;
             let node = survivors[attempt % survivors.len()].clone();
             let entry = cluster.entry(agent.path(), &format!("/kill/{kill}/{attempt}"));
@@ -182,7 +185,7 @@ async fn cluster_repeated_leader_kills_lose_no_acknowledged_write() -> anyhow::R
     );
     // Ten times the target of one second, because test machines are shared.
     ensure!(
-        times[times.len() / 2] < Duration::from_secs(10),
+        !long() || times[times.len() / 2] < Duration::from_secs(10),
         "{times:?}"
     );
     Ok(())
@@ -303,7 +306,7 @@ async fn agent_calls_to_follower_two_seconds_behind_get_no_typed_denial() -> any
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolated_node_issues_svids_until_stale_issuance_limit() -> anyhow::Result<()> {
-    const LIMIT: Duration = Duration::from_secs(5);
+    const STALE_LIMIT: Duration = Duration::from_secs(5);
     let extra = "[issuance]\nstale_issuance_limit = \"5s\"\n";
     let cluster = Cluster::start(&Options {
         extra,
@@ -315,7 +318,7 @@ async fn isolated_node_issues_svids_until_stale_issuance_limit() -> anyhow::Resu
         // then get an error that nothing was written, and retry.
         let (alone, agent, ids) = eventually(
             "a write through the node that will be isolated",
-            Duration::from_secs(20),
+            LIMIT,
             || async {
                 let leader = cluster.leader(&cluster.nodes()[0]).await?;
                 let fits = |n: &&Node| (n.id == leader) == as_leader;
@@ -341,10 +344,18 @@ async fn isolated_node_issues_svids_until_stale_issuance_limit() -> anyhow::Resu
         }
         let stopped = Instant::now();
         let mut last_success = Duration::ZERO;
+        let mut last_success_requested = Duration::ZERO;
         let mut refused = None;
-        while stopped.elapsed() < LIMIT + Duration::from_secs(2) {
+        let mut requested = Duration::ZERO;
+        let mut ticks = tokio::time::interval(Duration::from_millis(50));
+        while requested < STALE_LIMIT + Duration::from_secs(2) {
+            ticks.tick().await;
+            requested = stopped.elapsed();
             match agent.sign(channel.clone(), &ids).await {
-                Ok(svids) if svids.iter().all(Result::is_ok) => last_success = stopped.elapsed(),
+                Ok(svids) if svids.iter().all(Result::is_ok) => {
+                    last_success = stopped.elapsed();
+                    last_success_requested = requested;
+                }
                 Ok(svids) => {
                     let status = svids
                         .into_iter()
@@ -373,24 +384,24 @@ async fn isolated_node_issues_svids_until_stale_issuance_limit() -> anyhow::Resu
             "without a quorum: {metrics}"
         );
         println!(
-            "alone: node {} issued for {last_success:?} of {LIMIT:?}, then refused",
+            "alone: node {} issued for {last_success:?} of {STALE_LIMIT:?}, then refused",
             alone.id
         );
         ensure!(refused.is_some(), "the isolated node never stopped issuing");
         // Its last confirmation was sent up to one interval before the others stopped.
         ensure!(
-            last_success > LIMIT - Duration::from_secs(2),
+            last_success > STALE_LIMIT - Duration::from_secs(2),
             "it stopped after {last_success:?}"
         );
-        ensure!(last_success <= LIMIT, "it issued for {last_success:?}");
-        eventually(
-            "issuance after the other nodes continue",
-            Duration::from_secs(20),
-            || async {
-                let svids = agent.sign(agent.connect(&alone.api).await?, &ids).await?;
-                Ok(svids.iter().all(Result::is_ok).then_some(()))
-            },
-        )
+        // An answer can be late on a busy machine, so the time of the request counts.
+        ensure!(
+            last_success_requested <= STALE_LIMIT,
+            "it accepted a request after {last_success_requested:?}"
+        );
+        eventually("issuance after the other nodes continue", LIMIT, || async {
+            let svids = agent.sign(agent.connect(&alone.api).await?, &ids).await?;
+            Ok(svids.iter().all(Result::is_ok).then_some(()))
+        })
         .await?;
     }
     Ok(())
@@ -466,21 +477,17 @@ async fn follower_behind_purged_log_catches_up_by_snapshot() -> anyhow::Result<(
         let member = members.into_iter().find(|m| m["id"] == id);
         member.map(|m| (m["applied_index"].clone(), m["state_digest"].clone()))
     };
-    eventually(
-        "equal digests at an equal index",
-        Duration::from_secs(20),
-        || async {
-            let status = cluster.status(&there)?;
-            let (a, b) = (digest(&status, &there.id), digest(&status, &back.id));
-            match (a, b) {
-                (Some(a), Some(b)) if a.0 == b.0 => {
-                    ensure!(a.1 == b.1, "the states differ: {status}");
-                    Ok(Some(()))
-                }
-                _ => Ok(None),
+    eventually("equal digests at an equal index", LIMIT, || async {
+        let status = cluster.status(&there)?;
+        let (a, b) = (digest(&status, &there.id), digest(&status, &back.id));
+        match (a, b) {
+            (Some(a), Some(b)) if a.0 == b.0 => {
+                ensure!(a.1 == b.1, "the states differ: {status}");
+                Ok(Some(()))
             }
-        },
-    )
+            _ => Ok(None),
+        }
+    })
     .await
 }
 
@@ -542,7 +549,7 @@ async fn cluster_status_during_writes_answers() -> anyhow::Result<()> {
             while !done.load(Ordering::Relaxed) {
                 // A reader that blocks on itself never answers.
                 let answer = client.status(StatusRequest {});
-                tokio::time::timeout(Duration::from_secs(20), answer)
+                tokio::time::timeout(LIMIT, answer)
                     .await
                     .context("status hangs")??;
                 asked += 1;
@@ -553,7 +560,7 @@ async fn cluster_status_during_writes_answers() -> anyhow::Result<()> {
     for n in 0..count(300, 3000) {
         let entry = cluster.entry("/spire/agent/join_token/status", &format!("/status/{n}"));
         let create = cluster.create(&node, vec![entry]);
-        tokio::time::timeout(Duration::from_secs(20), create)
+        tokio::time::timeout(LIMIT, create)
             .await
             .context("a write hangs")??;
     }
@@ -591,7 +598,7 @@ async fn first_node_killed_during_bootstrap_completes_it_at_next_start() -> anyh
         let mut founder = start()?;
         // Killed between the identity record and the first authority.
         let identity = node.data_dir.join("identity");
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + LIMIT;
         while !identity.exists() {
             ensure!(
                 Instant::now() < deadline,

@@ -4,16 +4,14 @@ mod verifiers;
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::ensure;
 use chancery_api::spire::api::server::svid::v1::NewDownstreamX509caRequest;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_tests::agent::{Agent, key_and_csr};
-use chancery_tests::cluster::{Cluster, Options, bin_dir, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, bin_dir, eventually, text};
 use chancery_tests::host::Host;
 
-const LIMIT: Duration = Duration::from_secs(120);
 /// `ca NAME ISSUER OPTIONS` creates a CA; `sign OPTIONS` certifies the cluster's request.
 const FUNCTIONS: &str = r#"
 usage='-addext keyUsage=critical,keyCertSign,cRLSign'

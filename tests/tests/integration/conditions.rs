@@ -7,15 +7,12 @@ mod settings;
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Node, Options, eventually, metric, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually, metric, text};
 use chancery_tests::conditions::find;
 use chancery_tests::host::Host;
 use serde_json::Value;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 fn start(nodes: usize) -> anyhow::Result<Cluster> {
     Cluster::start(&Options {

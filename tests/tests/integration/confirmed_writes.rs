@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::types;
 use chancery_api::workload::X509svidRequest;
 use chancery_api::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
-use chancery_tests::cluster::{Cluster, Node, Options, bin_dir, entry_ids, eventually, text};
+use chancery_tests::cluster::{
+    Cluster, LIMIT, Node, Options, bin_dir, entry_ids, eventually, text,
+};
 use chancery_tests::host::Host;
 use chancery_tests::nested::{department, trusted};
 use chancery_tests::tls::connect_admin;
@@ -18,7 +19,6 @@ use rustix::process::geteuid;
 use crate::disks::node::{copy, gone, leader_and_others, reports, start, stop, write};
 
 const KILL: i32 = 9;
-const LIMIT: Duration = Duration::from_secs(30);
 
 fn cluster(nodes: usize, keys: &str) -> anyhow::Result<Cluster> {
     Cluster::start(&Options {

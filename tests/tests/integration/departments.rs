@@ -14,13 +14,10 @@ mod sharing;
 
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, bin_dir, text};
+use chancery_tests::cluster::{Cluster, LIMIT, bin_dir, text};
 use serde_json::Value;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// The arguments of a command line. `@` stands for the start of a SPIFFE ID.
 fn words(line: &str) -> Vec<String> {

@@ -12,11 +12,11 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{bin_dir, eventually};
+use chancery_tests::cluster::{LIMIT, bin_dir, eventually};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use self::run::{Home, LIMIT, Run, has_ended, pid_of, pids, signal, text};
+use self::run::{Home, Run, has_ended, pid_of, pids, signal, text};
 
 #[tokio::test]
 async fn dir_used_again_after_sigkill_has_the_same_cluster() -> anyhow::Result<()> {

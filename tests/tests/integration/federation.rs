@@ -6,14 +6,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Node, Options, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually, text};
 use chancery_tests::go;
 use chancery_tests::host::{Host, Setup};
 use chancery_tests::library::Workload;
 use serde_json::Value;
 
 const GO: &str = "tests/interop/workloads/go";
-const LIMIT: Duration = Duration::from_secs(60);
 /// Trust domains: a cluster of three nodes, and two single nodes.
 const DOMAINS: [&str; 3] = ["one.test", "two.test", "three.test"];
 

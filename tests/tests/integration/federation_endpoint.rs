@@ -7,14 +7,13 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_client::tls::client_config;
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::TrustDomain;
 use chancery_identity::key::KeyKind;
-use chancery_tests::cluster::{Cluster, Options, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, eventually};
 use chancery_tests::go;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use rustls_pki_types::pem::PemObject as _;
@@ -25,7 +24,6 @@ const MODULE: &str = "tests/interop/acme";
 const PEBBLE: &str = "github.com/letsencrypt/pebble/v2/cmd/";
 /// The nodes' domain.
 const DOMAIN: &str = "spiffe.test";
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// An answer over HTTPS.
 pub(super) struct Answer {
@@ -60,7 +58,7 @@ pub(super) fn get(
     let name_of_server = ServerName::try_from(name.to_owned())?;
     let connection = ClientConnection::new(Arc::new(config), name_of_server)?;
     let stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+    stream.set_read_timeout(Some(LIMIT))?;
     let mut stream = StreamOwned::new(connection, stream);
     write!(
         stream,

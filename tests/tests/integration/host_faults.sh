@@ -6,6 +6,8 @@ set -u
 . "$(dirname "$0")/scenario.sh"
 
 DATA=web-1/chancery-agent.data
+# For scenarios that wait for renewals. Half of the lifetime must suffice for a renewal or a restart on a busy machine.
+RENEWED_OFTEN='issuance.agent_ttl = "12s"'
 ask() { chancery-agent "$@" -socketPath web-1/public/api.sock; }
 # A new audience needs a signature of the server.
 works() { ask api fetch jwt -audience "a$RANDOM"; }
@@ -24,7 +26,7 @@ restore() {
 }
 
 full_disk() {
-    echo 'issuance.agent_ttl = "6s"' >>extra
+    echo "$RENEWED_OFTEN" >>extra
     first
     host 1 web-1 ''
     fill "$DATA"
@@ -135,7 +137,7 @@ server_ahead_and_back() {
 }
 
 quiet_renewal() {
-    printf '%s\n' 'issuance.agent_ttl = "6s"' 'node_attestors.x509pop.mode = "spiffe"' >>extra
+    printf '%s\n' "$RENEWED_OFTEN" 'node_attestors.x509pop.mode = "spiffe"' >>extra
     first
     mkdir web-1
     at 1 x509 mint -spiffeID "$S/spire-exchange/web-1" -write web-1
@@ -155,7 +157,7 @@ TOML
 
 full_disk_of_a_department() {
     cp extra defaults
-    echo 'issuance.agent_ttl = "6s"' >>extra
+    echo "$RENEWED_OFTEN" >>extra
     first
     cp defaults extra
     at 1 department create shop

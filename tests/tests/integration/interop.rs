@@ -9,10 +9,11 @@ mod rotation;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use chancery_tests::cluster::{Cluster, Options, bin_dir, count, eventually, long, root, text};
+use chancery_tests::cluster::{
+    Cluster, LIMIT, Options, bin_dir, count, eventually, long, root, text,
+};
 use chancery_tests::go;
 use serde_json::Value;
 
@@ -91,24 +92,20 @@ async fn check_consistent(cluster: &Cluster) -> anyhow::Result<()> {
         ensure!(panic.is_none(), "node {}: {panic:?}", node.id);
     }
     let node = cluster.nodes().first().context("no node")?;
-    eventually(
-        "the same state on every member",
-        Duration::from_secs(10),
-        || async {
-            let status = cluster.status(node)?;
-            let members = status["members"].as_array().context("members")?;
-            let at = |member: &Value| {
-                (
-                    member["applied_index"].clone(),
-                    member["state_digest"].clone(),
-                )
-            };
-            let first = members.first().map(at);
-            let same = members.len() == cluster.nodes().len()
-                && members.iter().all(|member| Some(at(member)) == first);
-            Ok(same.then_some(()))
-        },
-    )
+    eventually("the same state on every member", LIMIT, || async {
+        let status = cluster.status(node)?;
+        let members = status["members"].as_array().context("members")?;
+        let at = |member: &Value| {
+            (
+                member["applied_index"].clone(),
+                member["state_digest"].clone(),
+            )
+        };
+        let first = members.first().map(at);
+        let same = members.len() == cluster.nodes().len()
+            && members.iter().all(|member| Some(at(member)) == first);
+        Ok(same.then_some(()))
+    })
     .await
 }
 
@@ -153,7 +150,7 @@ async fn agent_protocol_across_three_nodes_returns_valid_svids() -> anyhow::Resu
 async fn bad_input_returns_expected_error_and_keeps_state() -> anyhow::Result<()> {
     let (cluster, ca) = cluster("enable_wit_svids = true\n")?;
     // The program compares the state before and after each method.
-    eventually("a WIT authority", Duration::from_secs(60), || async {
+    eventually("a WIT authority", LIMIT, || async {
         let shown = cluster.json(&cluster.nodes()[0], &["localauthority", "wit", "show"])?;
         Ok(shown["active"]["authority_id"].is_string().then_some(()))
     })

@@ -13,12 +13,11 @@ use chancery_api::spire::api::server::debug::v1::GetInfoRequest;
 use chancery_api::spire::api::server::debug::v1::debug_client::DebugClient;
 use chancery_identity::x509_svid::{Purpose, verify_chain};
 use chancery_tests::agent::{Agent, Svid};
-use chancery_tests::cluster::{Cluster, Node, Options, count, eventually, pace, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, count, eventually, pace, text};
 use chancery_tests::tls::{Trust, connect, connect_admin};
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-const LIMIT: Duration = Duration::from_secs(120);
 const WORKLOAD: &str = "/workload";
 
 fn now() -> anyhow::Result<i64> {

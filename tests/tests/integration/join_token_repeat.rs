@@ -1,15 +1,11 @@
 //! An attestation whose join token was used, but whose response was lost.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 use chancery_tests::agent::{attest_call, key_and_csr};
-use chancery_tests::cluster::{Cluster, Options, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, eventually};
 use chancery_tests::host::{Host, Setup};
 use chancery_tests::tls::connect;
 use tonic::Code;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn attest_repeated_succeeds_only_with_proof_of_the_same_key() -> anyhow::Result<()> {

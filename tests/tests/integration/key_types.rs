@@ -2,14 +2,11 @@
 //! another. The key types of workloads and intermediates; those steps are in `key_types.sh`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_identity::key::{KeyKind, PublicKey};
-use chancery_tests::cluster::{Cluster, Node, Options, eventually, long, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually, long, text};
 use chancery_tests::documents::{bundle, signing};
-
-const LIMIT: Duration = Duration::from_secs(120);
 
 /// Key types of a node's root and JWT authority, taken from SVIDs that verify with the bundle. The
 /// X.509-SVID must have a chain of `certificates`.

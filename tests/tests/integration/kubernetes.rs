@@ -6,19 +6,16 @@ mod disruptions;
 mod kubelets;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::types::{Entry, Selector};
 use chancery_client::attest::k8s_psat::K8sPsat;
 use chancery_client::attest::{AttestError, Proof, converse};
-use chancery_tests::cluster::{Cluster, Node, Options, each_page, eventually, root, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, each_page, eventually, root, text};
 use chancery_tests::host::{Host, Setup};
 use serde_json::{Value, json};
 
 use self::api_server::ApiServer;
-
-const LIMIT: Duration = Duration::from_secs(90);
 
 fn uid(object: &Value) -> &str {
     object["metadata"]["uid"].as_str().unwrap_or_default()

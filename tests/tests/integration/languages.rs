@@ -7,14 +7,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Options, eventually, long};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, eventually, long};
 use chancery_tests::go;
 use chancery_tests::host::Host;
 use chancery_tests::library::{State, Workload};
 
 use commands::commands;
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 fn id(language: &str) -> String {
     format!("spiffe://example.org/{language}")

@@ -9,7 +9,7 @@ use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
 use chancery_api::spire::api::server::localauthority::v1 as api;
 use chancery_api::spire::api::server::localauthority::v1::local_authority_client::LocalAuthorityClient;
 use chancery_tests::agent::{Agent, attest_call, key_and_csr};
-use chancery_tests::cluster::{Cluster, Node, Options, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually, text};
 use chancery_tests::host::Host;
 use chancery_tests::tls::{Trust, connect, connect_admin};
 use serde_json::Value;
@@ -147,18 +147,14 @@ fn steps(
 }
 
 /// Waits until every node reports no holder of an authority; returns how long that took.
-async fn until_no_holders(
-    cluster: &Cluster,
-    id: &str,
-    limit: Duration,
-) -> anyhow::Result<Duration> {
+async fn until_no_holders(cluster: &Cluster, id: &str) -> anyhow::Result<Duration> {
     let began = Instant::now();
     for node in cluster.nodes() {
         let shown = || async {
             let shown = show(cluster, node, "x509")?;
             Ok((shown.of(id) == (0, false) && shown.unheard.is_empty()).then_some(()))
         };
-        let left = eventually("no holders left", limit, shown).await;
+        let left = eventually("no holders left", LIMIT, shown).await;
         left.with_context(|| format!("{:?}", show(cluster, node, "x509").map(|s| s.holders)))?;
     }
     Ok(began.elapsed())
@@ -178,12 +174,12 @@ async fn rotation_with_watching_agents_leaves_no_holders_within_seconds() -> any
         let entry = host.entry(&cluster, &format!("/web-{at}"), uid);
         cluster.create(one, vec![entry]).await?;
         let fetch = || async { Ok(host.run(&["api", "fetch", "x509"]).ok()) };
-        eventually("an SVID", Duration::from_secs(30), fetch).await?;
+        eventually("an SVID", LIMIT, fetch).await?;
     }
     let mut old = show(&cluster, three, "x509")?.active;
     let held =
         || async { Ok((show(&cluster, three, "x509")?.of(&old) == (2, false)).then_some(())) };
-    eventually("both agents count", Duration::from_secs(10), held).await?;
+    eventually("both agents count", LIMIT, held).await?;
 
     // The second round follows a restart of each node, which clears its memory of signed SVIDs.
     for is_restarted in [false, true] {
@@ -191,15 +187,11 @@ async fn rotation_with_watching_agents_leaves_no_holders_within_seconds() -> any
             for node in &nodes {
                 cluster.signal(&node.id, KILL)?;
                 cluster.restart(&node.id, &[])?;
-                eventually(
-                    "the node is ready again",
-                    Duration::from_secs(30),
-                    || async {
-                        Ok(show(&cluster, node, "x509")
-                            .ok()
-                            .filter(|s| s.unheard.is_empty()))
-                    },
-                )
+                eventually("the node is ready again", LIMIT, || async {
+                    Ok(show(&cluster, node, "x509")
+                        .ok()
+                        .filter(|s| s.unheard.is_empty()))
+                })
                 .await?;
             }
         }
@@ -207,8 +199,10 @@ async fn rotation_with_watching_agents_leaves_no_holders_within_seconds() -> any
         let why = steps(&cluster, two, &step("x509", "revoke", &old), false)?;
         ensure!(why.contains("still have SVIDs of authority"), "{why}");
         steps(&cluster, two, &step("x509", "taint", &old), true)?;
-        let took = until_no_holders(&cluster, &old, Duration::from_secs(20)).await?;
+        let took = until_no_holders(&cluster, &old).await?;
         println!("no holders left {took:?} after the authority was tainted");
+        // A minute after a signature, a node no longer waits for a later report.
+        ensure!(took < Duration::from_secs(45), "{took:?}");
         steps(&cluster, three, &step("x509", "revoke", &old), true)?;
         for host in &hosts {
             host.run(&["api", "fetch", "x509"])?;
@@ -249,7 +243,7 @@ async fn holders_agent_without_reports_counts_until_svids_expire() -> anyhow::Re
             && why.contains("-force"),
         "{why}"
     );
-    until_no_holders(&cluster, &first, Duration::from_secs(60)).await?;
+    until_no_holders(&cluster, &first).await?;
     let pretty = run(&cluster, there, &["localauthority", "x509", "show"])?;
     ensure!(pretty.contains("  No holders left"), "{pretty}");
     steps(&cluster, there, &revoke, true)?;
@@ -337,7 +331,7 @@ async fn holders_svid_signed_without_quorum_is_recorded_later() -> anyhow::Resul
         cluster.signal(&other.id, CONTINUE)?;
     }
     outcome?;
-    let unheard = eventually("a quorum", Duration::from_secs(30), || async {
+    let unheard = eventually("a quorum", LIMIT, || async {
         let shown = show(&cluster, here, "x509")?;
         Ok((shown.of(&first).0 == 1 && shown.unheard.len() == 1).then_some(shown.unheard))
     })
@@ -346,7 +340,7 @@ async fn holders_svid_signed_without_quorum_is_recorded_later() -> anyhow::Resul
     cluster.restart(&alone.id, &[])?;
     let reported = eventually(
         "the holders that the node had not reported",
-        Duration::from_secs(30),
+        LIMIT,
         || async {
             let shown = show(&cluster, here, "x509")?;
             Ok(shown.unheard.is_empty().then_some(shown.of(&first)))

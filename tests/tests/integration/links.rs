@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use chancery_api::spire::api::types;
-use chancery_tests::cluster::{Cluster, Node, Options, Ports, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, Ports, eventually};
 
 use self::proxy::{Proxy, Shape};
 use crate::disks::node::{gone, leader_and_others, start, stop, write};
 
 const KILL: i32 = 9;
-const LIMIT: Duration = Duration::from_secs(45);
 
 /// Three nodes, each behind a proxy at its advertised peer address.
 struct Proxied {

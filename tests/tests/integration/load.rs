@@ -15,7 +15,9 @@ use chancery_api::chancery::swarm::v1::swarms_client::SwarmsClient;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::agent::v1::{BanAgentRequest, ListAgentsRequest};
 use chancery_api::spire::api::types::Agent;
-use chancery_tests::cluster::{Cluster, Node, Options, bin_dir, entry_ids, eventually, text};
+use chancery_tests::cluster::{
+    Cluster, LIMIT, Node, Options, bin_dir, entry_ids, eventually, text,
+};
 use chancery_tests::faults::clock;
 use chancery_tests::tls::connect_admin;
 use rustix::process::{Pid, Signal, kill_process};
@@ -142,7 +144,7 @@ async fn load_after_stop_signal_cleans_up() -> anyhow::Result<()> {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()?;
-        eventually("an agent", Duration::from_secs(60), || async {
+        eventually("an agent", LIMIT, || async {
             Ok(agents(node).await?.pop())
         })
         .await?;
@@ -244,7 +246,7 @@ async fn load_failure_sets_first_line_and_exit_code() -> anyhow::Result<()> {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()?;
-    eventually("a call", Duration::from_secs(60), || async {
+    eventually("a call", LIMIT, || async {
         Ok((calls()? > before).then_some(()))
     })
     .await?;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use chancery_pkcs11_shim::{Call, Control, Rule, When};
-use chancery_tests::bench::{BACK_LIMIT, Bench, LIMIT, RIGHT};
-use chancery_tests::cluster::{eventually, text};
+use chancery_tests::bench::{BACK_LIMIT, Bench, RIGHT};
+use chancery_tests::cluster::{LIMIT, eventually, text};
 
 /// A token that locks after three wrong PINs and does not report how many it has counted.
 fn quiet() -> Control {

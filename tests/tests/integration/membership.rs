@@ -3,11 +3,10 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, Node, Options, Ports, count, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, Ports, count, eventually, text};
 use chancery_tests::load::{Load, nothing_is_lost};
 
 const KILL: i32 = 9;
@@ -40,7 +39,7 @@ async fn voters(cluster: &Cluster, node: &Node, ids: &[&str]) -> anyhow::Result<
         .iter()
         .map(|id| ((*id).to_owned(), "voter".to_owned()))
         .collect();
-    eventually("the voters", Duration::from_secs(30), || async {
+    eventually("the voters", LIMIT, || async {
         let roles = roles(cluster, node)?;
         ensure!(roles == wanted, "{roles:?}");
         Ok(Some(()))
@@ -84,7 +83,7 @@ async fn cluster_resize_under_load_loses_no_write() -> anyhow::Result<()> {
     nothing_is_lost(&cluster, &stay, &done).await?;
     for gone in [&leader, other] {
         let log = cluster.node(gone)?.log.clone();
-        eventually("removed node exits", Duration::from_secs(20), || async {
+        eventually("removed node exits", LIMIT, || async {
             let said = std::fs::read_to_string(&log)?;
             Ok(said
                 .contains(&format!("Error: node {gone} was removed from this cluster"))
@@ -106,14 +105,10 @@ async fn cluster_add_replacing_dead_voter_is_one_change() -> anyhow::Result<()> 
     let mut cluster = Cluster::start(&Options::default())?;
     let first = cluster.nodes()[0].clone();
     cluster.signal("3", KILL)?;
-    eventually(
-        "node 3 is reported as unreachable",
-        Duration::from_secs(20),
-        || async {
-            let status = cluster.status(&first)?;
-            Ok((status["members"][2]["reachable"] == false).then_some(()))
-        },
-    )
+    eventually("node 3 is reported as unreachable", LIMIT, || async {
+        let status = cluster.status(&first)?;
+        Ok((status["members"][2]["reachable"] == false).then_some(()))
+    })
     .await?;
     let refused = cluster.cli(&first, &["cluster", "remove", "-allowEven", "2"])?;
     ensure!(!refused.status.success(), "{}", text(&refused));
@@ -143,7 +138,7 @@ async fn cluster_rejoin_removed_node_returns_with_new_id() -> anyhow::Result<()>
         let line = [["cluster", "rejoin", "-config", &config].as_slice(), flags].concat();
         Ok::<_, anyhow::Error>(std::process::Command::new(chancery).args(line).output()?)
     };
-    let said = eventually("node 3 has exited", Duration::from_secs(20), || async {
+    let said = eventually("node 3 has exited", LIMIT, || async {
         let output = rejoin(&["-yes"])?;
         ensure!(output.status.success(), "{}", text(&output));
         Ok(Some(text(&output)))
@@ -170,7 +165,7 @@ async fn cluster_rejoin_removed_node_returns_with_new_id() -> anyhow::Result<()>
         "[cluster]",
         &format!("[cluster]\njoin_token_file = {leftover:?}"),
     )?;
-    eventually("the token expires", Duration::from_secs(20), || async {
+    eventually("the token expires", LIMIT, || async {
         let entry = cluster.entry(agent.path(), "/time");
         // The cluster clock moves with writes.
         cluster.create(&first, vec![entry]).await?;
@@ -217,7 +212,7 @@ fn move_peer(node: &Node, from: &str, by: u16) -> anyhow::Result<String> {
 
 /// Waits until the record of a member has this address.
 async fn recorded(cluster: &Cluster, node: &Node, id: &str, address: &str) -> anyhow::Result<()> {
-    eventually("the new address", Duration::from_secs(30), || async {
+    eventually("the new address", LIMIT, || async {
         let status = cluster.status(node)?;
         let members = status["members"].as_array().context("members")?;
         let member = members.iter().find(|m| m["id"] == id);
@@ -311,7 +306,7 @@ async fn members_with_new_addresses_are_found() -> anyhow::Result<()> {
     let one = move_peer(&first, &one, 20)?;
     let two = move_peer(&second, &two, 20)?;
     restart_both(&cluster, both, async {
-        eventually("node 1 reaches node 2", Duration::from_secs(30), || async {
+        eventually("node 1 reaches node 2", LIMIT, || async {
             let update = ["cluster", "update", &second.id, "-peerAddress", &two];
             succeeds(&cluster.cli(&first, &update)?)?;
             Ok(Some(()))
@@ -343,7 +338,7 @@ async fn restart_after_membership_change_follows_new_leader() -> anyhow::Result<
     voters(&cluster, &first, &["1", "2", "3", "4", "5"]).await?;
     // Only the leader sends log entries; make it a node that node 3 does not know yet.
     // On a busy machine the transfer may time out, so it is repeated.
-    eventually("node 5 leads", Duration::from_secs(60), || async {
+    eventually("node 5 leads", LIMIT, || async {
         let asked = cluster.cli(&first, &["cluster", "transfer-leader", "-to", "5"])?;
         Ok(asked.status.success().then_some(()))
     })
@@ -526,14 +521,10 @@ async fn diverged_node_exits_and_cannot_restart() -> anyhow::Result<()> {
     let at = (applied.context("an index")? + 30).to_string();
     cluster.restart("3", &[("CHANCERY_FAULT_DIVERGE_AT", &at)])?;
     let said = async |what: &str| {
-        eventually(
-            "the error in node 3's log",
-            Duration::from_secs(30),
-            || async {
-                let log = std::fs::read_to_string(&third.log)?;
-                Ok(log.contains(what).then_some(()))
-            },
-        )
+        eventually("the error in node 3's log", LIMIT, || async {
+            let log = std::fs::read_to_string(&third.log)?;
+            Ok(log.contains(what).then_some(()))
+        })
         .await
     };
     for number in 0..40 {
@@ -544,7 +535,7 @@ async fn diverged_node_exits_and_cannot_restart() -> anyhow::Result<()> {
     ensure!(cluster.restart("3", &[]).is_err(), "node 3 started");
     said(": the state of this node differs from that of the majority").await?;
     // Node 1 does not sign between the digest of node 3 and that of node 2, which decides.
-    eventually("a ready node 1", Duration::from_secs(30), || async {
+    eventually("a ready node 1", LIMIT, || async {
         let status = cluster.status(&first)?;
         ensure!(status["ready"] == true, "{status}");
         Ok(Some(()))
@@ -601,7 +592,7 @@ async fn cluster_status_while_forming_names_missing_peers() -> anyhow::Result<()
         .arg(&config)
         .stderr(std::process::Stdio::null())
         .spawn()?;
-    let status = eventually("the status", Duration::from_secs(20), || async {
+    let status = eventually("the status", LIMIT, || async {
         let mut command = std::process::Command::new(&chancery);
         command.args(["cluster", "status", "-socketPath"]);
         let output = command.arg(dir.path().join("api.sock")).output()?;

@@ -7,12 +7,11 @@ mod lockout;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Node, Options, count, eventually, long};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, count, eventually, long};
 use chancery_tests::documents::signing;
 use chancery_tests::nested::{agreed, department};
 
 const KILL: i32 = 9;
-const LIMIT: Duration = Duration::from_secs(120);
 /// Certificates in the chain of a downstream SVID: its own and the downstream CA's.
 const CHAIN: usize = 2;
 

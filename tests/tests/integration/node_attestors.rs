@@ -7,16 +7,14 @@ mod stand_in;
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use async_trait::async_trait;
 use chancery_client::attest::{AttestorError, NodeAttestor, Proof, Session, converse};
-use chancery_tests::cluster::{Cluster, Options, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, text};
 use chancery_tests::host::{Host, Setup};
 use serde_json::Value;
 
-const LIMIT: Duration = Duration::from_secs(60);
 const USED: &str = "attestation data has already been used to attest an agent";
 
 /// Runs a script in a folder, and returns its output.

@@ -4,7 +4,6 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
@@ -15,7 +14,7 @@ use chancery_api::spire::api::types::JwtKey;
 use chancery_identity::bundle::Bundle;
 use chancery_identity::id::TrustDomain;
 use chancery_identity::jwt_svid::JwtAlgorithm;
-use chancery_tests::cluster::{Cluster, Node, Options, bin_dir, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, bin_dir, eventually, text};
 use chancery_tests::tls::connect_admin;
 use rcgen::PublicKeyData as _;
 use serde_json::Value;
@@ -23,7 +22,6 @@ use serde_json::Value;
 use crate::federation_endpoint::{get, trusting};
 
 const ISSUER: &str = "https://oidc.test/tenant";
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Writes a new certificate for the issuer's host, and returns it.
 fn certificate(folder: &Path) -> anyhow::Result<Vec<u8>> {

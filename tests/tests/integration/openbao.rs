@@ -6,10 +6,9 @@ mod upstream;
 use std::io::{BufRead as _, BufReader, Lines, Write as _};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Options, bin_dir, eventually, root, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, bin_dir, eventually, root, text};
 use chancery_tests::example::wheel_program;
 use chancery_tests::host::Host;
 use chancery_tests::library;
@@ -18,7 +17,6 @@ use chancery_tests::pages::Pages;
 const PAGE: &str = "docs/guides/oidc/vault.md";
 const WEB: &str = "spiffe://example.org/web";
 const OTHER: &str = "spiffe://example.org/other";
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// A server that ends with the test.
 struct Server(Child);

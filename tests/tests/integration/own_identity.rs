@@ -1,6 +1,6 @@
 //! After a change of an entry, a follower that lags gives no workload the entry's earlier identity.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
@@ -12,7 +12,7 @@ use chancery_api::workload::{JwtsvidRequest, X509svidRequest};
 use chancery_client::seen::{self, EntryVersion};
 use chancery_client::wire;
 use chancery_tests::agent::{Agent, key_and_csr, sign_keys};
-use chancery_tests::cluster::{Cluster, Node, Options, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually};
 use chancery_tests::host::Host;
 use chancery_tests::workload::request;
 use rcgen::PublicKeyData as _;
@@ -20,7 +20,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Request};
 
 const ENTRY: &str = "moving";
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// A cluster with a follower that applies each change late, and an agent that is connected to it.
 struct Lagging {

@@ -3,19 +3,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use anyhow::ensure;
 use chancery_pkcs11_shim::{Call, Control, Rule};
 use chancery_tests::agent::{Agent, attest_call, key_and_csr};
-use chancery_tests::cluster::{Node, Options, eventually};
+use chancery_tests::cluster::{LIMIT, Node, Options, eventually};
 use chancery_tests::steered::Steered;
 use chancery_tests::tls::connect;
 use tokio::task::JoinSet;
 
 /// Far more than the token signs at a time: 8 for each session.
 const ATTESTATIONS: usize = 150;
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Waits until the node's metrics show more than `count` SVIDs of a class in its queue.
 async fn queued(node: &Node, class: &str, count: usize) -> anyhow::Result<()> {

@@ -7,10 +7,9 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Options, bin_dir, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, bin_dir, eventually, text};
 use chancery_tests::host::Setup as HostSetup;
 use chancery_tests::tls::connect_admin;
 use rustix::fs::{XattrFlags, setxattr};
@@ -21,7 +20,6 @@ use super::bad_input::{Setup, http_code};
 /// The service's user, and its `fsGroup`.
 const USER: u32 = 23_001;
 const GROUP: u32 = 23_002;
-const LIMIT: Duration = Duration::from_secs(60);
 const WARNING: &str = "permissions were too open";
 
 /// A process of the service's user; killed on drop.

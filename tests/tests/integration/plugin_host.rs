@@ -5,14 +5,11 @@ mod agent;
 mod server;
 
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::Context as _;
-use chancery_tests::cluster::{Cluster, Options, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, eventually};
 use chancery_tests::go;
 use chancery_tests::plugins::{MODULE, TestPlugin};
-
-const LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn go_plugins_pass_vet_and_gofmt() -> anyhow::Result<()> {

@@ -11,7 +11,7 @@ use chancery_api::spire::api::server::entry::v1::GetAuthorizedEntriesRequest;
 use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::types;
 use chancery_tests::agent::{Agent, Svid};
-use chancery_tests::cluster::{Cluster, Node, Options, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually};
 use chancery_tests::tls::{ClientIdentity, connect, connect_admin, connect_as_go};
 use futures::future::try_join_all;
 use tokio::net::TcpListener;
@@ -22,7 +22,6 @@ use crate::bad_input::site::http_code;
 use crate::disks::node::{leader_and_others, order, reports, write};
 
 const ENTRY: &str = "downstream";
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// Three nodes, and an agent with one entry that is connected to a follower.
 struct Scene {

@@ -9,15 +9,13 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Options, Ports, bin_dir, count, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, Ports, bin_dir, count, eventually, text};
 use chancery_tests::host::Host;
 use chancery_tests::notify::Manager;
 use chancery_tests::pages::Pages;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 const PAGE: &str = "docs/guides/agent/postgresql.md";
-/// An SVID is renewed after half its life of 30 s; the test polls for it.
-const LIMIT: Duration = Duration::from_secs(60);
 const SERIAL: &str =
     "SELECT current_user, client_dn, client_serial FROM pg_stat_ssl WHERE pid = pg_backend_pid();";
 

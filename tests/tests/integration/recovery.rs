@@ -5,13 +5,13 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Node, Options, bin_dir, entry_ids, eventually, text};
+use chancery_tests::cluster::{
+    Cluster, LIMIT, Node, Options, bin_dir, entry_ids, eventually, text,
+};
 
 const KILL: i32 = 9;
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// A server that may never become ready. It is killed when this is dropped.
 struct Server(Child);

@@ -1,13 +1,11 @@
 //! Regions of nodes and agents, and the preferred region of the leader. All nodes are equally near
 //! here; `faults` has the tests with delay.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Node, Options, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually, text};
 use chancery_tests::host::{Host, Setup};
 
-use crate::agent_nodes::fleet::{LIMIT, Workload};
+use crate::agent_nodes::fleet::Workload;
 use crate::agent_nodes::{jwt_svid_calls, serve_me};
 use crate::disks::node::{conditions, reports, stop};
 
@@ -162,7 +160,7 @@ async fn leader_with_voters_that_prefer_each_others_region_stays() -> anyhow::Re
     lead(&cluster, &nodes[0]).await?;
     reports(&nodes[2], "leader_region_differs").await?;
     let obstacle = format!("node {} has another cluster.leader_region", nodes[1].id);
-    eventually("the reason to stay", Duration::from_secs(30), || async {
+    eventually("the reason to stay", LIMIT, || async {
         let conditions = conditions(&nodes[2]).await?;
         Ok(conditions.into_iter().find(|c| c.cause.contains(&obstacle)))
     })

@@ -6,20 +6,17 @@
 mod key_ceremony;
 mod stolen_ca_key;
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::server::bundle::v1::AppendBundleRequest;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
 use chancery_api::spire::api::types;
-use chancery_tests::cluster::{eventually, metric, text};
+use chancery_tests::cluster::{LIMIT, eventually, metric, text};
 use chancery_tests::pages::Pages;
 use chancery_tests::servers::{Server, Servers, user};
 use chancery_tests::tls::connect_admin;
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::Value;
 
-const LIMIT: Duration = Duration::from_secs(60);
 const KEY_CEREMONY: &str = "key-ceremony.md";
 const STOLEN_CA_KEY: &str = "a-stolen-ca-key.md";
 /// incidents.sh runs these pages.

@@ -3,15 +3,12 @@
 use std::fs::File;
 use std::os::unix::fs::symlink;
 use std::process::{Child, Command, Output};
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Ports, bin_dir, eventually, kill, text};
+use chancery_tests::cluster::{LIMIT, Ports, bin_dir, eventually, kill, text};
 use chancery_tests::tls::Trust;
 use rustix::process::Signal;
-
-const START: Duration = Duration::from_secs(60);
 
 /// A folder as SPIRE's release archive has it.
 struct Installation {
@@ -93,7 +90,7 @@ impl Installation {
                 .stderr(file)
                 .spawn()?,
         );
-        let started = eventually(check, START, || async { self.run(check).map(Some) }).await;
+        let started = eventually(check, LIMIT, || async { self.run(check).map(Some) }).await;
         started.with_context(|| std::fs::read_to_string(log).unwrap_or_default())?;
         Ok(running)
     }
@@ -147,7 +144,7 @@ async fn log_of_refused_call_names_the_caller_at_level_error() -> anyhow::Result
     spire.run(&admin(&format!("agent evict -spiffeID {}", agent.svid.id)))?;
     ensure!(agent.sync(agent.connect(&address).await?).await.is_err());
 
-    let line = eventually("the refusal in the log", START, || async {
+    let line = eventually("the refusal in the log", LIMIT, || async {
         let log = std::fs::read_to_string(spire.dir.path().join("log"))?;
         let line = log
             .lines()

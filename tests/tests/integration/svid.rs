@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
@@ -24,7 +24,7 @@ use chancery_raft_store::snapshot::Snapshots;
 use chancery_raft_store::store::rocks::RocksStore;
 use chancery_raft_store::{Registry, StateMachine};
 use chancery_tests::agent::{Agent, Svid, key_and_csr, pem};
-use chancery_tests::cluster::{Cluster, Node, Options, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually};
 use chancery_tests::tls::{ClientIdentity, Trust, connect, connect_admin};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 use tonic::Code;
@@ -342,7 +342,7 @@ async fn downstream_ca_is_replicated_before_response() -> anyhow::Result<()> {
     ensure!(signed?[0].is_ok(), "a workload's SVID was not signed");
 
     // The node is killed right after its answer: the others have what it signed.
-    let answer = eventually("a quorum", Duration::from_secs(20), || async {
+    let answer = eventually("a quorum", LIMIT, || async {
         Ok(downstream_ca(channel.clone(), key_and_csr()?.1, 0)
             .await
             .ok())
@@ -352,7 +352,7 @@ async fn downstream_ca_is_replicated_before_response() -> anyhow::Result<()> {
     let (_, ca) = X509Certificate::from_der(&answer.ca_cert_chain[0])?;
     serials.push(ca.serial.to_string());
     gone(last.pid).await?;
-    eventually("a write", Duration::from_secs(30), || async {
+    eventually("a write", LIMIT, || async {
         let entry = cluster.entry("/spire/agent/x", "/after");
         let created = cluster.create(&others[0], vec![entry]).await?;
         // A write that was reported as failed may have been applied after all.
@@ -376,7 +376,7 @@ async fn downstream_ca_is_replicated_before_response() -> anyhow::Result<()> {
 fn http_body(address: &str, path: &str) -> anyhow::Result<(u16, serde_json::Value)> {
     use std::io::{Read as _, Write as _};
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+    stream.set_read_timeout(Some(LIMIT))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;

@@ -3,17 +3,15 @@
 mod limits;
 
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_identity::jws::Unverified;
-use chancery_tests::cluster::{Cluster, Options, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, eventually, text};
 use serde_json::Value;
 
 const ISSUANCE: &str = "\n[issuance]\nenable_wit_svids = true\nenable_wags = true\n\
     jwt_issuer = \"https://oidc.test\"\n";
 const ROOT: &str = "spiffe://example.org/swarm/research";
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// A cluster of one node. Words in a command line are separated by spaces.
 struct Server(Cluster);

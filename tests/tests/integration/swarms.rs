@@ -10,7 +10,6 @@ mod users;
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_api::chancery::swarm::v1 as api;
@@ -20,13 +19,12 @@ use chancery_api::spire::api::server::svid::v1::MintX509svidRequest;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_base::environment::now;
 use chancery_client::wit::{WitKey, WitKeyType};
-use chancery_tests::cluster::{Cluster, Node, Options, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually};
 use chancery_tests::tls::{ClientIdentity, connect, connect_admin};
 use serde_json::Value;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-const LIMIT: Duration = Duration::from_secs(60);
 const SERVER: &str = "spiffe://example.org/spire/server";
 const SUPERVISOR: &str = "spiffe://example.org/supervisor";
 const ISSUER: &str = "https://oidc.test/tenant";

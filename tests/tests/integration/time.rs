@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, Node, Options, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually, text};
 use serde_json::Value;
 use tonic::Code;
 
 const HOUR_MS: i64 = 3_600_000;
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// A cluster with adjustable node clocks.
 struct Clocks {

@@ -4,8 +4,8 @@ mod conformance;
 
 use anyhow::ensure;
 use chancery_pkcs11_shim::{Call, Control, Device, Rule};
-use chancery_tests::bench::{Bench, LIMIT, RIGHT};
-use chancery_tests::cluster::{eventually, text};
+use chancery_tests::bench::{Bench, RIGHT};
+use chancery_tests::cluster::{LIMIT, eventually, text};
 
 /// Waits until a node signs an X.509-SVID.
 async fn until_signs(bench: &Bench, index: usize) -> anyhow::Result<()> {

@@ -2,14 +2,10 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_tests::agent::{Agent, pem};
-use chancery_tests::cluster::{Cluster, Options, eventually, text};
-
-/// Shorter than the five minutes after which a leader records the upstream's bundle again.
-const LIMIT: Duration = Duration::from_secs(60);
+use chancery_tests::cluster::{Cluster, LIMIT, Options, eventually, text};
 
 /// Extensions that Go and OpenSSL accept, and webpki does not support.
 const EXTENSIONS: &str = "\

@@ -2,8 +2,6 @@
 
 mod push;
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 use chancery_api::chancery::watch::v1::watch_client::WatchClient;
 use chancery_api::chancery::watch::v1::{SubscribeRequest, Update};
@@ -11,13 +9,11 @@ use chancery_api::spire::api::server::entry::v1::BatchCreateEntryRequest;
 use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::types;
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, Node, Options, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, text};
 use chancery_tests::tls::connect_admin;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
-
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// A stream of updates, with the sender by which the agent reports what it has.
 struct Watcher {

@@ -2,7 +2,6 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use chancery_api::chancery::swarm::v1 as swarm;
@@ -18,14 +17,13 @@ use chancery_api::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
 use chancery_base::environment;
 use chancery_identity::jws::Unverified;
 use chancery_identity::{wit_svid, wpt};
-use chancery_tests::cluster::{Cluster, Node, Options, Ports, eventually, metric, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, Ports, eventually, metric, text};
 use chancery_tests::host::{Host, Setup};
 use chancery_tests::tls::connect_admin;
 use chancery_tests::workload::request;
 use serde_json::Value;
 use tonic::{Code, Request, Streaming};
 
-const LIMIT: Duration = Duration::from_secs(60);
 const SERVER: &str = "[issuance]\nenable_wit_svids = true\n";
 const AGENT: &str =
     "enable_wit_svids = true\nenable_proof_tokens = true\nwatch_revocations = true\n";

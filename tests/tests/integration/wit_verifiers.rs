@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 use aws_lc_rs::encoding::AsDer as _;
@@ -18,14 +18,13 @@ use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_api::spire::api::types;
 use chancery_identity::jwt_svid::{JwtAlgorithm, assemble};
 use chancery_identity::{jws, wpt};
-use chancery_tests::cluster::{Cluster, Node, Options, eventually, root, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually, root, text};
 use chancery_tests::host::{Host, Setup};
 use chancery_tests::tls::connect_admin;
 use chancery_tests::{go, library};
 use serde_json::{Value, json};
 
 const GO: &str = "examples/go";
-const LIMIT: Duration = Duration::from_secs(60);
 const WEB: &str = "spiffe://example.org/web";
 const DB: &str = "spiffe://example.org/db";
 

@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use chancery_api::workload::JwtsvidRequest;
 use chancery_api::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
+use chancery_tests::cluster::LIMIT;
 use chancery_tests::host::Host;
 use chancery_tests::workload::request;
 use tonic::transport::Channel;
-
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
 /// A process of this user that requests JWT-SVIDs.
 pub(crate) struct Workload {

@@ -115,7 +115,9 @@ async fn revoke_waits(also: Also) -> anyhow::Result<()> {
     };
     // Repeatedly, because a report counts only some time after the last signature of the authority.
     let began = Instant::now();
+    let mut ticks = tokio::time::interval(Duration::from_millis(500));
     for number in (0..).take_while(|_| began.elapsed() < Duration::from_secs(10)) {
+        ticks.tick().await;
         until_reported(&cluster, &host, &format!("report-{number}"))?;
         let refused = text(&revoke()?);
         ensure!(refused.contains("1 holder"), "{refused}");

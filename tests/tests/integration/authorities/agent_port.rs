@@ -1,8 +1,7 @@
 //! The agent port stays open while agents learn a new root.
 
-use chancery_tests::cluster::eventually;
+use chancery_tests::cluster::{LIMIT, eventually};
 
-use super::conditions::LIMIT;
 use super::*;
 
 /// Nodes wait only if an agent is attested.

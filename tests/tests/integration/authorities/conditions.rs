@@ -5,12 +5,10 @@ use std::collections::BTreeSet;
 use chancery_api::chancery::cluster::v1::StatusRequest;
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_pkcs11_shim::{Call, Control, Rule};
-use chancery_tests::cluster::{Ports, eventually, text};
+use chancery_tests::cluster::{LIMIT, Ports, eventually, text};
 use chancery_tests::steered::Steered;
 
 use super::*;
-
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
 /// The conditions of a node, each as `name subject: cause`.
 pub(crate) async fn conditions(node: &Node) -> anyhow::Result<BTreeSet<String>> {

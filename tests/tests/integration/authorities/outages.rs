@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use chancery_hsm::{DiskConfig, DiskSigner, KeyId, KeyRef, KeySpec, KeyType, Signer as _};
-use chancery_tests::cluster::{eventually, text};
+use chancery_tests::cluster::{LIMIT, eventually, text};
 
-use super::conditions::{LIMIT, until_conditions};
+use super::conditions::until_conditions;
 use super::*;
 
 const HOUR: i64 = 3_600;

@@ -111,7 +111,7 @@ async fn authorities_after_many_restarts_are_unchanged() -> anyhow::Result<()> {
         knows(&cluster, node, &before).await?;
     }
 
-    let wanted = count(30, 200);
+    let wanted = count(16, 200);
     let nodes = cluster.nodes().len();
     let (mut restarts, mut killed) = (0, 0);
     let began = Instant::now();

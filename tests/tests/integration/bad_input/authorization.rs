@@ -29,14 +29,14 @@ use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_api::spire::api::types;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_tests::agent::{Agent, attest_call};
-use chancery_tests::cluster::{eventually, root};
+use chancery_tests::cluster::{LIMIT, eventually, root};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::running::Running;
 use super::site::{call, reason};
 
-/// Every call that returns an answer does so within this time.
+/// Time after which a call without an answer counts as accepted.
 const ANSWER_LIMIT: Duration = Duration::from_secs(15);
 /// Time after which an open stream counts as accepted.
 const STREAM_LIMIT: Duration = Duration::from_secs(1);
@@ -60,6 +60,10 @@ fn golden() -> anyhow::Result<BTreeMap<String, BTreeMap<String, String>>> {
     Ok(table)
 }
 
+fn is_refusal(cell: &str) -> bool {
+    cell.starts_with(|c: char| c == '-' || c.is_ascii_uppercase())
+}
+
 /// Compares the answer to `method` with a cell of the table.
 fn judge(method: &str, caller: &str, cell: &str, answer: Option<Status>) -> anyhow::Result<()> {
     let what = || format!("{method} by {caller}: the table says {cell}, the answer is {answer:?}");
@@ -70,7 +74,7 @@ fn judge(method: &str, caller: &str, cell: &str, answer: Option<Status>) -> anyh
         .is_some_and(|s| s.message().starts_with("unknown service "));
     // A `?` marks a decision that newer state could change; the node checks that before it answers.
     let cell = cell.trim_end_matches('?');
-    if !cell.starts_with(|c: char| c == '-' || c.is_ascii_uppercase()) {
+    if !is_refusal(cell) {
         ensure!(!is_denied && !is_unknown, what());
         return Ok(());
     }
@@ -99,9 +103,12 @@ async fn every_method(channel: &Channel, caller: &str) -> anyhow::Result<()> {
         let cell = cells
             .get(caller)
             .with_context(|| format!("no column {caller}"))?;
-        let limit = match method.ends_with("/Watch") {
-            true => STREAM_LIMIT,
-            false => ANSWER_LIMIT,
+        let limit = if is_refusal(cell) {
+            LIMIT
+        } else if method.ends_with("/Watch") {
+            STREAM_LIMIT
+        } else {
+            ANSWER_LIMIT
         };
         let answer = tokio::time::timeout(limit, call(channel, &method)).await;
         judge(&method, caller, cell, answer.ok().and_then(Result::err))?;
@@ -116,7 +123,7 @@ async fn superseded(node: &Running) -> anyhow::Result<Agent> {
     let new = old.renew(channel.clone()).await?;
     new.post_status(new.connect(&node.api()).await?).await?;
     let over = || async { Ok(old.post_status(channel.clone()).await.err()) };
-    eventually("the refusal of the old SVID", Duration::from_secs(10), over).await?;
+    eventually("the refusal of the old SVID", LIMIT, over).await?;
     Ok(old)
 }
 
@@ -207,7 +214,7 @@ async fn open_connection_after_svid_expiry_is_refused_only_for_agents() -> anyho
         let is_refused = agent.post_status(channel.clone()).await.is_err();
         Ok((is_refused && i64::try_from(now)? > last).then_some(()))
     };
-    eventually("the expiry of all SVIDs", Duration::from_secs(30), over).await?;
+    eventually("the expiry of all SVIDs", LIMIT, over).await?;
     every_method(&channel, "expired").await?;
     every_method(&server_channel, "srv-expired").await?;
     every_method(&admin, "adm-expired").await
@@ -343,7 +350,7 @@ async fn authorized_caller_reaches_only_its_own_resources() -> anyhow::Result<()
         ensure!(version(&other) != "mine", "another agent's version changed");
         Ok((version(&agent) == "mine").then_some(()))
     };
-    eventually("the agent's version", Duration::from_secs(30), recorded).await?;
+    eventually("the agent's version", LIMIT, recorded).await?;
     is(format!("{AGENT}/PostStatus"));
     // Neither request can name an agent, and only a downstream server becomes a member.
     let mut returns = ReturnsClient::new(channel.clone());

@@ -1,7 +1,5 @@
 //! Callers without permission, for each method.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 use chancery_api::METHODS;
 use chancery_api::spire::api::server::agent::v1::CreateJoinTokenRequest;
@@ -9,7 +7,7 @@ use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_http2::testing::LateClient;
 use chancery_tests::agent::{Agent, attest_call, key_and_csr};
-use chancery_tests::cluster::{eventually, text};
+use chancery_tests::cluster::{LIMIT, eventually, text};
 use chancery_tests::tls::{ClientIdentity, connect};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -312,11 +310,9 @@ async fn agent_svid_after_first_use_of_renewed_svid_is_refused() -> anyhow::Resu
     renewed.post_status(new.clone()).await?;
     let method = "/spire.api.server.agent.v1.Agent/PostStatus";
     // The node activates the new SVID in the background after its first call.
-    let status = eventually(
-        "the refusal of the old SVID",
-        Duration::from_secs(10),
-        || async { Ok(agent.post_status(old.clone()).await.err()) },
-    )
+    let status = eventually("the refusal of the old SVID", LIMIT, || async {
+        Ok(agent.post_status(old.clone()).await.err())
+    })
     .await?;
     denied(method, &status, Some(Reason::AgentNotActive))?;
     let watch = site.watch().await?;

@@ -1,10 +1,8 @@
 //! SVIDs and join tokens of other clusters.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 use chancery_tests::agent::{Agent, Svid, attest_call, key_and_csr};
-use chancery_tests::cluster::eventually;
+use chancery_tests::cluster::{LIMIT, eventually};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, SanType,
@@ -25,17 +23,13 @@ async fn turned_away(site: &Site, agent: &Agent, reason: &str) -> anyhow::Result
             "a service answered: {status:?}"
         );
     }
-    eventually(
-        &format!("{reason:?} in the log"),
-        Duration::from_secs(10),
-        || async {
-            let log = std::fs::read_to_string(&site.node().log)?;
-            Ok(log
-                .lines()
-                .any(|l| l.contains("connection refused") && l.contains(reason))
-                .then_some(()))
-        },
-    )
+    eventually(&format!("{reason:?} in the log"), LIMIT, || async {
+        let log = std::fs::read_to_string(&site.node().log)?;
+        Ok(log
+            .lines()
+            .any(|l| l.contains("connection refused") && l.contains(reason))
+            .then_some(()))
+    })
     .await
     .with_context(|| site.cluster.logs())
 }

@@ -13,7 +13,7 @@ use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::server::svid::v1 as svid_api;
 use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_tests::agent::attest_call;
-use chancery_tests::cluster::{Cluster, Options, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, eventually};
 use chancery_tests::tls::{connect, connect_behind};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
@@ -37,6 +37,9 @@ async fn attest(channel: Channel, deadline: Duration) -> Status {
     answer.err().unwrap_or_else(|| Status::ok("attested"))
 }
 
+/// A deadline that ends before the next turn at one call a second. Half of that second is left for the distance
+/// between two calls, and half for the answer.
+const HASTY: Duration = Duration::from_millis(500);
 const MALFORMED: &str = "malformed param: missing params";
 const TOO_LATE: &str = "rejecting request due to attest agent rate limiting: \
                         rate: Wait(n=1) would exceed context deadline";
@@ -46,22 +49,21 @@ async fn attest_agent_is_limited_to_one_per_second_per_address() -> anyhow::Resu
     let node = Running::start("", "", "").await?;
     let api = node.api();
     let from = |source| connect(&api, &node.trust, None, source);
-    let (patient, hasty) = (Duration::from_secs(30), Duration::from_millis(200));
     let channel = from(loopback(2)).await?;
-    let first = attest(channel.clone(), patient).await;
+    let watch = Instant::now();
+    let first = attest(channel.clone(), LIMIT).await;
     assert_eq!(first.message(), MALFORMED);
     // The next attestation is allowed a second later, after this call's deadline: it fails at once.
     // Had it waited, the client would have ended the call with another status.
-    let watch = Instant::now();
-    let second = attest(channel.clone(), hasty).await;
+    let second = attest(channel.clone(), HASTY).await;
     assert_eq!(
         (second.code(), second.message()),
         (Code::ResourceExhausted, TOO_LATE)
     );
-    let other = attest(from(loopback(3)).await?, hasty).await;
+    let other = attest(from(loopback(3)).await?, HASTY).await;
     assert_eq!(other.message(), MALFORMED, "another address");
     // A new connection from the first address waits for the rate limit and succeeds.
-    let waited = attest(from(loopback(2)).await?, patient).await;
+    let waited = attest(from(loopback(2)).await?, LIMIT).await;
     assert_eq!(waited.message(), MALFORMED);
     ensure!(
         watch.elapsed() > Duration::from_millis(500),
@@ -70,7 +72,7 @@ async fn attest_agent_is_limited_to_one_per_second_per_address() -> anyhow::Resu
     );
     // The admin socket has no limit.
     for _ in 0..3 {
-        let status = attest(node.admin().await?, hasty).await;
+        let status = attest(node.admin().await?, HASTY).await;
         assert_eq!(status.message(), MALFORMED);
     }
     Ok(())
@@ -84,7 +86,6 @@ async fn attest_agent_behind_trusted_proxy_is_limited_per_client() -> anyhow::Re
         b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc6\x33\x64\x01\xc0\0\x02\x01\x04\0\x1f\x91";
     const TWO: &[u8] = b"PROXY TCP4 198.51.100.2 192.0.2.1 1024 8081\r\n";
     let node = Running::start("", PROXY, "").await?;
-    let hasty = Duration::from_millis(200);
     let api = node.api();
     let by = |source, header| connect_behind(&api, &node.trust, None, source, header);
     let (proxy, other_proxy, stranger) = (loopback(9), loopback(10), loopback(2));
@@ -95,8 +96,11 @@ async fn attest_agent_behind_trusted_proxy_is_limited_per_client() -> anyhow::Re
         // The proxy itself, without a PROXY header.
         (proxy, b"".as_slice(), MALFORMED),
     ];
-    for (source, header, wanted) in answers {
-        let status = attest(by(source, header).await?, hasty).await;
+    // Connect first, so that the calls follow each other closely.
+    let channels = answers.map(|(source, header, _)| by(source, header));
+    let channels = futures::future::try_join_all(channels).await?;
+    for (channel, (_, header, wanted)) in channels.into_iter().zip(answers) {
+        let status = attest(channel, HASTY).await;
         assert_eq!(status.message(), wanted, "{}", header.escape_ascii());
     }
     // An address that is not a trusted proxy may not send a header, but may connect as itself.
@@ -104,7 +108,7 @@ async fn attest_agent_behind_trusted_proxy_is_limited_per_client() -> anyhow::Re
         by(stranger, ONE).await.is_err(),
         "a header of an untrusted address was accepted"
     );
-    let status = attest(by(stranger, b"").await?, hasty).await;
+    let status = attest(by(stranger, b"").await?, HASTY).await;
     assert_eq!(status.message(), MALFORMED);
     let metrics = node.metrics()?;
     let refused = "chancery_connections_refused_total{port=\"agent\",reason=\"proxy\"}";
@@ -195,7 +199,7 @@ async fn every_limited_method_counts_against_its_limit() -> anyhow::Result<()> {
         }
         Ok(Some(metrics))
     };
-    let metrics = eventually("SPIRE's names", Duration::from_secs(20), spire_names).await?;
+    let metrics = eventually("SPIRE's names", LIMIT, spire_names).await?;
     ensure!(
         !metrics.contains("rate_limit_total{method=\"/spire.api.server.entry."),
         "{metrics}"
@@ -292,7 +296,7 @@ async fn connections_over_memory_limit_are_refused_and_open_ones_kept() -> anyho
     // A closed connection makes room for a new one.
     open.truncate(1);
     let room = || async { Ok(node.anonymous().await.ok()) };
-    eventually("room for another one", Duration::from_secs(20), room).await?;
+    eventually("room for another one", LIMIT, room).await?;
     Ok(())
 }
 
@@ -312,7 +316,7 @@ async fn config_reload_changed_rate_limit_applies_to_an_open_connection() -> any
         std::fs::write(&node.config, changed)?;
         cluster.json(node, &["config", "reload"])?;
         // At one call a second, at most two of these get their turn before the deadline.
-        eventually(expected, Duration::from_secs(60), || async {
+        eventually(expected, LIMIT, || async {
             let calls = (0..5).map(|_| attest(channel.clone(), Duration::from_millis(900)));
             let answers = futures::future::join_all(calls).await;
             let count = answers.iter().filter(|s| s.message() == expected).count();

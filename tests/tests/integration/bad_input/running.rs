@@ -1,7 +1,6 @@
 //! A node with a configuration that `deploy/local/up` does not write.
 
 use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use chancery_api::spire::api::server::agent::v1::CreateJoinTokenRequest;
@@ -13,7 +12,7 @@ use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::types;
 use chancery_identity::id::TrustDomain;
 use chancery_tests::agent::{Agent, Svid};
-use chancery_tests::cluster::{bin_dir, eventually};
+use chancery_tests::cluster::{LIMIT, bin_dir, eventually};
 use chancery_tests::tls::{ClientIdentity, Trust, connect, connect_admin};
 use tokio::process::{Child, Command};
 use tonic::transport::Channel;
@@ -49,7 +48,7 @@ impl Running {
             .spawn()?;
         let health = format!("127.0.0.1:{}", setup.ports[3]);
         let ready = || async { Ok((http_code(&health, "/ready")? == 200).then_some(())) };
-        let started = eventually("a ready node", Duration::from_secs(60), ready).await;
+        let started = eventually("a ready node", LIMIT, ready).await;
         let log = || std::fs::read_to_string(setup.dir.path().join("log")).unwrap_or_default();
         started.with_context(log)?;
         let bundle = BundleClient::new(connect_admin(&setup.socket()).await?)
@@ -71,7 +70,7 @@ impl Running {
         };
         // The agent port opens once the server has an SVID, shortly after the authority exists.
         let open = || async { Ok(this.anonymous().await.ok()) };
-        eventually("an open agent port", Duration::from_secs(20), open).await?;
+        eventually("an open agent port", LIMIT, open).await?;
         Ok(this)
     }
 

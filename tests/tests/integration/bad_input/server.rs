@@ -3,17 +3,14 @@
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Node, bin_dir, text};
+use chancery_tests::cluster::{LIMIT, Node, bin_dir, text};
 use tokio::process::Command;
 
 use crate::disks::node::gone;
 
 const TERMINATE: i32 = 15;
-/// A refused start exits at once; the limit allows for a machine under load.
-const REFUSAL_LIMIT: Duration = Duration::from_secs(30);
 
 /// Runs `chancery`, which must exit with code 1 and an error; returns the error.
 pub(crate) async fn refused(args: &[&str], env: &[(&str, &Path)]) -> anyhow::Result<String> {
@@ -31,7 +28,7 @@ pub(crate) async fn refused_with_log(
         .envs(env.iter().copied())
         .stdin(Stdio::null())
         .kill_on_drop(true);
-    let output = tokio::time::timeout(REFUSAL_LIMIT, command.output());
+    let output = tokio::time::timeout(LIMIT, command.output());
     let output = output
         .await
         .with_context(|| format!("{args:?} is still running"))??;

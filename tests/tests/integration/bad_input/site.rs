@@ -4,7 +4,6 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use chancery_api::google::rpc;
@@ -15,7 +14,7 @@ use chancery_api::spire::api::server::entry::v1::entry_client::EntryClient;
 use chancery_api::spire::api::types;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, Node, Options, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, text};
 use chancery_tests::tls::{Trust, connect, connect_admin};
 use prost::Message as _;
 use tokio::sync::MutexGuard;
@@ -203,7 +202,7 @@ impl Watch<'_> {
 /// The status code of an HTTP GET.
 pub(crate) fn http_code(address: &str, path: &str) -> anyhow::Result<u16> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+    stream.set_read_timeout(Some(LIMIT))?;
     write!(
         stream,
         "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"

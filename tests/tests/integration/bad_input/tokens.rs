@@ -1,6 +1,6 @@
 //! Join tokens that are used, expired or malformed.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
@@ -10,7 +10,7 @@ use chancery_api::spire::api::server::agent::v1::{
 };
 use chancery_api::spire::api::types::AttestationData;
 use chancery_tests::agent::{attest_call, key_and_csr};
-use chancery_tests::cluster::eventually;
+use chancery_tests::cluster::{LIMIT, eventually};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -64,7 +64,7 @@ async fn join_token_expired_is_refused_and_deleted_on_use() -> anyhow::Result<()
         .await?
         .into_inner();
     let watch = site.watch().await?;
-    eventually("the token's end", Duration::from_secs(10), || async {
+    eventually("the token's end", LIMIT, || async {
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
         Ok((i64::try_from(now)? > token.expires_at).then_some(()))
     })

@@ -1,6 +1,5 @@
 //! The server's own bundle: appending, publishing and pruning authorities.
 
-use chancery_raft_store::command::FEATURE_LEVEL;
 use chancery_raft_store::model::BundleBounds;
 use chancery_tests::cluster::count;
 
@@ -21,7 +20,7 @@ async fn publish_until_confirmed(
     let request = api::PublishJwtAuthorityRequest {
         jwt_authority: Some(key),
     };
-    let answer = eventually("a published key", 3 * PATIENCE, || async {
+    let answer = eventually("a published key", LIMIT, || async {
         match client.clone().publish_jwt_authority(request.clone()).await {
             Err(status) if status.code() == Code::Unavailable => Err(status.into()),
             answer => Ok(Some(answer)),
@@ -72,7 +71,7 @@ async fn bundle_append_authority_is_trusted_on_all_nodes() -> anyhow::Result<()>
     // Every node trusts the new root in TLS handshakes, but its SVIDs are no administrators.
     let visitor = second.svid("spiffe://example.org/visitor")?;
     for node in [one, two, three] {
-        let denied = eventually("a root that is trusted", PATIENCE, || async {
+        let denied = eventually("a root that is trusted", LIMIT, || async {
             let channel = connect(&node.api, &cluster.trust()?, Some(&visitor), None).await?;
             let mut client = BundleClient::new(channel);
             let answer = client.count_bundles(api::CountBundlesRequest {}).await;
@@ -81,7 +80,7 @@ async fn bundle_append_authority_is_trusted_on_all_nodes() -> anyhow::Result<()>
         });
         denied.await?;
         let anonymous = connect(&node.api, &cluster.trust()?, None, None).await?;
-        eventually("the bundle for anonymous callers", PATIENCE, || async {
+        eventually("the bundle for anonymous callers", LIMIT, || async {
             Ok((own_bundle(anonymous.clone()).await? == expected).then_some(()))
         })
         .await?;
@@ -220,7 +219,7 @@ async fn publish_jwt_authority_by_downstream_server_adds_keys_to_bundle() -> any
         );
     }
     // Each server has a limit of keys, and an administrator can revoke a published key.
-    let share = BundleBounds::at(FEATURE_LEVEL).published_by_one;
+    let share = BundleBounds::TOPMOST.published_by_one;
     for n in 1..share {
         let key = jwt_key(&format!("downstream-{n}"), now + 3600)?;
         publish_until_confirmed(&client, key).await?;
@@ -298,7 +297,7 @@ async fn bundle_prune_removes_only_expired_authorities() -> anyhow::Result<()> {
     };
     BundleClient::new(admin).append_bundle(request).await?;
     let admin = connect_admin(&two.admin_socket).await?;
-    let pruned = eventually("pruning", PATIENCE, || async {
+    let pruned = eventually("pruning", LIMIT, || async {
         let returned = own_bundle(admin.clone()).await?;
         Ok((!returned.jwt_authorities.contains(&ended)).then_some(returned))
     })

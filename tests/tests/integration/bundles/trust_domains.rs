@@ -30,7 +30,7 @@ async fn foreign_administrator_without_federated_bundle_is_refused() -> anyhow::
         },
     )
     .await?;
-    let count = eventually("the administrator is known", PATIENCE, || async {
+    let count = eventually("the administrator is known", LIMIT, || async {
         Ok(call(operator.clone()).await.ok())
     });
     assert!(count.await? >= 2);
@@ -39,7 +39,7 @@ async fn foreign_administrator_without_federated_bundle_is_refused() -> anyhow::
     assert!(call(other).await.is_err());
     assert!(call(impostor.svid(FOREIGN_ADMIN)?).await.is_err());
     assert_eq!(delete(one, "admins.test", Mode::Restrict).await?, ok());
-    eventually("the administrator is refused", PATIENCE, || async {
+    eventually("the administrator is refused", LIMIT, || async {
         Ok(call(operator.clone()).await.is_err().then_some(()))
     })
     .await

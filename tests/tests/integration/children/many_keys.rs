@@ -21,8 +21,6 @@ use super::*;
 
 const PUBLISHERS: usize = 9;
 const KEYS_OF_EACH: usize = 200;
-/// A debug build needs some time for a bundle of this size.
-const SLOW: Duration = Duration::from_secs(120);
 
 /// Forwards connections to a node, and counts the bytes that the node sends.
 struct CountingProxy {
@@ -116,7 +114,7 @@ async fn publish_keys(root: &Cluster) -> anyhow::Result<Child> {
         };
         // On a busy machine a write may not be confirmed in time. A downstream server then repeats it too.
         let publish = &publish;
-        let repeat = |number| eventually("a published key", SLOW, move || publish(number));
+        let repeat = |number| eventually("a published key", LIMIT, move || publish(number));
         let published = futures::stream::iter(0..KEYS_OF_EACH).map(repeat);
         published.buffer_unordered(20).try_collect::<()>().await?;
         last = Some(child);
@@ -217,7 +215,7 @@ async fn new_key_among_1800_below_company_ca_costs_few_bytes() -> anyhow::Result
             }
             Ok(has_arrived.then_some(()))
         };
-        eventually("the key at every workload", SLOW, has_arrived).await
+        eventually("the key at every workload", LIMIT, has_arrived).await
     };
     publisher.publish(&node, "last-but-one").await?;
     everywhere("last-but-one").await?;

@@ -3,6 +3,8 @@
 use anyhow::{Context as _, ensure};
 use chancery_api::chancery::inspect::v1::SearchRequest;
 use chancery_api::chancery::inspect::v1::inspect_client::InspectClient;
+use chancery_api::spire::api::server::agent::v1::PostStatusRequest;
+use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_client::attest::last_svid;
 use chancery_client::credentials;
 use chancery_client::proxy::Proxy;
@@ -102,6 +104,31 @@ async fn status_refused_hosts_are_named_until_back_or_removed() -> anyhow::Resul
             .then_some(()))
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_old_chancery_agent_is_named() -> anyhow::Result<()> {
+    let cluster = start(1)?;
+    let node = &cluster.nodes()[0];
+    for (name, version) in [("/stock", "0.3.0"), ("/forgotten", "chancery-0.3.0")] {
+        let agent = join(&cluster, name).await?;
+        let channel = agent.connect(&node.api).await?;
+        let request = PostStatusRequest {
+            agent_version: version.into(),
+            ..PostStatusRequest::default()
+        };
+        AgentClient::new(channel.clone())
+            .post_status(request)
+            .await?;
+        agent.sync(channel).await?;
+    }
+    let said = cluster.condition(node, "agents_too_old").await?.to_string();
+    ensure!(
+        said.contains("/forgotten") && !said.contains("/stock"),
+        "{said}"
+    );
+    ensure!(said.contains("release is 0.3"), "{said}");
+    Ok(())
 }
 
 /// The tests of `hosts_vanished` in `chancery-inspect` begin with these contacts.

@@ -1,14 +1,12 @@
 //! No private key of an authority is anywhere but in its token. A second test checks that the
 //! search finds a key that is in memory.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
 use aws_lc_rs::agreement::{ECDH_P256, PrivateKey};
 use chancery_api::spire::api::server::bundle::v1::GetBundleRequest;
 use chancery_api::spire::api::server::bundle::v1::bundle_client::BundleClient;
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, Node, Options, count, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, count, eventually};
 use chancery_tests::secrets::{Found, Memory, Search};
 use chancery_tests::softhsm_file::scalars;
 use chancery_tests::tls::connect_admin;
@@ -16,7 +14,6 @@ use chancery_tests::token_server::{PIN, TokenServer};
 
 use super::{cluster, csr, mint};
 
-const LIMIT: Duration = Duration::from_secs(60);
 /// Authority keys are P-256 by default.
 const SCALAR_BYTES: usize = 32;
 

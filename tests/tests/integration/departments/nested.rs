@@ -346,7 +346,7 @@ async fn lock_ends_the_open_stream_of_that_id() -> anyhow::Result<()> {
         while stream.message().await?.is_some() {}
         Ok::<_, tonic::Status>(())
     };
-    let ended = tokio::time::timeout(std::time::Duration::from_secs(30), ended).await?;
+    let ended = tokio::time::timeout(LIMIT, ended).await?;
     let again = client.watch(WatchRevocationsRequest {}).await.map(drop);
     for status in [ended, again].map(Result::err) {
         let status = status.context("the locked ID is served")?;

@@ -1,10 +1,10 @@
 //! `status`, `list`, `show`, durations and previews, with real nodes.
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::eventually;
+use chancery_tests::cluster::{LIMIT, eventually};
 use rustix::process::Signal;
 
-use super::run::{Home, LIMIT, pid_of, signal, text};
+use super::run::{Home, pid_of, signal, text};
 
 const OBJECTS: &str = r#"
 id=spiffe://example.org

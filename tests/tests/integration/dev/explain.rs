@@ -1,9 +1,9 @@
 //! `explain` of the server and of the agent, and the search by prefix.
 
 use anyhow::ensure;
-use chancery_tests::cluster::eventually;
+use chancery_tests::cluster::{LIMIT, eventually};
 
-use super::run::{Home, LIMIT};
+use super::run::Home;
 
 const AGENT: &str = "spiffe://example.org/spire/agent/x509pop/dev";
 

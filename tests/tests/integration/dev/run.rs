@@ -4,18 +4,14 @@ use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use chancery_tests::cluster::bin_dir;
+use chancery_tests::cluster::{LIMIT, bin_dir};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::time::timeout;
-
-/// Longest wait for any event.
-pub(super) const LIMIT: Duration = Duration::from_secs(120);
 
 /// An empty working directory, which is also `TMPDIR`.
 pub(super) struct Home {

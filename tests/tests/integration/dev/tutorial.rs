@@ -5,13 +5,13 @@
 use std::process::Stdio;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Ports, eventually, root};
+use chancery_tests::cluster::{LIMIT, Ports, eventually, root};
 use regex::Regex;
 use rustix::process::Signal;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use super::run::{Home, LIMIT, read_until};
+use super::run::{Home, read_until};
 
 /// The port of the page's TLS server.
 const PORT: &str = "8443";

@@ -3,10 +3,9 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Options, bin_dir, entry_ids, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, bin_dir, entry_ids, eventually, text};
 
 use super::node::{gone, stop, write};
 
@@ -69,7 +68,7 @@ async fn node_with_damaged_store_rejoins_by_runbook() -> anyhow::Result<()> {
         .output()?;
     ensure!(rejoined.status.success(), "{}", text(&rejoined));
     cluster.restart("3", &[])?;
-    eventually("a voter with a new id", Duration::from_secs(60), || async {
+    eventually("a voter with a new id", LIMIT, || async {
         let status = cluster.status(&first)?;
         let members = status["members"].as_array().cloned().unwrap_or_default();
         let roles: Vec<_> = members

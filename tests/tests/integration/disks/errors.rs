@@ -1,10 +1,9 @@
 //! After any storage error the process exits with a non-zero code and an error.
 
 use std::process::Stdio;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::eventually;
+use chancery_tests::cluster::{LIMIT, eventually};
 
 use super::node::{Solo, order, write};
 
@@ -65,7 +64,7 @@ async fn store_failed_fsync_ends_process() -> anyhow::Result<()> {
             .kill_on_drop(true)
             .spawn()?;
         let tracer = format!("/proc/{pid}/status");
-        eventually("the tracer", Duration::from_secs(30), || async {
+        eventually("the tracer", LIMIT, || async {
             let status = std::fs::read_to_string(&tracer)?;
             Ok((!status.contains("TracerPid:\t0")).then_some(()))
         })
@@ -73,7 +72,7 @@ async fn store_failed_fsync_ends_process() -> anyhow::Result<()> {
         // The write-ahead log is synced with fdatasync, the high-water mark with fsync. The mark is
         // written a second later, and the next write reports its error.
         let mut attempt = 0;
-        eventually("a refused write", Duration::from_secs(30), || {
+        eventually("a refused write", LIMIT, || {
             attempt += 1;
             let (solo, name) = (&solo, format!("/e/{attempt}"));
             async move {

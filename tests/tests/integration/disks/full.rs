@@ -10,7 +10,7 @@ use chancery_api::spire::api::server::svid::v1::svid_client::SvidClient;
 use chancery_api::spire::api::server::svid::v1::{BatchNewX509svidRequest, NewX509svidParams};
 use chancery_client::{credentials, seen};
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, Node, Options, entry_ids, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, entry_ids, eventually};
 use tonic::{Code, Request};
 
 use super::node::{TERMINATE, copy, gone, leader_and_others, stop, write};
@@ -20,7 +20,6 @@ const SETTINGS: &str = "[storage]\nmin_free_mib = 32\nreserve_mib = 24\n";
 const SIZE_MIB: u64 = 224;
 const MIB: u64 = 1 << 20;
 const KILL: i32 = 9;
-const LIMIT: Duration = Duration::from_secs(30);
 /// Well below the ten seconds that a write waits for its node.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
@@ -276,7 +275,7 @@ async fn leader_low_on_disk_space_transfers_leadership() -> anyhow::Result<()> {
     let small = Small::under(&mut cluster, &leader.id).await?;
     let node = cluster.node(&leader.id)?.clone();
     // The restart moved leadership to another node: move it back.
-    eventually("its leadership", Duration::from_secs(60), || async {
+    eventually("its leadership", LIMIT, || async {
         let (now, _) = leader_and_others(&cluster).await?;
         if now.id == node.id {
             return Ok(Some(()));

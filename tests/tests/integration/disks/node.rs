@@ -8,14 +8,14 @@ use anyhow::{Context as _, ensure};
 use chancery_api::chancery::cluster::v1::cluster_client::ClusterClient;
 use chancery_api::chancery::cluster::v1::{Condition, StatusRequest};
 use chancery_api::spire::api::types;
-use chancery_tests::cluster::{Cluster, Node, Options, bin_dir, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, bin_dir, eventually};
 use chancery_tests::tls::connect_admin;
 
 pub(crate) const TERMINATE: i32 = 15;
 
 /// Waits until the process `pid` has ended, even if it was not reaped yet.
 pub(crate) async fn gone(pid: u32) -> anyhow::Result<()> {
-    eventually("the node's end", Duration::from_secs(30), || async move {
+    eventually("the node's end", LIMIT, || async move {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         // The main thread may be a zombie while other threads still hold the ports and the store's lock.
         let threads = std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
@@ -58,7 +58,7 @@ pub(crate) async fn conditions(node: &Node) -> anyhow::Result<Vec<Condition>> {
 /// Waits until `cluster status` at a node has the condition `name`.
 pub(crate) async fn reports(node: &Node, name: &str) -> anyhow::Result<Condition> {
     let what = format!("condition {name} at node {}", node.id);
-    eventually(&what, Duration::from_secs(30), || async {
+    eventually(&what, LIMIT, || async {
         let conditions = conditions(node).await?;
         Ok(conditions.into_iter().find(|c| c.name == name))
     })
@@ -122,7 +122,7 @@ impl Solo {
             node,
             process,
         };
-        eventually("the node serves", Duration::from_secs(30), || async {
+        eventually("the node serves", LIMIT, || async {
             Ok(solo.cluster.status(&solo.node)?["leader"]
                 .as_str()
                 .map(|_| ()))
@@ -133,7 +133,7 @@ impl Solo {
 
     /// Waits until the process exits; returns its exit code and error.
     pub(crate) async fn end(self) -> anyhow::Result<(Option<i32>, String)> {
-        let output = tokio::time::timeout(Duration::from_secs(30), self.process.wait_with_output());
+        let output = tokio::time::timeout(LIMIT, self.process.wait_with_output());
         let output = output.await.context("the node is still running")??;
         let said = chancery_tests::cluster::text(&output);
         let error = said

@@ -1,10 +1,8 @@
 //! A data directory is replaced by an older copy: the node cannot detect that, but its peers can. It
 //! then copies their state before it votes again.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Node, Options, entry_ids, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, create, entry_ids, eventually};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 
@@ -13,7 +11,6 @@ use super::node::{copy, gone, leader_and_others, start, stop, write};
 const KILL: i32 = 9;
 const PAUSE: i32 = 19;
 const GO_ON: i32 = 18;
-const LIMIT: Duration = Duration::from_secs(60);
 /// Writes after the copy was made.
 const WRITES: usize = 20;
 
@@ -89,14 +86,7 @@ impl Outage {
         let mut entries = Vec::new();
         for n in 0..WRITES {
             let (node, name) = ([&put_back, &other][n % 2], format!("/kept/{n}"));
-            // A node that was paused for long has to find the leader again.
-            let written = eventually("a leader", LIMIT, || async {
-                match write(&cluster, node, &name).await {
-                    Err(error) if error.to_string().contains("nothing was written") => Err(error),
-                    outcome => Ok(Some(outcome)),
-                }
-            });
-            entries.push(written.await??);
+            entries.push(write(&cluster, node, &name).await?);
         }
         for node in cluster.nodes().to_vec() {
             cluster.signal(&node.id, KILL)?;
@@ -173,16 +163,17 @@ async fn cluster_restart_without_leader_and_one_rolled_back_disk_refuses_writes(
 -> anyhow::Result<()> {
     let outage = Outage::new(false).await?;
     let (leader, put_back, other) = (&outage.leader, &outage.put_back, &outage.other);
+    let entry = outage.cluster.entry("/spire/agent/x", "/alone");
     let mut waiting = start(put_back)?;
     let _other = start(other)?;
     logs(&mut waiting, "this node cannot catch up yet").await?;
-    let refused = write(&outage.cluster, other, "/alone").await;
+    let refused = create(other, vec![entry.clone()]).await;
     ensure!(refused.is_err(), "one of three nodes acknowledged a write");
     // A restart does not make it forget that it must catch up.
     waiting.kill().await?;
     let mut waiting = start(put_back)?;
     logs(&mut waiting, "this node cannot catch up yet").await?;
-    let refused = write(&outage.cluster, other, "/alone").await;
+    let refused = create(other, vec![entry]).await;
     ensure!(refused.is_err(), "one of three nodes acknowledged a write");
     let _leader = start(leader)?;
     outage.goes_on("all", &[leader, other, put_back]).await

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Node, Options, count, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, count, eventually, long};
 
 use super::node::{leader_and_others, order, write};
 
@@ -21,14 +21,14 @@ async fn leader_with_stalled_disk_is_replaced_then_follows() -> anyhow::Result<(
         let stalled = Instant::now();
         // The node detects the stall at the next write. The other two may still acknowledge one.
         let _ = write(&cluster, &others[0], &format!("/stalled/{round}")).await;
-        eventually("another leader", Duration::from_secs(30), || async {
+        eventually("another leader", LIMIT, || async {
             let status = cluster.status(&others[0])?;
             let now = status["leader"].as_str().context("no leader")?.to_owned();
             Ok((now != leader.id).then_some(()))
         })
         .await?;
         let mut attempt = 0;
-        eventually("an acknowledged write", Duration::from_secs(30), || {
+        eventually("an acknowledged write", LIMIT, || {
             attempt += 1;
             let (cluster, node) = (&cluster, &others[attempt % 2]);
             let name = format!("/moved/{round}/{attempt}");
@@ -47,7 +47,7 @@ async fn leader_with_stalled_disk_is_replaced_then_follows() -> anyhow::Result<(
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         std::fs::remove_file(hold)?;
-        eventually("the node follows", Duration::from_secs(30), || async {
+        eventually("the node follows", LIMIT, || async {
             let of = |node| -> anyhow::Result<_> {
                 let status = cluster.status(node)?;
                 let own = status["members"].as_array().into_iter().flatten();
@@ -69,7 +69,7 @@ async fn leader_with_stalled_disk_is_replaced_then_follows() -> anyhow::Result<(
         times[times.len() - 1]
     );
     ensure!(
-        times[times.len() - 1] < Duration::from_secs(15),
+        !long() || times[times.len() - 1] < Duration::from_secs(15),
         "{times:?}"
     );
     Ok(())

@@ -9,7 +9,7 @@ use chancery_api::spire::api::server::entry::v1::{
     CountEntriesRequest, count_entries_request, list_entries_request,
 };
 use chancery_api::spire::api::types;
-use chancery_tests::cluster::{Cluster, Node, Options, count, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, count, eventually};
 use chancery_tests::tls::connect_admin;
 
 use super::{Cursor, client, create_all, id, selector};
@@ -304,7 +304,7 @@ async fn across_a_change_of_leaders(cluster: &Cluster, ids: &[String]) -> anyhow
             ids.len()
         );
     }
-    let next = eventually("another leader", Duration::from_secs(30), || async {
+    let next = eventually("another leader", LIMIT, || async {
         let named = cluster.status(stay[0])?["leader"]
             .as_str()
             .map(str::to_owned);

@@ -1,7 +1,5 @@
 //! Expired entries and agents are pruned, with SPIRE's log messages.
 
-use std::time::Duration;
-
 use anyhow::ensure;
 use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::agent::v1::{
@@ -9,7 +7,7 @@ use chancery_api::spire::api::server::agent::v1::{
 };
 use chancery_api::spire::api::types;
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::eventually;
+use chancery_tests::cluster::{LIMIT, eventually};
 use chancery_tests::tls::connect_admin;
 use tonic::Code;
 
@@ -36,14 +34,10 @@ async fn entry_prune_removes_only_expired_entries() -> anyhow::Result<()> {
     let expired = (0..300).map(|n| entry(&format!("expired-{n}"), 1_000 + n));
     let stay = [entry("never", 0), entry("future", 4_000_000_000)];
     create_all(node, stay.into_iter().chain(expired).collect()).await?;
-    eventually(
-        "the removal of expired entries",
-        Duration::from_secs(30),
-        || async {
-            let left = Cursor::new(None, 500).finish(node).await?;
-            Ok((left == ["never", "future"]).then_some(()))
-        },
-    )
+    eventually("the removal of expired entries", LIMIT, || async {
+        let left = Cursor::new(None, 500).finish(node).await?;
+        Ok((left == ["never", "future"]).then_some(()))
+    })
     .await?;
     let log = std::fs::read_to_string(&node.log)?;
     let line = "Pruned an expired registration spiffe_id=\"spiffe://example.org/expired-0\" \
@@ -77,7 +71,7 @@ async fn agent_prune_evicts_expired_agents_and_keeps_banned_ones() -> anyhow::Re
         id: id(agent.path()),
         output_mask: None,
     };
-    eventually("the eviction", Duration::from_secs(40), || async {
+    eventually("the eviction", LIMIT, || async {
         match agents.clone().get_agent(get(&offline)).await {
             Err(status) if status.code() == Code::NotFound => Ok(Some(())),
             answer => answer.map(|_| None).map_err(Into::into),

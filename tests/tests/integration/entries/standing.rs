@@ -11,7 +11,7 @@ use chancery_api::spire::api::server::entry::v1::{
 use chancery_api::spire::api::types::PermissionDeniedDetails;
 use chancery_api::spire::api::types::permission_denied_details::Reason;
 use chancery_tests::agent::Agent;
-use chancery_tests::cluster::{Cluster, Node, Options, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, eventually};
 use chancery_tests::tls::connect_admin;
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -70,8 +70,7 @@ async fn ban_during_read_barrier_denies_waiting_calls() -> anyhow::Result<()> {
     // The slow node knows both agents; their connections stay open.
     let mut channels = Vec::new();
     for agent in [&one, &other] {
-        let limit = std::time::Duration::from_secs(60);
-        let channel = eventually("the agent at the slow node", limit, || async {
+        let channel = eventually("the agent at the slow node", LIMIT, || async {
             let channel = agent.connect(&slow.api).await?;
             let entries = agent.sync(channel.clone()).await?;
             Ok((entries.len() == 1).then_some(channel))

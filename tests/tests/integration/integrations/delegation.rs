@@ -10,8 +10,8 @@ use chancery_api::spire::api::agent::delegatedidentity::v1::delegated_identity_c
 use chancery_api::spire::api::types::Selector;
 use chancery_client::tls::{ClientIdentity, client_config};
 use chancery_client::workload::{Client, Svid};
-use chancery_tests::cluster::eventually;
-use chancery_tests::example::{Background, Example, LIMIT};
+use chancery_tests::cluster::{LIMIT, eventually};
+use chancery_tests::example::{Background, Example};
 use chancery_tests::plugins::TestPlugin;
 use chancery_tests::tls::connect_admin;
 use chancery_tests::workload::NOBODY;

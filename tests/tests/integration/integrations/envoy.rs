@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{eventually, metric};
-use chancery_tests::example::{Example, LIMIT, wheel_program};
+use chancery_tests::cluster::{LIMIT, eventually, metric};
+use chancery_tests::example::{Example, wheel_program};
 
 /// What the requests so far have shown.
 #[derive(Default)]
@@ -75,7 +75,7 @@ async fn envoy_during_two_rotations_and_an_agent_restart_fails_no_request() -> a
     );
     let load = std::thread::spawn({
         let (traffic, stop, address) = (traffic.clone(), stop.clone(), example.address(8080));
-        let end = Instant::now() + 6 * LIMIT;
+        let end = Instant::now() + 4 * LIMIT;
         move || {
             while !stop.load(Ordering::Relaxed) && Instant::now() < end {
                 let result = request(&address);

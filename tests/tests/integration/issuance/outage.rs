@@ -146,7 +146,9 @@ async fn missing_token_x509_svids_stop_when_intermediate_expires() -> anyhow::Re
     // Several lives of an intermediate; no SVID outlives its issuer.
     let mut seen = BTreeSet::new();
     let deadline = Instant::now() + LIMIT;
+    let mut ticks = tokio::time::interval(Duration::from_millis(100));
     while seen.len() < 3 {
+        ticks.tick().await;
         ensure!(Instant::now() < deadline, "{} intermediates", seen.len());
         let svid = mint(node).await??;
         verify(&svid, &trust)?;

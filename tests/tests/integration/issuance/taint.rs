@@ -12,8 +12,6 @@ use super::*;
 
 /// How often a stock agent fetches the bundle.
 const SYNC: Duration = Duration::from_secs(5);
-/// More than ten times what nodes need to drop an intermediate and report it.
-const DROP_LIMIT: Duration = Duration::from_secs(10);
 
 /// Time of the request for an SVID, and the root of its chain.
 struct SignedSvid {
@@ -29,8 +27,8 @@ struct Record {
     issued: Vec<SignedSvid>,
 }
 
-/// An agent that requests SVIDs for its workload from all nodes in turn, without a pause, and
-/// renews its own SVID when the bundle shows its authority as tainted. The first failure ends it.
+/// An agent that requests SVIDs for its workload from all nodes in turn, and renews its own
+/// SVID when the bundle shows its authority as tainted. The first failure ends it.
 struct AgentLoop {
     stop: Arc<AtomicBool>,
     renewals: Arc<AtomicUsize>,
@@ -103,6 +101,7 @@ impl AgentLoop {
                     root: root_of(&svid, &trust)?,
                 });
                 rounds.fetch_add(1, Ordering::Relaxed);
+                pace().await;
             }
             Ok(record)
         }))
@@ -124,7 +123,7 @@ async fn bundle_roots(node: &Node) -> anyhow::Result<Vec<Vec<u8>>> {
 /// Waits until a node has logged that it dropped its intermediate of an authority.
 async fn until_dropped(node: &Node, authority: &str) -> anyhow::Result<()> {
     let what = format!("node {} drops its intermediate of {authority}", node.id);
-    eventually(&what, DROP_LIMIT, || async {
+    eventually(&what, LIMIT, || async {
         let log = std::fs::read_to_string(&node.log)?;
         let reported = |line: &str| line.contains("dropped an intermediate CA");
         let mut lines = log.lines();

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use anyhow::{Context as _, ensure};
 use chancery_api::spire::api::types::Entry;
 use chancery_client::workload::Client;
 use chancery_load::report::Report;
-use chancery_tests::cluster::{Cluster, Options, bin_dir, entry_ids, eventually, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, bin_dir, entry_ids, eventually, text};
 use chancery_tests::host::Host;
 
 use super::{SMALL, agents, check_output, load, run};
@@ -29,7 +29,7 @@ async fn register(cluster: &Cluster, host: &Host, admin: bool) -> anyhow::Result
         ..host.entry(cluster, "/measures", rustix::process::getuid().as_raw())
     };
     cluster.create(&cluster.nodes()[0], vec![entry]).await?;
-    eventually("an SVID", Duration::from_secs(60), || async {
+    eventually("an SVID", LIMIT, || async {
         let mut client = Client::from(host.serves().await?);
         Ok(Some(client.x509_svids().await.map(drop)?))
     })

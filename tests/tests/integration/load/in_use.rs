@@ -11,7 +11,7 @@ use chancery_api::spire::api::server::agent::v1::agent_client::AgentClient;
 use chancery_api::spire::api::server::localauthority::v1::GetX509AuthorityStateRequest;
 use chancery_api::spire::api::server::localauthority::v1::local_authority_client::LocalAuthorityClient;
 use chancery_load::report::Report;
-use chancery_tests::cluster::{Cluster, Node, Options, entry_ids, text};
+use chancery_tests::cluster::{Cluster, LIMIT, Node, Options, entry_ids, text};
 use chancery_tests::host::Host;
 use chancery_tests::tls::connect_admin;
 
@@ -103,7 +103,7 @@ async fn load_clean_after_killed_run_removes_only_what_it_created() -> anyhow::R
         )
     };
     let counts = "10 entries, 4 agents, 120 join tokens and 0 swarms";
-    let prepared = super::eventually("all tokens", std::time::Duration::from_secs(60), || async {
+    let prepared = super::eventually("all tokens", LIMIT, || async {
         Ok(text(&clean(&["-dryRun"])?).contains(counts).then_some(()))
     })
     .await;

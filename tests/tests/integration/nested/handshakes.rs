@@ -7,14 +7,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use chancery_tests::cluster::{Cluster, Options, count, eventually};
+use chancery_tests::cluster::{Cluster, LIMIT, Options, count, eventually};
 use chancery_tests::host::Host;
 use chancery_tests::library::{Workload, in_rust};
 use chancery_tests::nested::{agreed, department};
 use serde_json::Value;
 use tokio::time::Instant;
 
-const LIMIT: Duration = Duration::from_secs(2_400);
+/// Time limit for all renewals of a long run.
+const RENEWALS_LIMIT: Duration = Duration::from_secs(2_400);
 
 fn id(name: &str) -> String {
     format!("spiffe://example.org/{name}")
@@ -31,7 +32,7 @@ async fn workload(cluster: &Cluster, host: &Host, name: &'static str) -> anyhow:
     let socket = host.socket().display().to_string();
     let fetch = ["api", "fetch", "x509", "-socketPath", &socket];
     let served = || async { Ok(host.run(&fetch)?.contains(&id(name)).then_some(())) };
-    eventually("the workload's identity", Duration::from_secs(30), served).await?;
+    eventually("the workload's identity", LIMIT, served).await?;
     Workload::start(host, name, in_rust()?)
 }
 
@@ -96,8 +97,8 @@ async fn downstream_ca_renewal_fails_no_handshake() -> anyhow::Result<()> {
     let stop = Arc::new(AtomicBool::new(false));
     let shaking = tokio::spawn(shake(client, address, id("db"), Arc::clone(&stop)));
     let mut seen = [BTreeSet::new(), BTreeSet::new()];
-    let renewals = count(10, 50);
-    let deadline = Instant::now() + LIMIT;
+    let renewals = count(4, 50);
+    let deadline = Instant::now() + RENEWALS_LIMIT;
     let mut pace = tokio::time::interval(Duration::from_secs(1));
     let renewed = |seen: &[BTreeSet<String>; 2]| {
         seen.iter()

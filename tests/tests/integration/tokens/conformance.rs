@@ -12,8 +12,7 @@ use chancery_hsm::pkcs11::{end_process, sign_once};
 use chancery_hsm::testing::conformance_with;
 use chancery_hsm::{KeyId, KeyRef, KeySpec, KeyType, Pkcs11Config, Pkcs11Signer, Signer as _};
 use chancery_server_config::{Config, Keys, pkcs11_config};
-use chancery_tests::bench::LIMIT;
-use chancery_tests::cluster::{bin_dir, eventually, root, text};
+use chancery_tests::cluster::{LIMIT, bin_dir, eventually, root, text};
 
 const ALL: &[KeyType] = &[KeyType::EcP256, KeyType::EcP384, KeyType::Rsa2048];
 /// Makes the test only create [`shared_key`].
