@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chancery_base::backoff::Backoff;
 use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::server::{
     REGISTRAR_CANNOT_WATCH, REGISTRAR_CANNOT_WRITE, RESOURCE_INVALID,
@@ -183,7 +184,7 @@ async fn watch_kind(
     sender: mpsc::Sender<(Kind, Event<DynamicObject>)>,
 ) {
     let mut events = api.watch(kind.resource());
-    let mut pause = RETRY_PAUSE;
+    let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
     let resource = kind.resource().plural;
     let subject = format!("{resource} of {cluster}");
     while let Some(event) = events.next().await {
@@ -191,7 +192,7 @@ async fn watch_kind(
             Ok(event) => {
                 // `Init` precedes each attempt to list, also one that fails.
                 if !matches!(event, Event::Init) {
-                    pause = RETRY_PAUSE;
+                    backoff.reset();
                     REGISTRAR_CANNOT_WATCH.clear(&subject);
                 }
                 if sender.send((kind, event)).await.is_err() {
@@ -209,8 +210,7 @@ async fn watch_kind(
                 // A watch that resumes sends no event until an object changes.
                 let cause = format!("the registrar cannot watch the {subject}: {error}");
                 REGISTRAR_CANNOT_WATCH.note_for(3 * RETRY_PAUSE_MAX, &subject, cause);
-                sleep(pause).await;
-                pause = RETRY_PAUSE_MAX.min(pause * 2);
+                sleep(backoff.next(1.0)).await;
             }
         }
     }

@@ -44,9 +44,7 @@ pub enum Organization {
 pub fn read_account_list(path: &Path) -> Result<BTreeSet<String>, String> {
     let wrong = |why: String| format!("{}: {why}", path.display());
     let bytes = std::fs::read(path).map_err(|error| wrong(error.to_string()))?;
-    let text = to_utf_8(&bytes);
-    let accounts = serde_json::from_slice(text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text));
-    let accounts: BTreeSet<String> = accounts
+    let accounts: BTreeSet<String> = serde_json::from_slice(&to_utf_8(&bytes))
         .map_err(|error| wrong(format!("expected a JSON array of account IDs: {error}")))?;
     match accounts
         .iter()

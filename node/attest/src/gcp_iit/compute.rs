@@ -159,9 +159,8 @@ impl ServiceAccount {
         let bytes = SecretFile::document(path, 64 << 10)
             .read()
             .map_err(|error| error.to_string())?;
-        let text = to_utf_8(&bytes);
-        let file = json::<File>(text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text));
-        let file = file.map_err(|_| wrong("is not the JSON key file of a service account"))?;
+        let file = json::<File>(&to_utf_8(&bytes))
+            .map_err(|_| wrong("is not the JSON key file of a service account"))?;
         let key = pem::private_key(Zeroizing::new(file.private_key).as_bytes()).ok();
         let key = key.and_then(|key| KeyPair::from_pkcs8(key.secret_der()).ok());
         Ok(Self {
