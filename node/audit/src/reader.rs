@@ -128,12 +128,7 @@ impl Reader {
         in_time(AuditPeerClient::new(channel).read_own_piece(request))
             .await
             .map(Response::into_inner)
-            .map_err(|status| match status.code() {
-                tonic::Code::Unimplemented => {
-                    Status::failed_precondition("its version is too old for an archive")
-                }
-                _ => of_peer(status),
-            })
+            .map_err(of_peer)
     }
 
     async fn own_piece(&self, request: api::ReadPieceRequest) -> Result<api::Piece, Status> {
@@ -208,10 +203,9 @@ impl crate::Audit {
 
 /// The error for the client when a member fails.
 fn of_peer(status: Status) -> Status {
-    match (status.code(), std::error::Error::source(&status)) {
-        (tonic::Code::Unimplemented, _) => Status::unavailable("its version has no audit log"),
-        (_, Some(_)) => Status::unavailable("it cannot be reached"),
-        (code, None) => Status::new(code, status.message()),
+    match std::error::Error::source(&status) {
+        Some(_) => Status::unavailable("it cannot be reached"),
+        None => Status::new(status.code(), status.message()),
     }
 }
 

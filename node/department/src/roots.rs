@@ -3,7 +3,6 @@
 //! A cluster always has a whole version of the bundle. So if it has a root, it has every earlier one,
 //! and its record needs only the insertion sequence of its newest root.
 
-use chancery_issuance::issue::BACKDATE_SECONDS;
 use chancery_raft_store::Directory;
 use chancery_raft_store::model::{Authority, AuthorityKind, AuthorityStatus, Child};
 
@@ -34,12 +33,9 @@ pub fn lacks_root(directory: &Directory, child: &Child) -> bool {
 
 /// Whether a cluster has not confirmed the root of this X.509 authority.
 pub fn lacks_root_of(directory: &Directory, child: &Child, authority: &Authority) -> bool {
-    match child.newest_root {
-        // Older versions report no roots.
-        0 => child.last_seen <= authority.issued_at + BACKDATE_SECONDS,
-        newest if authority.has_upstream_root() => {
-            newest < newest_root(directory, std::slice::from_ref(&authority.upstream_root))
-        }
-        newest => newest < authority.sequence,
-    }
+    let needed = match authority.has_upstream_root() {
+        true => newest_root(directory, std::slice::from_ref(&authority.upstream_root)),
+        false => authority.sequence,
+    };
+    child.newest_root < needed
 }

@@ -92,12 +92,6 @@ impl Hosts<'_> {
     pub async fn describe(&self, agents: &[Arc<Agent>]) -> Found {
         let request = GetOwnReportRequest {
             host_sequences: agents.iter().map(|agent| agent.sequence).collect(),
-            // Older members know only these.
-            agent_paths: agents
-                .iter()
-                .take(crate::search::PAGE_SIZE)
-                .map(|agent| agent.path.clone())
-                .collect(),
             ..GetOwnReportRequest::default()
         };
         let mut reports = self.reports.of_members(&request).await;
@@ -116,13 +110,7 @@ impl Hosts<'_> {
         let describe = |(at, agent): (usize, &Arc<Agent>)| {
             let latest = reports
                 .iter_mut()
-                .map(|report| match report.hosts.get_mut(at) {
-                    Some(host) => std::mem::take(host),
-                    None => Host {
-                        contact: report.contacts.get(&agent.path).copied(),
-                        ..Host::default()
-                    },
-                })
+                .filter_map(|report| report.hosts.get_mut(at).map(std::mem::take))
                 .min_by_key(|host| {
                     host.contact
                         .map_or((true, u64::MAX), |c| (!c.is_connected, c.age_seconds))
@@ -191,7 +179,7 @@ fn is_online(host: &Host) -> bool {
         .is_some_and(|contact| contact.age_seconds <= SILENT_AFTER)
 }
 
-fn expires_at(agent: &Agent) -> i64 {
+pub(crate) fn expires_at(agent: &Agent) -> i64 {
     agent
         .pending
         .iter()

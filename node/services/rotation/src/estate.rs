@@ -3,6 +3,7 @@
 //! The parent passes the department's bundle on to all other workloads, and learns of changes only from the
 //! department's leader. So a rotation that the parent has missed changes nothing outside the department.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chancery_api::chancery::department::v1::estate_client::EstateClient;
@@ -10,7 +11,7 @@ use chancery_api::chancery::department::v1::{GetOwnKeysRequest, OwnKeys};
 use chancery_client::servers::request;
 use chancery_issuance::upstream::parent::Parent;
 use chancery_raft_store::model::{Authority, AuthorityKind};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::{Pass, Stage};
 
@@ -28,7 +29,6 @@ impl Pass<'_> {
             None => return,
             Some(Ok(keys)) if keys.authority_ids.contains(id) || !keys.is_passed_on => return,
             Some(Ok(_)) => String::new(),
-            Some(Err(status)) if status.code() == Code::Unimplemented => return,
             Some(Err(status)) => format!(": {}", status.message()),
         };
         self.waits(
@@ -39,39 +39,11 @@ impl Pass<'_> {
 
     /// Other departments accept the replaced keys until the parent has dropped them.
     pub(crate) async fn wait_for_parent_to_drop(&mut self) {
-        let (stage, line) = match self.keys_at_parent().await {
-            None => return,
-            Some(Ok(keys)) if keys.authority_ids.iter().any(|id| self.ids.contains(id)) => (
-                Stage::Replacing,
-                "the parent cluster still passes the old key on to other departments".to_owned(),
-            ),
-            Some(Ok(keys)) if keys.is_passed_on => return,
-            Some(Ok(_)) => (
-                Stage::Done,
-                "the parent cluster has no bundle of this department. If it has suspended the department, \
-                 `department resume` brings the old key back until this cluster has sent the new one"
-                    .to_owned(),
-            ),
-            Some(Err(status)) if status.code() == Code::Unimplemented => (
-                Stage::Done,
-                "the parent cluster is too old to confirm that it has dropped the old key; check \
-                 `chancery bundle list` there"
-                    .to_owned(),
-            ),
-            Some(Err(status)) => (
-                // `-force` cannot help, so the command ends instead of waiting.
-                match self.request.force {
-                    true => Stage::Blocked,
-                    false => Stage::Replacing,
-                },
-                format!(
-                    "the parent cluster may still pass the old key on to other departments. Reconnect this cluster, \
-                     or run `chancery department suspend` there. The call failed: {}",
-                    status.message()
-                ),
-            ),
-        };
-        self.waits(stage, line);
+        if let Some(keys) = self.keys_at_parent().await
+            && let Some((stage, line)) = missing_drop(keys, &self.ids, self.request.force)
+        {
+            self.waits(stage, line);
+        }
     }
 
     /// `None` unless this is an isolated department, and the bundle has keys of this kind.
@@ -82,6 +54,39 @@ impl Pass<'_> {
         }
         let keys = tokio::time::timeout(PARENT_LIMIT, own_keys(parent)).await;
         Some(keys.unwrap_or_else(|_| Err(Status::unavailable("the parent did not answer"))))
+    }
+}
+
+/// The stage and its reason, unless the parent has confirmed that it dropped the `replaced` keys.
+fn missing_drop(
+    at_parent: Result<OwnKeys, Status>,
+    replaced: &BTreeSet<&String>,
+    force: bool,
+) -> Option<(Stage, String)> {
+    match at_parent {
+        Ok(keys) if keys.authority_ids.iter().any(|id| replaced.contains(id)) => Some((
+            Stage::Replacing,
+            "the parent cluster still passes the old key on to other departments".to_owned(),
+        )),
+        Ok(keys) if keys.is_passed_on => None,
+        Ok(_) => Some((
+            Stage::Done,
+            "the parent cluster has no bundle of this department. If it has suspended the department, \
+             `department resume` brings the old key back until this cluster has sent the new one"
+                .to_owned(),
+        )),
+        Err(status) => Some((
+            // `-force` cannot help, so the command ends instead of waiting.
+            match force {
+                true => Stage::Blocked,
+                false => Stage::Replacing,
+            },
+            format!(
+                "the parent cluster may still pass the old key on to other departments. Reconnect this cluster, \
+                 or run `chancery department suspend` there. The call failed: {}",
+                status.message()
+            ),
+        )),
     }
 }
 
@@ -98,4 +103,32 @@ async fn own_keys(parent: &Parent) -> Result<OwnKeys, Status> {
         })
         .await?;
     Ok(response.into_inner())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stage(at_parent: Result<OwnKeys, Status>, force: bool) -> Option<Stage> {
+        let old = "old".to_owned();
+        missing_drop(at_parent, &BTreeSet::from([&old]), force).map(|(stage, _)| stage)
+    }
+
+    #[test]
+    fn missing_drop_without_confirmation_is_never_done() {
+        for status in [Status::unimplemented(""), Status::unavailable("")] {
+            assert_eq!(stage(Err(status.clone()), false), Some(Stage::Replacing));
+            assert_eq!(stage(Err(status), true), Some(Stage::Blocked));
+        }
+    }
+
+    #[test]
+    fn missing_drop_waits_until_the_parent_lacks_the_old_key() {
+        let with = |id: &str| OwnKeys {
+            is_passed_on: true,
+            authority_ids: vec![id.to_owned()],
+        };
+        assert_eq!(stage(Ok(with("old")), false), Some(Stage::Replacing));
+        assert_eq!(stage(Ok(with("new")), false), None);
+    }
 }

@@ -73,7 +73,7 @@ pub struct RotationService {
 }
 
 /// The earliest stage with something missing is that of the whole kind.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Publishing,
     Replacing,

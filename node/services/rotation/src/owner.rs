@@ -11,7 +11,7 @@ use chancery_issuance::authority::StepFailed;
 use chancery_raft_store::Actor;
 use prost::Message as _;
 use tokio::time::{Instant, timeout};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::{RotationService, kind_named};
 
@@ -71,18 +71,10 @@ impl RotationService {
                 target: Some(target),
                 ..step
             };
-            match timeout(ASK_LIMIT, RotationPeerClient::new(channel).take_step(step))
+            let response = timeout(ASK_LIMIT, RotationPeerClient::new(channel).take_step(step))
                 .await
-                .map_err(|_| silent())?
-            {
-                Ok(response) => Ok(response.into_inner().authority_id),
-                Err(status) if status.code() == Code::Unimplemented => {
-                    Err(Status::failed_precondition(
-                        "its version is too old; upgrade it, or prepare and activate there with `chancery localauthority`",
-                    ))
-                }
-                Err(status) => Err(status),
-            }
+                .map_err(|_| silent())??;
+            Ok(response.into_inner().authority_id)
         };
         answer.await.map_err(|status| match owner {
             0 if node == me => status,

@@ -15,7 +15,7 @@ use chancery_cluster::state_handle::StateHandle;
 use chancery_conditions::catalogue::server::{LISTENER_MISSING, SETTINGS_DIFFER};
 use chancery_grpc_service::grpc_service;
 use futures::future::join_all;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::{OwnSettings, compare};
 
@@ -112,10 +112,7 @@ impl SettingsService {
                 .into_inner())
         });
         let missed = |status: Status| api::NodeReload {
-            missed: match status.code() {
-                Code::Unimplemented => "its version cannot reload".to_owned(),
-                _ => format!("it does not answer ({})", status.message()),
-            },
+            missed: format!("it does not answer ({})", status.message()),
             ..Default::default()
         };
         api::NodeReload {

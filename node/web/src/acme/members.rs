@@ -124,12 +124,9 @@ impl Members {
     }
 }
 
-/// The member has no such endpoint, or an older version.
+/// The member has no such endpoint.
 fn has_none(status: &Status) -> bool {
-    matches!(
-        status.code(),
-        Code::FailedPrecondition | Code::Unimplemented
-    )
+    status.code() == Code::FailedPrecondition
 }
 
 /// Serves the other members.
